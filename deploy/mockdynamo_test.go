@@ -31,7 +31,7 @@ func mockDynamo(t *testing.T, host string) map[string]map[string]any {
 	check(err)
 	t.Cleanup(func() { check(socket.Close()) })
 	rank := mockdynamo.NewRank(mockdynamo.Identity{Worker: 1, Publisher: 11}, 4)
-	rank.Record(mockdynamo.Event{Kind: engine.Stored, Hashes: []uint64{1}, Locals: []uint64{2}})
+	rank.Record(mockdynamo.Event{Kind: event.Stored, Hashes: []uint64{1}, Locals: []uint64{2}})
 	listing := mockdynamo.Listing{Identity: rank.Identity, Namespace: "dynamo", Model: "tiny", BlockSize: 16, Endpoint: socket.Endpoint()}
 	listing.Recovery = serve(func(dst []byte, r dynamo.Request) []byte { return rank.Recover(dst, r.Body) })
 	indexer := serve(func(dst []byte, _ dynamo.Request) []byte {

@@ -1,7 +1,7 @@
 package indexer
 
 // CompleteIndex has every method that a node calls on its index. Its writers and readers are complete too. The
-// constructors of package cluster accept any Index, and supply the methods that it lacks.
+// constructors of package local accept any Index, and supply the methods that it lacks.
 //
 // A wrapper should embed this interface. One that embeds Index hides the other methods of the wrapped index.
 type CompleteIndex interface {

@@ -1,6 +1,6 @@
 package transport
 
-// These interfaces have every method that a node calls. The constructors of packages cluster and link accept the
+// These interfaces have every method that a node calls. The constructors of packages local and link accept the
 // smaller interfaces too, and supply the missing methods. A wrapper should embed the complete interface, because it
 // otherwise hides methods of the wrapped value.
 

@@ -42,7 +42,7 @@ func TestOpListTree(t *testing.T) { checkGeneratedOpList(t, trees(t, 2)) }
 // Random frames without a translator cover aliases, forks at any offset, anchors and faults.
 func TestFrameStreamsTree(t *testing.T) {
 	s := trees(t, 2)
-	contract.Differential(t, func(*testing.T) indexer.Index { return s.Open() }, 3000, frameSeeds(), 300)
+	indextest.Differential(t, func(*testing.T) indexer.Index { return s.Open() }, 3000, frameSeeds(), 300)
 }
 
 func TestKnownFaultsTree(t *testing.T) {

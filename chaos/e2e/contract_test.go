@@ -16,7 +16,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// TestContract runs the HTTP contract, which package router runs against an in-memory fake, on a standalone
+// TestContract runs the HTTP contract, which package server runs against an in-memory fake, on a standalone
 // node and on every node of a five-node cluster.
 func TestContract(t *testing.T) {
 	overlap(t, mostlyIdle)
@@ -25,7 +25,7 @@ func TestContract(t *testing.T) {
 			urls := startNodes(t, nodes, func(c *node.Config) { c.Router.TestEndpoints = true })
 			s := &contractSite{urls: urls, net: newSockets(t), engines: map[workerID]*contractEngine{}}
 			t.Cleanup(func() { s.close(t) })
-			contract.Run(t, contract.Site{
+			servertest.Run(t, servertest.Site{
 				Nodes: nodes, Do: s.do, Endpoint: s.endpoint, Store: s.store, Remove: s.remove, Patience: 10 * time.Second,
 			})
 		})
@@ -52,7 +52,7 @@ func (s *contractSite) close(t testing.TB) {
 	}
 }
 
-func (s *contractSite) do(t testing.TB, at int, r contract.Request) contract.Answer {
+func (s *contractSite) do(t testing.TB, at int, r servertest.Request) servertest.Answer {
 	req, err := http.NewRequest(r.Method, s.urls[at]+r.Path, strings.NewReader(r.Body))
 	if err != nil {
 		t.Fatal(err)
@@ -72,7 +72,7 @@ func (s *contractSite) do(t testing.TB, at int, r contract.Request) contract.Ans
 	if err != nil {
 		t.Fatal(err)
 	}
-	return contract.Answer{Status: resp.StatusCode, Header: resp.Header, Body: string(body)}
+	return servertest.Answer{Status: resp.StatusCode, Header: resp.Header, Body: string(body)}
 }
 
 func (s *contractSite) endpoint(t testing.TB, instance string, rank uint32) (string, string) {
@@ -90,7 +90,7 @@ func (s *contractSite) endpoint(t testing.TB, instance string, rank uint32) (str
 }
 
 // contractHashes returns the engine hashes of the blocks. Each covers the block's prefix and namespace.
-func contractHashes(b contract.Blocks) (out []uint64) {
+func contractHashes(b servertest.Blocks) (out []uint64) {
 	h := uint64(0x9e3779b97f4a7c15)
 	for _, l := range b.Locals() {
 		h = (h ^ l) * 0xff51afd7ed558ccd
@@ -100,10 +100,10 @@ func contractHashes(b contract.Blocks) (out []uint64) {
 	return out
 }
 
-func (s *contractSite) store(t testing.TB, b contract.Blocks) {
+func (s *contractSite) store(t testing.TB, b servertest.Blocks) {
 	t.Helper()
 	format, size := encode.VLLMMap, b.Group.BlockSize
-	ev := encode.Event{Kind: engine.Stored, Hashes: contractHashes(b)[b.From:], Group: -1, SpecKind: "full_attention", BlockSize: uint32(size), LoraName: b.Lora, Bigram: b.Bigram}
+	ev := encode.Event{Kind: event.Stored, Hashes: contractHashes(b)[b.From:], Group: -1, SpecKind: "full_attention", BlockSize: uint32(size), LoraName: b.Lora, Bigram: b.Bigram}
 	end := b.To * size
 	if b.Bigram {
 		format, ev.SpecKind = encode.SGLangMap, ""
@@ -129,13 +129,13 @@ func (s *contractSite) store(t testing.TB, b contract.Blocks) {
 	s.await(t, b, true)
 }
 
-func (s *contractSite) remove(t testing.TB, b contract.Blocks) {
+func (s *contractSite) remove(t testing.TB, b servertest.Blocks) {
 	t.Helper()
-	s.publish(t, b, encode.VLLMMap, encode.Event{Kind: engine.Removed, Hashes: contractHashes(b)[b.From:], Medium: encode.VLLMMap.Medium(b.Tier), Group: -1})
+	s.publish(t, b, encode.VLLMMap, encode.Event{Kind: event.Removed, Hashes: contractHashes(b)[b.From:], Medium: encode.VLLMMap.Medium(b.Tier), Group: -1})
 	s.await(t, b, false)
 }
 
-func (s *contractSite) publish(t testing.TB, b contract.Blocks, format encode.Format, ev encode.Event) {
+func (s *contractSite) publish(t testing.TB, b servertest.Blocks, format encode.Format, ev encode.Event) {
 	t.Helper()
 	e := s.engines[workerID{b.Instance, fmt.Sprint(b.Rank)}]
 	payload := encode.Append(nil, format, &encode.Batch{Time: float64(time.Now().UnixMicro()) / 1e6, Rank: int64(b.Rank), Events: []encode.Event{ev}})
@@ -146,7 +146,7 @@ func (s *contractSite) publish(t testing.TB, b contract.Blocks, format encode.Fo
 }
 
 // await waits until /explain at every node shows all of the blocks in the tier (held), or none of them.
-func (s *contractSite) await(t testing.TB, b contract.Blocks, held bool) {
+func (s *contractSite) await(t testing.TB, b servertest.Blocks, held bool) {
 	t.Helper()
 	tier := [indexer.NumTiers]string{"device", "host_pinned", "disk", "external"}[b.Tier]
 	body := map[string]any{"model_name": b.Group.Model, "instance_id": b.Instance, "dp_rank": b.Rank, "block_hashes": b.Locals()}

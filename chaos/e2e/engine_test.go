@@ -182,7 +182,7 @@ func listenerOf(tb testing.TB, url, id string) api.Listener {
 func (e *manualEngine) store(prompt []uint32, from, to int, tier indexer.Tier) {
 	names, locals := engineHashes(prompt), localsOf(prompt)
 	ev := encode.Event{
-		Kind: engine.Stored, Hashes: names[from:to], Medium: e.format.Medium(tier), Group: -1, SpecKind: "full_attention",
+		Kind: event.Stored, Hashes: names[from:to], Medium: e.format.Medium(tier), Group: -1, SpecKind: "full_attention",
 		Tokens: prompt[from*blockTokens : to*blockTokens], BlockSize: blockTokens,
 	}
 	modelEvent := model.Event{Kind: model.Stored, Tier: int(tier), Engines: names[from:to], Locals: locals[from:to]}
@@ -200,13 +200,13 @@ func (e *manualEngine) remove(prompt []uint32, tier indexer.Tier, blocks ...int)
 	for _, b := range blocks {
 		gone = append(gone, names[b])
 	}
-	e.pending = append(e.pending, encode.Event{Kind: engine.Removed, Hashes: gone, Medium: e.format.Medium(tier), Group: -1})
+	e.pending = append(e.pending, encode.Event{Kind: event.Removed, Hashes: gone, Medium: e.format.Medium(tier), Group: -1})
 	e.events = append(e.events, model.Event{Kind: model.Removed, Tier: int(tier), Engines: gone})
 }
 
 // clear adds an event that clears all tiers to the batch.
 func (e *manualEngine) clear() {
-	e.pending = append(e.pending, encode.Event{Kind: engine.Cleared, Group: -1})
+	e.pending = append(e.pending, encode.Event{Kind: event.Cleared, Group: -1})
 	e.events = append(e.events, model.Event{Kind: model.Cleared, Tier: model.AllTiers})
 	e.markers = nil
 }

@@ -103,7 +103,7 @@ func TestPublisherOfManyRanks(t *testing.T) {
 	url := startNode(t, nil)
 	h := newHealthy(t, url, "good")
 	e := newManualEngine(t, h.net, url, "good", 92, nil)
-	store := encode.Event{Kind: engine.Stored, Hashes: []uint64{7}, Medium: "GPU", Group: -1, Tokens: []uint32{1, 2, 3, 4}, BlockSize: blockTokens}
+	store := encode.Event{Kind: event.Stored, Hashes: []uint64{7}, Medium: "GPU", Group: -1, Tokens: []uint32{1, 2, 3, 4}, BlockSize: blockTokens}
 	for rank := range int64(1500) {
 		payload := encode.Append(nil, e.format, &encode.Batch{Rank: rank * 1_000_000, Events: []encode.Event{store}})
 		if err := e.pub.Publish("", e.seq, payload); err != nil {

@@ -124,9 +124,9 @@ func play(t *testing.T, l *oplist.List, nodes int, want oplist.Answers, held, di
 			}
 			continue
 		}
-		ev := encode.Event{Kind: engine.Removed, Hashes: o.Keys, Medium: encode.VLLMMap.Medium(indexer.Device), Group: -1}
+		ev := encode.Event{Kind: event.Removed, Hashes: o.Keys, Medium: encode.VLLMMap.Medium(indexer.Device), Group: -1}
 		if o.Kind == oplist.Stored {
-			ev.Kind, ev.SpecKind, ev.BlockSize = engine.Stored, "full_attention", 1
+			ev.Kind, ev.SpecKind, ev.BlockSize = event.Stored, "full_attention", 1
 			ev.HasParent, ev.Parent = o.HasParent, o.Parent
 			ev.Tokens = oplist.AppendBlocks(nil, o.Contents)
 		}
@@ -166,7 +166,7 @@ func (e *listEngine) publish(t *testing.T, worker uint32, prompt []uint32, batch
 	}
 	e.marks[p] = e.marked
 	batch = append(batch, encode.Event{
-		Kind: engine.Stored, Hashes: []uint64{oplist.Mix(uint64(e.marked))}, Tokens: []uint32{e.marked}, BlockSize: 1,
+		Kind: event.Stored, Hashes: []uint64{oplist.Mix(uint64(e.marked))}, Tokens: []uint32{e.marked}, BlockSize: 1,
 		Medium: encode.VLLMMap.Medium(indexer.Device), Group: -1, SpecKind: "full_attention",
 	})
 	e.send(t, batch)
@@ -196,7 +196,7 @@ func (e *listEngine) unmark(t *testing.T, worker uint32) {
 }
 
 func removal(mark uint32) encode.Event {
-	return encode.Event{Kind: engine.Removed, Hashes: []uint64{oplist.Mix(uint64(mark))}, Medium: encode.VLLMMap.Medium(indexer.Device), Group: -1}
+	return encode.Event{Kind: event.Removed, Hashes: []uint64{oplist.Mix(uint64(mark))}, Medium: encode.VLLMMap.Medium(indexer.Device), Group: -1}
 }
 
 func (e *listEngine) send(t *testing.T, batch []encode.Event) {

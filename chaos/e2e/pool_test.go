@@ -314,7 +314,7 @@ func holdPrompts(t testing.TB, url string, w mockpool.Writer, instance string, p
 	for i := range prompts {
 		tokens := prompt(i)
 		hashes := enginehash.AppendPickled(nil, enginehash.DefaultSeed, "", tokens, w.BlockSize)
-		event := encode.Event{Kind: engine.Stored, Group: -1, Hashes: hashes, Tokens: tokens, BlockSize: uint32(w.BlockSize)}
+		event := encode.Event{Kind: event.Stored, Group: -1, Hashes: hashes, Tokens: tokens, BlockSize: uint32(w.BlockSize)}
 		batch := encode.Batch{Time: float64(time.Now().UnixNano()) / 1e9, Events: []encode.Event{event}}
 		if err := publisher.Publish("", uint64(i), encode.Append(nil, encode.VLLMMap, &batch)); err != nil {
 			t.Fatal(err)

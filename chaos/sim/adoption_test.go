@@ -20,9 +20,9 @@ func (w *world) onNextPeek(f func(owner string, body []byte)) *atomic.Bool {
 	for _, from := range w.nodeNames() {
 		for _, to := range w.nodeNames() {
 			w.net.mem.SetMeshFault(from, to, func(m []byte) []time.Duration {
-				isPeek := m[kindAt] == request && bytes.HasPrefix(m[methodAt:], []byte(copywire.MethodPeek))
+				isPeek := m[kindAt] == request && bytes.HasPrefix(m[methodAt:], []byte(wire.MethodPeek))
 				if isPeek && seen.CompareAndSwap(false, true) {
-					f(to, m[methodAt+len(copywire.MethodPeek):])
+					f(to, m[methodAt+len(wire.MethodPeek):])
 				}
 				return w.net.onLink(pair{from, to})
 			})

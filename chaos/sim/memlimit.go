@@ -66,7 +66,7 @@ func (x metered) Stats() indexer.Stats {
 // indexLimit returns the memory limit of the process's index in bytes, or 0. Every second process has Config.Room.
 func (p *process) indexLimit() uint64 { return p.boot % 2 * p.node.w.cfg.Room * blockBytes }
 
-// Memory implements the Process of ingest.Config. A node drops blocks above seven eighths of its budget.
+// Memory implements the Process of stream.Config. A node drops blocks above seven eighths of its budget.
 func (p *process) Memory() (budget, needed uint64) {
 	room := uint64(p.node.budget.Load()) * blockBytes
 	var used uint64
@@ -80,7 +80,7 @@ func (p *process) Memory() (budget, needed uint64) {
 	return (idleBytes + room + 6) / 7 * 8, idleBytes + used
 }
 
-// Reclaim implements the Process of ingest.Config. A simulated process has no garbage.
+// Reclaim implements the Process of stream.Config. A simulated process has no garbage.
 func (p *process) Reclaim() {}
 
 func (c Config) limitsMemory() bool { return c.Room > 0 || len(c.Budgets) > 0 }

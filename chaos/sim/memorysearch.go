@@ -13,7 +13,7 @@ import (
 // mention is a string in the memory of a node.
 type mention struct {
 	text string
-	path []string // the fields that lead to it, such as "owner.Owner.table"
+	path []string // the fields that lead to it, such as "receive.Owner.table"
 }
 
 // searchMemory visits all that a value can reach, so that a new table is checked without being listed. It cannot see
@@ -39,9 +39,9 @@ var keptOnPurpose = map[string]string{
 	"state.View.Removed":  "the same",
 	"state.State.results": "the latest commands, so that a retry is applied once",
 	"sizes.Collector.mu":  "one measurement with its time, which the next request for sizes replaces",
-	"fanout.peer.name":    "one record for each name that a member has had, because its counters must not fall",
-	"fanout.peers.mu":     "the same records by name",
-	"fanout.session.id":   "a slot's latest session with each of those",
+	"send.peer.name":    "one record for each name that a member has had, because its counters must not fall",
+	"send.peers.mu":     "the same records by name",
+	"send.session.id":   "a slot's latest session with each of those",
 }
 
 type visited struct {

@@ -48,7 +48,7 @@ type node struct {
 	machine      string
 	budget       atomic.Int64 // the blocks that fit into its memory
 	serverID     string
-	disk         *memory.Disk
+	disk         *disktest.Disk
 	leaving      bool // a leave has been requested
 	left         bool // it has left, and only a "return" step restarts it
 	diskFull     bool // or hung
@@ -136,7 +136,7 @@ func (w *world) newNode(name string) *node {
 	n := &node{w: w, name: name, serverID: fmt.Sprintf("%s-%d", name, w.servers), unlimited: map[uint32]bool{}}
 	n.installed = w.cfg.firstRelease()
 	n.budget.Store(ampleBlocks)
-	n.disk = memory.New(n.serverID, w.cfg.Seed+uint64(w.servers))
+	n.disk = disktest.New(n.serverID, w.cfg.Seed+uint64(w.servers))
 	n.setBandwidth(w.cfg.Bandwidth)
 	for _, other := range w.nodes {
 		w.net.connect(name, other.name)
@@ -185,7 +185,7 @@ func (n *node) start(bootstrap bool) error {
 	m, err := member.New(member.Config{
 		Self:      state.Member{Name: n.name, ServerID: n.serverID, Boot: p.boot, Raft: n.name, Link: "link-" + n.name, Zone: n.zone, Machine: n.machine, Weight: w.cfg.Weights[n.name]},
 		ClusterID: clusterID, Found: bootstrap, Partitions: w.cfg.Partitions, Replicas: w.cfg.Replicas, MaxProtocol: p.release.maxProtocol,
-		Ingest: ingest.Config{
+		Ingest: stream.Config{
 			RestartBackoff: time.Millisecond, RestartBackoffMax: 200 * time.Millisecond, RetryMin: 50 * time.Millisecond, RetryMax: time.Second,
 			ProbeAfter: 500 * time.Millisecond, ProbeMax: probeMax, ReplayTimeout: replayTimeout, CursorEvery: 200 * time.Millisecond,
 			AdoptTimeout: w.adoptTimeout(), DynamoCaller: w, Loops: w.cfg.Loops, Process: p, IndexLimit: p.indexLimit(),

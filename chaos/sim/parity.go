@@ -257,7 +257,7 @@ func (e *engine) ingestProblem(n *node) string {
 	switch {
 	case err != nil:
 		return err.Error()
-	case r.State != ingest.Active:
+	case r.State != stream.Active:
 		return fmt.Sprintf("its stream is %v (%s)", r.State, r.LastError)
 	case r.HasSequence && r.Sequence != e.seq-1: // a node without a sequence has inherited all batches
 		return fmt.Sprintf("batch %d is its last, not %d", r.Sequence, e.seq-1)

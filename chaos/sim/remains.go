@@ -170,7 +170,7 @@ func (n *node) ownsAPartition() bool {
 func (n *node) streamWarnings() (found []string) {
 	for _, s := range n.member.Node().Ingest().Status() {
 		for _, r := range s.Ranks {
-			if r.State != ingest.Active || r.Degraded != "" || len(r.Warnings) > 0 || s.Waiting {
+			if r.State != stream.Active || r.Degraded != "" || len(r.Warnings) > 0 || s.Waiting {
 				found = append(found, fmt.Sprintf("the stream %s as %v (waiting: %t), with %q %q", s.Instance, r.State, s.Waiting, r.Degraded, r.Warnings))
 			}
 		}

@@ -59,10 +59,10 @@ func TestRestartWaitsForNoTimeout(t *testing.T) {
 		response bool
 	}{
 		"no loss":       {},
-		"dump request":  {copywire.MethodDump, false},
-		"dump response": {copywire.MethodDump, true},
-		"peek request":  {copywire.MethodPeek, false},
-		"peek response": {copywire.MethodPeek, true},
+		"dump request":  {wire.MethodDump, false},
+		"dump response": {wire.MethodDump, true},
+		"peek request":  {wire.MethodPeek, false},
+		"peek response": {wire.MethodPeek, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, Config{Seed: 1, Nodes: 3, Engines: 7, Partitions: 4, Replicas: 2, Relays: true, Log: testLog()}, false, func(w *world) {

@@ -150,7 +150,7 @@ func TestBacklogOutlastsASilentLink(t *testing.T) {
 
 func (w *world) requireBacklogOf(victim *node) {
 	for _, n := range w.up() {
-		if !slices.ContainsFunc(n.member.AppendBacklogs(nil), func(b cluster.Backlog) bool { return b.Node == victim.name }) {
+		if !slices.ContainsFunc(n.member.AppendBacklogs(nil), func(b local.Backlog) bool { return b.Node == victim.name }) {
 			w.fail("%s knows no backlog of %s", n.name, victim.name)
 		}
 	}

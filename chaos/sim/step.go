@@ -158,7 +158,7 @@ func (w *world) restart(n *node) {
 	if n.process == n.removed.Load() {
 		w.servers++
 		n.serverID = fmt.Sprintf("%s-%d", n.name, w.servers)
-		n.disk = memory.New(n.serverID, w.cfg.Seed+uint64(w.servers))
+		n.disk = disktest.New(n.serverID, w.cfg.Seed+uint64(w.servers))
 		w.logf("%s starts with an empty disk", n.name)
 	} else {
 		w.logf("%s starts", n.name)

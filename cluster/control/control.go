@@ -123,7 +123,7 @@ func (c *Control) Removed() <-chan struct{} { return c.removed }
 // View returns the state as this node has applied it.
 func (c *Control) View() *state.View { return c.view.Load() }
 
-// Subscribe implements cluster.Log.
+// Subscribe implements local.Log.
 func (c *Control) Subscribe(fn func(*state.View)) { c.deps.Log.Subscribe(fn) }
 
 // debounceDelay is how long Run waits after an event, so that one step handles a burst of joins or

@@ -10,7 +10,7 @@
 // commands to it (Control.Propose, Forwarder). The state machine validates every command, so it rejects
 // a wrong or outdated plan.
 //
-// This package does not move data (see package fanout) or serve reads, and does not depend on how
+// This package does not move data (see package send) or serve reads, and does not depend on how
 // gossip works.
 //
 // # Concurrency

@@ -141,7 +141,7 @@ const (
 	maxRetryDelay = 500 * time.Millisecond
 )
 
-// Propose implements cluster.Log. It assigns the command an ID if it has none, sends it to the leader,
+// Propose implements local.Log. It assigns the command an ID if it has none, sends it to the leader,
 // and retries until the outcome is known or ctx is done. It retries with exponential backoff, and
 // immediately when a new leader is elected.
 func (c *Control) Propose(ctx context.Context, cmd state.Command) (state.Result, error) {

@@ -23,7 +23,7 @@ type Intake struct {
 	Cause       string  `msgpack:"Cause,omitempty"`
 	Utilization float64 `msgpack:"Utilization,omitempty"`
 	Queued      bool    `msgpack:"Queued,omitempty"`  // see admission.Pressure
-	Loading     bool    `msgpack:"Loading,omitempty"` // see ingest.Manager.Loading
+	Loading     bool    `msgpack:"Loading,omitempty"` // see stream.Manager.Loading
 	// Unreachable has the sources whose engines it cannot connect to. Release 0.7 reports none.
 	Unreachable []uint64 `msgpack:"Unreachable,omitempty"`
 }

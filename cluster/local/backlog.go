@@ -1,4 +1,4 @@
-package cluster
+package local
 
 import (
 	"time"
@@ -18,16 +18,16 @@ type Backlog struct {
 	Streams  int    `msgpack:"Streams"`
 	Group    uint32 `msgpack:"Group"`
 	Instance string `msgpack:"Instance"`
-	// Cause and Paused are those of ingest.Behind. Release 0.4 reports neither.
-	Cause  ingest.Cause `msgpack:"Cause"`
+	// Cause and Paused are those of stream.Behind. Release 0.4 reports neither.
+	Cause  stream.Cause `msgpack:"Cause"`
 	Paused int          `msgpack:"Paused"`
-	// Workers is that of ingest.Behind. If it is empty, any worker that Node ingests may be late.
+	// Workers is that of stream.Behind. If it is empty, any worker that Node ingests may be late.
 	Workers admission.WorkerSet `msgpack:"Workers,omitempty"`
 }
 
 // AppendBacklogs appends the backlogs of the streams that this node ingests.
 func (n *Node) AppendBacklogs(dst []Backlog, now time.Time) []Backlog {
-	var buffer [4]ingest.Behind
+	var buffer [4]stream.Behind
 	for _, b := range n.Ingest().AppendBehind(buffer[:0], now) {
 		dst = append(dst, Backlog{Node: n.cfg.Name, Age: now.Sub(b.Since), Streams: b.Streams, Group: uint32(b.Group), Instance: b.Instance, Cause: b.Cause, Paused: b.Paused, Workers: b.Workers})
 	}

@@ -1,4 +1,4 @@
-package cluster
+package local
 
 import (
 	"context"
@@ -13,7 +13,7 @@ import (
 // commandTimeout limits one proposal. Ingest retries a failed command with backoff.
 const commandTimeout = 10 * time.Second
 
-// commands implements ingest.Log. It is asynchronous, because a command takes a Raft round trip and
+// commands implements stream.Log. It is asynchronous, because a command takes a Raft round trip and
 // ingest's loops must not block.
 type commands struct{ n *Node }
 
@@ -71,32 +71,32 @@ func (n *Node) retry(what string, attempt func(context.Context) error) {
 	})
 }
 
-// NewLife implements ingest.Log.
+// NewLife implements stream.Log.
 func (c commands) NewLife(instance string, rank uint32, incarnation, epoch uint64, done func(error)) {
 	c.propose(state.Command{NewLife: &state.NewLife{Instance: instance, Rank: rank, Life: incarnation, Tenure: epoch}}, done)
 }
 
-// Filled implements ingest.Log.
+// Filled implements stream.Log.
 func (c commands) Filled(instance string, rank uint32, incarnation, epoch uint64, done func(error)) {
 	c.propose(state.Command{Filled: &state.Filled{Instance: instance, Rank: rank, Life: incarnation, Tenure: epoch}}, done)
 }
 
-// setStanding is ingest.Deps.SetStanding.
+// setStanding is stream.Deps.SetStanding.
 func (c commands) setStanding(instance string, rank uint32, incarnation, epoch uint64, s catalog.Standing, done func(error)) {
 	c.propose(state.Command{Standing: &state.SetStanding{Instance: instance, Rank: rank, Life: incarnation, Tenure: epoch, Standing: s}}, done)
 }
 
-// setDoubts is ingest.Deps.SetDoubts.
+// setDoubts is stream.Deps.SetDoubts.
 func (c commands) setDoubts(d state.SetDoubts, done func(error)) {
 	c.propose(state.Command{Doubts: &d}, done)
 }
 
-// advanceHandover is ingest.Deps.Handover.
+// advanceHandover is stream.Deps.Handover.
 func (c commands) advanceHandover(step state.AdvanceHandover, done func(error)) {
 	c.propose(state.Command{Handover: &step}, done)
 }
 
-// Discover implements ingest.Log.
+// Discover implements stream.Log.
 func (c commands) Discover(source uint64, rank uint32, done func(error)) {
 	c.run(func(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, commandTimeout)
@@ -115,7 +115,7 @@ func (n *Node) discover(ctx context.Context, source uint64, rank uint32) error {
 	return err
 }
 
-// Purged implements ingest.Log. It drops the slot's remaining blocks from the index, and then commits
+// Purged implements stream.Log. It drops the slot's remaining blocks from the index, and then commits
 // the purge.
 func (c commands) Purged(r catalog.Retired, done func(error)) {
 	c.run(func(ctx context.Context) { done(c.n.purgeSlot(ctx, r)) })

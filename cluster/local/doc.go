@@ -1,4 +1,4 @@
-// Package cluster provides Node, which connects the replicated state, the ingest of the streams that are
+// Package local provides Node, which connects the replicated state, the ingest of the streams that are
 // assigned to this node, and the local index.
 //
 //	cluster/state    the replicated state machine (pure)
@@ -6,7 +6,7 @@
 //
 // In a multi-node cluster, a Node also has a Spread: the fanout that sends its frames to all owners, and
 // the owner that holds its replicas. Package member assembles these. A standalone node has a local log
-// (SoloLog) and no Spread. HTTP and prompt hashing belong to package router.
+// (SoloLog) and no Spread. HTTP and prompt hashing belong to package server.
 //
 // # Path of a command
 //
@@ -18,4 +18,4 @@
 //
 // Node is safe for concurrent use. The current view is an atomic pointer, and one mutex serializes the
 // handling of views. Commands from ingest run on background goroutines, so its loops never wait for the log.
-package cluster
+package local

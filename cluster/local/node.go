@@ -1,4 +1,4 @@
-package cluster
+package local
 
 import (
 	"context"
@@ -29,7 +29,7 @@ const purgeTimeout = 30 * time.Second
 type Config struct {
 	Name   string        // member name
 	Boot   uint64        // this process's boot ID in the log; 0 if it need not be checked
-	Ingest ingest.Config // Layout is taken from the log
+	Ingest stream.Config // Layout is taken from the log
 }
 
 // Deps holds the dependencies of a Node. Log, Index and Network are required.
@@ -46,16 +46,16 @@ type Deps struct {
 type Spread struct {
 	Fanout   Fanout
 	Owner    Owner
-	Takeover ingest.Takeover     // adopts slots from other ingest nodes; if nil, they start over
-	Cursor   func(ingest.Cursor) // sends a slot's cursor to its owners
-	Ready    func() bool         // see ingest.Deps.Ready
-	// AwaitsOwners is ingest.Deps.AwaitsOwners.
+	Takeover stream.Takeover     // adopts slots from other ingest nodes; if nil, they start over
+	Cursor   func(stream.Cursor) // sends a slot's cursor to its owners
+	Ready    func() bool         // see stream.Deps.Ready
+	// AwaitsOwners is stream.Deps.AwaitsOwners.
 	AwaitsOwners func() bool
-	// Urgent is ingest.Deps.Urgent.
+	// Urgent is stream.Deps.Urgent.
 	Urgent func(member string) bool
-	// Succession is ingest.Deps.Succession.
-	Succession ingest.Succession
-	// OwnersUsage is ingest.Deps.OwnersUsage.
+	// Succession is stream.Deps.Succession.
+	Succession stream.Succession
+	// OwnersUsage is stream.Deps.OwnersUsage.
 	OwnersUsage func() ([]budget.Usage, bool)
 	// Quiet, if set, is called at shutdown, after ingest has written its last frame and while Fanout and
 	// Owner still run.
@@ -66,7 +66,7 @@ type Spread struct {
 	Sync func(ctx context.Context) error
 }
 
-// Fanout sends the frames of this node's ingest to every receiver (package fanout).
+// Fanout sends the frames of this node's ingest to every receiver (package send).
 type Fanout interface {
 	NewWriter() indexer.Writer
 	// SetView is called with every view before ingest acts on it.
@@ -74,7 +74,7 @@ type Fanout interface {
 	Run(ctx context.Context) error
 }
 
-// Owner holds this node's replicas (package owner).
+// Owner holds this node's replicas (package receive).
 type Owner interface {
 	// Retire ends a slot's incarnation. The owner rejects its further frames and drops its blocks from
 	// the index.
@@ -89,7 +89,7 @@ type Node struct {
 	cfg    Config
 	deps   Deps
 	log    *slog.Logger
-	ingest *ingest.Manager
+	ingest *stream.Manager
 	view   atomic.Pointer[state.View] // latest applied view
 	// following serializes follow. It guards followed, purging and, while New runs, ingest.
 	following sync.Mutex
@@ -149,7 +149,7 @@ func New(cfg Config, deps Deps) (*Node, error) {
 	if deps.Spread != nil {
 		newWriter = deps.Spread.Fanout.NewWriter
 	}
-	in := ingest.Deps{Network: deps.Network, Log: commands{n}, NewWriter: newWriter, Bigram: n.recordBigram, Traits: n.recordTraits, Logger: deps.Logger}
+	in := stream.Deps{Network: deps.Network, Log: commands{n}, NewWriter: newWriter, Bigram: n.recordBigram, Traits: n.recordTraits, Logger: deps.Logger}
 	in.SetStanding, in.Handover = commands{n}.setStanding, commands{n}.advanceHandover
 	in.SetDoubts = commands{n}.setDoubts
 	in.Supports = func(protocol int) bool { return n.View().Supports(protocol) }
@@ -160,7 +160,7 @@ func New(cfg Config, deps Deps) (*Node, error) {
 		in.OwnersUsage = deps.Spread.OwnersUsage
 		in.Succession = deps.Spread.Succession
 	}
-	m, err := ingest.New(n.cfg.Ingest, in)
+	m, err := stream.New(n.cfg.Ingest, in)
 	if err != nil {
 		return nil, fmt.Errorf("node: %w", err)
 	}
@@ -204,7 +204,7 @@ func (n *Node) Layout() shard.Layout { return n.cfg.Ingest.Layout }
 func (n *Node) Index() indexer.Index { return n.deps.Index }
 
 // Ingest returns the manager of the node's streams.
-func (n *Node) Ingest() *ingest.Manager { return n.ingest }
+func (n *Node) Ingest() *stream.Manager { return n.ingest }
 
 // Bigram reports whether a group's engines send EAGLE pages, as seen by this node or recorded in the log.
 func (n *Node) Bigram(group uint32) bool {

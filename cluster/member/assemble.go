@@ -56,8 +56,8 @@ func (m *Member) view() *state.View { return m.control.View() }
 
 // linkHandler dispatches link events: incoming ones to the owner, and outgoing ones to the fanout.
 type linkHandler struct {
-	*owner.Owner
-	*fanout.Fanout
+	*receive.Owner
+	*send.Fanout
 }
 
 // makeReplication creates the links, and the components that receive and send frames over them.
@@ -101,15 +101,15 @@ func (m *Member) newHub(handler link.Handler) (*link.Hub, error) {
 		Logger:    m.peerLog.Logger(),
 	}
 	maps.Copy(cfg.Errors, control.CallErrors())
-	maps.Copy(cfg.Errors, owner.Errors())
+	maps.Copy(cfg.Errors, receive.Errors())
 	if err := m.cfg.breakRules("link", cfg.Break); err != nil {
 		return nil, err
 	}
 	return link.New(cfg, m.deps.Links, handler)
 }
 
-func (m *Member) newOwner() (*owner.Owner, error) {
-	cfg := owner.Config{
+func (m *Member) newOwner() (*receive.Owner, error) {
+	cfg := receive.Config{
 		Name:      m.cfg.Self.Name,
 		Index:     m.index,
 		Links:     m.hub,
@@ -124,11 +124,11 @@ func (m *Member) newOwner() (*owner.Owner, error) {
 	if err := m.cfg.breakRules("owner", cfg.Break); err != nil {
 		return nil, err
 	}
-	return owner.New(cfg)
+	return receive.New(cfg)
 }
 
-func (m *Member) newFanout() (*fanout.Fanout, error) {
-	cfg := fanout.Config{
+func (m *Member) newFanout() (*send.Fanout, error) {
+	cfg := send.Config{
 		Name:      m.cfg.Self.Name,
 		Boot:      m.cfg.Self.Boot,
 		Index:     m.index,
@@ -150,13 +150,13 @@ func (m *Member) newFanout() (*fanout.Fanout, error) {
 	if err := m.cfg.breakRules("fanout", cfg.Break); err != nil {
 		return nil, err
 	}
-	return fanout.New(cfg)
+	return send.New(cfg)
 }
 
 // renewTimeout limits one attempt to renew a slot. The fanout repeats its request.
 const renewTimeout = 10 * time.Second
 
-// renew implements fanout.Config.Renew.
+// renew implements send.Config.Renew.
 func (m *Member) renew(group indexer.GroupID, slot indexer.Slot, incarnation uint64) {
 	m.background.Go(func(running context.Context) {
 		ctx, cancel := context.WithTimeout(running, renewTimeout)
@@ -191,7 +191,7 @@ func (m *Member) startLinks(g *tasks.Group) error {
 		m.peers.Handle(method, m.snapshots.AfterRestore(handler))
 	}
 	m.peers.Handle(adoption.MethodHandover, m.snapshots.AfterRestore(m.fences.ServeHandover))
-	m.peers.Handle(copywire.MethodRefill, m.fanout.ServeRefill)
+	m.peers.Handle(wire.MethodRefill, m.fanout.ServeRefill)
 
 	address, err := m.hub.Listen()
 	if err != nil {
@@ -344,16 +344,16 @@ func (m *Member) startSearch(g *tasks.Group) (err error) {
 	return nil
 }
 
-// startIngest starts the cluster.Node, which also runs the owner and the fanout, and keeps it within its memory.
+// startIngest starts the local.Node, which also runs the owner and the fanout, and keeps it within its memory.
 func (m *Member) startIngest(g *tasks.Group, index indexer.Index) (err error) {
 	owners := memory.NewOwners(m.peers, m.reporter)
-	cfg := cluster.Config{Name: m.cfg.Self.Name, Boot: m.cfg.Self.Boot, Ingest: m.cfg.Ingest}
-	m.node, err = cluster.New(cfg, cluster.Deps{
+	cfg := local.Config{Name: m.cfg.Self.Name, Boot: m.cfg.Self.Boot, Ingest: m.cfg.Ingest}
+	m.node, err = local.New(cfg, local.Deps{
 		Log:     m.control,
 		Index:   index,
 		Network: m.deps.Network,
 		Logger:  m.cfg.Logger,
-		Spread: &cluster.Spread{
+		Spread: &local.Spread{
 			Fanout:       m.fanout,
 			Owner:        m.owner,
 			Takeover:     m.adopter,
@@ -365,7 +365,7 @@ func (m *Member) startIngest(g *tasks.Group, index indexer.Index) (err error) {
 			Sync:         m.syncLog,
 			Quiet:        m.depart,
 			ForgetGroup:  m.owner.ForgetGroup,
-			Cursor:       func(c ingest.Cursor) { m.fanout.QueueCursor(wireCursor(c)) },
+			Cursor:       func(c stream.Cursor) { m.fanout.QueueCursor(wireCursor(c)) },
 		},
 	})
 	if err != nil {
@@ -385,9 +385,9 @@ func (m *Member) startIngest(g *tasks.Group, index indexer.Index) (err error) {
 	return nil
 }
 
-func wireCursor(c ingest.Cursor) copywire.Cursor {
-	return copywire.Cursor{
-		SlotLife: copywire.SlotLife{Group: c.Group, Slot: c.Slot, Life: c.Life},
+func wireCursor(c stream.Cursor) wire.Cursor {
+	return wire.Cursor{
+		SlotLife: wire.SlotLife{Group: c.Group, Slot: c.Slot, Life: c.Life},
 		Tenure:   c.Tenure,
 		Sequence: c.Sequence,
 		Digest:   c.Digest,

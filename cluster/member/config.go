@@ -32,7 +32,7 @@ type Config struct {
 	// MaxProtocol is the highest protocol version that this node announces; 0 = the constant MaxProtocol.
 	MaxProtocol int
 
-	Ingest      ingest.Config // Layout and Tenure are taken from the log
+	Ingest      stream.Config // Layout and Tenure are taken from the log
 	StaleReads  search.StaleReads
 	Deadline    time.Duration // timeout of a query
 	TServe      time.Duration // lease duration; see search.Config.TServe

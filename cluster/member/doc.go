@@ -1,10 +1,10 @@
 // Package member assembles a cluster member: the Raft log, control, links, owner, fanout, search, and
-// the cluster.Node that runs ingest. The caller supplies sockets, stores and gossip. cluster/node
+// the local.Node that runs ingest. The caller supplies sockets, stores and gossip. cluster/node
 // passes real ones and the simulation passes in-memory fakes, so both run the same code.
 //
 //	gossip, disk (supplied)
 //	link.Hub ---- incoming ---> owner ----> index
-//	         <--- outgoing ---- fanout <--- ingest (cluster.Node)
+//	         <--- outgoing ---- fanout <--- ingest (local.Node)
 //	         ---- RPCs -------> control (log), owner (dumps), fanout (resync), search (reads), node (streams)
 //
 // Member.Run gives the order of startup, and assemble.go has its steps. The other methods of Member forward to a

@@ -14,12 +14,12 @@ import (
 func (m *Member) Congested() bool { return m.pressureState.Congested() }
 
 // AppendBacklogs appends the current backlogs of this node and of the other members, as far as they can affect a score.
-func (m *Member) AppendBacklogs(dst []cluster.Backlog) []cluster.Backlog {
+func (m *Member) AppendBacklogs(dst []local.Backlog) []local.Backlog {
 	return m.pressure.AppendBacklogs(dst)
 }
 
 // AppendCleared appends the uncommitted doubts of this node and of the other members.
-func (m *Member) AppendCleared(dst []ingest.Cleared) []ingest.Cleared {
+func (m *Member) AppendCleared(dst []stream.Cleared) []stream.Cleared {
 	return m.pressure.AppendCleared(dst)
 }
 
@@ -27,7 +27,7 @@ func (m *Member) AppendCleared(dst []ingest.Cleared) []ingest.Cleared {
 func (m *Member) UncommittedDoubts() *catalog.Uncommitted { return m.pressure.UncommittedDoubts() }
 
 // Delays reports whether a backlog of streams can include the events of one of the workers.
-func (m *Member) Delays(b cluster.Backlog, instances []string) bool {
+func (m *Member) Delays(b local.Backlog, instances []string) bool {
 	return m.pressure.Delays(b, instances)
 }
 

@@ -56,8 +56,8 @@ type Member struct {
 	background *tasks.Background
 	hub        *link.Hub
 	peers      *peers.Directory
-	owner      *owner.Owner
-	fanout     *fanout.Fanout
+	owner      *receive.Owner
+	fanout     *send.Fanout
 	fences     *adoption.Fences
 	snapshots  *snapshots.Store
 	raft       *raftlog.Log
@@ -68,7 +68,7 @@ type Member struct {
 	control    *control.Control
 	search     *search.Search
 	health     *health.Checker
-	node       *cluster.Node
+	node       *local.Node
 }
 
 // New returns a member that does nothing until Run.

@@ -14,7 +14,7 @@ import (
 )
 
 // Node returns the component that runs ingest.
-func (m *Member) Node() *cluster.Node { return m.node }
+func (m *Member) Node() *local.Node { return m.node }
 
 // Search returns the component that serves reads.
 func (m *Member) Search() *search.Search { return m.search }
@@ -23,10 +23,10 @@ func (m *Member) Search() *search.Search { return m.search }
 func (m *Member) Control() *control.Control { return m.control }
 
 // Owner returns the component that holds this node's replicas.
-func (m *Member) Owner() *owner.Owner { return m.owner }
+func (m *Member) Owner() *receive.Owner { return m.owner }
 
 // Fanout returns the component that sends frames to the owners.
-func (m *Member) Fanout() *fanout.Fanout { return m.fanout }
+func (m *Member) Fanout() *send.Fanout { return m.fanout }
 
 // Links returns the statistics of the link to each peer.
 func (m *Member) Links() map[string]link.PeerStats { return m.hub.PeerStats() }

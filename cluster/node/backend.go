@@ -22,17 +22,17 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-var _ router.CompleteCluster = (*backend)(nil)
+var _ server.CompleteCluster = (*backend)(nil)
 
 // backend implements the router's interfaces for a standalone node. Its fields are immutable after
 // construction.
 type backend struct {
-	router.Standalone
-	node *cluster.Node
+	server.Standalone
+	node *local.Node
 	cfg  Config
 
 	meter  nodeload.Meter                // synchronizes itself
-	router atomic.Pointer[router.Router] // nil until the node serves
+	router atomic.Pointer[server.Router] // nil until the node serves
 
 	refusals atomic.Pointer[[]refusal] // of --workers; nil until those have been tried
 }
@@ -40,8 +40,8 @@ type backend struct {
 func (b *backend) View() *catalog.View  { return b.node.View().Catalog }
 func (b *backend) Layout() shard.Layout { return b.node.Layout() }
 func (b *backend) Bigram(g uint32) bool { return b.node.Bigram(g) }
-func (b *backend) NewSearcher() router.Searcher {
-	return router.NewLocalSearcher(b.node.Index().NewReader(), func() uint64 { return b.node.View().Index })
+func (b *backend) NewSearcher() server.Searcher {
+	return server.NewLocalSearcher(b.node.Index().NewReader(), func() uint64 { return b.node.View().Index })
 }
 
 func (b *backend) Register(ctx context.Context, r catalog.Registration) error {
@@ -94,19 +94,19 @@ func (b *backend) DumpSlot(ctx context.Context, g indexer.GroupID, s indexer.Slo
 	return nil
 }
 
-func (b *backend) Ready() (bool, router.Wait) {
+func (b *backend) Ready() (bool, server.Wait) {
 	if n := b.View().NumWorkers(); n < b.cfg.MinWorkers {
-		return false, router.Wait{Reason: router.ReasonInitialWorkers, For: fmt.Sprintf("%d workers to be registered (currently %d)", b.cfg.MinWorkers, n)}
+		return false, server.Wait{Reason: server.ReasonInitialWorkers, For: fmt.Sprintf("%d workers to be registered (currently %d)", b.cfg.MinWorkers, n)}
 	}
-	return true, router.Wait{}
+	return true, server.Wait{}
 }
 
-// Members implements router.Cluster.
-func (b *backend) Members() []router.MemberStatus {
+// Members implements server.Cluster.
+func (b *backend) Members() []server.MemberStatus {
 	v := b.node.View()
-	var out []router.MemberStatus
+	var out []server.MemberStatus
 	for _, m := range v.Members {
-		x := router.MemberStatus{
+		x := server.MemberStatus{
 			Name: m.Name, Address: m.Link, HTTP: m.HTTP, Role: "leader", Phase: string(m.Phase), Alive: true,
 			Boot: m.Boot, Zone: m.Zone, Weight: m.Weight, Version: m.Version, Sources: v.NumAssignments(), MaxRanks: m.MaxRanks,
 		}
@@ -120,8 +120,8 @@ func (b *backend) Members() []router.MemberStatus {
 	return out
 }
 
-// Shards implements router.Cluster.
-func (b *backend) Shards(ctx context.Context) router.ShardsStatus {
+// Shards implements server.Cluster.
+func (b *backend) Shards(ctx context.Context) server.ShardsStatus {
 	v := b.node.View()
 	held := make([]uint64, len(v.Owners))
 	err := b.node.Index().PartitionBlocks(ctx, held)
@@ -135,19 +135,19 @@ func (b *backend) Shards(ctx context.Context) router.ShardsStatus {
 
 // shards lists the owners of each partition. held returns the number of blocks in an owner's replica, or -1
 // if that is unknown.
-func shards(v *state.View, held func(partition int, owner string) int64) router.ShardsStatus {
-	out := router.ShardsStatus{Partitions: make([]router.PartitionStatus, len(v.Owners))}
+func shards(v *state.View, held func(partition int, owner string) int64) server.ShardsStatus {
+	out := server.ShardsStatus{Partitions: make([]server.PartitionStatus, len(v.Owners))}
 	for p, owners := range v.Owners {
 		x := &out.Partitions[p]
 		for _, o := range owners {
-			x.Owners = append(x.Owners, router.OwnerStatus{Name: o.Name, Alive: true, Ready: v.Ready(uint32(p), o.Name), Blocks: held(p, o.Name), Except: o.Except})
+			x.Owners = append(x.Owners, server.OwnerStatus{Name: o.Name, Alive: true, Ready: v.Ready(uint32(p), o.Name), Blocks: held(p, o.Name), Except: o.Except})
 			x.Blocks = max(x.Blocks, uint64(max(0, held(p, o.Name))))
 		}
 	}
 	return out
 }
 
-// Leave implements router.Cluster.
+// Leave implements server.Cluster.
 func (b *backend) Leave(_ context.Context, name string) error {
 	if _, ok := b.node.View().Member(name); !ok {
 		return fmt.Errorf("member %s: %w", name, catalog.ErrNotFound)
@@ -155,19 +155,19 @@ func (b *backend) Leave(_ context.Context, name string) error {
 	return fmt.Errorf("%w: %s is the only member: stop it instead", catalog.ErrConflict, name)
 }
 
-// Remove implements router.Cluster.
+// Remove implements server.Cluster.
 func (b *backend) Remove(ctx context.Context, name string, _ bool) error { return b.Leave(ctx, name) }
 
-// Snapshot implements router.Cluster.
-func (b *backend) Snapshot(context.Context) (router.SnapshotResult, error) {
-	return router.SnapshotResult{}, fmt.Errorf("%w: this node has no data directory; start it with --data", catalog.ErrConflict)
+// Snapshot implements server.Cluster.
+func (b *backend) Snapshot(context.Context) (server.SnapshotResult, error) {
+	return server.SnapshotResult{}, fmt.Errorf("%w: this node has no data directory; start it with --data", catalog.ErrConflict)
 }
 
-// Streams implements router.Cluster.
-func (b *backend) Streams() []router.StreamStatus {
+// Streams implements server.Cluster.
+func (b *backend) Streams() []server.StreamStatus {
 	now := time.Now()
 	sources := b.node.Ingest().Status()
-	out := make([]router.StreamStatus, 0, len(sources))
+	out := make([]server.StreamStatus, 0, len(sources))
 	for _, s := range sources {
 		for i := range s.Ranks {
 			out = append(out, streamStatus(now, s, &s.Ranks[i]))
@@ -176,9 +176,9 @@ func (b *backend) Streams() []router.StreamStatus {
 	return out
 }
 
-func streamStatus(now time.Time, s *ingest.SourceStatus, r *ingest.RankStatus) router.StreamStatus {
-	out := router.StreamStatus{
-		Instance: s.Instance, Rank: r.Rank, Group: uint32(s.Group), State: router.StreamState(r.State.String()), LastError: r.LastError,
+func streamStatus(now time.Time, s *stream.SourceStatus, r *stream.RankStatus) server.StreamStatus {
+	out := server.StreamStatus{
+		Instance: s.Instance, Rank: r.Rank, Group: uint32(s.Group), State: server.StreamState(r.State.String()), LastError: r.LastError,
 		Registered: now.Sub(s.Opened), LastEvent: -1, Life: r.Life, Sequence: -1, Acknowledged: -1, Batches: r.Counters.Batches, Gaps: s.Counters.Gaps, Replays: s.Counters.Replays,
 		Lives: 1 + r.Counters.Lives, Inherited: r.Counters.Inherited, Loose: r.Counters.InheritedLoose, Orphans: r.Translator.Orphans, OrphanBytes: r.Translator.OrphanBytes, OrphansLost: r.Counters.OrphansLost, Held: r.Translator.Held,
 		Degraded: r.Degraded, Refused: r.Translator.Refused, Lag: r.Lag, Warnings: r.Warnings, Notes: r.Notes, Losses: s.Counters.Losses,
@@ -194,7 +194,7 @@ func streamStatus(now time.Time, s *ingest.SourceStatus, r *ingest.RankStatus) r
 		out.LastError = s.LastError
 	}
 	if strings.HasPrefix(s.Endpoint, api.UnindexedEndpoint) { // a stand-in has no socket, which is no fault
-		out.State = router.StreamPending
+		out.State = server.StreamPending
 		out.LastError = ""
 		out.ErrorKind = ""
 	}
@@ -210,14 +210,14 @@ func streamStatus(now time.Time, s *ingest.SourceStatus, r *ingest.RankStatus) r
 	for kind := range r.Counters.Events {
 		for result, n := range r.Counters.Events[kind] {
 			out.Events += n
-			if res := ingest.Result(result); n > 0 && (res == ingest.Rejected || res == ingest.Refused || res == ingest.OtherGroup || res == ingest.WrongBlockSize) {
+			if res := stream.Result(result); n > 0 && (res == stream.Rejected || res == stream.Refused || res == stream.OtherGroup || res == stream.WrongBlockSize) {
 				out.Rejected[res.String()] += n
 			}
 		}
 	}
 	for reason, n := range r.Counters.Skipped {
 		if n > 0 {
-			out.Rejected[engine.SkipReason(reason).String()] += uint64(n)
+			out.Rejected[event.SkipReason(reason).String()] += uint64(n)
 		}
 	}
 	for reason, n := range map[string]uint64{"unplaced_chunk": r.Counters.UnplacedChunks, "partial_chunk": r.Counters.PartialChunks} {
@@ -226,34 +226,34 @@ func streamStatus(now time.Time, s *ingest.SourceStatus, r *ingest.RankStatus) r
 		}
 	}
 	for reason, n := range map[string]uint64{
-		ingest.OtherGroup.String(): r.Counters.OtherGroupBlocks, ingest.WrongBlockSize.String(): r.Counters.WrongSizeBlocks,
-		"uncredited": r.Counters.Uncredited, "expired": r.Counters.Expired, router.RejectedShed: r.Counters.Shed,
+		stream.OtherGroup.String(): r.Counters.OtherGroupBlocks, stream.WrongBlockSize.String(): r.Counters.WrongSizeBlocks,
+		"uncredited": r.Counters.Uncredited, "expired": r.Counters.Expired, server.RejectedShed: r.Counters.Shed,
 	} {
 		if n > 0 {
 			out.RejectedBlocks[reason] = n
 		}
 	}
-	out.BlockSizeMismatches, out.SeenBlockSize = r.Counters.Events[engine.Stored][ingest.WrongBlockSize], r.WrongBlockSize
+	out.BlockSizeMismatches, out.SeenBlockSize = r.Counters.Events[event.Stored][stream.WrongBlockSize], r.WrongBlockSize
 	return out
 }
 
-// Status implements router.Cluster.
-func (b *backend) Status() router.NodeStatus { return b.status(b.node.Index().Stats()) }
+// Status implements server.Cluster.
+func (b *backend) Status() server.NodeStatus { return b.status(b.node.Index().Stats()) }
 
-func (b *backend) status(index indexer.Stats) router.NodeStatus {
-	out := router.NodeStatus{
+func (b *backend) status(index indexer.Stats) server.NodeStatus {
+	out := server.NodeStatus{
 		Node: b.cfg.Name, Version: b.cfg.Version, MinWorkers: b.cfg.MinWorkers, Index: index, Placement: b.cfg.placement(),
-		Events: router.EventCounts{Applied: map[router.EventResult]uint64{}}, Lag: b.node.Ingest().Lag().Histogram,
+		Events: server.EventCounts{Applied: map[server.EventResult]uint64{}}, Lag: b.node.Ingest().Lag().Histogram,
 		CannotLose: cannotLoseOnlyNode, Resident: resources.Resident(), MemoryLimit: resources.MemoryLimit(),
 		CPUs: threads.Configured(), RefusedWorkers: b.refusedWorkers(),
 	}
 	out.Translators, _ = b.node.Ingest().Memory()
-	kinds := map[engine.Kind]string{engine.Stored: "stored", engine.Removed: "removed", engine.Cleared: "cleared"}
+	kinds := map[event.Kind]string{event.Stored: "stored", event.Removed: "removed", event.Cleared: "cleared"}
 	_, c := b.node.Ingest().Totals()
 	for kind, name := range kinds {
 		for result, n := range c.Events[kind] {
 			if n > 0 {
-				out.Events.Applied[router.EventResult{Type: name, Status: ingest.Result(result).String()}] = n
+				out.Events.Applied[server.EventResult{Type: name, Status: stream.Result(result).String()}] = n
 			}
 		}
 	}

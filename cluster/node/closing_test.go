@@ -41,7 +41,7 @@ func TestAccessOfAStartingMember(t *testing.T) {
 		"a later format":              {`{"format":2}`, true, 0, false, "unknown format 2"},
 	} {
 		cfg := Config{Cluster: &ClusterConfig{Data: t.TempDir(), Keys: keys}}
-		cfg.Router.Access.Closure = &router.Closure{}
+		cfg.Router.Access.Closure = &server.Closure{}
 		if c.record != "" {
 			if err := os.WriteFile(filepath.Join(cfg.Cluster.Data, accessFile), []byte(c.record), 0o600); err != nil {
 				t.Fatal(err)

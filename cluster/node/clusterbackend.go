@@ -23,8 +23,8 @@ import (
 )
 
 var (
-	_ router.CompleteCluster = (*clusterBackend)(nil)
-	_ router.SetSearcher     = clusterSearcher{}
+	_ server.CompleteCluster = (*clusterBackend)(nil)
+	_ server.SetSearcher     = clusterSearcher{}
 )
 
 // clusterBackend implements the router's interfaces for a cluster member. The embedded backend serves local
@@ -49,8 +49,8 @@ func newClusterBackend(cfg Config, m *member.Member, dataDir *disk.Folder, g *go
 	return b
 }
 
-// NewSearcher implements router.Cluster.
-func (b *clusterBackend) NewSearcher() router.Searcher {
+// NewSearcher implements server.Cluster.
+func (b *clusterBackend) NewSearcher() server.Searcher {
 	return clusterSearcher{b.m.Search().NewSearcher()}
 }
 
@@ -59,31 +59,31 @@ type clusterSearcher struct{ *search.Searcher }
 // SetsReceiver has the router read sets. See indexer.InheritsSets.
 func (s clusterSearcher) SetsReceiver() any { return s }
 
-// Completeness implements router.Searcher.
-func (s clusterSearcher) Completeness() (router.Completeness, error) {
+// Completeness implements server.Searcher.
+func (s clusterSearcher) Completeness() (server.Completeness, error) {
 	c, err := s.Marks()
 	if err != nil {
-		err = fmt.Errorf("%w: %w", router.ErrUnavailable, err)
+		err = fmt.Errorf("%w: %w", server.ErrUnavailable, err)
 	}
-	out := router.Completeness{Partial: c.Partial, Stale: c.Stale, MapAge: c.MapAge}
+	out := server.Completeness{Partial: c.Partial, Stale: c.Stale, MapAge: c.MapAge}
 	if c.Partial {
 		out.AppendMissing = s.AppendMissing
 	}
 	return out, err
 }
 
-// DumpSlot implements router.Cluster.
+// DumpSlot implements server.Cluster.
 func (b *clusterBackend) DumpSlot(ctx context.Context, g indexer.GroupID, s indexer.Slot, incarnation uint64, visit func(indexer.Stretch) error) error {
 	return b.m.Search().DumpSlot(ctx, g, s, incarnation, visit)
 }
 
-// Ready implements router.Cluster.
-func (b *clusterBackend) Ready() (bool, router.Wait) {
+// Ready implements server.Cluster.
+func (b *clusterBackend) Ready() (bool, server.Wait) {
 	ok, reason, detail := b.m.Ready()
 	if ok {
 		return b.backend.Ready()
 	}
-	wait := router.Wait{Reason: reason, For: detail}
+	wait := server.Wait{Reason: reason, For: detail}
 	if reason == search.NotReadyLease {
 		if q := b.m.Control().Quorum(); q.Lack() != "" {
 			wait.For, wait.Unreachable = q.Lack(), withRaftAddresses(q.Missing)
@@ -92,36 +92,36 @@ func (b *clusterBackend) Ready() (bool, router.Wait) {
 	return false, wait
 }
 
-// Streams implements router.Cluster.
-func (b *clusterBackend) Streams() []router.StreamStatus { return b.streams.all() }
+// Streams implements server.Cluster.
+func (b *clusterBackend) Streams() []server.StreamStatus { return b.streams.all() }
 
-// PauseStream implements router.Cluster.
+// PauseStream implements server.Cluster.
 func (b *clusterBackend) PauseStream(ctx context.Context, instance string, rank uint32) error {
 	return b.streams.control(ctx, instance, rank, true)
 }
 
-// ResumeStream implements router.Cluster.
+// ResumeStream implements server.Cluster.
 func (b *clusterBackend) ResumeStream(ctx context.Context, instance string, rank uint32) error {
 	return b.streams.control(ctx, instance, rank, false)
 }
 
-// Register implements router.Cluster.
+// Register implements server.Cluster.
 func (b *clusterBackend) Register(ctx context.Context, r catalog.Registration) error {
 	return awaitCommit(ctx, b.m.Control().Quorum, func(ctx context.Context) error { return unavailable(b.backend.Register(ctx, r)) })
 }
 
-// Unregister implements router.Cluster.
+// Unregister implements server.Cluster.
 func (b *clusterBackend) Unregister(ctx context.Context, u catalog.Unregistration) error {
 	return awaitCommit(ctx, b.m.Control().Quorum, func(ctx context.Context) error { return unavailable(b.backend.Unregister(ctx, u)) })
 }
 
-// unavailable wraps every error except the catalog's rejections in router.ErrUnavailable. Such errors come
+// unavailable wraps every error except the catalog's rejections in server.ErrUnavailable. Such errors come
 // from a Raft log that has no leader or no quorum.
 func unavailable(err error) error {
 	if err == nil || errors.Is(err, catalog.ErrConflict) || errors.Is(err, catalog.ErrNotFound) || errors.Is(err, catalog.ErrInvalid) || errors.Is(err, catalog.ErrExhausted) {
 		return err
 	}
-	return fmt.Errorf("%w: %w", router.ErrUnavailable, err)
+	return fmt.Errorf("%w: %w", server.ErrUnavailable, err)
 }
 
 // aliveMembers reports, by name, whether this node considers a member able to respond.
@@ -133,9 +133,9 @@ func aliveMembers(members []control.MemberInfo) map[string]bool {
 	return out
 }
 
-// Members implements router.Cluster.
-func (b *clusterBackend) Members() []router.MemberStatus {
-	var out []router.MemberStatus
+// Members implements server.Cluster.
+func (b *clusterBackend) Members() []server.MemberStatus {
+	var out []server.MemberStatus
 	members := b.m.Control().Members()
 	alive, sizes := aliveMembers(members), b.recentSizes()
 	deficits := b.deficits.recent(b.m.Control())
@@ -144,7 +144,7 @@ func (b *clusterBackend) Members() []router.MemberStatus {
 		protocols[p.ServerID] = p.HighestProtocol()
 	}
 	for _, m := range members {
-		x := router.MemberStatus{
+		x := server.MemberStatus{
 			Name: m.Name, Address: m.Link, HTTP: m.HTTP, Role: string(m.Role), Phase: string(m.Phase), Boot: m.Boot,
 			Alive: alive[m.Name], Reason: m.Reason, MaxProtocol: protocols[m.ServerID], MaxRanks: m.MaxRanks,
 			Zone: m.Zone, Machine: m.Machine, Weight: m.Weight, Version: m.Version, Partitions: m.Owned, Sources: m.Sources, Blocks: sizes.Held(m.Name),
@@ -191,8 +191,8 @@ func (b *clusterBackend) recentSizes() *member.Sizes {
 	return b.m.FreshSizes(ctx, balanceAge)
 }
 
-// Shards implements router.Cluster.
-func (b *clusterBackend) Shards(ctx context.Context) router.ShardsStatus {
+// Shards implements server.Cluster.
+func (b *clusterBackend) Shards(ctx context.Context) server.ShardsStatus {
 	ctx, cancel := context.WithTimeout(ctx, sizesTimeout)
 	defer cancel()
 	sizes := b.m.FreshSizes(ctx, sizesAge)
@@ -210,9 +210,9 @@ func (b *clusterBackend) Shards(ctx context.Context) router.ShardsStatus {
 		}
 	}
 	for _, j := range v.Jobs {
-		c := router.ChangeStatus{ID: j.ID}
+		c := server.ChangeStatus{ID: j.ID}
 		for _, m := range j.Moves {
-			c.Moves = append(c.Moves, router.MoveStatus{Partition: m.Partition, To: m.To, Drop: m.Drop, Except: m.Except})
+			c.Moves = append(c.Moves, server.MoveStatus{Partition: m.Partition, To: m.To, Drop: m.Drop, Except: m.Except})
 			if p := &out.Partitions[m.Partition]; m.To != "" && !slices.Contains(p.Receivers, m.To) {
 				p.Receivers = append(p.Receivers, m.To)
 			}
@@ -230,23 +230,23 @@ func (b *clusterBackend) Shards(ctx context.Context) router.ShardsStatus {
 	return out
 }
 
-// Leave implements router.Cluster.
+// Leave implements server.Cluster.
 func (b *clusterBackend) Leave(ctx context.Context, name string) error {
 	return awaitCommit(ctx, b.m.Control().Quorum, func(ctx context.Context) error { return memberError(b.m.Control().BeginLeave(ctx, name)) })
 }
 
-// Remove implements router.Cluster.
+// Remove implements server.Cluster.
 func (b *clusterBackend) Remove(ctx context.Context, name string, force bool) error {
 	return awaitCommit(ctx, b.m.Control().Quorum, func(ctx context.Context) error { return memberError(b.m.Control().Remove(ctx, name, force)) })
 }
 
-// Snapshot implements router.Cluster.
-func (b *clusterBackend) Snapshot(ctx context.Context) (router.SnapshotResult, error) {
+// Snapshot implements server.Cluster.
+func (b *clusterBackend) Snapshot(ctx context.Context) (server.SnapshotResult, error) {
 	r, err := b.m.Snapshot(ctx)
 	if errors.Is(err, member.ErrSaving) || errors.Is(err, member.ErrNoFolder) {
 		err = fmt.Errorf("%w: %w", catalog.ErrConflict, err)
 	}
-	return router.SnapshotResult{Path: r.Path, Bytes: r.Bytes, Slots: r.Slots, Copies: r.Copies, Blocks: r.Blocks, Took: r.Took}, err
+	return server.SnapshotResult{Path: r.Path, Bytes: r.Bytes, Slots: r.Slots, Copies: r.Copies, Blocks: r.Blocks, Took: r.Took}, err
 }
 
 // kindError adds a sentinel that the router recognizes to an error, without changing the error's text.
@@ -264,15 +264,15 @@ func memberError(err error) error {
 	case errors.Is(err, control.ErrAlive), errors.Is(err, control.ErrDead), errors.Is(err, control.ErrMajority), errors.Is(err, state.ErrRefused):
 		return kindError{catalog.ErrConflict, err}
 	}
-	return fmt.Errorf("%w: %w", router.ErrUnavailable, err)
+	return fmt.Errorf("%w: %w", server.ErrUnavailable, err)
 }
 
-// Status implements router.Cluster.
-func (b *clusterBackend) Status() router.NodeStatus {
+// Status implements server.Cluster.
+func (b *clusterBackend) Status() server.NodeStatus {
 	counters := b.readCounters()
 	out := b.backend.status(counters.index)
 	s := b.m.Search().Stats()
-	out.Search = router.SearchStatus{
+	out.Search = server.SearchStatus{
 		Local: s.Local, Calls: s.Calls, Served: s.Served, Hedges: s.Hedges, HedgesWon: s.HedgesWon, Replans: s.Replans, Failed: s.Failed,
 		ServedFailed: s.ServedFailed, Partial: s.Partial, Unreadable: s.Unreadable, Stale: s.Stale, Refused: s.Refused, LeaseFailed: s.LeaseFailed, HedgeDelay: s.HedgeDelay,
 	}
@@ -281,7 +281,7 @@ func (b *clusterBackend) Status() router.NodeStatus {
 		out.Search.Stale = s.Refused
 	}
 	v := b.node.View()
-	c := router.ClusterStatus{
+	c := server.ClusterStatus{
 		ID: v.Cluster.ClusterID, MapIndex: v.Index, LeaseHeld: s.LeaseHeld, MapAge: s.MapAge, Members: len(v.Members), Protocol: b.m.Control().Protocol(),
 		Replicas: min(v.Cluster.Replicas, len(v.Members)), Changes: len(v.Jobs), LogLag: b.m.LogLag(), Grace: b.cfg.Cluster.Grace,
 		Disk: b.diskStatus(), Stalled: b.m.Stalled(),
@@ -325,15 +325,15 @@ func (b *clusterBackend) Status() router.NodeStatus {
 }
 
 // peers merges the fan-out and link counters of each peer.
-func (b *clusterBackend) peers() (out []router.PeerTraffic) {
+func (b *clusterBackend) peers() (out []server.PeerTraffic) {
 	sent := b.m.Fanout().Stats().Peers
 	for name, l := range b.m.Links() {
 		f := sent[name]
-		out = append(out, router.PeerTraffic{
+		out = append(out, server.PeerTraffic{
 			Peer: name, Up: l.Up, BytesOut: l.BytesOut, BytesIn: l.BytesIn, WireOut: l.WireOut, CallsOut: l.CallsOut,
 			Frames: f.Frames, Blocks: f.Blocks, Known: f.Known, Bytes: f.Bytes, FillBytes: f.FillBytes,
 		})
 	}
-	slices.SortFunc(out, func(x, y router.PeerTraffic) int { return cmp.Compare(x.Peer, y.Peer) })
+	slices.SortFunc(out, func(x, y server.PeerTraffic) int { return cmp.Compare(x.Peer, y.Peer) })
 	return out
 }

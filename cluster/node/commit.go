@@ -42,7 +42,7 @@ func awaitCommit(ctx context.Context, quorum func() control.Quorum, do func(cont
 		return err
 	}
 	if lack := quorum().Lack(); lack != "" {
-		return fmt.Errorf("%w: cannot confirm Raft commit: %s; once the cluster recovers, check whether the change was applied before retrying", router.ErrUnavailable, lack)
+		return fmt.Errorf("%w: cannot confirm Raft commit: %s; once the cluster recovers, check whether the change was applied before retrying", server.ErrUnavailable, lack)
 	}
 	return err
 }

@@ -58,7 +58,7 @@ func TestAwaitCommitWithoutQuorum(t *testing.T) {
 				if took := time.Since(start); took > c.within {
 					t.Errorf("it took %v, at most %v", took, c.within)
 				}
-				if c.want == "" && err != nil || c.want != "" && (!errors.Is(err, router.ErrUnavailable) || !strings.Contains(err.Error(), c.want)) {
+				if c.want == "" && err != nil || c.want != "" && (!errors.Is(err, server.ErrUnavailable) || !strings.Contains(err.Error(), c.want)) {
 					t.Errorf("error %v, want %q", err, c.want)
 				}
 			})

@@ -43,8 +43,8 @@ type Config struct {
 	Name       string
 	Version    string
 	Partitions uint32
-	Router     router.Config
-	Ingest     ingest.Config
+	Router     server.Config
+	Ingest     stream.Config
 	ZMQ        zmq.Config
 	Index      IndexConfig
 	// Cluster makes the node a cluster member with a Raft log on disk; nil = standalone.

@@ -9,27 +9,27 @@ import (
 	"github.com/kvcluster/kvcluster/router/server"
 )
 
-// Staleness implements router.Connectivity.
-func (b *clusterBackend) Staleness() (router.Completeness, error) {
+// Staleness implements server.Connectivity.
+func (b *clusterBackend) Staleness() (server.Completeness, error) {
 	held, age := b.m.Search().Lease()
 	if held {
-		return router.Completeness{}, nil
+		return server.Completeness{}, nil
 	}
-	marks := router.Completeness{Stale: true, MapAge: age}
+	marks := server.Completeness{Stale: true, MapAge: age}
 	if b.cfg.Cluster.RefuseStale {
 		return marks, fmt.Errorf("%w: %w: node %s cannot confirm that its shard map is current; it may be %v old",
-			router.ErrUnavailable, search.ErrStale, b.cfg.Name, age.Round(time.Millisecond))
+			server.ErrUnavailable, search.ErrStale, b.cfg.Name, age.Round(time.Millisecond))
 	}
 	return marks, nil
 }
 
-// Isolation implements router.Connectivity.
-func (b *clusterBackend) Isolation() router.Wait {
+// Isolation implements server.Connectivity.
+func (b *clusterBackend) Isolation() server.Wait {
 	reason, detail := b.m.Isolation()
-	return router.Wait{Reason: reason, For: detail}
+	return server.Wait{Reason: reason, For: detail}
 }
 
-// CutLinks implements router.Connectivity.
+// CutLinks implements server.Connectivity.
 func (b *clusterBackend) CutLinks() (out []api.CutLink) {
 	for _, c := range b.m.CutLinks() {
 		out = append(out, api.CutLink(c))

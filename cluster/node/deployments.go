@@ -19,7 +19,7 @@ import (
 const ledgerFile = "deployments"
 
 // startLedger runs keepLedger. Its stop gives up on the last write if the disk hangs.
-func (b *clusterBackend) startLedger(r *router.Router, dir string, logger *slog.Logger) (stop func()) {
+func (b *clusterBackend) startLedger(r *server.Router, dir string, logger *slog.Logger) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})
 	go func() {
@@ -36,7 +36,7 @@ func (b *clusterBackend) startLedger(r *router.Router, dir string, logger *slog.
 }
 
 // keepLedger restores the ledger of Dynamo's deployments, and then stores it and sends it to the other nodes until ctx ends.
-func (b *clusterBackend) keepLedger(ctx context.Context, r *router.Router, dir string, logger *slog.Logger) {
+func (b *clusterBackend) keepLedger(ctx context.Context, r *server.Router, dir string, logger *slog.Logger) {
 	path := filepath.Join(dir, ledgerFile)
 	stored, err := os.ReadFile(path)
 	if err == nil {

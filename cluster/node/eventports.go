@@ -35,8 +35,8 @@ const (
 // also exchange their ports.
 type portFollower struct {
 	cluster   rankEditor
-	streams   func() []router.StreamStatus // of this node
-	allowed   *router.AllowList
+	streams   func() []server.StreamStatus // of this node
+	allowed   *server.AllowList
 	transport http.RoundTripper
 	log       *slog.Logger
 	checks    map[string]*portCheck // by worker
@@ -94,7 +94,7 @@ func (f *portFollower) poll(ctx context.Context) {
 			c = &portCheck{}
 		}
 		f.checks[w.Instance] = c
-		fails := s.State == router.StreamPending || s.State == router.StreamFailed
+		fails := s.State == server.StreamPending || s.State == server.StreamFailed
 		switch {
 		case !fails && c.confirmed == w.Ranks[0].Life:
 			c.delay = 0

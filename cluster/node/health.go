@@ -14,7 +14,7 @@ const damageShownFor = 10 * time.Minute
 // blockingCounters are the parts of the status that wait for lanes and loops.
 type blockingCounters struct {
 	index indexer.Stats
-	peers []router.PeerTraffic
+	peers []server.PeerTraffic
 }
 
 // readCounters returns the previous counters while the node is stalled, so that the status can report the stall.
@@ -27,8 +27,8 @@ func (b *clusterBackend) readCounters() *blockingCounters {
 	return c
 }
 
-func (b *clusterBackend) diskStatus() router.DiskStatus {
-	s := router.DiskStatus{Free: b.disk.FreeSpace(), Full: b.m.DiskFull(), Stalled: b.m.DiskStalled(), Known: true}
+func (b *clusterBackend) diskStatus() server.DiskStatus {
+	s := server.DiskStatus{Free: b.disk.FreeSpace(), Full: b.m.DiskFull(), Stalled: b.m.DiskStalled(), Known: true}
 	s.Low = s.Full || b.disk.LowSpace()
 	if err := b.m.SnapshotFailure(); err != nil {
 		s.SnapshotError = err.Error()

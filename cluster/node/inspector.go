@@ -12,7 +12,7 @@ import (
 // maxInspections limits the responses in memory when a failover connects many streams at once.
 const maxInspections = 8
 
-// inspector implements ingest.Inspector. It sends no API key.
+// inspector implements stream.Inspector. It sends no API key.
 type inspector struct {
 	ctx       context.Context
 	stop      context.CancelFunc
@@ -25,15 +25,15 @@ func newInspector() *inspector {
 	return &inspector{ctx: ctx, stop: stop, turns: make(chan struct{}, maxInspections), transport: &http.Transport{DisableKeepAlives: true}}
 }
 
-func (in *inspector) Inspect(server *url.URL, rank uint32) (ingest.EngineFacts, error) {
+func (in *inspector) Inspect(server *url.URL, rank uint32) (stream.EngineFacts, error) {
 	ctx, cancel := context.WithTimeout(in.ctx, engineapi.DescribeTimeout)
 	defer cancel()
 	select {
 	case in.turns <- struct{}{}:
 		defer func() { <-in.turns }()
 	case <-ctx.Done():
-		return ingest.EngineFacts{}, ctx.Err()
+		return stream.EngineFacts{}, ctx.Err()
 	}
 	facts, err := engineapi.Engine{URL: server, Transport: in.transport}.Inspect(ctx, rank)
-	return ingest.EngineFacts(facts), err
+	return stream.EngineFacts(facts), err
 }

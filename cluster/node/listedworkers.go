@@ -66,7 +66,7 @@ func release(ctx context.Context, cluster rankEditor, r catalog.Registration, ot
 		} else {
 			err = cluster.Register(ctx, r)
 		}
-		if !errors.Is(err, router.ErrUnavailable) || transport.Sleep(ctx, time.Second) != nil {
+		if !errors.Is(err, server.ErrUnavailable) || transport.Sleep(ctx, time.Second) != nil {
 			return err
 		}
 	}
@@ -107,7 +107,7 @@ func registerListed(ctx context.Context, cluster rankEditor, r catalog.Registrat
 			return nil
 		}
 		err := cluster.Register(ctx, r)
-		if ctx.Err() != nil || !errors.Is(err, router.ErrUnavailable) {
+		if ctx.Err() != nil || !errors.Is(err, server.ErrUnavailable) {
 			return err
 		}
 		logger.Warn("workers are not registered yet; trying again", "worker", r.Instance, "rank", r.Rank, "error", err)
@@ -124,7 +124,7 @@ func isRegistered(v *catalog.View, r catalog.Registration) bool {
 	})
 }
 
-// refusedWorkers implements router.NodeStatus.RefusedWorkers. It omits the entries that have been registered since.
+// refusedWorkers implements server.NodeStatus.RefusedWorkers. It omits the entries that have been registered since.
 func (b *backend) refusedWorkers() string {
 	all := b.refusals.Load()
 	if all == nil {

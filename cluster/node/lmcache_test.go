@@ -23,7 +23,7 @@ func lmcacheCall(hashes []uint64, from, to int) (events []encode.Event) {
 	parent := uint64(0)
 	for i := from; i < to; i++ {
 		events = append(events, encode.Event{
-			Kind:      engine.Stored,
+			Kind:      event.Stored,
 			Medium:    "cpu",
 			Group:     -1,
 			Hashes:    hashes[i : i+1],

@@ -10,7 +10,7 @@ type Local struct {
 	handler atomic.Pointer[http.Handler]
 }
 
-// Attach is the node's router.Config.OnHandler.
+// Attach is the node's server.Config.OnHandler.
 func (l *Local) Attach(h http.Handler) { l.handler.Store(&h) }
 
 // ServeHTTP implements http.Handler.

@@ -7,23 +7,23 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// EventsLost implements router.Losses. A standalone node always commits its doubts.
+// EventsLost implements server.Losses. A standalone node always commits its doubts.
 func (b *backend) EventsLost(uint32) api.EventsLost { return api.EventsLost{} }
 
-// EventsLost implements router.Losses.
+// EventsLost implements server.Losses.
 func (b *clusterBackend) EventsLost(group uint32) api.EventsLost {
 	return eventsLost(b.m.AppendCleared(nil), group)
 }
 
 // eventsLost sums the reports of all ingest loops for one index group.
-func eventsLost(all []ingest.Cleared, group uint32) (lost api.EventsLost) {
+func eventsLost(all []stream.Cleared, group uint32) (lost api.EventsLost) {
 	for _, c := range all {
 		if uint32(c.Group) != group {
 			continue
 		}
 		lost.Ranks += c.Ranks
 		for _, instance := range c.Instances {
-			if len(lost.Instances) < ingest.MaxClearedNames && !slices.Contains(lost.Instances, instance) {
+			if len(lost.Instances) < stream.MaxClearedNames && !slices.Contains(lost.Instances, instance) {
 				lost.Instances = append(lost.Instances, instance)
 			}
 		}

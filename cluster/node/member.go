@@ -76,13 +76,13 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	if listen.Address, err = httpAddress(ctx, listen.Address, awaitPlan, start.waitReporter(logger)); err != nil {
 		return err
 	}
-	server, err := router.Listen(ctx, listen, start.waits, logger)
+	srv, err := server.Listen(ctx, listen, start.waits, logger)
 	if err != nil {
 		return err
 	}
-	defer server.Close()
+	defer srv.Close()
 	if cfg.OnMemberPort != nil {
-		cfg.OnMemberPort(server.Address())
+		cfg.OnMemberPort(srv.Address())
 	}
 	idx, faults, err := openIndexEarly(cfg, logger)
 	if err != nil {
@@ -107,7 +107,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	plan.warnIfExposed(logger)
 	self := state.Member{
 		Name: cfg.Name, ServerID: dataDir.Identity().ServerID,
-		Raft: plan.raft.announced(), Link: "tcp://" + plan.link.reached(), HTTP: advertisedHTTP(server.Address(), plan.gossip.announced()),
+		Raft: plan.raft.announced(), Link: "tcp://" + plan.link.reached(), HTTP: advertisedHTTP(srv.Address(), plan.gossip.announced()),
 		Zone: c.Zone, Machine: machineName(c.Machine), Weight: c.Weight, Version: cfg.Version, Boot: newBoot(),
 	}
 	raftNet, err := raftlog.NewWire(raftlog.WireConfig{ServerID: self.ServerID, Bind: plan.raft.bound(), Advertise: plan.raft.reached(), Pool: raftConnections, Timeout: raftTimeout, Logger: logger, Security: c.security()})
@@ -197,7 +197,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		var prompts sampler
 		prompts.attach(&cfg.Router)
 		cfg.Router.UncommittedDoubts = m.UncommittedDoubts
-		heal := ingest.HealDeps{Prompts: prompts.shared(m, cfg.Name), DumpSlot: b.DumpSlot}
+		heal := stream.HealDeps{Prompts: prompts.shared(m, cfg.Name), DumpSlot: b.DumpSlot}
 		defer background(ctx,
 			func(ctx context.Context) { m.Node().Ingest().Heal(ctx, heal) },
 			func(ctx context.Context) { access.Follow(ctx, m.Control(), g) },
@@ -215,12 +215,12 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		}
 		b.refusals.Store(&refusals)
 		cfg.Router.ClusterID = id
-		r := router.New(cfg.Router, b, logger)
+		r := server.New(cfg.Router, b, logger)
 		b.router.Store(r)
 		b.receiveReports(r)
 		defer b.startLedger(r, dataDir.Dir(), logger)()
 		r.RegisterMetrics(metric.Collector(m, g, dataDir, c.Keys), libraryCollector{libraries, m.Node().View})
-		return r.Serve(ctx, server)
+		return r.Serve(ctx, srv)
 	})
 	switch {
 	case withdrawn.Load() && (err == nil || errors.Is(err, control.ErrRemoved)):

@@ -49,7 +49,7 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	inspector := newInspector()
 	defer inspector.stop()
 	cfg.Ingest.Inspector = inspector
-	cfg.Ingest.PoolPort = ingest.MooncakePort
+	cfg.Ingest.PoolPort = stream.MooncakePort
 	cfg.Ingest.PoolDial = new(net.Dialer).DialContext
 	var network transport.Network = sockets
 	if cfg.WrapNetwork != nil {
@@ -63,12 +63,12 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 		return err
 	}
 	defer closing("index", idx.Close)
-	solo, err := cluster.NewSoloLog(state.Member{Name: cfg.Name, ServerID: cfg.Name, Boot: rand.Uint64() | 1, Version: cfg.Version, HTTP: cfg.Router.Address}, cfg.Partitions)
+	solo, err := local.NewSoloLog(state.Member{Name: cfg.Name, ServerID: cfg.Name, Boot: rand.Uint64() | 1, Version: cfg.Version, HTTP: cfg.Router.Address}, cfg.Partitions)
 	if err != nil {
 		return err
 	}
 	solo.ShareViews()
-	n, err := cluster.New(cluster.Config{Name: cfg.Name, Ingest: cfg.Ingest}, cluster.Deps{Log: solo, Index: idx, Network: network, Logger: logflood.Limit(logger)})
+	n, err := local.New(local.Config{Name: cfg.Name, Ingest: cfg.Ingest}, local.Deps{Log: solo, Index: idx, Network: network, Logger: logflood.Limit(logger)})
 	if err != nil {
 		return err
 	}
@@ -95,10 +95,10 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 		func(ctx context.Context) { b.adaptThreads(ctx, logger) },
 		func(ctx context.Context) { b.followPorts(ctx, logger) },
 		func(ctx context.Context) {
-			n.Ingest().Heal(ctx, ingest.HealDeps{Prompts: prompts.local, DumpSlot: b.DumpSlot})
+			n.Ingest().Heal(ctx, stream.HealDeps{Prompts: prompts.local, DumpSlot: b.DumpSlot})
 		},
 	)()
-	r := router.New(cfg.Router, b, logger)
+	r := server.New(cfg.Router, b, logger)
 	b.router.Store(r)
 	r.RegisterMetrics(metric.Collector(n))
 

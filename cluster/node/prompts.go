@@ -18,7 +18,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/server"
 )
 
-// methodPrompts takes []indexer.GroupID and returns []ingest.Prompt, in msgpack.
+// methodPrompts takes []indexer.GroupID and returns []stream.Prompt, in msgpack.
 const methodPrompts = "node.prompts"
 
 const (
@@ -46,7 +46,7 @@ type sampler struct {
 	mu     struct {
 		sync.Mutex                               // guards the fields below
 		until      map[indexer.GroupID]time.Time // when sampling ends, per group
-		recent     []ingest.Prompt               // oldest first
+		recent     []stream.Prompt               // oldest first
 		tokens     int                           // total sampleCost of recent
 		count      uint64                        // number of prompts ever kept
 		cursors    map[string]uint64             // per requesting node, count at its previous take
@@ -55,14 +55,14 @@ type sampler struct {
 	}
 }
 
-func sampleCost(p ingest.Prompt) int { return len(p.Tokens) + sampleOverhead }
+func sampleCost(p stream.Prompt) int { return len(p.Tokens) + sampleOverhead }
 
-func (s *sampler) attach(cfg *router.Config) {
+func (s *sampler) attach(cfg *server.Config) {
 	cfg.OnPrompt = s.offer
 	cfg.WantsPrompts = s.wants
 }
 
-// wants is router.Config.WantsPrompts. It never waits.
+// wants is server.Config.WantsPrompts. It never waits.
 func (s *sampler) wants(group uint32) bool {
 	if !s.armed.Load() {
 		return false
@@ -94,7 +94,7 @@ func (s *sampler) advance(now time.Time) {
 	}
 }
 
-// offer is router.Config.OnPrompt. It never waits.
+// offer is server.Config.OnPrompt. It never waits.
 func (s *sampler) offer(group uint32, tokens []uint32, lora, salt string) {
 	if !s.armed.Load() || len(lora)+len(salt) > maxSampledName || !s.mu.TryLock() {
 		return
@@ -105,7 +105,7 @@ func (s *sampler) offer(group uint32, tokens []uint32, lora, salt string) {
 	if _, wanted := m.until[indexer.GroupID(group)]; !wanted || m.spent >= sampleTokens {
 		return
 	}
-	p := ingest.Prompt{Group: indexer.GroupID(group), Tokens: slices.Clone(tokens[:min(len(tokens), maxPromptTokens)]), Lora: lora, Salt: salt}
+	p := stream.Prompt{Group: indexer.GroupID(group), Tokens: slices.Clone(tokens[:min(len(tokens), maxPromptTokens)]), Lora: lora, Salt: salt}
 	m.recent, m.count = append(m.recent, p), m.count+1
 	m.tokens, m.spent = m.tokens+sampleCost(p), m.spent+sampleCost(p)
 	for len(m.recent) > 1 && m.tokens > sampleTokens {
@@ -116,7 +116,7 @@ func (s *sampler) offer(group uint32, tokens []uint32, lora, salt string) {
 
 // take returns the prompts of the groups that the named node has not had yet, and keeps
 // sampling those groups.
-func (s *sampler) take(node string, groups []indexer.GroupID) (out []ingest.Prompt) {
+func (s *sampler) take(node string, groups []indexer.GroupID) (out []stream.Prompt) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m := &s.mu
@@ -138,13 +138,13 @@ func (s *sampler) take(node string, groups []indexer.GroupID) (out []ingest.Prom
 	return out
 }
 
-// local is ingest.HealDeps.Prompts of a standalone node.
-func (s *sampler) local(_ context.Context, groups []indexer.GroupID) []ingest.Prompt {
+// local is stream.HealDeps.Prompts of a standalone node.
+func (s *sampler) local(_ context.Context, groups []indexer.GroupID) []stream.Prompt {
 	return s.take("", groups)
 }
 
-// shared serves the samples to other nodes and returns ingest.HealDeps.Prompts of a member.
-func (s *sampler) shared(m *member.Member, self string) func(context.Context, []indexer.GroupID) []ingest.Prompt {
+// shared serves the samples to other nodes and returns stream.HealDeps.Prompts of a member.
+func (s *sampler) shared(m *member.Member, self string) func(context.Context, []indexer.GroupID) []stream.Prompt {
 	m.Handle(methodPrompts, func(_ context.Context, peer string, req []byte) ([]byte, error) {
 		var groups []indexer.GroupID
 		if err := msgpack.Unmarshal(req, &groups); err != nil {
@@ -152,11 +152,11 @@ func (s *sampler) shared(m *member.Member, self string) func(context.Context, []
 		}
 		return msgpack.Marshal(s.take(peer, groups))
 	})
-	return func(ctx context.Context, groups []indexer.GroupID) []ingest.Prompt {
+	return func(ctx context.Context, groups []indexer.GroupID) []stream.Prompt {
 		ctx, cancel := context.WithTimeout(ctx, promptsTimeout)
 		defer cancel()
-		var out []ingest.Prompt
-		for _, theirs := range callAll[[]ingest.Prompt](ctx, m, somePeers(m, self, promptPeers), methodPrompts, groups) {
+		var out []stream.Prompt
+		for _, theirs := range callAll[[]stream.Prompt](ctx, m, somePeers(m, self, promptPeers), methodPrompts, groups) {
 			out = append(out, theirs...)
 		}
 		out = append(out, s.local(ctx, groups)...)

@@ -32,8 +32,8 @@ const rigEndpoint = "tcp://engine:5557"
 type engineRig struct {
 	t         *testing.T
 	net       *memory.Network
-	node      *cluster.Node
-	router    *router.Router
+	node      *local.Node
+	router    *server.Router
 	publisher transport.Publisher
 	topic     string
 	next      uint64
@@ -56,10 +56,10 @@ func runEngineRigAs(t *testing.T, first recorded.Step, test func(*engineRig)) {
 		index, err := tree.Open(tree.Config{Lanes: 1, OnFault: func(_ indexer.Header, err error) { t.Error(err) }})
 		must(err)
 		defer index.Close()
-		log, err := cluster.NewSoloLog(state.Member{Name: "n", ServerID: "n", Boot: 1}, 8)
+		log, err := local.NewSoloLog(state.Member{Name: "n", ServerID: "n", Boot: 1}, 8)
 		must(err)
 		r := &engineRig{t: t, net: net}
-		r.node, err = cluster.New(cluster.Config{Name: "n"}, cluster.Deps{Log: log, Index: index, Network: net, Logger: logger})
+		r.node, err = local.New(local.Config{Name: "n"}, local.Deps{Log: log, Index: index, Network: net, Logger: logger})
 		must(err)
 		r.publisher, err = net.NewPublisher(transport.PublisherConfig{Endpoint: rigEndpoint})
 		must(err)
@@ -71,9 +71,9 @@ func runEngineRigAs(t *testing.T, first recorded.Step, test func(*engineRig)) {
 		var prompts sampler
 		b := &backend{node: r.node}
 		defer background(ctx, func(ctx context.Context) {
-			r.node.Ingest().Heal(ctx, ingest.HealDeps{Prompts: prompts.local, DumpSlot: b.DumpSlot})
+			r.node.Ingest().Heal(ctx, stream.HealDeps{Prompts: prompts.local, DumpSlot: b.DumpSlot})
 		})()
-		r.router = router.New(router.Config{OnPrompt: prompts.offer}, b, logger)
+		r.router = server.New(server.Config{OnPrompt: prompts.offer}, b, logger)
 		defer r.router.Close()
 		must(r.node.Register(ctx, catalog.Registration{
 			Instance: "w", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: first.BlockSize, Endpoint: rigEndpoint,

@@ -63,7 +63,7 @@ func Recover(dir string, write bool, logger *slog.Logger) (r Recovery, err error
 	return r, nil
 }
 
-// storedWorkers returns router.Starting.StoredWorkers. It reads the stores at most once, because
+// storedWorkers returns server.Starting.StoredWorkers. It reads the stores at most once, because
 // the log does not change while there is no quorum.
 func storedWorkers(stores raftlog.Stores, logger *slog.Logger) func() *catalog.View {
 	return sync.OnceValue(func() *catalog.View {

@@ -20,7 +20,7 @@ const methodReport = "node.report"
 // the other nodes would consider the router vanished.
 var finalRepeats = []time.Duration{3 * time.Second, 9 * time.Second}
 
-// RelayReport implements router.ReportRelay.
+// RelayReport implements server.ReportRelay.
 func (b *clusterBackend) RelayReport(body []byte, final bool) {
 	if len(b.m.Node().View().Members) < 2 {
 		return
@@ -35,7 +35,7 @@ func (b *clusterBackend) RelayReport(body []byte, final bool) {
 	}
 }
 
-// CutOff implements router.ReportRelay.
+// CutOff implements server.ReportRelay.
 func (b *clusterBackend) CutOff() bool {
 	held, _ := b.m.Search().Lease()
 	self, _ := b.m.Node().View().Member(b.cfg.Name)
@@ -43,7 +43,7 @@ func (b *clusterBackend) CutOff() bool {
 }
 
 // receiveReports passes the reports that other nodes relay to r.
-func (b *clusterBackend) receiveReports(r *router.Router) {
+func (b *clusterBackend) receiveReports(r *server.Router) {
 	b.m.Handle(methodReport, func(_ context.Context, _ string, req []byte) ([]byte, error) {
 		if size, err := s2.DecodedLen(req); err == nil && size > api.MaxReportBody {
 			return nil, fmt.Errorf("a report of %d bytes exceeds the limit of %d", size, api.MaxReportBody)

@@ -28,7 +28,7 @@ type edit func(*encode.Event)
 // blocks stores blocks from..to, counted from 1. The hash of a block is its number.
 func blocks(medium string, from, to int, edits ...edit) encode.Event {
 	ev := encode.Event{
-		Kind: engine.Stored, Medium: medium, HasParent: from > 1, Parent: uint64(from - 1),
+		Kind: event.Stored, Medium: medium, HasParent: from > 1, Parent: uint64(from - 1),
 		Tokens: firstTokens(16 * to)[16*(from-1):], BlockSize: 16,
 	}
 	for h := from; h <= to; h++ {
@@ -42,7 +42,7 @@ func blocks(medium string, from, to int, edits ...edit) encode.Event {
 
 func evict(medium string, from, to int, edits ...edit) encode.Event {
 	ev := blocks(medium, from, to, edits...)
-	ev.Kind = engine.Removed
+	ev.Kind = event.Removed
 	return ev
 }
 
@@ -73,7 +73,7 @@ func sized(size uint32, hashes ...uint64) edit {
 var (
 	salted    = firstKey(encode.Key{Text: "s"})
 	withImage = firstKey(encode.Key{Text: "cat", HasOffset: true, Offset: 4})
-	clearAll  = encode.Event{Kind: engine.Cleared, Group: -1}
+	clearAll  = encode.Event{Kind: event.Cleared, Group: -1}
 )
 
 func ungrouped(ev *encode.Event) { ev.Group = -1 }

@@ -44,7 +44,7 @@ type streamProgress struct{ saved, seen int64 }
 // due reports whether, at its present rate, a stream will have used half of its engine's
 // replay buffer by the next poll. The other half is for the time that a node is down. elapsed is the time since
 // the previous poll.
-func (p *snapshotPacer) due(streams []router.StreamStatus, elapsed time.Duration) (due bool) {
+func (p *snapshotPacer) due(streams []server.StreamStatus, elapsed time.Duration) (due bool) {
 	next := make(map[streamIncarnation]streamProgress, len(streams))
 	for _, s := range streams {
 		if !s.CanReplay || s.Sequence < 0 {
@@ -67,8 +67,8 @@ func (p *snapshotPacer) due(streams []router.StreamStatus, elapsed time.Duration
 
 // withoutDynamo removes the streams of Dynamo's workers. Their buffers hold only 1,024 events, and they supply
 // their whole cache to a node whose snapshot is older.
-func withoutDynamo(v *catalog.View, streams []router.StreamStatus) []router.StreamStatus {
-	return slices.DeleteFunc(streams, func(s router.StreamStatus) bool {
+func withoutDynamo(v *catalog.View, streams []server.StreamStatus) []server.StreamStatus {
+	return slices.DeleteFunc(streams, func(s server.StreamStatus) bool {
 		w, _ := v.Worker(s.Instance)
 		return len(w.Ranks) > 0 && w.Ranks[0].DynamoPublisher != 0
 	})

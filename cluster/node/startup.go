@@ -84,14 +84,14 @@ func (s *startup) waitReporter(logger *slog.Logger) func(string) {
 	}
 }
 
-func (s *startup) waits() router.Starting {
-	out := router.Starting{Node: s.cfg.Name, Version: s.cfg.Version, Since: s.began, Wait: router.Wait{Reason: search.NotReadyJoining, For: "the other nodes to respond"}}
+func (s *startup) waits() server.Starting {
+	out := server.Starting{Node: s.cfg.Name, Version: s.cfg.Version, Since: s.began, Wait: server.Wait{Reason: search.NotReadyJoining, For: "the other nodes to respond"}}
 	if text := s.waitingFor.Load(); text != nil {
 		out.Wait.For = *text
 	}
 	if m := s.member.Load(); m != nil {
 		w := m.Waiting()
-		out.Wait = router.Wait{Reason: w.Reason, For: w.For, Unreachable: withRaftAddresses(w.Missing)}
+		out.Wait = server.Wait{Reason: w.Reason, For: w.For, Unreachable: withRaftAddresses(w.Missing)}
 		if w.Reason == control.WaitingForMajority {
 			out.StoredWorkers = s.stored
 		}

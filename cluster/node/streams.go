@@ -21,17 +21,17 @@ import (
 type streams struct {
 	name string // this node
 	m    *member.Member
-	own  func() []router.StreamStatus // returns the streams that this node ingests
+	own  func() []server.StreamStatus // returns the streams that this node ingests
 	mu   struct {
 		sync.Mutex                       // guards last and at; not held during RPCs
-		last       []router.StreamStatus // cached result of remote
+		last       []server.StreamStatus // cached result of remote
 		at         time.Time             // when last was fetched
 	}
 }
 
 // RPC methods for streams. Requests and responses are msgpack.
 const (
-	methodStreams   = "node.streams"   // nothing -> []router.StreamStatus
+	methodStreams   = "node.streams"   // nothing -> []server.StreamStatus
 	methodPositions = "node.positions" // nothing -> []streamPosition
 	methodControl   = "node.stream"    // streamControl -> nothing
 )
@@ -51,7 +51,7 @@ const (
 	streamsTimeout = time.Second
 )
 
-func newStreams(name string, m *member.Member, own func() []router.StreamStatus) *streams {
+func newStreams(name string, m *member.Member, own func() []server.StreamStatus) *streams {
 	s := &streams{name: name, m: m, own: own}
 	m.Handle(methodStreams, func(context.Context, string, []byte) ([]byte, error) {
 		return encodeStreams(s.local())
@@ -67,7 +67,7 @@ func newStreams(name string, m *member.Member, own func() []router.StreamStatus)
 	return s
 }
 
-func (s *streams) local() []router.StreamStatus {
+func (s *streams) local() []server.StreamStatus {
 	own := s.own()
 	for i := range own {
 		own[i].Reader = s.name
@@ -106,7 +106,7 @@ func (s *streams) control(ctx context.Context, instance string, rank uint32, pau
 
 // all returns the streams of every node. Local ones are never cached: they feed counters, and
 // a slow refresh could replace newer values with older ones.
-func (s *streams) all() []router.StreamStatus {
+func (s *streams) all() []server.StreamStatus {
 	return slices.Concat(s.remote(streamsCacheTTL), s.local())
 }
 
@@ -131,7 +131,7 @@ func (s *streams) degraded() (n int) {
 
 // remote asks the other ingest nodes; the result must not be modified. The ranks of a node
 // that does not respond in time are missing, and are shown as pending.
-func (s *streams) remote(maxAge time.Duration) []router.StreamStatus {
+func (s *streams) remote(maxAge time.Duration) []server.StreamStatus {
 	s.mu.Lock()
 	if time.Since(s.mu.at) < maxAge {
 		defer s.mu.Unlock()
@@ -140,7 +140,7 @@ func (s *streams) remote(maxAge time.Duration) []router.StreamStatus {
 	s.mu.Unlock()
 	ctx, cancel := context.WithTimeout(context.Background(), streamsTimeout)
 	defer cancel()
-	out := slices.Concat(slices.Collect(maps.Values(callAll[[]router.StreamStatus](ctx, s.m, s.ingestPeers(), methodStreams, nil)))...)
+	out := slices.Concat(slices.Collect(maps.Values(callAll[[]server.StreamStatus](ctx, s.m, s.ingestPeers(), methodStreams, nil)))...)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.last, s.mu.at = out, time.Now()
@@ -180,7 +180,7 @@ func (s *streams) ownPositions() (out []streamPosition) {
 }
 
 // positions is like all, but sets only the fields that pace snapshots and is cheap enough to poll.
-func (s *streams) positions(ctx context.Context) []router.StreamStatus {
+func (s *streams) positions(ctx context.Context) []server.StreamStatus {
 	if !s.m.Node().View().Supports(state.Protocol8) {
 		return s.all()
 	}
@@ -190,9 +190,9 @@ func (s *streams) positions(ctx context.Context) []router.StreamStatus {
 	for _, theirs := range callAll[[]streamPosition](ctx, s.m, s.ingestPeers(), methodPositions, nil) {
 		all = append(all, theirs...)
 	}
-	out := make([]router.StreamStatus, len(all))
+	out := make([]server.StreamStatus, len(all))
 	for i, p := range all {
-		out[i] = router.StreamStatus{
+		out[i] = server.StreamStatus{
 			Instance: p.Instance, Rank: p.Rank, Life: p.Life, CanReplay: true,
 			Sequence: int64(min(p.Sequence, math.MaxInt64)), ReplayDepth: p.ReplayDepth,
 		}

@@ -11,11 +11,11 @@ import (
 	"github.com/kvcluster/kvcluster/router/server"
 )
 
-var streamFields = slices.DeleteFunc(reflect.VisibleFields(reflect.TypeFor[router.StreamStatus]()), func(f reflect.StructField) bool { return !f.IsExported() })
+var streamFields = slices.DeleteFunc(reflect.VisibleFields(reflect.TypeFor[server.StreamStatus]()), func(f reflect.StructField) bool { return !f.IsExported() })
 
 // encodeStreams writes msgpack maps without the empty fields, which most are. The encoder's
 // own SetOmitEmpty allocates for every field.
-func encodeStreams(streams []router.StreamStatus) ([]byte, error) {
+func encodeStreams(streams []server.StreamStatus) ([]byte, error) {
 	var out bytes.Buffer
 	out.Grow(256 * len(streams))
 	e := msgpack.NewEncoder(&out)

@@ -10,7 +10,7 @@ import (
 )
 
 func TestEncodeStreamsKeepsEveryField(t *testing.T) {
-	streams := make([]router.StreamStatus, 1+len(streamFields)) // the last one stays empty
+	streams := make([]server.StreamStatus, 1+len(streamFields)) // the last one stays empty
 	for i, f := range streamFields {
 		switch v := reflect.ValueOf(&streams[i]).Elem().FieldByName(f.Name); {
 		case v.CanInt():
@@ -33,7 +33,7 @@ func TestEncodeStreamsKeepsEveryField(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var got []router.StreamStatus
+	var got []server.StreamStatus
 	if err := msgpack.Unmarshal(raw, &got); err != nil || !reflect.DeepEqual(got, streams) {
 		t.Fatalf("decoded %+v, error %v; want %+v", got, err, streams)
 	}

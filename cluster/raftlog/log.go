@@ -207,7 +207,7 @@ func (l *Log) Introduced() (out []state.Member) {
 	return out
 }
 
-// Subscribe implements cluster.Log.
+// Subscribe implements local.Log.
 func (l *Log) Subscribe(fn func(*state.View)) { l.fsm.subscribe(fn) }
 
 // Leader returns the current leader, if this server knows one.

@@ -12,7 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// Propose implements cluster.Log. A follower forwards the command to the leader. Propose returns once this
+// Propose implements local.Log. A follower forwards the command to the leader. Propose returns once this
 // server has applied the entry, so the caller can read its own write.
 func (l *Log) Propose(ctx context.Context, c state.Command) (state.Result, error) {
 	raw, err := c.Encode()

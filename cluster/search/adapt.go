@@ -36,7 +36,7 @@ func (o olderOwner) UnreadableIn(dst []indexer.Slot, index uint64, g indexer.Gro
 }
 
 func (o olderOwner) UnreadableOf(dst *indexer.SlotSet, since, index uint64, g indexer.GroupID, p indexer.PartitionID,
-	wanted indexer.SlotSet, incarnations []*owner.Incarnations) {
+	wanted indexer.SlotSet, incarnations []*receive.Incarnations) {
 	for _, slot := range o.Unreadable(nil, since, index, g, p, eachIncarnation(wanted, incarnations)) {
 		dst.Add(slot)
 	}

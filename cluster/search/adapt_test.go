@@ -11,7 +11,7 @@ import (
 
 // oddUnreadable overrides the method for rows, as a wrapper from before the sets does.
 type oddUnreadable struct {
-	*owner.Owner
+	*receive.Owner
 	Self string // a usual name in a cluster, which must hide nothing that a node relies on
 }
 
@@ -25,12 +25,12 @@ func (oddUnreadable) Unreadable(dst []indexer.Slot, _, _ uint64, _ indexer.Group
 }
 
 func TestAWrapperOfTheOwnerKeepsItsOverride(t *testing.T) {
-	concrete := new(owner.Owner)
+	concrete := new(receive.Owner)
 	if adaptOwner(concrete) != concrete {
 		t.Error("the owner itself is adapted")
 	}
 	var got indexer.SlotSet
-	adaptOwner(oddUnreadable{Owner: concrete}).UnreadableOf(&got, 0, 0, 0, 0, indexer.SlotSet{0b1111, 0b11}, []*owner.Incarnations{{}, {}})
+	adaptOwner(oddUnreadable{Owner: concrete}).UnreadableOf(&got, 0, 0, 0, 0, indexer.SlotSet{0b1111, 0b11}, []*receive.Incarnations{{}, {}})
 	if want := (indexer.SlotSet{0b1010, 0b10}); !slices.Equal(got, want) {
 		t.Errorf("unreadable: %b, want %b", got, want)
 	}

@@ -30,7 +30,7 @@ func (allReadable) UnreadableIn(dst []indexer.Slot, _ uint64, _ indexer.GroupID,
 	return dst
 }
 
-func (allReadable) UnreadableOf(*indexer.SlotSet, uint64, uint64, indexer.GroupID, indexer.PartitionID, indexer.SlotSet, []*owner.Incarnations) {
+func (allReadable) UnreadableOf(*indexer.SlotSet, uint64, uint64, indexer.GroupID, indexer.PartitionID, indexer.SlotSet, []*receive.Incarnations) {
 }
 
 // pair returns searchers on a node that owns everything and on one that owns nothing. RPCs between them
@@ -156,7 +156,7 @@ func (noLinks) End(link.Session)          {}
 
 // withReplicas returns a searcher for the same node that uses a real owner's replica table.
 func (x *Searcher) withReplicas(t testing.TB, p indexer.PartitionID, workers int) *Searcher {
-	o, err := owner.New(owner.Config{
+	o, err := receive.New(receive.Config{
 		Name: "a", Index: x.s.deps.Index, Links: noLinks{}, Broken: func(context.Context, string, indexer.Header) error { return nil },
 	})
 	if err != nil {
@@ -165,7 +165,7 @@ func (x *Searcher) withReplicas(t testing.TB, p indexer.PartitionID, workers int
 	g, _ := x.s.deps.View().Catalog.GroupByID(1)
 	for slot := range uint32(workers) {
 		h, _ := g.Holder(slot)
-		o.OpenLocal(copywire.SlotLife{Group: 1, Slot: indexer.Slot(slot), Life: h.Life}, 1, []indexer.PartitionID{p})
+		o.OpenLocal(wire.SlotLife{Group: 1, Slot: indexer.Slot(slot), Life: h.Life}, 1, []indexer.PartitionID{p})
 	}
 	deps := x.s.deps
 	deps.Owner = o

@@ -1,7 +1,7 @@
 // Package search reads any partition of the distributed index from any node. It selects owners,
 // merges their responses, and reports whether the result is partial or stale.
 //
-// HTTP and prompt hashing belong to package router, the blocks to package indexer, and ownership
+// HTTP and prompt hashing belong to package server, the blocks to package indexer, and ownership
 // decisions to the Raft log. This package imports neither the router nor the replication packages;
 // it reaches them through Deps. ARCHITECTURE.md defines slot, stripe and the other terms, and
 // docs/design/rules.md the cited rules.

@@ -16,9 +16,9 @@ import (
 // slotTable has what reads need of a group's slots, mostly as sets. It is immutable, and successive tables share what
 // has not changed.
 type slotTable struct {
-	incarnations []*owner.Incarnations // by slot/64 and slot%64; 0 = not live
-	stripes      []shard.StripeSet     // by slot: its one stripe, or none if it is not live
-	byStripes    *stripeSlots          // derived from stripes
+	incarnations []*receive.Incarnations // by slot/64 and slot%64; 0 = not live
+	stripes      []shard.StripeSet       // by slot: its one stripe, or none if it is not live
+	byStripes    *stripeSlots            // derived from stripes
 	// catchingUp has the slots that are catching up after reassignment. Every requester leaves those out and marks
 	// them (addCatchingUp), so an owner need not check or send them.
 	catchingUp indexer.SlotSet
@@ -148,11 +148,11 @@ func (last *groupSlots) derive(v *state.View, g *catalog.Group) *slotTable {
 
 // setIncarnation copies the 64 incarnations of a slot first if they are still shared with the previous table. The
 // owner recognizes by their address that they have not changed.
-func (t *slotTable) setIncarnation(slot uint32, incarnation uint64, previous []*owner.Incarnations) {
+func (t *slotTable) setIncarnation(slot uint32, incarnation uint64, previous []*receive.Incarnations) {
 	k := int(slot / 64)
 	switch {
 	case t.incarnations[k] == nil:
-		t.incarnations[k] = new(owner.Incarnations)
+		t.incarnations[k] = new(receive.Incarnations)
 	case k < len(previous) && t.incarnations[k] == previous[k]:
 		t.incarnations[k] = new(*previous[k])
 	}

@@ -34,7 +34,7 @@ func (s *Search) UnreadableSlots() (n int) {
 	return n
 }
 
-func eachIncarnation(slots indexer.SlotSet, incarnations []*owner.Incarnations) iter.Seq2[indexer.Slot, uint64] {
+func eachIncarnation(slots indexer.SlotSet, incarnations []*receive.Incarnations) iter.Seq2[indexer.Slot, uint64] {
 	return func(yield func(indexer.Slot, uint64) bool) {
 		for slot := range slots.All {
 			if !yield(slot, incarnations[slot/64][slot%64]) {
@@ -60,7 +60,7 @@ type partitionChecker interface {
 type setChecker interface {
 	// UnreadableOf is Unreadable for a set of slots.
 	UnreadableOf(dst *indexer.SlotSet, since, index uint64, g indexer.GroupID, p indexer.PartitionID,
-		wanted indexer.SlotSet, incarnations []*owner.Incarnations)
+		wanted indexer.SlotSet, incarnations []*receive.Incarnations)
 }
 
-var _ completeOwner = (*owner.Owner)(nil)
+var _ completeOwner = (*receive.Owner)(nil)

@@ -15,7 +15,7 @@ import (
 // thirdUnreadable is an owner that has lost the ingest node of every third slot.
 type thirdUnreadable struct{ completeOwner }
 
-func (thirdUnreadable) UnreadableOf(dst *indexer.SlotSet, _, _ uint64, _ indexer.GroupID, _ indexer.PartitionID, wanted indexer.SlotSet, _ []*owner.Incarnations) {
+func (thirdUnreadable) UnreadableOf(dst *indexer.SlotSet, _, _ uint64, _ indexer.GroupID, _ indexer.PartitionID, wanted indexer.SlotSet, _ []*receive.Incarnations) {
 	for slot := range wanted.All {
 		if slot%3 == 0 {
 			dst.Add(slot)

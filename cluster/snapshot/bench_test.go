@@ -40,4 +40,4 @@ func BenchmarkSnapshot(b *testing.B) {
 	}
 }
 
-func allEnded(copywire.SlotLife) (bool, func(indexer.PartitionID) bool) { return false, nil }
+func allEnded(wire.SlotLife) (bool, func(indexer.PartitionID) bool) { return false, nil }

@@ -8,7 +8,7 @@
 // has proved that its incarnation continues (rules T2, T3). An old file therefore causes a longer replay or the
 // loss of its content, but never a wrong response.
 //
-// Save writes the dumps that owner.Owner.Save produces. At startup, Load rebuilds them in the index, and
+// Save writes the dumps that receive.Owner.Save produces. At startup, Load rebuilds them in the index, and
 // Loaded.Keep then passes those that are still valid to the owner. The package has no locks or goroutines.
 // Calls for one directory must not overlap.
 //
@@ -39,7 +39,7 @@
 //	         group (32) | slot (32)
 //	         incarnation
 //	         cursor: incarnation (0 = none), epoch, sequence, digest
-//	         dump (copywire.Encoder): partition, applied position, runs and stretches of each replica
+//	         dump (wire.Encoder): partition, applied position, runs and stretches of each replica
 //	         checksum
 //
 //	foot     2 (32) | 0 (32)

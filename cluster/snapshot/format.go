@@ -49,10 +49,10 @@ type Header struct {
 
 // Slot is one record of the file: the replicas of one slot.
 type Slot struct {
-	copywire.SlotLife
-	Cursor copywire.Cursor // valid for all of the replicas; zero if no cursor is
-	Copies int             // number of replicas in Dump
-	Dump   []byte          // in the format of copywire.DecodeCopies
+	wire.SlotLife
+	Cursor wire.Cursor // valid for all of the replicas; zero if no cursor is
+	Copies int         // number of replicas in Dump
+	Dump   []byte      // in the format of wire.DecodeCopies
 }
 
 var le = binary.LittleEndian

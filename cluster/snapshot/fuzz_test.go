@@ -51,7 +51,7 @@ func loadAny(t *testing.T, dump []byte, replicas uint32) {
 	}
 	refused := map[indexer.PartitionID]bool{}
 	x := reference.New(reference.Config{OnFault: func(h indexer.Header, _ error) { refused[h.Partition] = true }})
-	s := Slot{SlotLife: copywire.SlotLife{Group: 1, Slot: 2, Life: 3}, Copies: int(replicas), Dump: dump}
+	s := Slot{SlotLife: wire.SlotLife{Group: 1, Slot: 2, Life: 3}, Copies: int(replicas), Dump: dump}
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, FileName), file(t, header, []Slot{s}), 0o600); err != nil {
 		t.Fatal(err)

@@ -39,9 +39,9 @@ type Loaded struct {
 
 // Kept describes the loaded replicas of one slot.
 type Kept struct {
-	copywire.SlotLife
-	Cursor copywire.Cursor
-	Labels []copywire.Label             // their applied positions
+	wire.SlotLife
+	Cursor wire.Cursor
+	Labels []wire.Label                 // their applied positions
 	Empty  map[indexer.PartitionID]bool // partitions whose replica has no content
 	Blocks uint64                       // in all of them
 }
@@ -107,14 +107,14 @@ func (l *Loaded) read(ctx context.Context, file io.ReadSeeker, want Header, free
 		return err
 	}
 	l.writer = l.index.NewWriter()
-	seen := map[copywire.SlotLife]bool{}
+	seen := map[wire.SlotLife]bool{}
 	fits := true
 	admit := func(bytes int) bool {
 		fits = loadFactor*int64(bytes) <= free()
 		return fits
 	}
 	if err := scan(file, head, admit, func(s Slot) error {
-		at := copywire.SlotLife{Group: s.Group, Slot: s.Slot}
+		at := wire.SlotLife{Group: s.Group, Slot: s.Slot}
 		if seen[at] || s.Life == 0 {
 			return fmt.Errorf("%w: slot %d of group %d comes twice, or has no incarnation", ErrDamaged, s.Slot, s.Group)
 		}
@@ -136,7 +136,7 @@ func (l *Loaded) read(ctx context.Context, file io.ReadSeeker, want Header, free
 
 // slot rebuilds the replicas of one slot in the index.
 func (l *Loaded) slot(s Slot) error {
-	replicas, err := copywire.DecodeCopies(s.Dump)
+	replicas, err := wire.DecodeCopies(s.Dump)
 	if err != nil {
 		return fmt.Errorf("%w: %v: %w", ErrDamaged, s.SlotLife, err)
 	}
@@ -148,13 +148,13 @@ func (l *Loaded) slot(s Slot) error {
 			return fmt.Errorf("%w: partition %d of %v", ErrDamaged, c.Partition, s.SlotLife)
 		}
 		seen[c.Partition] = true
-		k.Labels = append(k.Labels, copywire.Label{Partition: c.Partition, Tenure: c.Tenure, Sequence: c.Sequence})
+		k.Labels = append(k.Labels, wire.Label{Partition: c.Partition, Tenure: c.Tenure, Sequence: c.Sequence})
 		if len(c.Stretches) == 0 {
 			k.Empty[c.Partition] = true
 			continue
 		}
 		h := indexer.Header{Group: s.Group, Partition: c.Partition, Slot: s.Slot, Life: s.Life, Tenure: c.Tenure, Sequence: c.Sequence}
-		if err := copywire.Rebuild(&l.b, h, c.Stretches, rebuildFrameWords, func(_, _ bool, f indexer.Frame) error {
+		if err := wire.Rebuild(&l.b, h, c.Stretches, rebuildFrameWords, func(_, _ bool, f indexer.Frame) error {
 			l.indexErr = l.writer.Write(f)
 			return l.indexErr
 		}); err != nil {
@@ -189,9 +189,9 @@ func (l *Loaded) discard(ctx context.Context) error {
 
 // Fate decides what to keep of a loaded slot. alive reports whether the incarnation is still current, and held
 // whether this node should hold a partition of it.
-type Fate func(copywire.SlotLife) (alive bool, held func(indexer.PartitionID) bool)
+type Fate func(wire.SlotLife) (alive bool, held func(indexer.PartitionID) bool)
 
-// Keep passes the replicas that fate selects to enter (owner.Owner.Keep), which reports whether it accepted the
+// Keep passes the replicas that fate selects to enter (receive.Owner.Keep), which reports whether it accepted the
 // slot. It removes all other loaded content from the index, and returns the number of replicas kept.
 //
 // Call it once, with a fate from a log state in which this process is a member. Incarnations that end later

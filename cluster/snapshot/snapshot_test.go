@@ -66,19 +66,19 @@ func stretches(rng *rand.Rand, n int) (out []indexer.Stretch) {
 func testSlots(seed uint64, slots, blocks int) (out []Slot) {
 	rng := rand.New(rand.NewPCG(seed, 1))
 	for i := range slots {
-		s := Slot{SlotLife: copywire.SlotLife{Group: indexer.GroupID(1 + i%2), Slot: indexer.Slot(10 + i), Life: uint64(100 + i)}}
+		s := Slot{SlotLife: wire.SlotLife{Group: indexer.GroupID(1 + i%2), Slot: indexer.Slot(10 + i), Life: uint64(100 + i)}}
 		if i%3 != 2 {
-			s.Cursor = copywire.Cursor{SlotLife: s.SlotLife, Tenure: uint64(50 + i), Sequence: rng.Uint64N(1000), Digest: rng.Uint64()}
+			s.Cursor = wire.Cursor{SlotLife: s.SlotLife, Tenure: uint64(50 + i), Sequence: rng.Uint64N(1000), Digest: rng.Uint64()}
 		}
 		for p := range header.Partitions {
-			c := copywire.Copy{Partition: indexer.PartitionID(p), Open: true, Tenure: uint64(50 + i), Sequence: rng.Uint64N(1000)}
+			c := wire.Copy{Partition: indexer.PartitionID(p), Open: true, Tenure: uint64(50 + i), Sequence: rng.Uint64N(1000)}
 			switch p % 3 {
 			case 0:
 				c.Stretches = stretches(rng, blocks)
 			case 1:
 				continue
 			}
-			s.Dump = copywire.AppendCopy(s.Dump, c)
+			s.Dump = wire.AppendCopy(s.Dump, c)
 			s.Copies++
 		}
 		out = append(out, s)
@@ -198,7 +198,7 @@ func FuzzRead(f *testing.F) {
 }
 
 // dumpOf formats a replica's content in the index, one line per block.
-func dumpOf(tb testing.TB, x indexer.Index, l copywire.SlotLife, p indexer.PartitionID) string {
+func dumpOf(tb testing.TB, x indexer.Index, l wire.SlotLife, p indexer.PartitionID) string {
 	tb.Helper()
 	var out []string
 	if err := x.Dump(context.Background(), l.Group, p, l.Slot, func(s indexer.Stretch) error {
@@ -220,7 +220,7 @@ func appendBlocks(dst []string, s *indexer.Stretch) []string {
 
 func wanted(tb testing.TB, s Slot, p indexer.PartitionID) string {
 	tb.Helper()
-	replicas, err := copywire.DecodeCopies(s.Dump)
+	replicas, err := wire.DecodeCopies(s.Dump)
 	if err != nil {
 		tb.Fatal(err)
 	}
@@ -270,7 +270,7 @@ func TestLoadAndKeep(t *testing.T) {
 	}
 	// Slot 0 is live and slot 1 has ended. This node does not hold partition 3 of slot 2. The owner refuses slot 3.
 	var kept []Kept
-	n, err := l.Keep(context.Background(), func(at copywire.SlotLife) (bool, func(indexer.PartitionID) bool) {
+	n, err := l.Keep(context.Background(), func(at wire.SlotLife) (bool, func(indexer.PartitionID) bool) {
 		return at != slots[1].SlotLife, func(p indexer.PartitionID) bool { return at != slots[2].SlotLife || p != 3 }
 	}, func(k Kept) bool {
 		if k.SlotLife == slots[3].SlotLife {
@@ -314,7 +314,7 @@ func TestLoadRefuses(t *testing.T) {
 	notDump[1].Dump = bytes.Clone(notDump[1].Dump)
 	copy(notDump[1].Dump[5*word:], "\xff\xff\xff\xff\xff\xff\xff\xff")
 	outside := testSlots(5, 2, 9)
-	outside[1].Dump = copywire.AppendCopy(outside[1].Dump, copywire.Copy{Partition: 8, Open: true})
+	outside[1].Dump = wire.AppendCopy(outside[1].Dump, wire.Copy{Partition: 8, Open: true})
 	miscounted := testSlots(5, 2, 9)
 	miscounted[1].Copies++
 	for what, raw := range map[string][]byte{

@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"encoding/binary"
@@ -110,11 +110,11 @@ func benchBatches(f encode.Format, first, prompts, blocks int, blockSize uint32,
 		return h
 	}
 	for i := range prompts {
-		ev := encode.Event{Kind: engine.Stored, Hashes: prompt(i), BlockSize: blockSize, Medium: "GPU", Group: 0, SpecKind: "full_attention"}
+		ev := encode.Event{Kind: event.Stored, Hashes: prompt(i), BlockSize: blockSize, Medium: "GPU", Group: 0, SpecKind: "full_attention"}
 		for t := range uint32(blocks) * blockSize {
 			ev.Tokens = append(ev.Tokens, (uint32(first+i)*7919+t*31)%150_000)
 		}
-		gone := encode.Event{Kind: engine.Removed, Medium: "GPU", Group: 0, Hashes: prompt((i + prompts - window) % prompts)}
+		gone := encode.Event{Kind: event.Removed, Medium: "GPU", Group: 0, Hashes: prompt((i + prompts - window) % prompts)}
 		out = append(out, encode.Append(nil, f, &encode.Batch{Time: 1757500000, Events: []encode.Event{ev, gone}}))
 	}
 	return out

@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"fmt"
@@ -59,7 +59,7 @@ func (c *inProcessLMCache) serve(tokens []uint32) (hit int, payload []byte) {
 		}
 		c.held[hash] = true
 		events = append(events, encode.Event{
-			Kind:      engine.Stored,
+			Kind:      event.Stored,
 			Medium:    "cpu",
 			Group:     -1,
 			Hashes:    []uint64{hash},

@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"fmt"
@@ -148,7 +148,7 @@ func TestCacheGroupClears(t *testing.T) {
 				w.settle()
 				rank := w.source("w1").Ranks[0]
 				equal(t, "clears", rank.Counters.Clears[sequence.CacheGroups], c.clears)
-				equal(t, "clear events", rank.Counters.Events[engine.Cleared][Applied], 0)
+				equal(t, "clear events", rank.Counters.Events[event.Cleared][Applied], 0)
 				equal(t, "reported as cleared", !rank.LastCleared.IsZero(), c.clears > 0)
 				equal(t, "explained", strings.Contains(rank.LastError, "cache group"), c.clears > 0)
 			})
@@ -183,7 +183,7 @@ func TestBlockSizeMismatch(t *testing.T) {
 		w.want("abcd", 0, "xy", 0)
 		r := w.source("w1").Ranks[0]
 		equal(t, "blocks", r.Counters.WrongSizeBlocks, 6)
-		equal(t, "events", r.Counters.Events[engine.Stored][WrongBlockSize], 2)
+		equal(t, "events", r.Counters.Events[event.Stored][WrongBlockSize], 2)
 		equal(t, "size seen", r.WrongBlockSize, 2)
 		// A larger host block is a chunk: it adds its blocks to the host tier alone.
 		e.publish(batch(store("", "ab"), on("CPU", resized(16, store("", "abcd")))))
@@ -227,7 +227,7 @@ func TestPlaceholders(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
-		hashOnly := encode.Event{Kind: engine.Stored, Hashes: []uint64{hash("a"), hash("q")}, Medium: "CPU", Group: -1}
+		hashOnly := encode.Event{Kind: event.Stored, Hashes: []uint64{hash("a"), hash("q")}, Medium: "CPU", Group: -1}
 		e.publish(batch(store("", "ab"), hashOnly, remove("a", "ab")))
 		w.want("ab", 0)
 		equal(t, "host", w.tier("ab", indexer.Host), 1)
@@ -244,7 +244,7 @@ func TestEvictedOffloadDoesNotReturnWithADeviceRemoval(t *testing.T) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
 		e.publish(batch(store("", "ab")))
-		offload := encode.Event{Kind: engine.Stored, Hashes: []uint64{hash("a"), hash("ab")}, Medium: "CPU", Group: -1}
+		offload := encode.Event{Kind: event.Stored, Hashes: []uint64{hash("a"), hash("ab")}, Medium: "CPU", Group: -1}
 		e.publish(batch(remove("ab"), offload, on("CPU", remove("a")), remove("a")))
 		w.want("ab", 0)
 		equal(t, "host", w.tier("ab", indexer.Host), 0)
@@ -261,9 +261,9 @@ func TestNotLocal(t *testing.T) {
 		e.publish(batch(remote, foreign, odd, store("", "x")))
 		w.want("ab", 0, "cd", 0, "ef", 0, "x", 1)
 		n := w.source("w1").Ranks[0].Counters
-		equal(t, "not local", n.Skipped[engine.SkipNotLocal], 1)
-		equal(t, "foreign", n.Skipped[engine.SkipForeign], 1)
-		equal(t, "medium", n.Skipped[engine.SkipMedium], 1)
+		equal(t, "not local", n.Skipped[event.SkipNotLocal], 1)
+		equal(t, "foreign", n.Skipped[event.SkipForeign], 1)
+		equal(t, "medium", n.Skipped[event.SkipMedium], 1)
 	})
 }
 
@@ -418,7 +418,7 @@ func TestRejectedEvents(t *testing.T) {
 		e.publish(batch(twice, store(letters(20), "u"), self))
 		w.want(letters(21), 21, "xyx", 0)
 		n := w.source("w1").Ranks[0].Counters
-		equal(t, "rejected", n.Events[engine.Stored][Rejected], 2)
+		equal(t, "rejected", n.Events[event.Stored][Rejected], 2)
 		equal(t, "lives", w.renewalRequests, 0)
 	})
 }
@@ -435,9 +435,9 @@ func TestOrphansAreShown(t *testing.T) {
 		equal(t, "w2", w.score("abcd", "w2"), 2)
 		r := w.source("w1").Ranks[0]
 		equal(t, "orphans", r.Translator.Orphans, 2)
-		equal(t, "events", r.Counters.Events[engine.Stored][Orphaned], 1)
+		equal(t, "events", r.Counters.Events[event.Stored][Orphaned], 1)
 		e.publish(batch(remove("zz")))
-		equal(t, "unknown removals", w.source("w1").Ranks[0].Counters.Events[engine.Removed][UnknownBlock], 1)
+		equal(t, "unknown removals", w.source("w1").Ranks[0].Counters.Events[event.Removed][UnknownBlock], 1)
 	})
 }
 

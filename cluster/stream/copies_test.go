@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"fmt"
@@ -43,7 +43,7 @@ func TestStoresBelowHoles(t *testing.T) {
 		e.publish(batch(remove("a", "ab", "abc")))
 		e.publish(batch(store("abc", "d")))
 		w.want("abcd", 0, "d", 0)
-		equal(t, "shown", w.source("w1").Ranks[0].Counters.Events[engine.Stored][Orphaned], 1)
+		equal(t, "shown", w.source("w1").Ranks[0].Counters.Events[event.Stored][Orphaned], 1)
 		e.publish(batch(store("", letters(20))))
 		e.publish(batch(remove("ab")))
 		w.want(letters(20), 1)
@@ -65,7 +65,7 @@ func TestContentOnlyHashes(t *testing.T) {
 		e.publish(batch(below, store("xy", "z")))
 		w.want("abc", 2, "xbc", 1, "xyz", 3)
 		r := w.source("w1").Ranks[0]
-		equal(t, "rejected", r.Counters.Events[engine.Stored][Rejected], 1)
+		equal(t, "rejected", r.Counters.Events[event.Stored][Rejected], 1)
 		if r.Translator.Tainted == 0 {
 			t.Error("no taint is shown")
 		}

@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"cmp"
@@ -85,9 +85,9 @@ type HealDeps struct {
 	DumpSlot func(ctx context.Context, g indexer.GroupID, s indexer.Slot, incarnation uint64, visit func(indexer.Stretch) error) error
 }
 
-// Decoder is the part of engine.Decoder that a loop uses. It need not be safe for concurrent use.
+// Decoder is the part of event.Decoder that a loop uses. It need not be safe for concurrent use.
 type Decoder interface {
-	Decode(payload []byte) (*engine.Batch, error)
+	Decode(payload []byte) (*event.Batch, error)
 	// Announce registers f, which Decode calls for the events of a batch while it is still decoding.
 	Announce(f func(hasParent bool, parent uint64, hashes []uint64))
 	// Rest releases the latest batch. It returns the bytes that large batches have left to the garbage
@@ -109,7 +109,7 @@ type Deps struct {
 	NewWriter func() indexer.Writer
 	// NewTranslator creates the translator of one incarnation; nil = translate.New.
 	NewTranslator func(translate.Config) translate.Interface
-	// NewDecoder creates the decoder of one loop; nil = engine.NewDecoder.
+	// NewDecoder creates the decoder of one loop; nil = event.NewDecoder.
 	NewDecoder func() Decoder
 	// Takeover lets this node continue slots that another ingest node wrote. If it is nil, they start over.
 	Takeover Takeover
@@ -158,7 +158,7 @@ func (d *Deps) applyDefaults() {
 	}
 	if d.NewDecoder == nil {
 		d.NewDecoder = func() Decoder {
-			return engine.NewDecoder(engine.DecoderConfig{KeepSparse: true, MergeRemovals: true})
+			return event.NewDecoder(event.DecoderConfig{KeepSparse: true, MergeRemovals: true})
 		}
 	}
 	if d.Succession == nil {

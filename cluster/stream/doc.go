@@ -1,4 +1,4 @@
-// Package ingest turns the KV cache events that engines publish into frames for the index. It is the only writer
+// Package stream turns the KV cache events that engines publish into frames for the index. It is the only writer
 // of its slots' blocks (invariant I1). It does not index, place or replicate them, and never begins an
 // incarnation on its own: it proposes one through Log, and acts on the view that Manager.Follow receives.
 //
@@ -30,4 +30,4 @@
 // assignment of sources to loops, and is never held while waiting for a loop.
 //
 // DESIGN.md has the state machine's rules, and ARCHITECTURE.md defines slot, frame, chain and the other terms.
-package ingest
+package stream

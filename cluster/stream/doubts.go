@@ -1,11 +1,11 @@
-package ingest
+package stream
 
 import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
-	engine "github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/ingest/write"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -71,16 +71,16 @@ func (sl *slot) justEnded(now time.Time) bool {
 
 // unknownIn reports whether the decoder has skipped events that may have changed any block. An engine's store to an
 // unknown medium is only an unusable store.
-func (sl *slot) unknownIn(skipped engine.SkipCounts) bool {
-	return skipped[engine.SkipUnknownTag] > 0 || sl.Dumps && skipped[engine.SkipMedium] > 0
+func (sl *slot) unknownIn(skipped event.SkipCounts) bool {
+	return skipped[event.SkipUnknownTag] > 0 || sl.Dumps && skipped[event.SkipMedium] > 0
 }
 
 // doubtSkipped raises the doubts that follow from the events that the decoder has skipped in a batch or a dump.
-func (sl *slot) doubtSkipped(skipped engine.SkipCounts) {
+func (sl *slot) doubtSkipped(skipped event.SkipCounts) {
 	if sl.unknownIn(skipped) {
 		sl.Doubts.Raise(catalog.DoubtUnknownEvents, indexer.AllTiers.Mask())
 	}
-	if sl.Reg.DynamoPublisher != 0 && skipped[engine.SkipIgnored] > 0 { // those of a Mamba group
+	if sl.Reg.DynamoPublisher != 0 && skipped[event.SkipIgnored] > 0 { // those of a Mamba group
 		sl.Doubts.Set(catalog.DoubtUntrackedGroup, true)
 	}
 }

@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"bytes"
@@ -163,7 +163,7 @@ func TestCausesOfDoubt(t *testing.T) {
 		return ev
 	}
 	hashOnly := func(paths ...string) encode.Event {
-		return encode.Event{Kind: engine.Stored, Medium: "CPU", Group: -1, Hashes: remove(paths...).Hashes}
+		return encode.Event{Kind: event.Stored, Medium: "CPU", Group: -1, Hashes: remove(paths...).Hashes}
 	}
 	window := of(0, "sliding_window", store("", "ab"))
 	window.SlidingWindow = 2 * testBlock
@@ -315,7 +315,7 @@ func TestTierWithoutRemovalsIsInDoubt(t *testing.T) {
 		w.m.LimitCaches(w.t.Context(), 2*conversationBlocks, nil)
 		x.move(func() {})
 		w.wantDoubts("expired", catalog.DoubtNoRemovals|catalog.DoubtExpired)
-		e.publishEvent(encode.Event{Kind: engine.Removed, Medium: "cpu", Group: -1, Hashes: []uint64{2}})
+		e.publishEvent(encode.Event{Kind: event.Removed, Medium: "cpu", Group: -1, Hashes: []uint64{2}})
 		w.wantDoubts("after a removal", catalog.DoubtExpired)
 		e.restart(0)
 		e.publishEvent(cleared())

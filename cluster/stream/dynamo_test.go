@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"bytes"
@@ -93,7 +93,7 @@ func (d *dynamoWorker) refuse(err error) {
 // cached returns a store of the blocks [from, to) of a numbered prompt.
 func cached(tier indexer.Tier, prompt, from, to int) mockdynamo.Event {
 	name := func(i int) uint64 { return uint64(prompt<<32+i+1) * 0x9e3779b97f4a7c15 }
-	ev := mockdynamo.Event{Kind: engine.Stored, Tier: tier, HasParent: from > 0, Parent: name(from - 1)}
+	ev := mockdynamo.Event{Kind: event.Stored, Tier: tier, HasParent: from > 0, Parent: name(from - 1)}
 	for i := from; i < to; i++ {
 		ev.Hashes, ev.Locals = append(ev.Hashes, name(i)), append(ev.Locals, ^name(i))
 	}
@@ -101,7 +101,7 @@ func cached(tier indexer.Tier, prompt, from, to int) mockdynamo.Event {
 }
 
 func evicted(tier indexer.Tier, prompt, from, to int) mockdynamo.Event {
-	return mockdynamo.Event{Kind: engine.Removed, Tier: tier, Hashes: cached(tier, prompt, from, to).Hashes}
+	return mockdynamo.Event{Kind: event.Removed, Tier: tier, Hashes: cached(tier, prompt, from, to).Hashes}
 }
 
 func (d *dynamoWorker) registered() catalog.Rank {

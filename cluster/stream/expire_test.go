@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"slices"
@@ -21,7 +21,7 @@ func (w *world) chunkedEngine() *chunkedEngine {
 	e := &chunkedEngine{w.engine("e1", true), inProcessLMCache{algorithm: enginehash.ChunkBuiltin, held: map[uint64]bool{}}}
 	w.registerAs(catalog.Registration{Instance: "w1", Endpoint: e.endpoint, ReplayEndpoint: e.replay, BlockSize: lmcacheBlock})
 	w.settle()
-	e.publishEvent(encode.Event{Kind: engine.Stored, Medium: "GPU", Hashes: []uint64{1}, Tokens: []uint32{1, 2, 3, 4}, BlockSize: lmcacheBlock})
+	e.publishEvent(encode.Event{Kind: event.Stored, Medium: "GPU", Hashes: []uint64{1}, Tokens: []uint32{1, 2, 3, 4}, BlockSize: lmcacheBlock})
 	return e
 }
 
@@ -82,7 +82,7 @@ func TestChunksWithRemovalsAreAllKept(t *testing.T) {
 	const many = 1<<17/conversationBlocks + 10
 	runWith(t, nil, func(w *world) {
 		e := w.chunkedEngine()
-		e.publishEvent(encode.Event{Kind: engine.Removed, Medium: "cpu", Group: -1, Hashes: []uint64{2}})
+		e.publishEvent(encode.Event{Kind: event.Removed, Medium: "cpu", Group: -1, Hashes: []uint64{2}})
 		e.converse(w, 0, many)
 		if got, want := w.hostTokens("w1", conversation(0)), len(conversation(0)); got != want {
 			t.Errorf("the oldest conversation has %d tokens, want %d", got, want)

@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"time"
@@ -118,7 +118,7 @@ func (r *replay) admitFetched(now time.Time) bool {
 			if err != nil { // unexpected: it was decoded before
 				return false
 			}
-			b.Skipped = engine.SkipCounts{} // counted already
+			b.Skipped = event.SkipCounts{} // counted already
 			d.cache.Add(b)
 			d.Batch = wire.Batch{Seq: in.Seq, Digest: in.Digest}
 		}

@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"bytes"
@@ -35,7 +35,7 @@ func TestMalformedMessages(t *testing.T) {
 
 // countingDecoder sums the bytes that Rest releases.
 type countingDecoder struct {
-	*engine.Decoder
+	*event.Decoder
 	released *atomic.Int64
 }
 
@@ -49,7 +49,7 @@ func (d countingDecoder) Rest() int {
 func TestHugeBatchIsNotKept(t *testing.T) {
 	var released atomic.Int64
 	mine := func(_ *Config, deps *Deps) {
-		deps.NewDecoder = func() Decoder { return countingDecoder{engine.NewDecoder(engine.DecoderConfig{}), &released} }
+		deps.NewDecoder = func() Decoder { return countingDecoder{event.NewDecoder(event.DecoderConfig{}), &released} }
 	}
 	run(t, []option{mine}, func(w *world) {
 		e := w.engine("e1", false)
@@ -155,7 +155,7 @@ func TestUnreadableEvents(t *testing.T) {
 				w.settle()
 				w.want("xy", 2)
 				n := w.source("w1").Ranks[0].Counters
-				equal(t, "skipped", n.Skipped[engine.SkipMalformed]+n.Skipped[engine.SkipUnknownTag], 1)
+				equal(t, "skipped", n.Skipped[event.SkipMalformed]+n.Skipped[event.SkipUnknownTag], 1)
 				equal(t, "lost removals", n.LostRemoval, uint64(b2i(c.lost)))
 			})
 		})

@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"context"
@@ -86,7 +86,7 @@ func vllmStore(path, seed, salt string) encode.Event {
 }
 
 func vllmRemove(medium, path string) encode.Event {
-	return encode.Event{Kind: engine.Removed, Medium: medium, Group: -1, Hashes: []uint64{pickled(path, "0", "")}}
+	return encode.Event{Kind: event.Removed, Medium: medium, Group: -1, Hashes: []uint64{pickled(path, "0", "")}}
 }
 
 func TestHealFromQueriedTokens(t *testing.T) {
@@ -258,7 +258,7 @@ func TestUnhealedNamesTheCause(t *testing.T) {
 
 func TestPoolIsCreditedFromHashes(t *testing.T) {
 	pooled := func(h uint64) encode.Event {
-		return encode.Event{Kind: engine.Stored, Medium: "cpu", Group: -1, Hashes: []uint64{h}}
+		return encode.Event{Kind: event.Stored, Medium: "cpu", Group: -1, Hashes: []uint64{h}}
 	}
 	runHealing(t, nil, func(w *world, query func(Prompt)) {
 		master, worker := w.engine("master", false), w.engine("e2", false)
@@ -376,7 +376,7 @@ func TestPoolTakesTheSeedOfItsEngines(t *testing.T) {
 		w.register("w2", worker)
 		worker.publish(batch(vllmRoot("xy", "42")))
 		for _, h := range vllmRoot("abc", "42").Hashes {
-			master.publish(batch(encode.Event{Kind: engine.Stored, Medium: "cpu", Group: -1, Hashes: []uint64{h}}))
+			master.publish(batch(encode.Event{Kind: event.Stored, Medium: "cpu", Group: -1, Hashes: []uint64{h}}))
 		}
 		w.settle()
 		query(Prompt{Tokens: tokens("abc")})

@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"bytes"
@@ -31,7 +31,7 @@ func TestTextBeforeAnImageCounts(t *testing.T) {
 		w.want("abx", 3, "abIc", 2, "abc", 2)
 
 		r := w.source("w1").Ranks[0]
-		equal(t, "skipped events", r.Counters.Skipped, [engine.NumSkipReasons]uint64{})
+		equal(t, "skipped events", r.Counters.Skipped, [event.NumSkipReasons]uint64{})
 		equal(t, "orphaned blocks", r.Counters.Orphaned, 0)
 		equal(t, "warnings", len(r.Warnings), 0)
 

@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"slices"
@@ -202,7 +202,7 @@ func (r *replay) beginLoad(now time.Time) {
 	st.src.n.ReplayedBatches++
 	sl.countBatch(d.cache.Skipped, now)
 	sl.report.LastEvent = now
-	sl.N.Events[engine.Cleared][Applied]++
+	sl.N.Events[event.Cleared][Applied]++
 	sl.N.Shed += d.cache.Omitted
 	sl.BeginLoad(d.Seq)
 	sl.Lacks = d.cache.Omitted > 0 || d.restricted

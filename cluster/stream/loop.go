@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"log/slog"
@@ -63,7 +63,7 @@ type loop struct {
 	flush       func()
 	flushPosted bool               // flushBatch has been posted and has not run yet
 	trimmed     time.Time          // when loop 0 last trimmed the translators' memory
-	scratch     interpret.Scratch  // buffers for translating events
+	scratch     ingest.Scratch     // buffers for translating events
 	healing     heal.Loop          // shared by its slots
 	decoding    *slot              // slot of the payload that is being decoded; nil = unknown
 	prefetched  int                // blocks of that payload that the slot's translator has prefetched
@@ -152,7 +152,7 @@ func (l *loop) kindOf(s catalog.Source) wire.Kind {
 // decode decodes a batch for slot sl, which is nil if only the payload can identify the slot. Meanwhile the
 // slot's translator prefetches the table entries for the events' hashes. Decoding the tokens takes long enough
 // to hide that memory latency.
-func (s *source) decode(in wire.Batch, sl *slot) (*engine.Batch, error) {
+func (s *source) decode(in wire.Batch, sl *slot) (*event.Batch, error) {
 	l := s.loop
 	l.decoding = sl
 	l.prefetched = 0

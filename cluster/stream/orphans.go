@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"

@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"cmp"
@@ -8,7 +8,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
-	engine "github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/ingest/pool"
 	"github.com/kvcluster/kvcluster/indexer/ingest/write"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -122,30 +122,30 @@ func fleetOf(view *catalog.View, own catalog.Registration) pool.Fleet {
 }
 
 // isPooled reports whether a batch is a Mooncake master's, although its worker is not registered as a pool.
-func isPooled(b *engine.Batch) bool {
-	return slices.ContainsFunc(b.Objects, func(o engine.Object) bool { return b.Events[o.Event].Backend != "" })
+func isPooled(b *event.Batch) bool {
+	return slices.ContainsFunc(b.Objects, func(o event.Object) bool { return b.Events[o.Event].Backend != "" })
 }
 
 // withoutWritten omits the stores with which an engine announces its writes to a pool. No removal ever follows them,
 // and routers credit the pool's own score.
-func (sl *slot) withoutWritten(b *engine.Batch) []engine.Event {
+func (sl *slot) withoutWritten(b *event.Batch) []event.Event {
 	if len(b.Objects) == 0 {
 		return b.Events
 	}
-	var own []engine.Event
+	var own []event.Event
 	from := 0
 	for _, o := range b.Objects {
 		if o.Written {
 			own = append(own, b.Events[from:o.Event]...)
 			from = o.Event + 1
-			sl.N.Skipped[engine.SkipNotLocal]++
+			sl.N.Skipped[event.SkipNotLocal]++
 		}
 	}
 	return append(own, b.Events[from:]...)
 }
 
 // applyToPool applies the events of a pool's batch. Those that are no pooled objects take the path of an engine's.
-func (sl *slot) applyToPool(b *engine.Batch, now time.Time) {
+func (sl *slot) applyToPool(b *event.Batch, now time.Time) {
 	objects := b.Objects
 	from := 0 // the first event that has not been applied
 	interpret := func(to int) {
@@ -156,24 +156,24 @@ func (sl *slot) applyToPool(b *engine.Batch, now time.Time) {
 	}
 	for i := range b.Events {
 		ev := &b.Events[i]
-		o := engine.Object{Hashed: true}
+		o := event.Object{Hashed: true}
 		if len(objects) > 0 && objects[0].Event == i {
 			o = objects[0]
 			objects = objects[1:]
 		}
 		switch {
-		case ev.Kind == engine.Cleared && o.Tenant != "" && ev.Tier == indexer.AllTiers:
+		case ev.Kind == event.Cleared && o.Tenant != "" && ev.Tier == indexer.AllTiers:
 			interpret(i)
 			if !sl.clearTenant(o.Tenant) {
 				from++
-				sl.N.Events[engine.Cleared][Applied]++
+				sl.N.Events[event.Cleared][Applied]++
 			}
 			interpret(i + 1)
-		case ev.Kind == engine.Cleared:
+		case ev.Kind == event.Cleared:
 			interpret(i + 1)
 			sl.clearPool(ev.Tier)
 		case !sl.src.mooncake && ev.Backend == "":
-		case ev.Kind == engine.Stored && !ev.Placeholder: // it has tokens, so it needs no healing
+		case ev.Kind == event.Stored && !ev.Placeholder: // it has tokens, so it needs no healing
 			interpret(i + 1)
 			sl.applyObject(ev, &o, now)
 		default:
@@ -203,7 +203,7 @@ func (sl *slot) clearTenant(tenant string) bool {
 }
 
 // applyObject applies the store or removal of an object. Its key names the block, or else the event's own hashes do.
-func (sl *slot) applyObject(ev *engine.Event, o *engine.Object, now time.Time) Result {
+func (sl *slot) applyObject(ev *event.Event, o *event.Object, now time.Time) Result {
 	inv := sl.pool.inv
 	object := inv.Identify(o.Tenant, o.Key)
 	bare := object.Verdict == pool.Unknown || object.Bare()
@@ -214,7 +214,7 @@ func (sl *slot) applyObject(ev *engine.Event, o *engine.Object, now time.Time) R
 		}
 	case object.Verdict != pool.Unknown:
 		sl.changeObject(ev, object, now)
-	case ev.Kind == engine.Stored:
+	case ev.Kind == event.Stored:
 		inv.NoteUnknown(o.Key, 1, now)
 		return Rejected
 	default:
@@ -224,15 +224,15 @@ func (sl *slot) applyObject(ev *engine.Event, o *engine.Object, now time.Time) R
 	return Applied
 }
 
-func (sl *slot) changeObject(ev *engine.Event, o pool.Object, now time.Time) {
+func (sl *slot) changeObject(ev *event.Event, o pool.Object, now time.Time) {
 	inv := sl.pool.inv
 	switch {
-	case o.Verdict == pool.Known && ev.Kind == engine.Removed:
+	case o.Verdict == pool.Known && ev.Kind == event.Removed:
 		// While the choice changes, a block may still be claimed because of a name that no longer fits.
 		if c := inv.Remove(o, ev.Tier); o.Fits() || c.After != c.Before || inv.Changed() && !sl.awaitsList() {
 			sl.heal.SyncPooled(o.Hash, c.After, sl.removedTiers(c, ev.Tier), now)
 		}
-	case ev.Kind == engine.Stored:
+	case ev.Kind == event.Stored:
 		c, ok := inv.Store(o, ev.Tier)
 		if !ok || c.Displaced {
 			inv.NoteRefused(now)

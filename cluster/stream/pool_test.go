@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"context"
@@ -423,7 +423,7 @@ func TestEngineIsNotCreditedWithPooledBlocks(t *testing.T) {
 			equal(t, what+": host", w.tier("a", indexer.Host), c.want)
 			w.wait(5 * time.Second)
 			w.wantWarning("")
-			equal(t, what+": skipped", w.rank("w1", 0).Counters.Skipped[engine.SkipNotLocal], uint64(1-c.want))
+			equal(t, what+": skipped", w.rank("w1", 0).Counters.Skipped[event.SkipNotLocal], uint64(1-c.want))
 		})
 	}
 }

@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"fmt"
@@ -90,7 +90,7 @@ func (w *claimWriter) claims() map[blockClaim]int {
 func compareMerging(t *testing.T, blockSize uint32, stride int, payloads [][]byte) {
 	mergedIndex, plainIndex := newClaimWriter(), newClaimWriter()
 	merged, plain := benchStream(t, mergedIndex, blockSize), benchStream(t, plainIndex, blockSize)
-	plain.src.kind.(*wire.Engines).Decoder = engine.NewDecoder(engine.DecoderConfig{KeepSparse: true})
+	plain.src.kind.(*wire.Engines).Decoder = event.NewDecoder(event.DecoderConfig{KeepSparse: true})
 	for seq, payload := range payloads {
 		merged.receive(uint64(seq), payload)
 		plain.receive(uint64(seq), payload)
@@ -150,7 +150,7 @@ func TestMergedRemovalsOfRandomStreams(t *testing.T) {
 						events = append(events, ev)
 					}
 				case n == 4: // an offload that names only hashes
-					events = append(events, encode.Event{Kind: engine.Stored, Medium: "CPU", Group: -1, Hashes: hashes("", path)})
+					events = append(events, encode.Event{Kind: event.Stored, Medium: "CPU", Group: -1, Hashes: hashes("", path)})
 				case n == 5 && seed%2 == 0: // a chunk
 					chunk := on("CPU", store("", "ab"))
 					chunk.Hashes = chunk.Hashes[1:]
@@ -202,7 +202,7 @@ func TestWorkOfEvictionsDoesNotGrowWithTheirEvents(t *testing.T) {
 			for range batches {
 				subscriber{st.src}.OnMessage(worker.publish())
 			}
-			counted := sl.N.Events[engine.Stored][Applied] + sl.N.Events[engine.Removed][Applied]
+			counted := sl.N.Events[event.Stored][Applied] + sl.N.Events[event.Removed][Applied]
 			if counted != worker.sent || sl.N.Dropped < 3*capacity {
 				t.Errorf("%d of %d events were applied, and dropped %d blocks", counted, worker.sent, sl.N.Dropped)
 			}

@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"fmt"
@@ -255,7 +255,7 @@ func TestMooncake(t *testing.T) {
 		w.register("w1", e)
 		w.settle()
 		e.publish(encode.Append(nil, encode.Mooncake, &encode.Batch{Time: 1757500000.25, Events: []encode.Event{
-			{Kind: engine.Stored, Hashes: []uint64{255}, Medium: "cpu", Group: -1},
+			{Kind: event.Stored, Hashes: []uint64{255}, Medium: "cpu", Group: -1},
 		}}))
 		w.settle()
 		s := w.source("w1")

@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"fmt"
@@ -27,7 +27,7 @@ type slot struct {
 	rank   uint32  // constant
 	stream *stream // that feeds the slot; nil until its engine has pushed something
 	write.Slot
-	events    interpret.Slot
+	events    ingest.Slot
 	heal      heal.Slot
 	pool      *poolState         // nil unless the publisher is a Mooncake master
 	adoption  adoption           // reset at every phase change
@@ -56,7 +56,7 @@ type incarnation struct {
 func newSlot(s *source, rank uint32) *slot {
 	sl := &slot{src: s, rank: rank, queue: s.loop.newBacklog()}
 	sl.Slot = write.Slot{Out: &s.loop.out, Source: &s.spec, Epoch: s.epoch, Dumps: s.kind.Dumps()}
-	sl.events = interpret.Slot{Slot: &sl.Slot, Heal: &sl.heal, Scratch: &s.loop.scratch}
+	sl.events = ingest.Slot{Slot: &sl.Slot, Heal: &sl.heal, Scratch: &s.loop.scratch}
 	sl.report = diagnose.Rank{Slot: &sl.Slot, Events: &sl.events}
 	sl.setIncarnation(catalog.Rank{}, false)
 	i, _ := s.position(rank)
@@ -135,7 +135,7 @@ func (sl *slot) drain() {
 
 // deliver applies a batch, or queues it until the slot has an incarnation. A full queue drops the older
 // batches. That is safe because a new incarnation is empty and can begin at any batch.
-func (sl *slot) deliver(in wire.Batch, b *engine.Batch) {
+func (sl *slot) deliver(in wire.Batch, b *event.Batch) {
 	if sl.Phase.Writes() {
 		sl.apply(in.Seq, b)
 		return
@@ -181,7 +181,7 @@ func (sl *slot) fail(format string, args ...any) {
 }
 
 // apply interprets, translates and writes one batch.
-func (sl *slot) apply(seq uint64, b *engine.Batch) {
+func (sl *slot) apply(seq uint64, b *event.Batch) {
 	l := sl.src.loop
 	now := l.tl.Now()
 	if sl.Facts.Unused { // the first batch shows whether earlier ones were missed
@@ -207,7 +207,7 @@ func (sl *slot) apply(seq uint64, b *engine.Batch) {
 			}
 		}
 	}
-	if b.Skipped != (engine.SkipCounts{}) { // after the events, because a skipped one may have followed a clear
+	if b.Skipped != (event.SkipCounts{}) { // after the events, because a skipped one may have followed a clear
 		sl.doubtSkipped(b.Skipped)
 	}
 	if b.LostRemovals > 0 {
@@ -218,7 +218,7 @@ func (sl *slot) apply(seq uint64, b *engine.Batch) {
 	sl.hastenDoubts()
 }
 
-func (sl *slot) applyEvents(b *engine.Batch, now time.Time) {
+func (sl *slot) applyEvents(b *event.Batch, now time.Time) {
 	if sl.pool == nil && !isPooled(b) {
 		sl.Begin()
 		sl.announce(sl.events.Apply(sl.withoutWritten(b), now), now)
@@ -240,7 +240,7 @@ func (sl *slot) applyEvents(b *engine.Batch, now time.Time) {
 	}
 }
 
-func (sl *slot) countBatch(skipped engine.SkipCounts, now time.Time) {
+func (sl *slot) countBatch(skipped event.SkipCounts, now time.Time) {
 	sl.report.LastBatch = now
 	sl.N.Batches++
 	for i, n := range skipped {
@@ -252,7 +252,7 @@ func (sl *slot) countBatch(skipped engine.SkipCounts, now time.Time) {
 }
 
 // announce passes the findings of a batch to the catalog, the status and the log.
-func (sl *slot) announce(f *interpret.Findings, now time.Time) {
+func (sl *slot) announce(f *ingest.Findings, now time.Time) {
 	s := sl.src
 	l := s.loop
 	if f.Bigram {
@@ -281,7 +281,7 @@ func (sl *slot) announce(f *interpret.Findings, now time.Time) {
 
 // lagFrom returns the start of a batch's lag: its timestamp without the skew of the engine's clock, or the time of
 // the connection if that is later. It returns the zero time if the batch has no valid timestamp.
-func (sl *slot) lagFrom(b *engine.Batch, now time.Time) time.Time {
+func (sl *slot) lagFrom(b *event.Batch, now time.Time) time.Time {
 	st := sl.stream
 	if b.Time <= 0 || b.Time > 1e11 || st == nil {
 		return time.Time{}

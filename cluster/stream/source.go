@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"cmp"
@@ -214,7 +214,7 @@ func (s *source) replayEndpoint(rank int64) string {
 
 // rankOf returns the rank that a batch names, or else the only registered rank. A Mooncake master always names
 // rank 0, so for it the only registered rank takes precedence.
-func (s *source) rankOf(b *engine.Batch) (uint32, bool) {
+func (s *source) rankOf(b *event.Batch) (uint32, bool) {
 	if b.Rank >= 0 && !s.mooncake {
 		return uint32(b.Rank), true
 	}

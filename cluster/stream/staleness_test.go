@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"slices"
@@ -98,8 +98,8 @@ func TestStreamThatCannotWorkNamesTheCause(t *testing.T) {
 		"sends topic":            func(e *mockEngine) { e.disconnect(); e.topic = "other"; e.record(batch()); e.connect() },
 		"unknown storage medium": publish(on("TAPE", store("", "a"))),
 		"cache groups":           publish(otherGroup),
-		`type "Mooncake"`:        publish(encode.Event{Kind: engine.Stored, Medium: "cpu", Group: -1, Hashes: []uint64{1}}),
-		"no block hash":          publish(encode.Event{Kind: engine.Stored, Medium: "cpu", Group: -1}),
+		`type "Mooncake"`:        publish(encode.Event{Kind: event.Stored, Medium: "cpu", Group: -1, Hashes: []uint64{1}}),
+		"no block hash":          publish(encode.Event{Kind: event.Stored, Medium: "cpu", Group: -1}),
 		"not KV event batches":   func(e *mockEngine) { e.sendRaw([]byte("kv")) },
 	} {
 		runWith(t, nil, func(w *world) {

@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"slices"
@@ -9,7 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/stream/internal/intake"
 	"github.com/kvcluster/kvcluster/cluster/stream/internal/wire"
 	"github.com/kvcluster/kvcluster/indexer"
-	engine "github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
 	"github.com/kvcluster/kvcluster/indexer/ingest/write"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -181,7 +181,7 @@ func (st *stream) join() {
 }
 
 // onLive handles a batch from the subscription. b is its content if already decoded.
-func (st *stream) onLive(in wire.Batch, b *engine.Batch) {
+func (st *stream) onLive(in wire.Batch, b *event.Batch) {
 	s := st.src
 	seq := in.Seq
 	st.lastActivity = s.lastMsg
@@ -262,7 +262,7 @@ func (st *stream) settle() {
 
 // handle checks the sequence of one live batch, and applies or drops the batch. It returns false if the caller
 // must buffer the batch and retry it after the phase has changed.
-func (st *stream) handle(in wire.Batch, back bool, b *engine.Batch) bool {
+func (st *stream) handle(in wire.Batch, back bool, b *event.Batch) bool {
 	s := st.src
 	seq := in.Seq
 	if !back && st.Continues(seq) && !s.replaced(st.cursorConns) {
@@ -298,7 +298,7 @@ func (st *stream) handle(in wire.Batch, back bool, b *engine.Batch) bool {
 }
 
 // process decodes and delivers the stream's first batch, or the one that follows its cursor.
-func (st *stream) process(in wire.Batch, b *engine.Batch, fromReplay bool) {
+func (st *stream) process(in wire.Batch, b *event.Batch, fromReplay bool) {
 	s := st.src
 	seq := in.Seq
 	var err error
@@ -327,7 +327,7 @@ func (st *stream) process(in wire.Batch, b *engine.Batch, fromReplay bool) {
 	case len(b.Events) > 0 || b.LostRemovals > 0:
 		s.n.NoRank++
 		s.fail("batch %d names no rank, and %d are registered", seq, len(s.spec.Ranks))
-		removes := b.LostRemovals > 0 || slices.ContainsFunc(b.Events, func(ev engine.Event) bool { return ev.Kind != engine.Stored })
+		removes := b.LostRemovals > 0 || slices.ContainsFunc(b.Events, func(ev event.Event) bool { return ev.Kind != event.Stored })
 		if removes && st.used() {
 			st.do(st.Clear(st.facts(), sequence.Unreadable, seq+1, "a batch with removals names no rank"))
 			return

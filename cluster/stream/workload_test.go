@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"encoding/binary"
@@ -67,7 +67,7 @@ var (
 // offloadBlocks is vLLM's offloading, which names only the hash of each block.
 func offloadBlocks(store encode.Event) (copies []encode.Event) {
 	for hash := range slices.Chunk(store.Hashes, 1) {
-		copies = append(copies, encode.Event{Kind: engine.Stored, Medium: "CPU", Group: store.Group, Hashes: hash})
+		copies = append(copies, encode.Event{Kind: event.Stored, Medium: "CPU", Group: store.Group, Hashes: hash})
 	}
 	return copies
 }
@@ -176,7 +176,7 @@ func (w *loadWorker) next() (events []encode.Event) {
 		}
 	}
 	store := encode.Event{
-		Kind: engine.Stored, Medium: "GPU", Group: w.fullGroup(), SpecKind: "full_attention", HasParent: w.step > 0, Parent: w.last,
+		Kind: event.Stored, Medium: "GPU", Group: w.fullGroup(), SpecKind: "full_attention", HasParent: w.step > 0, Parent: w.last,
 		Hashes: hashes, Tokens: tokens[:len(hashes)*loadBlockSize], BlockSize: loadBlockSize,
 	}
 	if w.decorate != nil {
@@ -226,7 +226,7 @@ func (w *loadWorker) evict(needed int) (events []encode.Event) {
 			events[last].Hashes = append(events[last].Hashes, b.hash)
 			continue
 		}
-		events = append(events, encode.Event{Kind: engine.Removed, Medium: "GPU", Group: b.group, Hashes: []uint64{b.hash}})
+		events = append(events, encode.Event{Kind: event.Removed, Medium: "GPU", Group: b.group, Hashes: []uint64{b.hash}})
 	}
 	return events
 }
@@ -270,7 +270,7 @@ func (w *loadWorker) storeOnHost(events []encode.Event, store encode.Event) []en
 		w.blocks += size
 	}
 	for i := len(copies) - 1; i >= 0 && store.HasParent; i-- {
-		w.host = append(w.host, encode.Event{Kind: engine.Removed, Medium: "CPU", Group: copies[i].Group, Hashes: copies[i].Hashes})
+		w.host = append(w.host, encode.Event{Kind: event.Removed, Medium: "CPU", Group: copies[i].Group, Hashes: copies[i].Hashes})
 	}
 	return append(events, copies...)
 }

@@ -1,4 +1,4 @@
-package ingest
+package stream
 
 import (
 	"context"
@@ -386,14 +386,14 @@ func hashes(parent, blocks string) []uint64 {
 // store returns a store event for blocks below a parent path; "" is the root.
 func store(parent, blocks string) encode.Event {
 	return encode.Event{
-		Kind: engine.Stored, Hashes: hashes(parent, blocks), HasParent: parent != "", Parent: hash(parent),
+		Kind: event.Stored, Hashes: hashes(parent, blocks), HasParent: parent != "", Parent: hash(parent),
 		Tokens: tokens(blocks), BlockSize: testBlock, Medium: "GPU", Group: -1,
 	}
 }
 
 // remove returns a removal event for the last block of each path.
 func remove(paths ...string) encode.Event {
-	ev := encode.Event{Kind: engine.Removed, Medium: "GPU", Group: -1}
+	ev := encode.Event{Kind: event.Removed, Medium: "GPU", Group: -1}
 	for _, p := range paths {
 		ev.Hashes = append(ev.Hashes, hash(p))
 	}
@@ -402,7 +402,7 @@ func remove(paths ...string) encode.Event {
 
 func on(medium string, ev encode.Event) encode.Event { ev.Medium = medium; return ev }
 
-func cleared() encode.Event { return encode.Event{Kind: engine.Cleared, Group: -1} }
+func cleared() encode.Event { return encode.Event{Kind: event.Cleared, Group: -1} }
 
 // batch returns the payload of one message for rank 0.
 func batch(events ...encode.Event) []byte { return rankBatch(0, events...) }

@@ -57,9 +57,9 @@ type accessFlags struct {
 }
 
 // access loads all files but the key's.
-func (f *accessFlags) access(files *secrets) (a router.Access, err error) {
+func (f *accessFlags) access(files *secrets) (a server.Access, err error) {
 	if !f.Insecure {
-		a.Closure = &router.Closure{}
+		a.Closure = &server.Closure{}
 	}
 	var errs [8]error
 	a.TLS, errs[0] = f.serverTLS(files)
@@ -74,7 +74,7 @@ func (f *accessFlags) access(files *secrets) (a router.Access, err error) {
 		a.PeerToken = token()
 	}
 	if len(f.AllowEngines) > 0 {
-		if a.Engines, err = router.ParseAllowList(f.AllowEngines); err != nil {
+		if a.Engines, err = server.ParseAllowList(f.AllowEngines); err != nil {
 			return a, fmt.Errorf("--allow-engines: %w", err)
 		}
 	}
@@ -82,8 +82,8 @@ func (f *accessFlags) access(files *secrets) (a router.Access, err error) {
 }
 
 // loadKeys follows a key file.
-func loadKeys(files *secrets, path string, log *slog.Logger) (ring *keyring.Keyring, tokens *router.DerivedTokens, err error) {
-	tokens = &router.DerivedTokens{}
+func loadKeys(files *secrets, path string, log *slog.Logger) (ring *keyring.Keyring, tokens *server.DerivedTokens, err error) {
+	tokens = &server.DerivedTokens{}
 	err = files.load("--key-file", func(contents [][]byte) error {
 		keys, err := parseKeys(contents[0])
 		if err != nil {
@@ -101,11 +101,11 @@ func loadKeys(files *secrets, path string, log *slog.Logger) (ring *keyring.Keyr
 
 // loadTokenSet returns nil without a path. An empty file is a mistake at startup; later it
 // revokes every token of the file.
-func loadTokenSet(files *secrets, flag, path string) (*router.TokenSet, error) {
+func loadTokenSet(files *secrets, flag, path string) (*server.TokenSet, error) {
 	if path == "" {
 		return nil, nil
 	}
-	set, starting := &router.TokenSet{}, true
+	set, starting := &server.TokenSet{}, true
 	return set, files.load(flag, func(contents [][]byte) error {
 		tokens, err := parseTokens(contents[0])
 		if err != nil {

@@ -131,7 +131,7 @@ func (c *demoCmd) startNodes(ctx context.Context, a *app, l rig.Launcher) (nodes
 		}
 		n, err := l.Start(ctx, name, flags...)
 		if err != nil {
-			if first > 0 && strings.Contains(err.Error(), router.ErrAddressInUse.Error()) {
+			if first > 0 && strings.Contains(err.Error(), server.ErrAddressInUse.Error()) {
 				err = fmt.Errorf("%w: %s demo --listen %s:0 takes free ones", err, os.Args[0], host)
 			}
 			return nodes, fmt.Errorf("demo: %w", err)

@@ -117,7 +117,7 @@ func (c *dynamoCmd) Run(a *app, line *kong.Context) (err error) {
 	if runsOwnNode(line) {
 		var stopNode func() error
 		ctx, stopNode, err = c.startNode(a, line, &index, local.Attach)
-		if c.Shadow && errors.Is(err, router.ErrAddressInUse) && c.nodeHasDefaultAddress(line) {
+		if c.Shadow && errors.Is(err, server.ErrAddressInUse) && c.nodeHasDefaultAddress(line) {
 			c.NodeFlag = append(c.NodeFlag, "listen=127.0.0.1:0")
 			ctx, stopNode, err = c.startNode(a, line, &index, local.Attach)
 		}
@@ -187,7 +187,7 @@ func (c *dynamoCmd) config(env dynamo.Environment, line *kong.Context) (dynamo.C
 			return cfg, fmt.Errorf("invalid --allow-frontends %q: expected a CIDR network or an IP address", entry)
 		}
 	}
-	allowed, err := router.ParseAllowList(c.AllowFrontends)
+	allowed, err := server.ParseAllowList(c.AllowFrontends)
 	if len(c.AllowFrontends) > 0 {
 		cfg.MayRespond = func(ip netip.Addr) error {
 			if !allowed.AllowsIP(ip) {

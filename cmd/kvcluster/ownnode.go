@@ -20,7 +20,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/node"
 	"github.com/kvcluster/kvcluster/router/quota"
 	"github.com/kvcluster/kvcluster/router/routing"
-	router "github.com/kvcluster/kvcluster/router/server"
+	"github.com/kvcluster/kvcluster/router/server"
 )
 
 // ownNodeGroup is the group of ownNodeFlags.
@@ -121,7 +121,7 @@ func (f *ownNodeFlags) serveCommand(line *kong.Context, log *slog.Logger) (*serv
 
 // startNode runs a node and makes it core's index. The router uses the node's HTTP API like any client, with a
 // token that never leaves the process. ctx ends with a.ctx or with the node, which runs until stop is called.
-// onHandler is its router.Config.OnHandler.
+// onHandler is its server.Config.OnHandler.
 func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Config, onHandler func(http.Handler)) (ctx context.Context, stop func() error, err error) {
 	s, err := f.serveCommand(line, a.log)
 	if err != nil {
@@ -131,7 +131,7 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 	token := rand.Text()
 	cfg, err := s.securedConfig(a, "", &files)
 	if err == nil {
-		cfg.Router.Access.Own = &router.TokenSet{}
+		cfg.Router.Access.Own = &server.TokenSet{}
 		cfg.Router.Access.Own.Replace([]string{token})
 		core.MemberToken, err = memberToken(s.QueryTokenFile, cfg.Cluster)
 	}
@@ -173,7 +173,7 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 	stop = func() error {
 		endNode(context.Cause(a.ctx))
 		err := <-ended
-		if errors.Is(err, router.ErrAddressInUse) {
+		if errors.Is(err, server.ErrAddressInUse) {
 			return fmt.Errorf("--node-listen: %w; to use a node that runs there, set --server", err)
 		}
 		return err

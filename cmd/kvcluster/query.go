@@ -84,11 +84,11 @@ func (c *queryCmd) request() (*api.ExploreRequest, error) {
 		}
 	}
 	text := decodeText(raw)
-	if len(text) > router.MaxQueryBody/2 {
+	if len(text) > server.MaxQueryBody/2 {
 		text = compactPrompt(text)
 	}
-	if len(text) > router.MaxQueryBody {
-		return nil, fmt.Errorf("the prompt exceeds the request size limit of %d MiB; shorten it", router.MaxQueryBody>>20)
+	if len(text) > server.MaxQueryBody {
+		return nil, fmt.Errorf("the prompt exceeds the request size limit of %d MiB; shorten it", server.MaxQueryBody>>20)
 	}
 	return &api.ExploreRequest{
 		Prompt:   text,

@@ -99,7 +99,7 @@ func TestQueryAgreesWithTheExplorer(t *testing.T) {
 	for name, text := range map[string]string{
 		"UTF-16":                 "\xff\xfe" + strings.Repeat("0\x00 \x00", 16),
 		"a model that -m names":  `{"model_name":"other","token_ids":[` + block + `]}`,
-		"indented beyond a body": "[" + strings.Repeat(" ", router.MaxQueryBody) + block + "]",
+		"indented beyond a body": "[" + strings.Repeat(" ", server.MaxQueryBody) + block + "]",
 	} {
 		if out := ok(t, "query", "--json", "-m", "m", "-f", inputFile(t, text)); !strings.Contains(out, held) {
 			t.Errorf("%s: %s", name, out)

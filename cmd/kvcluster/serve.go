@@ -172,7 +172,7 @@ func (c *serveCmd) config(join string) (node.Config, error) {
 	cfg.Router.TestEndpoints, cfg.Router.Peers, cfg.Router.MaxConcurrentQueries = c.TestRoutes, c.Peers, c.MaxQueries
 	cfg.Router.PeerHintTTL = c.PeerTTL
 	cfg.Router.SilentAfter, cfg.Router.NoStreamMetrics = c.SilentAfter, !c.StreamStats
-	cfg.Ingest = ingest.Config{
+	cfg.Ingest = stream.Config{
 		Loops: c.Loops, HighWater: c.HighWater, MaxMessage: c.MaxMessage, ProbeAfter: c.ProbeAfter,
 		ReplayTimeout: c.ReplayTimeout, RestartBackoff: c.RestartGap, RestartBackoffMax: c.RestartGapMax, HashSeed: c.HashSeed,
 	}
@@ -181,7 +181,7 @@ func (c *serveCmd) config(join string) (node.Config, error) {
 	}
 	cfg.Ingest.DeadAfter = cmp.Or(c.DeadAfter, -1)
 	if c.OnLoss == "keep" {
-		cfg.Ingest.OnLoss = ingest.KeepOnLoss
+		cfg.Ingest.OnLoss = stream.KeepOnLoss
 	}
 	cfg.ZMQ.IOThreads = c.IOThreads
 	budget, err := parseSize(c.MemoryBudget)

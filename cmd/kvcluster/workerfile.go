@@ -171,7 +171,7 @@ func (r exportedRank) check(trial *catalog.Catalog, index uint64) error {
 	if err != nil {
 		return err
 	}
-	reg, err := router.ParseRegistration(body)
+	reg, err := server.ParseRegistration(body)
 	if err != nil {
 		return err
 	}

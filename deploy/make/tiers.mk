@@ -54,7 +54,7 @@ race-virtual: setup
 
 # These packages start no goroutine, or only uninstrumented processes.
 SEQUENTIAL := . ./chaos/% ./deploy ./shard% ./indexer/reference ./indexer/event% ./chaos/e2e/compat \
-	$(addprefix ./cluster/,copywire ingest/translate ingest/internal/sequence plan state) \
+	$(addprefix ./cluster/,replication/wire plan state) ./indexer/translate ./indexer/ingest/sequence \
 	$(addprefix ./router/routing/,affinity jsonscan policy)
 # The other end-to-end tests measure time or memory, or repeat these paths.
 race-packages: setup

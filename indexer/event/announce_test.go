@@ -1,4 +1,4 @@
-package engine_test
+package event_test
 
 import (
 	"slices"
@@ -10,33 +10,33 @@ import (
 
 // Each store and removal is announced once, in order. A store is announced before its tokens are read.
 func TestAnnounce(t *testing.T) {
-	type event struct {
+	type ev struct {
 		hasParent bool
 		parent    uint64
 		hashes    []uint64
 	}
 	below := with(store(3, 12, 4), func(e *encode.Event) { e.HasParent, e.Parent = true, 77 })
 	events := []encode.Event{
-		store(2, 8, 4), below, {Kind: engine.Removed, Hashes: []uint64{5, 6}, Medium: "GPU"}, {Kind: engine.Cleared}, store(1, 4, 4),
+		store(2, 8, 4), below, {Kind: event.Removed, Hashes: []uint64{5, 6}, Medium: "GPU"}, {Kind: event.Cleared}, store(1, 4, 4),
 	}
 	for _, f := range []encode.Format{encode.VLLMMap, encode.VLLMArray, encode.SGLangMap} {
 		payload := encode.Append(nil, f, &encode.Batch{Time: 1.7e9, Events: events})
-		d := engine.NewDecoder(engine.DecoderConfig{})
-		var got []event
+		d := event.NewDecoder(event.DecoderConfig{})
+		var got []ev
 		d.Announce(func(hasParent bool, parent uint64, hashes []uint64) {
-			got = append(got, event{hasParent, parent, slices.Clone(hashes)})
+			got = append(got, ev{hasParent, parent, slices.Clone(hashes)})
 		})
 		b, err := d.Decode(payload)
 		if err != nil {
 			t.Fatal(err)
 		}
-		var want []event
+		var want []ev
 		for _, e := range b.Events {
-			if e.Kind != engine.Cleared {
-				want = append(want, event{e.HasParent, e.Parent, e.Hashes})
+			if e.Kind != event.Cleared {
+				want = append(want, ev{e.HasParent, e.Parent, e.Hashes})
 			}
 		}
-		same := func(a, b event) bool {
+		same := func(a, b ev) bool {
 			return a.hasParent == b.hasParent && a.parent == b.parent && slices.Equal(a.hashes, b.hashes)
 		}
 		if len(want) != 4 || !slices.EqualFunc(got, want, same) {

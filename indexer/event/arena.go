@@ -1,4 +1,4 @@
-package engine
+package event
 
 // arena provides the memory that the events of a batch point into. When its buffer is full, it allocates a
 // larger one. Slices that were already committed keep pointing into the old buffer. An arena belongs to one

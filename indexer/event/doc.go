@@ -1,4 +1,4 @@
-// Package engine decodes the KV-cache event batches of inference engines into one normalised form. It
+// Package event decodes the KV-cache event batches of inference engines into one normalised form. It
 // supports vLLM (array and map events), SGLang (arrays, maps, bigrams), TensorRT-LLM streaming and the
 // Mooncake master. Package encode writes the same formats for mock engines, and package enginehash computes
 // the block hashes that engines send.
@@ -45,4 +45,4 @@
 //   - The functions that read a single field report only that the value was unexpected.
 //     The function skip then checks the value's structure, so one place decides between
 //     rejecting the payload and skipping the event.
-package engine
+package event

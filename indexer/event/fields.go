@@ -1,4 +1,4 @@
-package engine
+package event
 
 // field identifies an element of an array event or a key of a map event.
 type field uint8

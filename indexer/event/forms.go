@@ -1,4 +1,4 @@
-package engine
+package event
 
 // wireKey is a map event's key in its wire encoding.
 type wireKey struct {

@@ -1,4 +1,4 @@
-package engine
+package event
 
 // interner deduplicates recurring strings. It holds at most 2 x max strings in two generations. When the young
 // generation is full, it replaces the old one. A lookup promotes a string back to the young generation, so

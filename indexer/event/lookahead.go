@@ -1,4 +1,4 @@
-package engine
+package event
 
 // maxLookahead is far beyond the look-ahead of any speculative decoder.
 const maxLookahead = 64

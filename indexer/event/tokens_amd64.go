@@ -1,6 +1,6 @@
 //go:build amd64 && !purego
 
-package engine
+package event
 
 import "golang.org/x/sys/cpu"
 

@@ -1,4 +1,4 @@
-// Package contract is the test suite that every indexer.Index must pass.
+// Package indextest is the test suite that every indexer.Index must pass.
 //
 //	func TestContract(t *testing.T) {
 //		contract.Run(t, func(t *testing.T) indexer.Index { return tree.New(...) })
@@ -27,7 +27,7 @@
 // The suite does not measure speed. Apart from unknown names and malformed frames, it sends only what a
 // correct stream can contain. For example, an index need not detect a claim of a tier that the name already
 // has.
-package contract
+package indextest
 
 import (
 	"testing"

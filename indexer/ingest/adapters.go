@@ -1,4 +1,4 @@
-package interpret
+package ingest
 
 import (
 	"maps"
@@ -51,7 +51,7 @@ type adapter struct {
 }
 
 // admitAdapter looks for a reload in a store, and returns false if the store belongs to weights that were replaced.
-func (sl *Slot) admitAdapter(ev *engine.Event, st *translate.Store, now time.Time) bool {
+func (sl *Slot) admitAdapter(ev *event.Event, st *translate.Store, now time.Time) bool {
 	if ev.LoraName == "" || len(ev.Tokens) == 0 || len(ev.Hashes) == 0 || st.Placeholder {
 		return true
 	}
@@ -78,9 +78,9 @@ func (sl *Slot) admitAdapter(ev *engine.Event, st *translate.Store, now time.Tim
 
 // mayHashPath is false for a vLLM that names no cache groups. It reuses an adapter's blocks after any reload, and may
 // omit salts and images, which also change hashes.
-func mayHashPath(ev *engine.Event) bool { return ev.LoraID == 0 || ev.Group >= 0 }
+func mayHashPath(ev *event.Event) bool { return ev.LoraID == 0 || ev.Group >= 0 }
 
-func (sl *Slot) adapterOf(ev *engine.Event) *adapter {
+func (sl *Slot) adapterOf(ev *event.Event) *adapter {
 	a := sl.adapters[ev.LoraName]
 	if a == nil {
 		if sl.adapters == nil || len(sl.adapters) == maxAdapters {
@@ -94,7 +94,7 @@ func (sl *Slot) adapterOf(ev *engine.Event) *adapter {
 
 // continuesOldRequest reports whether a store may have the weights from before a reload that kept the lora_id. Later
 // on, the same store of the device more likely means that the name is back at its old path.
-func (sl *Slot) continuesOldRequest(a *adapter, ev *engine.Event, now time.Time) bool {
+func (sl *Slot) continuesOldRequest(a *adapter, ev *event.Event, now time.Time) bool {
 	if ev.LoraID == 0 && ev.Tier == indexer.Device {
 		return false
 	}
@@ -106,7 +106,7 @@ func (sl *Slot) continuesOldRequest(a *adapter, ev *engine.Event, now time.Time)
 }
 
 // findReload looks for the signs of a reload in a device store.
-func (sl *Slot) findReload(a *adapter, ev *engine.Event, st *translate.Store, now time.Time) {
+func (sl *Slot) findReload(a *adapter, ev *event.Event, st *translate.Store, now time.Time) {
 	newHash := !ev.HasParent && sl.Tr.Supersedes(*st)
 	newID := a.id > 0 && ev.LoraID > a.id
 	a.id = max(a.id, ev.LoraID)
@@ -155,7 +155,7 @@ func (sl *Slot) keepEarlier(a *adapter, lora string) {
 }
 
 // addEarlier adds the blocks of a request that began before the reload.
-func (sl *Slot) addEarlier(a *adapter, ev *engine.Event) {
+func (sl *Slot) addEarlier(a *adapter, ev *event.Event) {
 	if uint64(len(a.earlier)) > 2*sl.Tr.Size(nil) {
 		maps.DeleteFunc(a.earlier, func(h uint64, _ bool) bool { return sl.gone(h) })
 		a.earlierRoots = slices.DeleteFunc(a.earlierRoots, sl.gone)
@@ -202,7 +202,7 @@ func (sl *Slot) discardEarlier(a *adapter, lora string, blocks []uint64, now tim
 }
 
 // discardAdapter drops all blocks of an adapter, because no lora_id tells which are older than its weights.
-func (sl *Slot) discardAdapter(a *adapter, ev *engine.Event, now time.Time) {
+func (sl *Slot) discardAdapter(a *adapter, ev *event.Event, now time.Time) {
 	blocks, roots := sl.Tr.AdapterBlocks(ev.LoraName)
 	a.oldRoots = make(map[uint64]bool, len(roots))
 	for _, h := range roots {

@@ -1,4 +1,4 @@
-package interpret
+package ingest
 
 import (
 	"time"
@@ -34,20 +34,20 @@ const (
 )
 
 // chunkForm reports whether an event has the form of LMCache's stores. Other connectors can use it too.
-func chunkForm(ev *engine.Event) bool {
-	if ev.Tier != indexer.Host || ev.Kind != engine.Stored || ev.Group >= 0 {
+func chunkForm(ev *event.Event) bool {
+	if ev.Tier != indexer.Host || ev.Kind != event.Stored || ev.Group >= 0 {
 		return false
 	}
 	return len(ev.Hashes) == 1 && len(ev.Tokens) > 0 && len(ev.Tokens) == int(ev.BlockSize)
 }
 
 // unnamedParent reports whether a store of chunkForm continues a prompt without naming the previous chunk.
-func (sl *Slot) unnamedParent(ev *engine.Event) bool {
+func (sl *Slot) unnamedParent(ev *event.Event) bool {
 	return ev.HasParent && ev.Parent == 0 && !sl.storedZero
 }
 
 // notePublisher records whether a store of chunkForm shows LMCache in the engine's process.
-func (sl *Slot) notePublisher(ev *engine.Event) {
+func (sl *Slot) notePublisher(ev *event.Event) {
 	c := &sl.chunks
 	c.inProcess = c.inProcess || ev.Continued || sl.unnamedParent(ev)
 	sl.Expires = c.inProcess && !c.removes
@@ -61,13 +61,13 @@ func (sl *Slot) noteHostRemoval() {
 
 // partialChunk reports whether a store is the end of a prompt, which LMCache keeps with save_unfull_chunk. Only an
 // equal prompt can load it, so it is not indexed.
-func (sl *Slot) partialChunk(ev *engine.Event) bool {
+func (sl *Slot) partialChunk(ev *event.Event) bool {
 	smaller := ev.BlockSize < sl.chunks.size && !ev.Continued
 	return smaller && sl.chunks.inProcess && sl.Tr.Lookup(ev.Hashes[0]) == translate.HashUnknown
 }
 
 // placeChunk gives a store of chunkForm its true parent.
-func (sl *Slot) placeChunk(ev *engine.Event) placement {
+func (sl *Slot) placeChunk(ev *event.Event) placement {
 	c := &sl.chunks
 	follows := c.cause != Usable && ev.HasParent && ev.Parent == c.dropped
 	if !follows {
@@ -120,17 +120,17 @@ func (sl *Slot) heldChunks(split bool, limit int) []uint64 {
 }
 
 // dropChunk counts a chunk that placeChunk could not place.
-func (sl *Slot) dropChunk(ev *engine.Event, now time.Time) {
+func (sl *Slot) dropChunk(ev *event.Event, now time.Time) {
 	cause := sl.chunks.cause
 	sl.N.UnplacedChunks++
 	sl.N.Uncredited += uint64(ev.BlockSize / sl.Source.Group.BlockSize)
-	sl.N.Events[engine.Stored][write.Orphaned]++
+	sl.N.Events[event.Stored][write.Orphaned]++
 	sl.dropStores(ev.Tier, 1, cause, now)
 	sl.noteChunk(ev, cause)
 }
 
 // noteChunk records what became of a store of chunkForm, for the chunks that may follow it.
-func (sl *Slot) noteChunk(ev *engine.Event, cause DropCause) {
+func (sl *Slot) noteChunk(ev *event.Event, cause DropCause) {
 	c := &sl.chunks
 	c.cause = Usable
 	if ev.Continued {

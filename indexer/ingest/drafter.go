@@ -1,4 +1,4 @@
-package interpret
+package ingest
 
 import "github.com/kvcluster/kvcluster/indexer/event"
 
@@ -43,7 +43,7 @@ func (d *drafterSigns) add(lacking groupBlock) {
 
 // observe follows a device store or removal of a group besides the indexed one. missed is true if stores may
 // have been missed, so that a removal proves nothing.
-func (d *drafterSigns) observe(ev *engine.Event, missed bool) {
+func (d *drafterSigns) observe(ev *event.Event, missed bool) {
 	if missed {
 		*d = drafterSigns{lasting: true}
 		return
@@ -52,7 +52,7 @@ func (d *drafterSigns) observe(ev *engine.Event, missed bool) {
 		block := groupBlock{ev.Group, h}
 		switch stores, ok := d.witnesses[block]; {
 		case !ok:
-		case ev.Kind == engine.Stored:
+		case ev.Kind == event.Stored:
 			d.witnesses[block]++
 		case stores > 1:
 			d.witnesses[block]--

@@ -1,8 +1,8 @@
-// Package interpret decides what an engine's events mean for the index: which cache group is indexed, what the
+// Package ingest decides what an engine's events mean for the index: which cache group is indexed, what the
 // other groups of a hybrid model contribute, how offloaded chunks map to blocks, and which stores only report
 // blocks that the engine already holds. It passes the result to the slot's translator, and returns everything
 // else as Findings. One loop goroutine uses a Scratch and all its slots.
-package interpret
+package ingest
 
 import (
 	"errors"
@@ -32,7 +32,7 @@ type Scratch struct {
 
 // waitingStore is a device store of a group besides the indexed one, with its kind of counting.
 type waitingStore struct {
-	event *engine.Event
+	event *event.Event
 	count translate.Counting
 }
 
@@ -77,7 +77,7 @@ type batchState struct {
 
 // Apply translates the events of a batch, between the slot's Begin and End.
 // The result is valid until the next call with the same Scratch.
-func (sl *Slot) Apply(events []engine.Event, now time.Time) *Findings {
+func (sl *Slot) Apply(events []event.Event, now time.Time) *Findings {
 	sl.Scratch.found = Findings{}
 	sl.findRoots(events)
 	sl.findGroups(events)
@@ -141,7 +141,7 @@ func (sl *Slot) applyWaiting(b *batchState) {
 
 // findRoots treats a parent hash of 0 as the root, which is how llm-d-inference-sim encodes it. It stops
 // doing so once the stream has stored a block with that hash. LMCache means an unnamed parent; see placeChunk.
-func (sl *Slot) findRoots(events []engine.Event) {
+func (sl *Slot) findRoots(events []event.Event) {
 	for i := 0; i < len(events) && !sl.storedZero; i++ {
 		ev := &events[i]
 		if ev.HasParent && ev.Parent == 0 {
@@ -149,21 +149,21 @@ func (sl *Slot) findRoots(events []engine.Event) {
 			sl.zeroIsRoot = sl.zeroIsRoot || !stored && deviceStore(ev)
 			ev.HasParent = stored || chunkForm(ev) && !sl.zeroIsRoot
 		}
-		sl.storedZero = ev.Kind == engine.Stored && slices.Contains(ev.Hashes, 0)
+		sl.storedZero = ev.Kind == event.Stored && slices.Contains(ev.Hashes, 0)
 	}
 }
 
-func (sl *Slot) event(ev *engine.Event, b *batchState) {
+func (sl *Slot) event(ev *event.Event, b *batchState) {
 	switch {
-	case ev.Kind == engine.Cleared:
+	case ev.Kind == event.Cleared:
 		sl.noteClear(ev.Tier)
-		sl.count(engine.Cleared, sl.Tr.Clear(ev.Tier))
+		sl.count(event.Cleared, sl.Tr.Clear(ev.Tier))
 		if ev.Tier == indexer.AllTiers {
 			sl.Degraded = "" // a full clear also removes the blocks whose removal was lost
 		}
 	case sl.stateGroup(ev):
 		sl.stateEvent(ev, sl.counting(ev, b), b.now)
-	case ev.Kind == engine.Stored:
+	case ev.Kind == event.Stored:
 		sl.Doubts.NoteStore(ev.Tier)
 		sl.store(ev, b)
 	default:
@@ -179,7 +179,7 @@ func (sl *Slot) event(ev *engine.Event, b *batchState) {
 
 // counting decides whether the blocks of a store count as separate physical copies, each with its own
 // removal. An event that names a cache group comes from vLLM, which reports every device copy.
-func (sl *Slot) counting(ev *engine.Event, b *batchState) translate.Counting {
+func (sl *Slot) counting(ev *event.Event, b *batchState) translate.Counting {
 	switch {
 	case b.report || ev.Tier != indexer.Device && slices.ContainsFunc(ev.Hashes, func(h uint64) bool { return b.early[h] }):
 		return translate.CountNever
@@ -191,7 +191,7 @@ func (sl *Slot) counting(ev *engine.Event, b *batchState) translate.Counting {
 	return translate.CountDefault
 }
 
-func (sl *Slot) store(ev *engine.Event, b *batchState) {
+func (sl *Slot) store(ev *event.Event, b *batchState) {
 	chunk := chunkForm(ev)
 	if chunk {
 		sl.notePublisher(ev)
@@ -212,12 +212,12 @@ func (sl *Slot) store(ev *engine.Event, b *batchState) {
 		fallthrough
 	case otherGroup:
 		sl.N.OtherGroupBlocks += uint64(len(ev.Hashes))
-		sl.N.Events[engine.Stored][write.OtherGroup]++
+		sl.N.Events[event.Stored][write.OtherGroup]++
 		return
 	case wrongSize:
 		sl.WrongSize = ev.BlockSize
 		sl.N.WrongSizeBlocks += uint64(len(ev.Hashes))
-		sl.N.Events[engine.Stored][write.WrongBlockSize]++
+		sl.N.Events[event.Stored][write.WrongBlockSize]++
 		sl.dropStores(ev.Tier, 1, WrongSize, b.now)
 		return
 	}
@@ -232,7 +232,7 @@ func (sl *Slot) store(ev *engine.Event, b *batchState) {
 	st := sl.describe(ev, sl.counting(ev, b))
 	st.Placeholder = st.Placeholder || placed == repeated
 	if !sl.admitAdapter(ev, &st, b.now) {
-		sl.count(engine.Stored, translate.Outcome{Uncredited: len(ev.Hashes)})
+		sl.count(event.Stored, translate.Outcome{Uncredited: len(ev.Hashes)})
 		return
 	}
 	if sl.copies.unproved && deviceStore(ev) {
@@ -262,11 +262,11 @@ func (sl *Slot) store(ev *engine.Event, b *batchState) {
 	} else {
 		sl.dropStores(ev.Tier, 1, cause, b.now)
 	}
-	sl.count(engine.Stored, out)
+	sl.count(event.Stored, out)
 }
 
 // describe converts a store event to the translator's form, with the registered block size.
-func (sl *Slot) describe(ev *engine.Event, count translate.Counting) translate.Store {
+func (sl *Slot) describe(ev *event.Event, count translate.Counting) translate.Store {
 	st := translate.Store{
 		Tier:        ev.Tier,
 		HasParent:   ev.HasParent,
@@ -310,7 +310,7 @@ func (sl *Slot) describe(ev *engine.Event, count translate.Counting) translate.S
 // vLLM puts the salt only into the first block of a request, after any multimodal identifiers. The last
 // plain text of a root store's first block is therefore taken as the salt. If an old engine used that text
 // for an image, no query matches the block, so the score can be too low but never too high.
-func (sl *Slot) extraKeys(ev *engine.Event, st *translate.Store) []blockhash.Item {
+func (sl *Slot) extraKeys(ev *event.Event, st *translate.Store) []blockhash.Item {
 	if len(ev.Extra) == 0 {
 		return nil
 	}
@@ -339,7 +339,7 @@ func (sl *Slot) extraKeys(ev *engine.Event, st *translate.Store) []blockhash.Ite
 }
 
 // count adds the translator's outcome for one event to the slot's counters.
-func (sl *Slot) count(kind engine.Kind, out translate.Outcome) {
+func (sl *Slot) count(kind event.Kind, out translate.Outcome) {
 	sl.countBlocks(&out)
 	n := &sl.N
 	r := write.Applied
@@ -350,7 +350,7 @@ func (sl *Slot) count(kind engine.Kind, out translate.Outcome) {
 		r = write.Rejected
 	case out.Orphaned > 0:
 		r = write.Orphaned
-	case kind == engine.Removed && out.Dropped == 0 && out.Unknown > 0:
+	case kind == event.Removed && out.Dropped == 0 && out.Unknown > 0:
 		r = write.UnknownBlock
 	}
 	n.Events[kind][r]++

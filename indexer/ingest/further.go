@@ -1,4 +1,4 @@
-package interpret
+package ingest
 
 import (
 	"fmt"
@@ -16,13 +16,13 @@ import (
 // vLLM also stores the end of a prompt inside a block. Such a partial store has one hash and the size at which
 // vLLM hashes, which divides all others. It therefore does not show the size of its group.
 
-func fullStore(ev *engine.Event) bool {
+func fullStore(ev *event.Event) bool {
 	full, _ := ev.SpecKind.PrefixIndexable()
 	return full && deviceStore(ev) && ev.Group >= 0
 }
 
 // otherSize reports whether a store proves that its full-attention group lacks the registered block size.
-func otherSize(ev *engine.Event, blockSize uint32) bool {
+func otherSize(ev *event.Event, blockSize uint32) bool {
 	if !fullStore(ev) {
 		return false
 	}
@@ -31,10 +31,10 @@ func otherSize(ev *engine.Event, blockSize uint32) bool {
 
 // findSizes notes the full-attention groups of other sizes, and reports whether the batch has one beside an
 // indexed group.
-func (sl *Slot) findSizes(events []engine.Event) (further bool) {
+func (sl *Slot) findSizes(events []event.Event) (further bool) {
 	g := &sl.groups
 	blockSize := sl.Source.Group.BlockSize
-	first := slices.IndexFunc(events, func(ev engine.Event) bool { return otherSize(&ev, blockSize) })
+	first := slices.IndexFunc(events, func(ev event.Event) bool { return otherSize(&ev, blockSize) })
 	if first < 0 {
 		return false
 	}
@@ -54,7 +54,7 @@ func (sl *Slot) findSizes(events []engine.Event) (further bool) {
 		further = true
 		several = several || ev.BlockSize != events[first].BlockSize
 	}
-	indexed := g.has || slices.ContainsFunc(events, func(ev engine.Event) bool {
+	indexed := g.has || slices.ContainsFunc(events, func(ev event.Event) bool {
 		return fullStore(&ev) && ev.BlockSize == blockSize && !slices.Contains(g.otherSizes, ev.Group)
 	})
 	if indexed {
@@ -74,7 +74,7 @@ func (sl *Slot) dropIndexedGroup(why string) {
 }
 
 // inside reports whether an event is a partial store of a further full-attention group.
-func inside(ev *engine.Event, g translate.Group, blockSize uint32) bool {
+func inside(ev *event.Event, g translate.Group, blockSize uint32) bool {
 	return fullStore(ev) && ev.BlockSize < blockSize*uint32(max(g.Span, 1))/uint32(max(g.Split, 1))
 }
 

@@ -1,4 +1,4 @@
-package interpret
+package ingest
 
 import (
 	"fmt"
@@ -86,7 +86,7 @@ const (
 )
 
 // store classifies a store event and records its group's kind, which removals do not carry.
-func (g *groupFilter) store(ev *engine.Event, blockSize uint32) verdict {
+func (g *groupFilter) store(ev *event.Event, blockSize uint32) verdict {
 	ok, known := ev.SpecKind.PrefixIndexable()
 	if ev.Group < 0 {
 		if known && !ok {
@@ -132,15 +132,15 @@ func (g *groupFilter) store(ev *engine.Event, blockSize uint32) verdict {
 
 // partial reports whether a store announces the end of a prompt inside a full-attention block. vLLM does so if
 // it hashes smaller blocks, but resumes there only with a Mamba group; see resumesInside.
-func (g *groupFilter) partial(ev *engine.Event, blockSize uint32) bool {
-	if !g.hybrid || !deviceStore(ev) || ev.SpecKind == engine.SpecOther {
+func (g *groupFilter) partial(ev *event.Event, blockSize uint32) bool {
+	if !g.hybrid || !deviceStore(ev) || ev.SpecKind == event.SpecOther {
 		return false
 	}
 	smaller := ev.BlockSize > 0 && ev.BlockSize < blockSize
 	return len(ev.Hashes) == 1 && smaller && blockSize%ev.BlockSize == 0
 }
 
-func checkBlockSize(ev *engine.Event, blockSize uint32) verdict {
+func checkBlockSize(ev *event.Event, blockSize uint32) verdict {
 	hasContent := !ev.Placeholder && len(ev.Hashes) > 0
 	if hasContent && ev.BlockSize != blockSize && chunkBlocks(ev, blockSize) == 0 {
 		return wrongSize
@@ -150,7 +150,7 @@ func checkBlockSize(ev *engine.Event, blockSize uint32) verdict {
 
 // remove reports whether a removal applies to the index. Until a group is chosen, all removals apply: only
 // blocks without a group are indexed then, and a removal with a group may refer to them.
-func (g *groupFilter) remove(ev *engine.Event) bool {
+func (g *groupFilter) remove(ev *event.Event) bool {
 	return ev.Group < 0 || !g.has || ev.Group == g.chosen
 }
 

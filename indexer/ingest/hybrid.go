@@ -1,4 +1,4 @@
-package interpret
+package ingest
 
 import (
 	"fmt"
@@ -19,7 +19,7 @@ const maxSizeRatio = 1 << 10
 // groupOfStore describes the store's cache group in terms of registered blocks. The window is 0 if that is
 // impossible. Only a full-attention group gives positions to blocks of another size. vLLM publishes no window
 // for chunked local attention, so such a group requires the whole prefix, which suffices for any chunk size.
-func groupOfStore(ev *engine.Event, blockSize uint32, full bool) translate.Group {
+func groupOfStore(ev *event.Event, blockSize uint32, full bool) translate.Group {
 	g := translate.Group{ID: uint16(ev.Group), Window: translate.WholePrefix}
 	small := min(ev.BlockSize, blockSize)
 	large := max(ev.BlockSize, blockSize)
@@ -49,7 +49,7 @@ func validRatio(small, large uint32) bool {
 }
 
 // untrack marks the slot's scores as possibly too high. It keeps the first reason.
-func (sl *Slot) untrack(ev *engine.Event, remedy string) {
+func (sl *Slot) untrack(ev *event.Event, remedy string) {
 	if sl.groups.untracked == "" {
 		sl.groups.untracked = fmt.Sprintf("cache group %d (block size %d, window %d) is not tracked, "+
 			"so scores can be too high and responses are partial; %s",
@@ -60,7 +60,7 @@ func (sl *Slot) untrack(ev *engine.Event, remedy string) {
 
 // findGroups learns the groups that a batch has besides the indexed one before it is applied,
 // because their stores may precede those of the full-attention group.
-func (sl *Slot) findGroups(events []engine.Event) {
+func (sl *Slot) findGroups(events []event.Event) {
 	t := sl.Tr
 	if t == nil || sl.Limits.NoGroups {
 		return
@@ -70,8 +70,8 @@ func (sl *Slot) findGroups(events []engine.Event) {
 	other := further
 	for i := range events {
 		if ev := &events[i]; deviceStore(ev) {
-			full = full || ev.SpecKind != engine.SpecOther
-			other = other || ev.SpecKind == engine.SpecOther
+			full = full || ev.SpecKind != event.SpecOther
+			other = other || ev.SpecKind == event.SpecOther
 		}
 	}
 	sl.groups.named = sl.groups.named || full && other
@@ -81,13 +81,13 @@ func (sl *Slot) findGroups(events []engine.Event) {
 		sl.setHybrid(false)
 		pathOnly = false
 	}
-	tracked := func(ev *engine.Event) bool {
+	tracked := func(ev *event.Event) bool {
 		if !deviceStore(ev) || ev.Group < 0 || sl.groups.indexes(ev.Group) {
 			return false
 		}
-		return ev.SpecKind == engine.SpecOther || further && otherSize(ev, sl.Source.Group.BlockSize)
+		return ev.SpecKind == event.SpecOther || further && otherSize(ev, sl.Source.Group.BlockSize)
 	}
-	if other && slices.ContainsFunc(events, func(ev engine.Event) bool { return tracked(&ev) && t.Untracked(uint16(ev.Group)) }) {
+	if other && slices.ContainsFunc(events, func(ev event.Event) bool { return tracked(&ev) && t.Untracked(uint16(ev.Group)) }) {
 		sl.noteLoss("an earlier release did not track one of the engine's cache groups")
 	}
 	for i := 0; other && i < len(events); i++ {
@@ -97,7 +97,7 @@ func (sl *Slot) findGroups(events []engine.Event) {
 		}
 		if ev.Recurrent {
 			sl.groups.stateSize = max(sl.groups.stateSize, ev.BlockSize)
-		} else if ev.SpecKind == engine.SpecOther {
+		} else if ev.SpecKind == event.SpecOther {
 			sl.groups.windowSize = max(sl.groups.windowSize, ev.BlockSize)
 		}
 		group := groupOfStore(ev, sl.Source.Group.BlockSize, full)
@@ -109,7 +109,7 @@ func (sl *Slot) findGroups(events []engine.Event) {
 		if group.Window == 0 || !t.AddGroup(group) {
 			sl.untrack(ev, "register the block size of the full-attention layers, which must be a multiple or a divisor of this one")
 		}
-		chunked := ev.SpecKind == engine.SpecOther && group.Window == translate.WholePrefix
+		chunked := ev.SpecKind == event.SpecOther && group.Window == translate.WholePrefix
 		sl.groups.localChunks = sl.groups.localChunks || chunked
 		sl.groups.split = sl.groups.split || group.Split > 0
 		sl.Heal.Recurrent = sl.Heal.Recurrent || ev.Recurrent
@@ -156,7 +156,7 @@ func (sl *Slot) NeedsPrompts() bool {
 }
 
 // stateGroup reports whether an event belongs to a tracked group besides the indexed one.
-func (sl *Slot) stateGroup(ev *engine.Event) bool {
+func (sl *Slot) stateGroup(ev *event.Event) bool {
 	if sl.Tr == nil || ev.Group < 0 || ev.Group > math.MaxUint16 {
 		return false
 	}
@@ -165,14 +165,14 @@ func (sl *Slot) stateGroup(ev *engine.Event) bool {
 }
 
 // stateEvent translates a store or removal of such a group.
-func (sl *Slot) stateEvent(ev *engine.Event, count translate.Counting, now time.Time) {
+func (sl *Slot) stateEvent(ev *event.Event, count translate.Counting, now time.Time) {
 	t := sl.Tr
 	id := uint16(ev.Group)
 	hashes := ev.Hashes
 	if len(sl.groups.drafter.witnesses) > 0 && ev.Tier == indexer.Device {
 		sl.groups.drafter.observe(ev, sl.MissedStores())
 	}
-	if ev.Kind == engine.Removed {
+	if ev.Kind == event.Removed {
 		sl.countRemoval(ev, t.RemoveGroup(id, ev.Tier, hashes))
 		return
 	}
@@ -193,18 +193,18 @@ func (sl *Slot) stateEvent(ev *engine.Event, count translate.Counting, now time.
 		if hashesEveryBlock(ev) && ev.BlockSize == sl.Source.Group.BlockSize {
 			st := sl.describe(ev, translate.CountNever)
 			if !sl.admitAdapter(ev, &st, now) {
-				sl.count(engine.Stored, out)
+				sl.count(event.Stored, out)
 				return
 			}
 			out = sl.Tr.Store(st)
 		}
 		sl.Heal.PlaceWindow(ev, now)
 	}
-	sl.count(engine.Stored, out)
+	sl.count(event.Stored, out)
 }
 
 // placePieces places the blocks of groups with a smaller block size, once the batch's events are applied.
-func (sl *Slot) placePieces(events []engine.Event) {
+func (sl *Slot) placePieces(events []event.Event) {
 	for i := range events {
 		if ev := &events[i]; deviceStore(ev) && ev.BlockSize < sl.Source.Group.BlockSize && sl.stateGroup(ev) {
 			sl.Tr.PlacePieces(uint16(ev.Group), ev.Parent, ev.Hashes)

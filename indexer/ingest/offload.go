@@ -1,4 +1,4 @@
-package interpret
+package ingest
 
 import (
 	"math/bits"
@@ -21,7 +21,7 @@ const (
 
 // chunkBlocks returns the number of registered blocks that each hash of a store covers, if the store has
 // chunks larger than a block, as LMCache's do. Otherwise it returns 0.
-func chunkBlocks(ev *engine.Event, blockSize uint32) int {
+func chunkBlocks(ev *event.Event, blockSize uint32) int {
 	n := ev.BlockSize / blockSize
 	if ev.Tier == indexer.Device || ev.Placeholder || len(ev.Tokens) == 0 {
 		return 0
@@ -85,11 +85,11 @@ type lastOffloads [indexer.NumTiers]int32
 
 // findOffloads returns the hashes that a batch stores in a lower tier after a device removal.
 // Connectors put their events last, and often omit the data needed to index a block that was just removed.
-func (sl *Slot) findOffloads(events []engine.Event) (offloads map[uint64]lastOffloads) {
+func (sl *Slot) findOffloads(events []event.Event) (offloads map[uint64]lastOffloads) {
 	removed := false
 	for i := range events {
 		ev := &events[i]
-		removed = removed || ev.Kind == engine.Removed && ev.Tier == indexer.Device
+		removed = removed || ev.Kind == event.Removed && ev.Tier == indexer.Device
 		if !removed || !incompleteOffload(ev) {
 			continue
 		}
@@ -109,8 +109,8 @@ func (sl *Slot) findOffloads(events []engine.Event) (offloads map[uint64]lastOff
 }
 
 // incompleteOffload reports whether an event is a lower-tier store without tokens or without its namespace.
-func incompleteOffload(ev *engine.Event) bool {
-	lowerStore := ev.Kind == engine.Stored && ev.Tier != indexer.Device
+func incompleteOffload(ev *event.Event) bool {
+	lowerStore := ev.Kind == event.Stored && ev.Tier != indexer.Device
 	return lowerStore && (ev.Placeholder || ev.Keyless)
 }
 

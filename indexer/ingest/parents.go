@@ -1,4 +1,4 @@
-package interpret
+package ingest
 
 import (
 	"slices"
@@ -51,7 +51,7 @@ func (s *parentSearch) add(hash uint64, continued bool) {
 
 // learn takes the algorithm from a chunk that names its parent. Searches reveal it only if they succeed, and until
 // then each one spends all its trials.
-func (s *parentSearch) learn(ev *engine.Event, chunk *enginehash.Chunk) {
+func (s *parentSearch) learn(ev *event.Event, chunk *enginehash.Chunk) {
 	if s.algorithm != 0 || !ev.HasParent {
 		return
 	}
@@ -67,7 +67,7 @@ func (s *parentSearch) learn(ev *engine.Event, chunk *enginehash.Chunk) {
 }
 
 // find returns the parent of a chunk, if known accepts it. held lists the slot's chunks, and is called once.
-func (s *parentSearch) find(ev *engine.Event, chunk *enginehash.Chunk, known func(uint64) bool, held func(limit int) []uint64) (uint64, bool) {
+func (s *parentSearch) find(ev *event.Event, chunk *enginehash.Chunk, known func(uint64) bool, held func(limit int) []uint64) (uint64, bool) {
 	if s.algorithm == 0 || s.algorithm == enginehash.ChunkBuiltin {
 		for parent := range enginehash.BuiltinParents(ev.Hashes[0], ev.Tokens) {
 			if known(parent) {
@@ -100,7 +100,7 @@ func (s *parentSearch) find(ev *engine.Event, chunk *enginehash.Chunk, known fun
 
 // try returns the index of the candidate that reproduces the chunk's hash, or -1. Until the algorithm is known,
 // they all share the trials.
-func (s *parentSearch) try(candidates []uint64, ev *engine.Event, chunk *enginehash.Chunk) int {
+func (s *parentSearch) try(candidates []uint64, ev *event.Event, chunk *enginehash.Chunk) int {
 	algorithms := digestAlgorithms[:]
 	if s.algorithm != 0 {
 		algorithms = []enginehash.ChunkAlgorithm{s.algorithm}

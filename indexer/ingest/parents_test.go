@@ -1,4 +1,4 @@
-package interpret
+package ingest
 
 import (
 	"fmt"
@@ -27,7 +27,7 @@ func newSearchRig(n uint64) *searchRig {
 // finds reports whether the search finds the parent of a chunk.
 func (r *searchRig) finds(algorithm enginehash.ChunkAlgorithm, parent uint64) bool {
 	r.chunk.Reset(algorithm, r.tokens)
-	ev := engine.Event{Hashes: []uint64{r.chunk.Below(parent)}, Tokens: r.tokens}
+	ev := event.Event{Hashes: []uint64{r.chunk.Below(parent)}, Tokens: r.tokens}
 	held := func(limit int) (hashes []uint64) {
 		for h := r.n - min(r.n, uint64(limit)) + 1; h <= r.n; h++ {
 			hashes = append(hashes, h)
@@ -90,12 +90,12 @@ func TestNamedParentRevealsTheAlgorithm(t *testing.T) {
 	for _, algorithm := range append(digestAlgorithms[:], enginehash.ChunkBuiltin) {
 		r := newSearchRig(maxCandidates)
 		r.finds(algorithm, maxCandidates+1)
-		r.learn(&engine.Event{Hashes: []uint64{1}, HasParent: true, Parent: 2, Tokens: r.tokens}, &r.chunk)
+		r.learn(&event.Event{Hashes: []uint64{1}, HasParent: true, Parent: 2, Tokens: r.tokens}, &r.chunk)
 		if r.algorithm != 0 {
 			t.Errorf("a foreign hash has revealed the algorithm %d", r.algorithm)
 		}
 		r.chunk.Reset(algorithm, r.tokens)
-		r.learn(&engine.Event{Hashes: []uint64{r.chunk.Below(2)}, HasParent: true, Parent: 2, Tokens: r.tokens}, &r.chunk)
+		r.learn(&event.Event{Hashes: []uint64{r.chunk.Below(2)}, HasParent: true, Parent: 2, Tokens: r.tokens}, &r.chunk)
 		if r.algorithm != algorithm || !r.finds(algorithm, 3) {
 			t.Errorf("the algorithm is %d, want %d and a parent", r.algorithm, algorithm)
 		}
@@ -108,7 +108,7 @@ func BenchmarkMissedParent(b *testing.B) {
 		b.Run(fmt.Sprint("learns=", learns), func(b *testing.B) {
 			r := newSearchRig(maxCandidates)
 			r.chunk.Reset(enginehash.ChunkBuiltin, r.tokens)
-			second := engine.Event{Hashes: []uint64{r.chunk.Below(2)}, HasParent: true, Parent: 2, Tokens: r.tokens}
+			second := event.Event{Hashes: []uint64{r.chunk.Below(2)}, HasParent: true, Parent: 2, Tokens: r.tokens}
 			for b.Loop() {
 				r.finds(enginehash.ChunkBuiltin, maxCandidates+1)
 				if learns {

@@ -1,4 +1,4 @@
-package interpret
+package ingest
 
 import (
 	"slices"
@@ -11,8 +11,8 @@ import (
 
 // orderRemovals lets another group's removal overtake the indexed group's. They commute, and a block that no group
 // holds is cheaper to remove.
-func (sl *Slot) orderRemovals(first, second *engine.Event) {
-	if first.Kind != engine.Removed || second.Kind != engine.Removed || first.Tier != second.Tier {
+func (sl *Slot) orderRemovals(first, second *event.Event) {
+	if first.Kind != event.Removed || second.Kind != event.Removed || first.Tier != second.Tier {
 		return
 	}
 	if !sl.stateGroup(first) && sl.stateGroup(second) {
@@ -21,24 +21,24 @@ func (sl *Slot) orderRemovals(first, second *engine.Event) {
 }
 
 // remove translates a removal that belongs to no tracked group besides the indexed one.
-func (sl *Slot) remove(ev *engine.Event, b *batchState) {
+func (sl *Slot) remove(ev *event.Event, b *batchState) {
 	if ev.Tier == indexer.Host {
 		sl.noteHostRemoval()
 	}
 	switch {
 	case !sl.groups.remove(ev):
 		sl.N.OtherGroupBlocks += uint64(len(ev.Hashes))
-		sl.N.Events[engine.Removed][write.OtherGroup] += sentEvents(ev)
+		sl.N.Events[event.Removed][write.OtherGroup] += sentEvents(ev)
 	case ev.Tier == indexer.Device:
 		if b.offloads != nil {
 			sl.claimOffloads(ev.Hashes, b)
 		}
 		sl.countRemoval(ev, sl.Tr.Remove(ev.Tier, ev.Hashes))
 	case !ev.Merged:
-		sl.count(engine.Removed, sl.removeLower(ev.Tier, sl.withChunks(ev.Hashes)))
+		sl.count(event.Removed, sl.removeLower(ev.Tier, sl.withChunks(ev.Hashes)))
 	case slices.ContainsFunc(ev.Hashes, sl.isChunk): // each event has several blocks, but one result
 		for hash := range slices.Chunk(ev.Hashes, 1) {
-			sl.count(engine.Removed, sl.removeLower(ev.Tier, sl.withChunks(hash)))
+			sl.count(event.Removed, sl.removeLower(ev.Tier, sl.withChunks(hash)))
 		}
 	default:
 		sl.countRemoval(ev, sl.removeLower(ev.Tier, ev.Hashes))
@@ -52,7 +52,7 @@ func (sl *Slot) removeLower(tier indexer.Tier, hashes []uint64) translate.Outcom
 }
 
 // sentEvents returns the number of the engine's events that a decoded one stands for.
-func sentEvents(ev *engine.Event) uint64 {
+func sentEvents(ev *event.Event) uint64 {
 	if ev.Merged {
 		return uint64(len(ev.Hashes))
 	}
@@ -60,13 +60,13 @@ func sentEvents(ev *engine.Event) uint64 {
 }
 
 // countRemoval is count for a removal with one hash for each block. Merged events count as the engine sent them.
-func (sl *Slot) countRemoval(ev *engine.Event, out translate.Outcome) {
+func (sl *Slot) countRemoval(ev *event.Event, out translate.Outcome) {
 	if !ev.Merged {
-		sl.count(engine.Removed, out)
+		sl.count(event.Removed, out)
 		return
 	}
 	sl.countBlocks(&out)
-	results := &sl.N.Events[engine.Removed]
+	results := &sl.N.Events[event.Removed]
 	results[write.UnknownBlock] += uint64(out.Unknown)
 	results[write.Applied] += uint64(len(ev.Hashes) - out.Unknown)
 }

@@ -1,4 +1,4 @@
-package interpret
+package ingest
 
 import (
 	"slices"
@@ -18,15 +18,15 @@ import (
 // therefore counted only if the engine cannot have hit it, because some group lacked a block that the hit needs.
 // That is the usual case: vLLM recomputes a prompt from the root as soon as its window is gone.
 
-func deviceStore(ev *engine.Event) bool {
-	return ev.Kind == engine.Stored && ev.Tier == indexer.Device
+func deviceStore(ev *event.Event) bool {
+	return ev.Kind == event.Stored && ev.Tier == indexer.Device
 }
 
-func hashesEveryBlock(ev *engine.Event) bool { return len(ev.Tokens) > 0 && !ev.Sparse }
+func hashesEveryBlock(ev *event.Event) bool { return len(ev.Tokens) > 0 && !ev.Sparse }
 
 // neededForHit returns the hashes of a root store that its group must hold for a hit at the store's end. They
 // are all that a report proves. Events do not show where the last chunk of chunked local attention begins.
-func neededForHit(ev *engine.Event, g translate.Group) []uint64 {
+func neededForHit(ev *event.Event, g translate.Group) []uint64 {
 	if g.Window == translate.WholePrefix && !fullStore(ev) {
 		return nil
 	}
@@ -35,7 +35,7 @@ func neededForHit(ev *engine.Event, g translate.Group) []uint64 {
 
 // lackingBlock returns a block that a hit at the hash last needs, and that a group besides the indexed one
 // provably lacks.
-func (sl *Slot) lackingBlock(roots []engine.Event, last uint64) (_ groupBlock, ok bool) {
+func (sl *Slot) lackingBlock(roots []event.Event, last uint64) (_ groupBlock, ok bool) {
 	if sl.MissedStores() {
 		return groupBlock{}, false
 	}
@@ -56,9 +56,9 @@ func (sl *Slot) lackingBlock(roots []engine.Event, last uint64) (_ groupBlock, o
 
 // rootStores examines the root stores at the start of events, at most one per cache group. It returns their
 // number and whether they may be a full report. before is the earlier part of the batch.
-func (sl *Slot) rootStores(before, events []engine.Event) (n int, report bool) {
+func (sl *Slot) rootStores(before, events []event.Event) (n int, report bool) {
 	var hashes []uint64
-	var root *engine.Event // has them
+	var root *event.Event // has them
 	dense := true
 	group := int64(-1)
 	blockSize := sl.Source.Group.BlockSize
@@ -87,7 +87,7 @@ func (sl *Slot) rootStores(before, events []engine.Event) (n int, report bool) {
 	if n < len(events) && sl.endsLoad(&events[n], events[:n], last) {
 		return n, false
 	}
-	next := slices.IndexFunc(events[n:], func(ev engine.Event) bool { return deviceStore(&ev) && !sl.partial(&ev) })
+	next := slices.IndexFunc(events[n:], func(ev event.Event) bool { return deviceStore(&ev) && !sl.partial(&ev) })
 	continued := next >= 0 && events[n+next].HasParent && events[n+next].Parent == last
 	lacking, recomputed := sl.lackingBlock(events[:n], last)
 	if recomputed && !continued && !sl.groups.drafter.windowOptional() {
@@ -114,7 +114,7 @@ func (sl *Slot) rootStores(before, events []engine.Event) (n int, report bool) {
 
 // extendsHeld reports whether a store begins exactly where the known blocks end, as that of a hit does. The second
 // chunk of a recomputed prompt can also be in the batch of its first, but begins anywhere.
-func (sl *Slot) extendsHeld(ev *engine.Event) bool {
+func (sl *Slot) extendsHeld(ev *event.Event) bool {
 	if len(ev.Hashes) == 0 {
 		return false
 	}
@@ -204,15 +204,15 @@ func (sl *Slot) reviewCopies(stats *translate.Stats) {
 // A load stores the whole prefix again, but the store of a window or Mamba group begins at the last window. A report
 // would list that group from the root too. The store's hashes say nothing, because it names only the blocks that
 // the group retains: all, none, or those before a checkpoint inside the window.
-func (sl *Slot) endsLoad(ev *engine.Event, roots []engine.Event, last uint64) bool {
+func (sl *Slot) endsLoad(ev *event.Event, roots []event.Event, last uint64) bool {
 	if !deviceStore(ev) || !ev.HasParent || ev.Parent == last {
 		return false
 	}
-	return sl.stateGroup(ev) && !slices.ContainsFunc(roots, func(root engine.Event) bool { return root.Group == ev.Group })
+	return sl.stateGroup(ev) && !slices.ContainsFunc(roots, func(root event.Event) bool { return root.Group == ev.Group })
 }
 
 // partial reports whether a store ends inside a block of a full-attention group.
-func (sl *Slot) partial(ev *engine.Event) bool {
+func (sl *Slot) partial(ev *event.Event) bool {
 	if !sl.stateGroup(ev) {
 		return sl.groups.partial(ev, sl.Source.Group.BlockSize)
 	}

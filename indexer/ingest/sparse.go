@@ -1,4 +1,4 @@
-package interpret
+package ingest
 
 import (
 	"math/bits"
@@ -30,7 +30,7 @@ type sparseChunks struct {
 }
 
 // observe follows a store of the indexed group, which has mapped a number of new blocks.
-func (c *sparseChunks) observe(ev *engine.Event, mapped int, now time.Time) {
+func (c *sparseChunks) observe(ev *event.Event, mapped int, now time.Time) {
 	lower := ev.Tier != indexer.Device
 	switch {
 	case lower && ev.Placeholder && !c.found:

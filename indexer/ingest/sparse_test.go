@@ -1,4 +1,4 @@
-package interpret
+package ingest
 
 import (
 	"testing"
@@ -11,7 +11,7 @@ import (
 func TestOnlyAnUnexplainedGapShowsChunks(t *testing.T) {
 	now := time.Now()
 	store := func(c *sparseChunks, tier indexer.Tier, hashOnly bool, hashes ...uint64) {
-		c.observe(&engine.Event{Tier: tier, Placeholder: hashOnly, Hashes: hashes}, len(hashes), now)
+		c.observe(&event.Event{Tier: tier, Placeholder: hashOnly, Hashes: hashes}, len(hashes), now)
 	}
 	for name, x := range map[string]struct {
 		meanwhile func(*sparseChunks)

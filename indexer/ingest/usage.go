@@ -1,4 +1,4 @@
-package interpret
+package ingest
 
 import (
 	"errors"
@@ -89,16 +89,16 @@ func (sl *Slot) MostlyDropped(tier indexer.Tier) (d Drops, percent uint32, ok bo
 	return d, 100 * d.Count / u.stores[tier], true
 }
 
-// skipCauses has the reasons for which the decoder skips the stores in engine.Batch.LostStores.
-var skipCauses = [engine.NumSkipReasons]DropCause{
-	engine.SkipMalformed:  Malformed,
-	engine.SkipTokenCount: TokenCount,
-	engine.SkipMedium:     UnknownMedium,
-	engine.SkipForeign:    UnknownBackend,
+// skipCauses has the reasons for which the decoder skips the stores in event.Batch.LostStores.
+var skipCauses = [event.NumSkipReasons]DropCause{
+	event.SkipMalformed:  Malformed,
+	event.SkipTokenCount: TokenCount,
+	event.SkipMedium:     UnknownMedium,
+	event.SkipForeign:    UnknownBackend,
 }
 
 // NoteSkipped counts the stores of a batch that the decoder has skipped, under the batch's most frequent reason.
-func (sl *Slot) NoteSkipped(b *engine.Batch, now time.Time) {
+func (sl *Slot) NoteSkipped(b *event.Batch, now time.Time) {
 	cause := Malformed
 	most := uint32(0)
 	for reason, n := range b.Skipped {
@@ -115,7 +115,7 @@ func (sl *Slot) NoteSkipped(b *engine.Batch, now time.Time) {
 }
 
 // whyUnusable classifies the translator's outcome for a store of that many blocks.
-func (sl *Slot) whyUnusable(ev *engine.Event, blocks int, out *translate.Outcome) DropCause {
+func (sl *Slot) whyUnusable(ev *event.Event, blocks int, out *translate.Outcome) DropCause {
 	lower := ev.Tier != indexer.Device
 	switch {
 	case out.Orphaned > 0 && out.OrphansLost > 0:

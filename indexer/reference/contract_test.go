@@ -13,9 +13,9 @@ func open(*testing.T) indexer.Index { return reference.New(reference.Config{}) }
 
 func TestContract(t *testing.T) {
 	testtier.System.Require(t)
-	contract.Run(t, open)
+	indextest.Run(t, open)
 }
 
 var seeds = testtier.System.SizeFlag("reference.seeds", 1, 4, "seeds of random frame streams in each mix")
 
-func TestDifferential(t *testing.T) { contract.Differential(t, open, 1000, seeds(), 400) }
+func TestDifferential(t *testing.T) { indextest.Differential(t, open, 1000, seeds(), 400) }

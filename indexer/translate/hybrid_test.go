@@ -87,16 +87,16 @@ func moveSlot(t *testing.T, from, to indexer.Index, seq uint64) (parts []Inherit
 		}
 	}
 	dump := func(x indexer.Index, p indexer.PartitionID) []indexer.Stretch {
-		e := copywire.NewEncoder(nil, p)
+		e := wire.NewEncoder(nil, p)
 		must(x.Dump(t.Context(), 0, p, 0, func(s indexer.Stretch) error { e.Add(&s); return nil }))
-		replicas, err := copywire.DecodeCopies(e.Open(0, seq))
+		replicas, err := wire.DecodeCopies(e.Open(0, seq))
 		must(err)
 		return replicas[0].Stretches
 	}
 	w := to.NewWriter()
 	defer w.Close()
 	for p := range indexer.PartitionID(2) {
-		must(copywire.Rebuild(new(indexer.FrameBuilder), indexer.Header{Partition: p, Sequence: seq}, dump(from, p), 256,
+		must(wire.Rebuild(new(indexer.FrameBuilder), indexer.Header{Partition: p, Sequence: seq}, dump(from, p), 256,
 			func(_, _ bool, f indexer.Frame) error { return w.Write(f) }))
 		must(w.Flush(t.Context()))
 		parts = append(parts, Inherited{Partition: p, Cursor: seq, Stretches: dump(to, p)})

@@ -27,10 +27,10 @@ func extreme(t *testing.T) indexer.Index {
 // revokes every pin that delays reclamation.
 func TestContractAtTheExtremes(t *testing.T) {
 	testtier.System.Require(t)
-	contract.Run(t, extreme)
+	indextest.Run(t, extreme)
 }
 
 func TestSoakAtTheExtremes(t *testing.T) {
 	testtier.System.Require(t)
-	contract.Race(t, extreme, 3*time.Second)
+	indextest.Race(t, extreme, 3*time.Second)
 }

@@ -19,7 +19,7 @@ func open(t *testing.T) indexer.Index {
 }
 
 func TestContract(t *testing.T) {
-	contract.Run(t, func(t *testing.T) indexer.Index {
+	indextest.Run(t, func(t *testing.T) indexer.Index {
 		// chaos/differential runs one seed of the random streams in the quick tier.
 		if group := path.Base(path.Dir(t.Name())); group == "random" || group == "size" {
 			testtier.System.Require(t)
@@ -31,7 +31,7 @@ func TestContract(t *testing.T) {
 // With one lane the contract also checks the exact number of distinct blocks.
 func TestContractOneLane(t *testing.T) {
 	testtier.System.Require(t)
-	contract.Run(t, func(t *testing.T) indexer.Index {
+	indextest.Run(t, func(t *testing.T) indexer.Index {
 		x, err := tree.Open(tree.Config{Lanes: 1})
 		if err != nil {
 			t.Fatal(err)

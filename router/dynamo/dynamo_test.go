@@ -191,11 +191,11 @@ func TestOnlyAFewStragglersAreLeftBehind(t *testing.T) {
 }
 
 func TestSampleHasOnlyCachedPrompts(t *testing.T) {
-	store := func(parent uint64, hashes ...uint64) engine.Event {
-		return engine.Event{Kind: engine.Stored, HasParent: parent != 0, Parent: parent, Hashes: hashes, Locals: &hashes}
+	store := func(parent uint64, hashes ...uint64) event.Event {
+		return event.Event{Kind: event.Stored, HasParent: parent != 0, Parent: parent, Hashes: hashes, Locals: &hashes}
 	}
 	c := cache{}
-	c.apply([]engine.Event{store(1, 4), store(0, 1, 2, 3), store(9, 5), store(0, 6), store(7, 8, 7), {Kind: engine.Removed, Hashes: []uint64{3, 6}}})
+	c.apply([]event.Event{store(1, 4), store(0, 1, 2, 3), store(9, 5), store(0, 6), store(7, 8, 7), {Kind: event.Removed, Hashes: []uint64{3, 6}}})
 	got := c.prompts()
 	if slices.SortFunc(got, slices.Compare); fmt.Sprint(got) != "[[1 2] [1 4]]" {
 		t.Error(got)

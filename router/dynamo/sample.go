@@ -123,14 +123,14 @@ type cachedBlock struct {
 	first         bool // of a prompt, so it has no parent
 }
 
-func (c cache) apply(events []engine.Event) {
+func (c cache) apply(events []event.Event) {
 	for _, ev := range events {
 		if ev.Tier != indexer.Device {
 			continue
 		}
 		for i, hash := range ev.Hashes {
 			switch {
-			case ev.Kind == engine.Removed:
+			case ev.Kind == event.Removed:
 				delete(c, hash)
 			case len(c) < maxSampleBlocks:
 				c[hash] = cachedBlock{(*ev.Locals)[i], ev.Parent, !ev.HasParent}

@@ -27,15 +27,15 @@ const (
 	repairRounds = starveQueries + 3*settleRounds
 )
 
-// event is one thing that can happen in a world. It reports false if it cannot happen now.
-type event struct {
+// ev is one thing that can happen in a world. It reports false if it cannot happen now.
+type ev struct {
 	name   string
 	happen func(*world) bool
 }
 
 // when returns an event that happens under a condition.
-func when(name string, possible func(*world) bool, happen func(*world)) event {
-	return event{name, func(w *world) bool {
+func when(name string, possible func(*world) bool, happen func(*world)) ev {
+	return ev{name, func(w *world) bool {
 		if !possible(w) {
 			return false
 		}
@@ -50,11 +50,11 @@ func (w *world) settle() {
 	}
 }
 
-func processEvents() []event {
+func processEvents() []ev {
 	always := func(*world) bool { return true }
 	up := func(w *world) bool { return !w.down }
 	hasRoom := func(w *world) bool { return len(w.servers) < 4 }
-	events := []event{
+	events := []ev{
 		when("round", always, func(w *world) { w.round() }),
 		when("settle", always, (*world).settle),
 		when("retry", always, func(w *world) { w.now = w.now.Add(retryEvery) }),
@@ -70,8 +70,8 @@ func processEvents() []event {
 	}
 	for _, side := range []string{"over", "back"} {
 		events = append(events,
-			event{side, func(w *world) bool { return !w.down && w.runSwitch(side == "back", 4, -1) }},
-			event{side + "-interrupted", func(w *world) bool { return !w.down && w.runSwitch(side == "back", 1, 1) }})
+			ev{side, func(w *world) bool { return !w.down && w.runSwitch(side == "back", 4, -1) }},
+			ev{side + "-interrupted", func(w *world) bool { return !w.down && w.runSwitch(side == "back", 1, 1) }})
 	}
 	for _, name := range slices.Sorted(maps.Keys(frontends)) {
 		events = append(events, when("pause-"+name, always, func(w *world) { w.idle[name] = !w.idle[name] }))
@@ -114,7 +114,7 @@ func (w *world) at(host string) *modelProcess {
 }
 
 // networkEvents lets each directed path fail with each symptom, alone or with all others of a query server.
-func networkEvents() (events []event) {
+func networkEvents() (events []ev) {
 	hosts := slices.Concat(modelHosts, slices.Sorted(maps.Keys(frontends)))
 	fail := func(name string, how symptom, paths ...path) {
 		exists := func(w *world, host string) bool { return host[0] == 'f' || w.at(host) != nil }
@@ -155,7 +155,7 @@ func (w *world) heal() {
 }
 
 // after returns nil if the event cannot happen.
-func (w *world) after(e event) *world {
+func (w *world) after(e ev) *world {
 	next := w.clone()
 	if !e.happen(next) {
 		return nil
@@ -312,7 +312,7 @@ var allEvents = slices.Concat(processEvents(), networkEvents())
 func play(t *testing.T, moves bool, history string) *world {
 	w := newWorld(moves)
 	for name := range strings.FieldsSeq(history) {
-		next := w.after(allEvents[slices.IndexFunc(allEvents, func(e event) bool { return e.name == name })])
+		next := w.after(allEvents[slices.IndexFunc(allEvents, func(e ev) bool { return e.name == name })])
 		if err := checkStep(w, next); err != nil {
 			t.Fatalf("records move: %t; after%s: %v", moves, next.history, err)
 		}
@@ -340,7 +340,7 @@ func setUps(t *testing.T, moves bool) (worlds []*world) {
 }
 
 // expand checks the world that an event leads to. It returns nil if the event cannot happen.
-func expand(t *testing.T, before *world, e event) *world {
+func expand(t *testing.T, before *world, e ev) *world {
 	w := before.after(e)
 	if w == nil {
 		return nil
@@ -377,7 +377,7 @@ func TestEveryOrder(t *testing.T) {
 }
 
 func TestLongHistories(t *testing.T) {
-	kinds := [][]event{processEvents(), processEvents(), processEvents()[:2], networkEvents()}
+	kinds := [][]ev{processEvents(), processEvents(), processEvents()[:2], networkEvents()}
 	starts := slices.Concat(setUps(t, true), setUps(t, false))
 	for seed := range uint64(histories()) {
 		rnd := rand.New(rand.NewPCG(*firstSeed+seed, 0))

@@ -14,7 +14,7 @@ const unlimitedShare = 1 << 54
 // to a part of what is free, so they do not count as needed, and cost no blocks.
 var Temporary = new(TemporaryMemory)
 
-// TemporaryMemory implements router.MemoryBudget.
+// TemporaryMemory implements server.MemoryBudget.
 type TemporaryMemory struct {
 	share      atomic.Int64 // 0 = the process has no node
 	used, peak atomic.Int64 // peak is that since the latest call of InHeap

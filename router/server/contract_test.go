@@ -1,4 +1,4 @@
-package router
+package server
 
 import (
 	"fmt"
@@ -14,11 +14,11 @@ import (
 func TestContract(t *testing.T) {
 	f := setup(t, Config{TestEndpoints: true})
 	ports := map[streamKey]uint32{}
-	contract.Run(t, contract.Site{
+	servertest.Run(t, servertest.Site{
 		Nodes: 1,
-		Do: func(t testing.TB, _ int, r contract.Request) contract.Answer {
+		Do: func(t testing.TB, _ int, r servertest.Request) servertest.Answer {
 			a := f.do(r.Method, r.Path, r.ContentType, r.Body, r.Header[:]...)
-			response := contract.Answer{Status: a.status, Header: a.header, Body: a.body}
+			response := servertest.Answer{Status: a.status, Header: a.header, Body: a.body}
 			checkAgainstSpec(t, r, response)
 			return response
 		},
@@ -30,7 +30,7 @@ func TestContract(t *testing.T) {
 			}
 			return fmt.Sprint("tcp://127.0.0.1:", ports[k]), ""
 		},
-		Store: func(_ testing.TB, b contract.Blocks) {
+		Store: func(_ testing.TB, b servertest.Blocks) {
 			f.fake.stream(b.Instance, b.Rank).LastEvent = time.Second
 			f.fake.hold(b.Instance, b.Rank, b.Tier, b.From, b.Locals()...)
 			if b.Bigram {
@@ -38,12 +38,12 @@ func TestContract(t *testing.T) {
 				f.fake.bigram[g.ID] = true
 			}
 		},
-		Remove: func(_ testing.TB, b contract.Blocks) { f.fake.drop(b) },
+		Remove: func(_ testing.TB, b servertest.Blocks) { f.fake.drop(b) },
 	})
 }
 
 // drop removes blocks of a rank from one tier.
-func (f *fakeCluster) drop(b contract.Blocks) {
+func (f *fakeCluster) drop(b servertest.Blocks) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	g, slot := f.rank(b.Instance, b.Rank)

@@ -1,4 +1,4 @@
-package router
+package server
 
 import (
 	"github.com/kvcluster/kvcluster/indexer"

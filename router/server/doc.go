@@ -1,4 +1,4 @@
-// Package router serves a node's HTTP API.
+// Package server serves a node's HTTP API.
 //
 // One server implements the API of NVIDIA Dynamo's standalone KV indexer and the three generations of
 // Mooncake's KV-indexer API, so that clients of either work unchanged. The request selects the dialect:
@@ -25,4 +25,4 @@
 // Each request runs on its own net/http goroutine, which owns the pooled call, request and searcher. A gate
 // admits the queries (admission.go), and requestMemory bounds the large bodies and their bytes. Queries read an
 // immutable catalog view. Each mutable part of a Router has its own mutex or is atomic.
-package router
+package server

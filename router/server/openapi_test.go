@@ -1,4 +1,4 @@
-package router
+package server
 
 import (
 	"encoding/json"
@@ -32,7 +32,7 @@ func specOf(t testing.TB) *openapi3.T {
 
 // checkAgainstSpec validates one exchange of the HTTP contract. The Mooncake dialects are not
 // in the OpenAPI file.
-func checkAgainstSpec(t testing.TB, r contract.Request, a contract.Answer) {
+func checkAgainstSpec(t testing.TB, r servertest.Request, a servertest.Answer) {
 	t.Helper()
 	target, err := url.Parse(r.Path)
 	if err != nil {
@@ -77,6 +77,6 @@ func TestOpenAPIAdminResponses(t *testing.T) {
 	f := setup(t, Config{})
 	for _, path := range []string{"/status", "/routing", "/ready", "/members", "/shards", "/metrics", "/ui"} {
 		a := f.do("GET", path, "", "")
-		checkAgainstSpec(t, contract.Request{Method: "GET", Path: path}, contract.Answer{Status: a.status, Header: a.header, Body: a.body})
+		checkAgainstSpec(t, servertest.Request{Method: "GET", Path: path}, servertest.Answer{Status: a.status, Header: a.header, Body: a.body})
 	}
 }

@@ -1,4 +1,4 @@
-package router
+package server
 
 import (
 	"encoding/json"
@@ -20,7 +20,7 @@ func TestReportShowsInStatusRoutingAndMetrics(t *testing.T) {
 	contains := func(path string, parts ...string) {
 		t.Helper()
 		a := f.get(path)
-		checkAgainstSpec(t, contract.Request{Method: "GET", Path: path}, contract.Answer{Status: a.status, Header: a.header, Body: a.body})
+		checkAgainstSpec(t, servertest.Request{Method: "GET", Path: path}, servertest.Answer{Status: a.status, Header: a.header, Body: a.body})
 		for _, part := range parts {
 			if want, absent := strings.CutPrefix(part, "!"); strings.Contains(a.body, want) == absent {
 				t.Errorf("%s, expected %s: %.2000s", path, part, a.body)

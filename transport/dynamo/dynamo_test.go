@@ -57,10 +57,10 @@ type claim struct {
 // cache maps each claim to its local hash.
 type cache map[claim]uint64
 
-func (c cache) apply(events []engine.Event) {
+func (c cache) apply(events []event.Event) {
 	for _, ev := range events {
 		for i, h := range ev.Hashes {
-			if ev.Kind == engine.Stored {
+			if ev.Kind == event.Stored {
 				c[claim{ev.Tier, h}] = (*ev.Locals)[i]
 			} else {
 				delete(c, claim{ev.Tier, h})
@@ -100,7 +100,7 @@ func TestRecordedEventsAddUpToTheDump(t *testing.T) {
 	must(t, err)
 	dumped := cache{}
 	dumped.apply(batch.Events)
-	if batch.Events[0].Kind != engine.Cleared || dump.Last != uint64(len(payloads)) || len(dumped) != len(replayed) {
+	if batch.Events[0].Kind != event.Cleared || dump.Last != uint64(len(payloads)) || len(dumped) != len(replayed) {
 		t.Fatalf("the dump has %d claims as of event %d, and the %d events have %d", len(dumped), dump.Last, len(payloads), len(replayed))
 	}
 	var onDevice []uint64
@@ -146,15 +146,15 @@ func TestOnlyTheAttentionGroupIsIndexed(t *testing.T) {
 	blocks := []any{object{"block_hash": 1, "tokens_hash": 2}}
 	for _, c := range []struct {
 		group   any
-		skipped engine.SkipCounts
+		skipped event.SkipCounts
 	}{
 		{group: nil},
 		{group: "attention"},
 		{group: "Attention"},
-		{"recurrent", engine.SkipCounts{engine.SkipIgnored: 1}},
-		{"Recurrent", engine.SkipCounts{engine.SkipIgnored: 1}},
-		{"window", engine.SkipCounts{engine.SkipUnknownTag: 1}},
-		{object{"Recurrent": 1}, engine.SkipCounts{engine.SkipUnknownTag: 1}},
+		{"recurrent", event.SkipCounts{event.SkipIgnored: 1}},
+		{"Recurrent", event.SkipCounts{event.SkipIgnored: 1}},
+		{"window", event.SkipCounts{event.SkipUnknownTag: 1}},
+		{object{"Recurrent": 1}, event.SkipCounts{event.SkipUnknownTag: 1}},
 	} {
 		for _, data := range []any{object{"stored": object{"blocks": blocks}}, object{"removed": object{"block_hashes": []any{1}}}, "cleared"} {
 			payload, err := msgp.AppendIntf(nil, object{"event": object{"event_id": 7, "data": data, "cache_group": c.group}})
@@ -163,7 +163,7 @@ func TestOnlyTheAttentionGroupIsIndexed(t *testing.T) {
 			must(t, err)
 			want := c.skipped
 			if data == "cleared" { // skipping it could leave scores too high
-				want = engine.SkipCounts{}
+				want = event.SkipCounts{}
 			}
 			if ev.ID != 7 || ev.Batch.Skipped != want || len(ev.Batch.Events) != 1-want.Total() {
 				t.Errorf("group %v, %v: %+v", c.group, data, ev.Batch)
@@ -193,16 +193,16 @@ func TestIntegersOfAnyWidth(t *testing.T) {
 }
 
 func TestParentsComeFirst(t *testing.T) {
-	store := func(parent, hash uint64) engine.Event {
-		return engine.Event{Kind: engine.Stored, HasParent: parent != 0, Parent: parent, Hashes: []uint64{hash}}
+	store := func(parent, hash uint64) event.Event {
+		return event.Event{Kind: event.Stored, HasParent: parent != 0, Parent: parent, Hashes: []uint64{hash}}
 	}
-	var events []engine.Event
+	var events []event.Event
 	rnd := rand.New(rand.NewPCG(1, 2))
 	for h := range uint64(1000) {
 		events = append(events, store(rnd.Uint64N(h+1), h+1))
 	}
 	rnd.Shuffle(len(events), func(i, j int) { events[i], events[j] = events[j], events[i] })
-	events = append(events, engine.Event{Kind: engine.Removed}, store(2001, 2002), store(2002, 2001), store(5000, 2003)) // a cycle and an orphan
+	events = append(events, event.Event{Kind: event.Removed}, store(2001, 2002), store(2002, 2001), store(5000, 2003)) // a cycle and an orphan
 	parentsFirst(events)
 	seen := map[uint64]bool{0: true}
 	for i, ev := range events[:1000] {
@@ -211,7 +211,7 @@ func TestParentsComeFirst(t *testing.T) {
 		}
 		seen[ev.Hashes[0]] = true
 	}
-	if events[1000].Kind != engine.Removed || events[1001].Hashes[0]+events[1002].Hashes[0]+events[1003].Hashes[0] != 6006 {
+	if events[1000].Kind != event.Removed || events[1001].Hashes[0]+events[1002].Hashes[0]+events[1003].Hashes[0] != 6006 {
 		t.Errorf("the end is %+v", events[1000:])
 	}
 }
@@ -336,9 +336,9 @@ func TestJSONCallerGetsJSON(t *testing.T) {
 	}
 }
 
-func checkEvents(t *testing.T, events []engine.Event) {
+func checkEvents(t *testing.T, events []event.Event) {
 	for _, ev := range events {
-		if ev.Kind == engine.Stored && (len(ev.Hashes) == 0 || len(*ev.Locals) != len(ev.Hashes)) || ev.Kind != engine.Cleared && ev.Tier >= indexer.NumTiers {
+		if ev.Kind == event.Stored && (len(ev.Hashes) == 0 || len(*ev.Locals) != len(ev.Hashes)) || ev.Kind != event.Cleared && ev.Tier >= indexer.NumTiers {
 			t.Fatalf("invalid event %+v", ev)
 		}
 	}

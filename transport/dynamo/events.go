@@ -77,7 +77,7 @@ func parseEnvelope(frames [][]byte) (m Message, payload []byte, err error) {
 
 // Decoder turns events into batches. Its results are valid until Reset, Decode or Rest. The zero value is ready.
 type Decoder struct {
-	batch          engine.Batch
+	batch          event.Batch
 	hashes, locals []uint64   // back the batch's events
 	lists          [][]uint64 // the events point to these parts of locals
 }
@@ -86,18 +86,18 @@ type Decoder struct {
 type Event struct {
 	ID      uint64
 	Payload []byte // for Decode; it aliases the list
-	Batch   engine.Batch
+	Batch   event.Batch
 }
 
 // Resets reports whether the event clears the rank, so that no earlier event matters.
 func (e Event) Resets() bool {
-	return len(e.Batch.Events) == 1 && e.Batch.Events[0].Kind == engine.Cleared
+	return len(e.Batch.Events) == 1 && e.Batch.Events[0].Kind == event.Cleared
 }
 
 // Next decodes the first event of a list, and removes it. An error empties the list.
 func (d *Decoder) Next(list *Events) (Event, error) {
 	from := len(d.batch.Events)
-	d.batch.Skipped = engine.SkipCounts{}
+	d.batch.Skipped = event.SkipCounts{}
 	r := reader{rest: list.rest}
 	id := d.event(&r)
 	if r.err == nil && (id == 0 || id > maxEventID) {
@@ -109,18 +109,18 @@ func (d *Decoder) Next(list *Events) (Event, error) {
 	}
 	payload := list.rest[:len(list.rest)-len(r.rest)]
 	list.n, list.rest = list.n-1, r.rest
-	return Event{id, payload, engine.Batch{Rank: -1, Events: d.batch.Events[from:], Skipped: d.batch.Skipped}}, nil
+	return Event{id, payload, event.Batch{Rank: -1, Events: d.batch.Events[from:], Skipped: d.batch.Skipped}}, nil
 }
 
 // Decode decodes Event.Payload or Recovery.Dump. The batch of a dump begins with a clear.
-func (d *Decoder) Decode(payload []byte) (engine.Batch, error) {
+func (d *Decoder) Decode(payload []byte) (event.Batch, error) {
 	d.Reset()
 	r := reader{rest: payload}
 	if !r.is(msgp.ArrayType) {
 		d.event(&r)
 		return d.batch, r.err
 	}
-	d.batch.Events = append(d.batch.Events, engine.Event{Kind: engine.Cleared, Tier: indexer.AllTiers, Group: -1})
+	d.batch.Events = append(d.batch.Events, event.Event{Kind: event.Cleared, Tier: indexer.AllTiers, Group: -1})
 	for n := r.array(); n > 0 && r.err == nil; n-- {
 		d.event(&r)
 	}
@@ -140,13 +140,13 @@ func (d *Decoder) Rest() {
 
 // Reset lets the decoder reuse the memory of its results.
 func (d *Decoder) Reset() {
-	d.batch = engine.Batch{Rank: -1, Events: d.batch.Events[:0]}
+	d.batch = event.Batch{Rank: -1, Events: d.batch.Events[:0]}
 	d.hashes, d.locals, d.lists = d.hashes[:0], d.locals[:0], d.lists[:0]
 }
 
 // event adds one event to the batch, or counts it as skipped, and returns its ID.
 func (d *Decoder) event(r *reader) (id uint64) {
-	ev, known, own := engine.Event{Group: -1}, true, true
+	ev, known, own := event.Event{Group: -1}, true, true
 	class := attentionClass
 	for key := range r.fields {
 		switch string(key) {
@@ -162,18 +162,18 @@ func (d *Decoder) event(r *reader) (id uint64) {
 	}
 	switch b := &d.batch; {
 	case !own:
-		b.Skipped[engine.SkipForeign]++
+		b.Skipped[event.SkipForeign]++
 	case ev.Kind == 0:
-		b.Skipped[engine.SkipUnknownTag]++
-	case ev.Kind == engine.Cleared:
+		b.Skipped[event.SkipUnknownTag]++
+	case ev.Kind == event.Cleared:
 		ev.Tier = indexer.AllTiers
 		b.Events = append(b.Events, ev)
 	case class == recurrentClass:
-		b.Skipped[engine.SkipIgnored]++
+		b.Skipped[event.SkipIgnored]++
 	case class == unknownClass:
-		b.Skipped[engine.SkipUnknownTag]++
+		b.Skipped[event.SkipUnknownTag]++
 	case !known:
-		b.Skipped[engine.SkipMedium]++
+		b.Skipped[event.SkipMedium]++
 	case len(ev.Hashes) > 0:
 		b.Events = append(b.Events, ev)
 	}
@@ -216,7 +216,7 @@ func readClass(r *reader) groupClass {
 	return unknownClass
 }
 
-func (d *Decoder) body(r *reader, ev *engine.Event) (id uint64, class groupClass) {
+func (d *Decoder) body(r *reader, ev *event.Event) (id uint64, class groupClass) {
 	for key := range r.fields {
 		switch string(key) {
 		case "event_id":
@@ -232,10 +232,10 @@ func (d *Decoder) body(r *reader, ev *engine.Event) (id uint64, class groupClass
 	return id, class
 }
 
-func (d *Decoder) data(r *reader, ev *engine.Event) {
+func (d *Decoder) data(r *reader, ev *event.Event) {
 	if r.is(msgp.StrType) {
 		if string(r.text()) == "cleared" {
-			ev.Kind = engine.Cleared
+			ev.Kind = event.Cleared
 		}
 		return
 	}
@@ -251,7 +251,7 @@ func (d *Decoder) data(r *reader, ev *engine.Event) {
 	}
 }
 
-func (d *Decoder) removed(r *reader, ev *engine.Event) {
+func (d *Decoder) removed(r *reader, ev *event.Event) {
 	from := len(d.hashes)
 	for key := range r.fields {
 		if string(key) == "block_hashes" {
@@ -260,10 +260,10 @@ func (d *Decoder) removed(r *reader, ev *engine.Event) {
 			r.skip()
 		}
 	}
-	ev.Kind, ev.Hashes, ev.Locals = engine.Removed, d.hashes[from:len(d.hashes):len(d.hashes)], nil
+	ev.Kind, ev.Hashes, ev.Locals = event.Removed, d.hashes[from:len(d.hashes):len(d.hashes)], nil
 }
 
-func (d *Decoder) stored(r *reader, ev *engine.Event) {
+func (d *Decoder) stored(r *reader, ev *event.Event) {
 	hashes, locals := len(d.hashes), len(d.locals)
 	for key := range r.fields {
 		switch string(key) {
@@ -279,7 +279,7 @@ func (d *Decoder) stored(r *reader, ev *engine.Event) {
 		}
 	}
 	d.lists = append(d.lists, d.locals[locals:len(d.locals):len(d.locals)])
-	ev.Kind, ev.Hashes, ev.Locals = engine.Stored, d.hashes[hashes:len(d.hashes):len(d.hashes)], &d.lists[len(d.lists)-1]
+	ev.Kind, ev.Hashes, ev.Locals = event.Stored, d.hashes[hashes:len(d.hashes):len(d.hashes)], &d.lists[len(d.lists)-1]
 }
 
 // Nearly every block has these bytes around its two hashes.

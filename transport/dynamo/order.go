@@ -9,9 +9,9 @@ import (
 // parentsFirst reorders a dump so that each store follows the store of its parent. A dump lists the lower tiers
 // as single blocks in no order, and a translator keeps only a bounded number of orphans. No store moves across a
 // removal.
-func parentsFirst(events []engine.Event) {
+func parentsFirst(events []event.Event) {
 	for len(events) > 0 {
-		n := slices.IndexFunc(events, func(ev engine.Event) bool { return ev.Kind != engine.Stored })
+		n := slices.IndexFunc(events, func(ev event.Event) bool { return ev.Kind != event.Stored })
 		if n < 0 {
 			n = len(events)
 		}
@@ -22,7 +22,7 @@ func parentsFirst(events []engine.Event) {
 	}
 }
 
-func orderStores(stores []engine.Event) {
+func orderStores(stores []event.Event) {
 	const absent = -1
 	storeOf := make(map[uint64]int, len(stores)) // by parent: the first store that has that block
 	for i := range stores {
@@ -37,7 +37,7 @@ func orderStores(stores []engine.Event) {
 			}
 		}
 	}
-	ordered, taken := make([]engine.Event, 0, len(stores)), make([]bool, len(stores))
+	ordered, taken := make([]event.Event, 0, len(stores)), make([]bool, len(stores))
 	for i := range stores {
 		from := len(ordered)
 		for at := i; at != absent && !taken[at]; at = storeOf[stores[at].Parent] {

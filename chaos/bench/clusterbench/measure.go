@@ -55,7 +55,7 @@ type Config struct {
 	Rate float64
 	// Settle is how long the shard map must be stable before a measurement; default 14 s. The leader
 	// takes up to 12 s to react to a hot partition, and replaced owners receive frames for 6 s
-	// (fanout.Config.Linger).
+	// (send.Config.Linger).
 	Settle time.Duration
 	// NoParts skips each size's extra, profiled run. ProfileDir, if set, receives that run's profiles,
 	// one per node.

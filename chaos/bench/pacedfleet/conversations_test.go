@@ -137,7 +137,7 @@ func TestBatchesOfConversationsGiveTheCaches(t *testing.T) {
 		}
 		for frames.Len() > 0 {
 			size := binary.BigEndian.Uint64(frames.Next(21)[13:])
-			batch, err := engine.NewDecoder(engine.DecoderConfig{}).Decode(frames.Next(int(size)))
+			batch, err := event.NewDecoder(event.DecoderConfig{}).Decode(frames.Next(int(size)))
 			if err != nil {
 				t.Fatal(err)
 			}

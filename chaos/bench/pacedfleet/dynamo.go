@@ -103,10 +103,10 @@ func (e *dynamoEncoder) expand(u update) {
 // appendEvent appends a removal or a store to the payload.
 func (e *dynamoEncoder) appendEvent(who mockdynamo.Identity, id uint64, u update) {
 	e.expand(u)
-	ev := mockdynamo.Event{Kind: engine.Removed, Tier: u.tier, Hashes: e.removed}
+	ev := mockdynamo.Event{Kind: event.Removed, Tier: u.tier, Hashes: e.removed}
 	if len(e.stored) > 0 {
 		parent := u.stored.parent(e.sharedBlocks)
-		ev = mockdynamo.Event{Kind: engine.Stored, Tier: u.tier, HasParent: parent != 0, Parent: parent, Hashes: e.stored, Locals: e.localsOf(u.stored)}
+		ev = mockdynamo.Event{Kind: event.Stored, Tier: u.tier, HasParent: parent != 0, Parent: parent, Hashes: e.stored, Locals: e.localsOf(u.stored)}
 	}
 	e.payload = who.AppendEvent(e.payload, id, ev)
 }

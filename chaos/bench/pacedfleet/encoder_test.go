@@ -16,7 +16,7 @@ func TestLayoutsHaveTheFormOfVLLM(t *testing.T) {
 	fresh := span{start: startOf(2), to: 12, kept: []blockRange{{11, 12}}}
 	u := update{removed: []span{old}, stored: fresh}
 	store := func(group int64, kind string, window uint32, from int) encode.Event {
-		e := encode.Event{Kind: engine.Stored, Medium: "GPU", Group: group, SpecKind: kind, SlidingWindow: window, BlockSize: BlockSize}
+		e := encode.Event{Kind: event.Stored, Medium: "GPU", Group: group, SpecKind: kind, SlidingWindow: window, BlockSize: BlockSize}
 		e.HasParent = true
 		e.Parent = fresh.parent(SystemTokens / BlockSize)
 		e.Tokens = pool().tokens[fresh.start:][:fresh.to*BlockSize]
@@ -27,7 +27,7 @@ func TestLayoutsHaveTheFormOfVLLM(t *testing.T) {
 		return e
 	}
 	remove := func(group int64, block int) encode.Event {
-		return encode.Event{Kind: engine.Removed, Medium: "GPU", Group: group, Hashes: []uint64{old.hash(block)}}
+		return encode.Event{Kind: event.Removed, Medium: "GPU", Group: group, Hashes: []uint64{old.hash(block)}}
 	}
 	sparse := []encode.Event{remove(1, 10), remove(0, 9), remove(1, 9), remove(1, 8)}
 	dense := []encode.Event{remove(0, 10), remove(1, 10), remove(0, 9), remove(1, 9), remove(0, 8), remove(1, 8)}

@@ -32,13 +32,13 @@ func replayInto(t *testing.T, f *Fleet) *model.Model[int] {
 		if binary.BigEndian.Uint64(frames[2]) == math.MaxUint64 {
 			return cache
 		}
-		batch, err := engine.NewDecoder(engine.DecoderConfig{}).Decode(frames[3])
+		batch, err := event.NewDecoder(event.DecoderConfig{}).Decode(frames[3])
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, e := range batch.Events {
 			m := model.Event{Kind: model.Removed, Engines: e.Hashes, HasParent: e.HasParent, Parent: e.Parent, Tokens: e.Tokens, BlockSize: f.PageSize}
-			if e.Kind == engine.Stored {
+			if e.Kind == event.Stored {
 				m.Kind = model.Stored
 			}
 			cache.Apply(0, m)

@@ -30,14 +30,14 @@ type modelSubscriber struct {
 func (s *modelSubscriber) Write(frames []byte) (int, error) {
 	const head = 21
 	sequence, size := binary.BigEndian.Uint64(frames[4:]), binary.BigEndian.Uint64(frames[13:])
-	batch, err := engine.NewDecoder(engine.DecoderConfig{}).Decode(frames[head:])
+	batch, err := event.NewDecoder(event.DecoderConfig{}).Decode(frames[head:])
 	if err != nil || sequence != s.next || int(size) != len(frames)-head {
 		s.Fatalf("batch %d has sequence %d and size %d of %d: %v", s.next, sequence, size, len(frames)-head, err)
 	}
 	s.next++
 	for _, e := range batch.Events {
 		m := model.Event{Kind: model.Removed, Engines: e.Hashes, HasParent: e.HasParent, Parent: e.Parent, Tokens: e.Tokens, BlockSize: BlockSize}
-		if e.Kind == engine.Stored {
+		if e.Kind == event.Stored {
 			m.Kind = model.Stored
 			*s.held += len(e.Hashes)
 		} else {

@@ -145,7 +145,7 @@ type blockEvent struct{ encoded, id, parent, hash, local []byte }
 
 func newBlockEvent(who mockdynamo.Identity) blockEvent {
 	const id, parent, hash, local = math.MaxUint32, 0xa1a1a1a1a1a1a1a1, 0xb2b2b2b2b2b2b2b2, 0xd3d3d3d3d3d3d3d3
-	b := who.AppendEvent(nil, id, mockdynamo.Event{Kind: engine.Stored, Tier: indexer.Host, HasParent: true, Parent: parent, Hashes: []uint64{hash}, Locals: []uint64{local}})
+	b := who.AppendEvent(nil, id, mockdynamo.Event{Kind: event.Stored, Tier: indexer.Host, HasParent: true, Parent: parent, Hashes: []uint64{hash}, Locals: []uint64{local}})
 	find := func(x uint64) []byte { return b[bytes.Index(b, msgp.AppendUint64(nil, x))+1:] }
 	return blockEvent{b, find(id), find(parent), find(hash), find(local)}
 }

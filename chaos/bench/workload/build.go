@@ -28,7 +28,7 @@ func (t *Tape) Add(events Events, worker int, seq uint64, batch []encode.Event) 
 	taped := Batch{Engine: worker, Seq: seq, Payload: VllmBatch(batch...)}
 	for _, e := range batch {
 		m := model.Event{Kind: model.Removed, Engines: e.Hashes, HasParent: e.HasParent, Parent: e.Parent, Tokens: e.Tokens, BlockSize: int(e.BlockSize)}
-		if e.Kind == engine.Stored {
+		if e.Kind == event.Stored {
 			m.Kind = model.Stored
 			taped.Stored += uint64(len(e.Hashes))
 		} else {
@@ -67,7 +67,7 @@ func AppendReversed[T any](dst, src []T) []T {
 
 // StoredEvent stores blocks below the last of parents, or at the root.
 func StoredEvent(hashes, parents []uint64, tokens []uint32) encode.Event {
-	e := encode.Event{Kind: engine.Stored, Hashes: hashes, Tokens: tokens, BlockSize: uint32(len(tokens) / len(hashes)), Medium: "GPU", Group: -1}
+	e := encode.Event{Kind: event.Stored, Hashes: hashes, Tokens: tokens, BlockSize: uint32(len(tokens) / len(hashes)), Medium: "GPU", Group: -1}
 	if len(parents) > 0 {
 		e.HasParent, e.Parent = true, parents[len(parents)-1]
 	}
@@ -93,5 +93,5 @@ func Evictions(hashes []uint64, blockSize int) (events []encode.Event) {
 
 // RemovedEvent removes blocks from the device tier.
 func RemovedEvent(hashes []uint64) encode.Event {
-	return encode.Event{Kind: engine.Removed, Hashes: hashes, Medium: "GPU", Group: -1}
+	return encode.Event{Kind: event.Removed, Hashes: hashes, Medium: "GPU", Group: -1}
 }

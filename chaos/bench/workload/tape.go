@@ -46,13 +46,13 @@ type Batch struct {
 }
 
 // count sets the batch's block counts.
-func (b *Batch) count(d *engine.Decoder) {
+func (b *Batch) count(d *event.Decoder) {
 	batch := bench.Must(d.Decode(b.Payload))
 	for i := range batch.Events {
 		switch e := &batch.Events[i]; e.Kind {
-		case engine.Stored:
+		case event.Stored:
 			b.Stored += uint64(len(e.Hashes))
-		case engine.Removed:
+		case event.Removed:
 			b.Removed += uint64(len(e.Hashes))
 		}
 	}
@@ -70,7 +70,7 @@ func recordEngines(ctx context.Context, c Config, requests *trace.Trace, sink mo
 	bench.Check(f.Open(net))
 	bench.Check(errors.Join(f.Run(ctx), ctx.Err()))
 	t := &Tape{Stats: f.Stats()}
-	decoder := engine.NewDecoder(engine.DecoderConfig{})
+	decoder := event.NewDecoder(event.DecoderConfig{})
 	for i, e := range f.Endpoints() {
 		p := net.publishers[i]
 		t.Engines = append(t.Engines, Engine{e, p.cfg})

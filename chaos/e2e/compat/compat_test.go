@@ -59,7 +59,7 @@ func checkUpgrade(t *testing.T, c *cluster, fixture string) {
 	}
 
 	// An eviction takes effect only if the engine hashes were restored too.
-	eviction := encode.Event{Kind: engine.Removed, Medium: "GPU", Group: -1}
+	eviction := encode.Event{Kind: event.Removed, Medium: "GPU", Group: -1}
 	for p := range prompts {
 		eviction.Hashes = append(eviction.Hashes, engineHash(p, 1))
 	}

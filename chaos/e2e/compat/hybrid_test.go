@@ -17,7 +17,7 @@ const (
 )
 
 func (c *cluster) fullAttentionEviction(block int) []byte {
-	return c.payload(encode.Event{Kind: engine.Removed, Medium: "GPU", Hashes: []uint64{engineHash(0, block)}})
+	return c.payload(encode.Event{Kind: event.Removed, Medium: "GPU", Hashes: []uint64{engineHash(0, block)}})
 }
 
 func (c *cluster) awaitHybridScore(worker string, blocks int) {

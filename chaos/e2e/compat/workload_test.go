@@ -35,7 +35,7 @@ func tokens(prompt, from, to int) (out []uint32) {
 func engineHash(prompt, block int) uint64 { return uint64(prompt+1)<<32 | uint64(block) }
 
 func stored(prompt, from, to int, medium string) encode.Event {
-	e := encode.Event{Kind: engine.Stored, Medium: medium, Group: -1, BlockSize: blockSize, Tokens: tokens(prompt, from, to)}
+	e := encode.Event{Kind: event.Stored, Medium: medium, Group: -1, BlockSize: blockSize, Tokens: tokens(prompt, from, to)}
 	for b := from; b < to; b++ {
 		e.Hashes = append(e.Hashes, engineHash(prompt, b))
 	}

@@ -14,7 +14,7 @@ func TestStatusShowsTheMatchShare(t *testing.T) {
 	t.Parallel()
 	root, server := t.TempDir(), startNode(t, 0)
 	newWorker(t, root, "dynamo", mockdynamo.Identity{Worker: 1, Publisher: 11}).Record(store(1, 0, 30))
-	newWorker(t, root, "dynamo", mockdynamo.Identity{Worker: 2, Publisher: 12}).Record(store(1, 0, 10), blocks(engine.Stored, indexer.Host, 1, 0, 50))
+	newWorker(t, root, "dynamo", mockdynamo.Identity{Worker: 2, Publisher: 12}).Record(store(1, 0, 10), blocks(event.Stored, indexer.Host, 1, 0, 50))
 	f, index := runQueryServer(t, root, server, 0), connect(t, server)
 	awaitActive(t, index, 2)
 	shows := func(texts map[string]bool) {

@@ -73,7 +73,7 @@ func chain(prompt uint64, blocks int) (locals []uint64) {
 }
 
 // blocks returns an event for the blocks [from, to) of a prompt.
-func blocks(kind engine.Kind, tier indexer.Tier, prompt uint64, from, to int) mockdynamo.Event {
+func blocks(kind event.Kind, tier indexer.Tier, prompt uint64, from, to int) mockdynamo.Event {
 	all := chain(prompt, to)
 	ev := mockdynamo.Event{Kind: kind, Tier: tier, Locals: all[from:]}
 	for _, local := range ev.Locals {
@@ -86,7 +86,7 @@ func blocks(kind engine.Kind, tier indexer.Tier, prompt uint64, from, to int) mo
 }
 
 func store(prompt uint64, from, to int) mockdynamo.Event {
-	return blocks(engine.Stored, indexer.Device, prompt, from, to)
+	return blocks(event.Stored, indexer.Device, prompt, from, to)
 }
 
 func device(worker uint64, blocks int) mockdynamo.Scores {
@@ -211,7 +211,7 @@ func TestNoLossIsPermanent(t *testing.T) {
 	root, server := t.TempDir(), startNode(t, 0.2)
 	const id = 1<<63 + 5
 	w := newWorker(t, root, "dynamo", mockdynamo.Identity{Worker: id, Rank: 3, Publisher: 11})
-	w.Record(store(1, 0, 20), blocks(engine.Stored, indexer.Host, 1, 0, 50), blocks(engine.Stored, indexer.Disk, 1, 50, 57), blocks(engine.Stored, indexer.External, 1, 57, 60))
+	w.Record(store(1, 0, 20), blocks(event.Stored, indexer.Host, 1, 0, 50), blocks(event.Stored, indexer.Disk, 1, 50, 57), blocks(event.Stored, indexer.External, 1, 57, 60))
 	f := runQueryServer(t, root, server, 0)
 	held := func(tier string) mockdynamo.Holder { return mockdynamo.Holder{Worker: id, Rank: 3, Tier: tier} }
 	f.await("dynamo", model, 1, mockdynamo.Scores{held("device"): 20, held("host_pinned"): 30, held("disk"): 7, held("external"): 3})
@@ -219,16 +219,16 @@ func TestNoLossIsPermanent(t *testing.T) {
 	for i := range 60 {
 		w.publish(store(2, i, i+1), store(2, 0, i+1)) // a repeated store is no second copy
 	}
-	w.publish(blocks(engine.Removed, indexer.Device, 2, 55, 60))
+	w.publish(blocks(event.Removed, indexer.Device, 2, 55, 60))
 	f.await("dynamo", model, 2, mockdynamo.Scores{held("device"): 55})
 
 	dumps := w.Dumps()
-	w.Record(store(3, 0, 1), mockdynamo.Event{Kind: engine.Cleared}, store(3, 0, 9)) // the response begins with the clear
+	w.Record(store(3, 0, 1), mockdynamo.Event{Kind: event.Cleared}, store(3, 0, 9)) // the response begins with the clear
 	f.await("dynamo", model, 3, mockdynamo.Scores{held("device"): 9})
 	f.await("dynamo", model, 1, nil)
 	must(t, expect("dumps for a short gap", w.Dumps(), dumps))
 
-	w.Record(blocks(engine.Removed, indexer.Device, 3, 4, 9), store(4, 0, 1), store(4, 1, 2), store(4, 2, 3), store(4, 3, 4))
+	w.Record(blocks(event.Removed, indexer.Device, 3, 4, 9), store(4, 0, 1), store(4, 1, 2), store(4, 2, 3), store(4, 3, 4))
 	must(t, w.socket.SendRaw([]byte("kv-events"), []byte("garbage")))
 	f.await("dynamo", model, 3, mockdynamo.Scores{held("device"): 4})
 	f.await("dynamo", model, 4, mockdynamo.Scores{held("device"): 4})

@@ -209,7 +209,7 @@ func TestNoSwitchWithoutASample(t *testing.T) {
 
 func TestSampleOmitsUnsaltedHostBlocks(t *testing.T) {
 	d := newTrial(t)
-	unsalted := blocks(engine.Stored, indexer.Host, 1, 0, 5)
+	unsalted := blocks(event.Stored, indexer.Host, 1, 0, 5)
 	unsalted.Locals = chain(2, 5)
 	d.worker.Record(unsalted)
 	runQueryServer(t, d.root, d.node, 0).awaitReadiness(http.StatusOK, "")
@@ -222,7 +222,7 @@ func TestUnknownEventIsAProblem(t *testing.T) {
 	index := connect(t, d.node)
 	await(t, "status has the problem", func() error {
 		// An event that precedes the subscription is recovered with its original kind.
-		frames := d.worker.Record(mockdynamo.Event{Kind: engine.Cleared})
+		frames := d.worker.Record(mockdynamo.Event{Kind: event.Cleared})
 		frames[3] = bytes.Replace(frames[3], []byte("cleared"), []byte("flushed"), 1)
 		must(t, d.worker.socket.SendRaw(frames...))
 		var status api.Status

@@ -54,7 +54,7 @@ func (r *Rank) Record(events ...Event) [][]byte {
 		}
 		r.last++
 		encoded := r.AppendEvent(nil, r.last, ev)
-		r.recent, all = append(r.recent, buffered{ev.Kind == engine.Cleared, encoded}), append(all, encoded...)
+		r.recent, all = append(r.recent, buffered{ev.Kind == event.Cleared, encoded}), append(all, encoded...)
 	}
 	r.recent = r.recent[max(0, len(r.recent)-r.buffer):]
 	r.messages++
@@ -63,16 +63,16 @@ func (r *Rank) Record(events ...Event) [][]byte {
 
 func (r *Rank) apply(ev Event) {
 	for _, tier := range r.blocks {
-		if ev.Kind == engine.Cleared {
+		if ev.Kind == event.Cleared {
 			clear(tier)
 		}
 	}
 	for i, h := range ev.Hashes {
-		if ev.Kind == engine.Removed {
+		if ev.Kind == event.Removed {
 			delete(r.blocks[ev.Tier], h)
 			continue
 		}
-		r.blocks[ev.Tier][h] = Event{Kind: engine.Stored, Tier: ev.Tier, HasParent: ev.HasParent, Parent: ev.Parent, Hashes: []uint64{h}, Locals: []uint64{ev.Locals[i]}}
+		r.blocks[ev.Tier][h] = Event{Kind: event.Stored, Tier: ev.Tier, HasParent: ev.HasParent, Parent: ev.Parent, Hashes: []uint64{h}, Locals: []uint64{ev.Locals[i]}}
 		ev.HasParent, ev.Parent = true, h
 	}
 }

@@ -14,7 +14,7 @@ var tiers = [...]string{"device", "host_pinned", "disk", "external"}
 
 // Event is a store, a removal or a clear.
 type Event struct {
-	Kind           engine.Kind
+	Kind           event.Kind
 	Tier           indexer.Tier // Device for a clear
 	HasParent      bool
 	Parent         uint64
@@ -54,9 +54,9 @@ func (who Identity) AppendEvent(b []byte, id uint64, ev Event) []byte {
 	}
 	b = msgp.AppendString(msgp.AppendUint64(b, id), "data")
 	switch ev.Kind {
-	case engine.Cleared:
+	case event.Cleared:
 		b = msgp.AppendString(b, "cleared")
-	case engine.Removed:
+	case event.Removed:
 		b = msgp.AppendArrayHeader(begin(begin(b, 1, "removed"), 1, "block_hashes"), uint32(len(ev.Hashes)))
 		for _, h := range ev.Hashes {
 			b = msgp.AppendUint64(b, h)

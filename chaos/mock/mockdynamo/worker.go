@@ -49,13 +49,13 @@ type network struct {
 
 func (n *network) NewPublisher(cfg transport.PublisherConfig) (transport.Publisher, error) {
 	p, err := n.Network.NewPublisher(cfg)
-	return &converter{p, n.rank, engine.NewDecoder(engine.DecoderConfig{})}, err
+	return &converter{p, n.rank, event.NewDecoder(event.DecoderConfig{})}, err
 }
 
 type converter struct {
 	transport.Publisher
 	rank    *Rank
-	decoder *engine.Decoder
+	decoder *event.Decoder
 }
 
 // convert returns nil for a batch without events.
@@ -66,7 +66,7 @@ func (c *converter) convert(payload []byte) (frames [][]byte, err error) {
 	}
 	var events []Event
 	for _, ev := range b.Events {
-		if ev.Kind == engine.Cleared {
+		if ev.Kind == event.Cleared {
 			ev.Tier = indexer.Device
 		}
 		content := blockhash.Content{Tokens: ev.Tokens, BlockSize: int(ev.BlockSize), Window: int(ev.BlockSize)}
@@ -90,6 +90,6 @@ func (c *converter) Record(_ string, _ uint64, payload []byte) error {
 }
 
 func (c *converter) Close() error {
-	c.rank.Record(Event{Kind: engine.Cleared})
+	c.rank.Record(Event{Kind: event.Cleared})
 	return c.Publisher.Close()
 }

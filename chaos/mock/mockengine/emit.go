@@ -8,14 +8,14 @@ import (
 )
 
 // storeEvent describes blocks from..to-1 of a request.
-func (s *scheduler) storeEvent(t *task, from, to int, tier indexer.Tier) engine.Event {
+func (s *scheduler) storeEvent(t *task, from, to int, tier indexer.Tier) event.Event {
 	size := s.cfg.BlockSize
 	end := to * size
 	if s.prof.bigram {
 		end++
 	}
-	e := engine.Event{
-		Kind: engine.Stored, Tier: tier, Hashes: t.engines[from:to], Group: s.prof.group, SpecKind: s.prof.spec,
+	e := event.Event{
+		Kind: event.Stored, Tier: tier, Hashes: t.engines[from:to], Group: s.prof.group, SpecKind: s.prof.spec,
 		Tokens:    s.plan.AppendTokens(make([]uint32, 0, end-from*size), t.request, from*size, end),
 		BlockSize: uint32(size), Bigram: s.prof.bigram, LoraName: t.ns.Lora,
 	}
@@ -33,7 +33,7 @@ func (s *scheduler) emitStored(t *task, from, to int, tier indexer.Tier, decode 
 	e := s.storeEvent(t, from, to, tier)
 	r := Record{Kind: RecordStored, Tier: tier, HasParent: e.HasParent, Parent: e.Parent, Engines: e.Hashes, Locals: t.locals[from:to]}
 	if tier != indexer.Device && s.cfg.HashOnlyOffload {
-		e = engine.Event{Kind: engine.Stored, Tier: tier, Hashes: e.Hashes, Group: e.Group, Placeholder: true}
+		e = event.Event{Kind: event.Stored, Tier: tier, Hashes: e.Hashes, Group: e.Group, Placeholder: true}
 	}
 	s.emit(e, r, decode)
 	s.stats.Stored.add(to - from)
@@ -64,7 +64,7 @@ func (s *scheduler) emitRemoved(gone []evictedBlock, tier indexer.Tier) {
 	for i, b := range gone {
 		engines[i] = b.engine
 	}
-	s.emit(engine.Event{Kind: engine.Removed, Tier: tier, Hashes: engines, Group: s.prof.group},
+	s.emit(event.Event{Kind: event.Removed, Tier: tier, Hashes: engines, Group: s.prof.group},
 		Record{Kind: RecordRemoved, Tier: tier, Engines: engines}, false)
 	s.stats.Removed.add(len(gone))
 	s.stats.RemovedBlocks[tier] += uint64(len(gone))
@@ -72,20 +72,20 @@ func (s *scheduler) emitRemoved(gone []evictedBlock, tier indexer.Tier) {
 
 // emitCleared announces that everything is gone.
 func (s *scheduler) emitCleared() {
-	s.emit(engine.Event{Kind: engine.Cleared, Tier: indexer.AllTiers, Group: -1},
+	s.emit(event.Event{Kind: event.Cleared, Tier: indexer.AllTiers, Group: -1},
 		Record{Kind: RecordCleared, Tier: indexer.AllTiers}, false)
 	s.stats.Cleared++
 }
 
 // emit enqueues an event with its record for the Sink.
-func (s *scheduler) emit(e engine.Event, r Record, decode bool) {
+func (s *scheduler) emit(e event.Event, r Record, decode bool) {
 	s.enqueue(e, decode)
 	s.out.records = append(s.out.records, r)
 }
 
 // enqueue puts an event into the batch at hand. Events of decoding may wait where the
 // engine reports decoding only now and then.
-func (s *scheduler) enqueue(e engine.Event, decode bool) {
+func (s *scheduler) enqueue(e event.Event, decode bool) {
 	at := s.now
 	if decode && s.prof.decodeHold > 0 {
 		at = max(at, s.flushed+seconds(float64(s.prof.decodeHold)/s.cfg.DecodeRate))

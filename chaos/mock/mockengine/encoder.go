@@ -42,7 +42,7 @@ type wireEncoder struct {
 }
 
 // AppendBatch implements Encoder.
-func (e *wireEncoder) AppendBatch(dst []byte, b *engine.Batch) ([]byte, error) {
+func (e *wireEncoder) AppendBatch(dst []byte, b *event.Batch) ([]byte, error) {
 	e.batch.Time, e.batch.Rank = b.Time, b.Rank
 	e.batch.Events = e.batch.Events[:0]
 	e.lists = e.lists[:0]
@@ -57,7 +57,7 @@ func (e *wireEncoder) AppendBatch(dst []byte, b *engine.Batch) ([]byte, error) {
 		if ev.Tier != indexer.AllTiers {
 			out.Medium = e.format.Medium(ev.Tier)
 		}
-		if ev.Kind == engine.Stored {
+		if ev.Kind == event.Stored {
 			out.SpecKind = e.spec
 			if ev.SlidingWindow > 0 {
 				out.SpecKind, out.SlidingWindow = "sliding_window", ev.SlidingWindow
@@ -75,7 +75,7 @@ func (e *wireEncoder) AppendBatch(dst []byte, b *engine.Batch) ([]byte, error) {
 
 // extraKeys has the LoRA name in every block and the salt in the event's first one;
 // text without either has a list of nils, as vLLM sends.
-func (e *wireEncoder) extraKeys(ev *engine.Event) [][]encode.Key {
+func (e *wireEncoder) extraKeys(ev *event.Event) [][]encode.Key {
 	from := len(e.lists)
 	for i := range ev.Hashes {
 		at := len(e.keys)

@@ -108,7 +108,7 @@ func TestPayloadsSayWhatTheRecordsSay(t *testing.T) {
 
 func checkPayloads(t *testing.T, f *Fleet, n *fakeNetwork, i int, at Endpoint, records []Record) {
 	t.Helper()
-	dec := engine.NewDecoder(engine.DecoderConfig{})
+	dec := event.NewDecoder(event.DecoderConfig{})
 	records = slices.DeleteFunc(slices.Clone(records), func(r Record) bool { return r.Kind == RecordLife })
 	seeds := map[uint64]uint64{} // engine hash -> namespace seed
 	k := 0
@@ -117,7 +117,7 @@ func checkPayloads(t *testing.T, f *Fleet, n *fakeNetwork, i int, at Endpoint, r
 		if err != nil {
 			t.Fatalf("publisher %d batch %d: %v", i, m.seq, err)
 		}
-		if b.Skipped != (engine.SkipCounts{}) || b.Rank != int64(at.Rank) || b.Trailing {
+		if b.Skipped != (event.SkipCounts{}) || b.Rank != int64(at.Rank) || b.Trailing {
 			t.Fatalf("publisher %d batch %d: skipped %v, rank %d, trailing bytes %v", i, m.seq, b.Skipped, b.Rank, b.Trailing)
 		}
 		for _, e := range b.Events {
@@ -126,7 +126,7 @@ func checkPayloads(t *testing.T, f *Fleet, n *fakeNetwork, i int, at Endpoint, r
 			}
 			got := Record{Publisher: i, Sequence: m.seq, Tier: e.Tier, HasParent: e.HasParent, Parent: e.Parent, Engines: e.Hashes}
 			switch e.Kind {
-			case engine.Stored:
+			case event.Stored:
 				got.Kind = RecordStored
 				seed := blockhash.NamespaceSeed(e.LoraName, e.Salt)
 				if e.HasParent {
@@ -140,9 +140,9 @@ func checkPayloads(t *testing.T, f *Fleet, n *fakeNetwork, i int, at Endpoint, r
 				if int(e.BlockSize) != f.cfg.BlockSize || len(e.Extra) != 0 || e.Bigram != f.publishers[i].prof.bigram {
 					t.Fatalf("publisher %d batch %d: block size %d, extra keys %v, pairs %v", i, m.seq, e.BlockSize, e.Extra, e.Bigram)
 				}
-			case engine.Removed:
+			case event.Removed:
 				got.Kind = RecordRemoved
-			case engine.Cleared:
+			case event.Cleared:
 				got.Kind = RecordCleared
 			}
 			want := records[k]

@@ -47,7 +47,7 @@ func ParseFormats(s string) ([]Format, error) {
 // Encoder turns a batch into the payload of one format.
 type Encoder interface {
 	// AppendBatch appends the payload to dst.
-	AppendBatch(dst []byte, b *engine.Batch) ([]byte, error)
+	AppendBatch(dst []byte, b *event.Batch) ([]byte, error)
 }
 
 // Hasher computes the engine hashes of one prompt, block by block.
@@ -77,7 +77,7 @@ type profile struct {
 	heartbeat time.Duration
 	// group and spec are the cache group written into events, -1 = none.
 	group int64
-	spec  engine.SpecKind
+	spec  event.SpecKind
 	// noLora: the events cannot name a LoRA adapter, so the engine runs without.
 	noLora bool
 	// saltOnce: only the store with the first block of a prompt names its salt.
@@ -87,7 +87,7 @@ type profile struct {
 func profileOf(f Format) (profile, error) {
 	switch f {
 	case VLLMMap, VLLMArray:
-		return profile{fourFrames: f == VLLMMap, group: 0, spec: engine.SpecFullAttention, saltOnce: true}, nil
+		return profile{fourFrames: f == VLLMMap, group: 0, spec: event.SpecFullAttention, saltOnce: true}, nil
 	case SGLangMap, SGLangArray, SGLangBigram:
 		return profile{bigram: f == SGLangBigram, decodeHold: 40, storeAtEnd: true, clearFirst: true, group: -1, noLora: true}, nil
 	case TRTLLM:

@@ -60,7 +60,7 @@ func (s *scheduler) commitState(t *task, from, to int, decode bool) {
 	}
 	store := s.storeEvent(t, from, to, indexer.Device)
 	store.Group = stateGroupID
-	store.SpecKind = engine.SpecOther
+	store.SpecKind = event.SpecOther
 	store.SlidingWindow = uint32(s.cfg.Window)
 	store.Recurrent = s.cfg.Mamba
 	store.Hashes = nil
@@ -78,6 +78,6 @@ func (s *scheduler) commitState(t *task, from, to int, decode bool) {
 		gone = append(gone, g.order[0].engine)
 	}
 	if gone != nil {
-		s.enqueue(engine.Event{Kind: engine.Removed, Tier: indexer.Device, Hashes: gone, Group: stateGroupID}, decode)
+		s.enqueue(event.Event{Kind: event.Removed, Tier: indexer.Device, Hashes: gone, Group: stateGroupID}, decode)
 	}
 }

@@ -185,7 +185,7 @@ func TestResetSequence(t *testing.T) {
 // Garbage is garbage to the decoder, and what follows it is not.
 func TestGarbage(t *testing.T) {
 	f, n, records := faulty(t, VLLMArray, Fault{Kind: Garbage, Count: 12})
-	dec := engine.NewDecoder(engine.DecoderConfig{})
+	dec := event.NewDecoder(event.DecoderConfig{})
 	raw, bad, good := 0, 0, 0
 	next := uint64(0)
 	for _, m := range n.sockets(f.Endpoints()[0].Publish)[0].messages {

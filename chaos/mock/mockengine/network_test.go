@@ -13,7 +13,7 @@ import (
 
 // listener subscribes to one publisher and asks for a replay from 0 when it is told.
 type listener struct {
-	decoder *engine.Decoder
+	decoder *event.Decoder
 	live    []uint64 // sequences
 	events  int
 	bad     int
@@ -24,7 +24,7 @@ type listener struct {
 }
 
 func (l *listener) OnMessage(frames [][]byte) {
-	_, seq, payload, err := engine.ParseLive(frames)
+	_, seq, payload, err := event.ParseLive(frames)
 	if err != nil {
 		l.bad++
 		return
@@ -44,7 +44,7 @@ func (l *listener) OnDisconnect() { l.downs++ }
 type replays struct{ *listener }
 
 func (r replays) OnReply(frames [][]byte) {
-	_, seq, _, end, err := engine.ParseReplay(frames)
+	_, seq, _, end, err := event.ParseReplay(frames)
 	switch {
 	case err != nil:
 		r.bad++
@@ -86,7 +86,7 @@ func TestOverMemoryNetwork(t *testing.T) {
 		asked := make([]transport.ReplaySocket, 3)
 		loop.Post(func() {
 			for i, at := range f.Endpoints() {
-				listeners[i] = &listener{decoder: engine.NewDecoder(engine.DecoderConfig{})}
+				listeners[i] = &listener{decoder: event.NewDecoder(event.DecoderConfig{})}
 				if _, err := loop.Subscribe(transport.SubscribeConfig{Endpoint: at.Publish}, listeners[i]); err != nil {
 					t.Error(err)
 				}

@@ -84,7 +84,7 @@ func TestBatchesFollowTheEngine(t *testing.T) {
 			if err := f.Run(t.Context()); err != nil {
 				t.Fatal(err)
 			}
-			dec := engine.NewDecoder(engine.DecoderConfig{})
+			dec := event.NewDecoder(event.DecoderConfig{})
 			last := 0.0
 			for i, m := range n.sockets(f.Endpoints()[0].Publish)[0].messages {
 				b, err := dec.Decode(m.payload)
@@ -123,7 +123,7 @@ func TestHeartbeat(t *testing.T) {
 			t.Errorf("%d heartbeats in 26 s, want 5", got)
 		}
 		all := n.sockets(f.Endpoints()[0].Publish)[0].messages
-		b, err := engine.NewDecoder(engine.DecoderConfig{}).Decode(all[len(all)-1].payload)
+		b, err := event.NewDecoder(event.DecoderConfig{}).Decode(all[len(all)-1].payload)
 		if err != nil || len(b.Events) != 0 || all[len(all)-1].seq != all[0].seq+uint64(len(all))-1 {
 			t.Errorf("the last heartbeat has %v, %v", b, err)
 		}

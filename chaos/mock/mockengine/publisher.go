@@ -234,7 +234,7 @@ func (p *publisher) flush(ctx context.Context) error {
 
 // pace makes the goroutine sleep off what its batch used of the rate limits, beyond
 // a burst of a quarter of a second.
-func (p *publisher) pace(ctx context.Context, events []engine.Event) error {
+func (p *publisher) pace(ctx context.Context, events []event.Event) error {
 	cost := 0.0
 	if r := p.cfg.MaxBatchRate; r > 0 {
 		cost = 1 / r
@@ -264,7 +264,7 @@ func (p *publisher) pace(ctx context.Context, events []engine.Event) error {
 }
 
 // publish encodes and sends one batch, or loses it when a fault says so.
-func (p *publisher) publish(events []engine.Event, records []Record) error {
+func (p *publisher) publish(events []event.Event, records []Record) error {
 	seq := p.sequence
 	p.sequence++
 	fate := Sent
@@ -277,7 +277,7 @@ func (p *publisher) publish(events []engine.Event, records []Record) error {
 		fate = Withheld
 	}
 	now := time.Now()
-	batch := engine.Batch{Time: float64(now.UnixMicro()) / 1e6, Rank: int64(p.at.Rank), Events: events}
+	batch := event.Batch{Time: float64(now.UnixMicro()) / 1e6, Rank: int64(p.at.Rank), Events: events}
 	var err error
 	if p.payload, err = p.enc.AppendBatch(p.payload[:0], &batch); err != nil {
 		return fmt.Errorf("publisher %d: encode batch %d as %s: %w", p.index, seq, p.at.Format, err)

@@ -45,7 +45,7 @@ type scheduler struct {
 
 // outbox is the pending batch. Each batch gets new slices, because events point into them.
 type outbox struct {
-	events  []engine.Event
+	events  []event.Event
 	records []Record
 	due     time.Duration // when it must be sent; valid only with events
 }

@@ -66,9 +66,9 @@ func (s *Server) Churn(blocks int) error {
 	for i := range tokens {
 		tokens[i] = churnToken
 	}
-	return s.engine.publish([]engine.Event{
-		{Kind: engine.Stored, Tier: indexer.Device, Hashes: hashes, Group: prof.group, SpecKind: prof.spec, Tokens: tokens, BlockSize: uint32(size), Bigram: prof.bigram},
-		{Kind: engine.Removed, Tier: indexer.Device, Hashes: hashes, Group: prof.group},
+	return s.engine.publish([]event.Event{
+		{Kind: event.Stored, Tier: indexer.Device, Hashes: hashes, Group: prof.group, SpecKind: prof.spec, Tokens: tokens, BlockSize: uint32(size), Bigram: prof.bigram},
+		{Kind: event.Removed, Tier: indexer.Device, Hashes: hashes, Group: prof.group},
 	}, nil)
 }
 

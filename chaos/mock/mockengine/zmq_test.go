@@ -15,7 +15,7 @@ import (
 type fetched struct{ replies chan string }
 
 func (f *fetched) OnReply(frames [][]byte) {
-	_, seq, payload, end, err := engine.ParseReplay(frames)
+	_, seq, payload, end, err := event.ParseReplay(frames)
 	switch {
 	case err != nil:
 		f.replies <- err.Error()

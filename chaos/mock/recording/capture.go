@@ -97,7 +97,7 @@ type captureHandler Capture
 // OnMessage implements transport.SubscribeHandler.
 func (h *captureHandler) OnMessage(frames [][]byte) {
 	c := (*Capture)(h)
-	topic, seq, payload, err := engine.ParseLive(frames)
+	topic, seq, payload, err := event.ParseLive(frames)
 	c.mu.Lock()
 	s := &c.mu.stats
 	full := c.mu.err != nil || c.cfg.Batches > 0 && s.Batches >= c.cfg.Batches

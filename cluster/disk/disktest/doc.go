@@ -1,4 +1,4 @@
-// Package memory is an in-memory fake of a node's data directory (package disk), for simulations. A Disk
+// Package disktest is an in-memory fake of a node's data directory (package disk), for simulations. A Disk
 // outlives processes, and Disk.Open returns a handle for one process. The package blocks only on channels and
 // timers, so it works in a testing/synctest bubble.
 //
@@ -21,4 +21,4 @@
 // two exceptions: writing the term succeeds without effect, and log entries stay readable. Raft panics if
 // either fails, which would end the whole simulation instead of one process. Callers must therefore disconnect
 // the process from the network before Kill, and stop its Raft instance afterwards.
-package memory
+package disktest

@@ -1,4 +1,4 @@
-package memory
+package disktest
 
 import (
 	"context"
@@ -18,8 +18,8 @@ import (
 func save(f snapshot.Folder, slots int) error {
 	_, err := snapshot.Save(context.Background(), f, snapshot.Header{ClusterID: "c", ServerID: "s", Partitions: 1}, func(emit func(snapshot.Slot) error) error {
 		for i := range slots {
-			e := copywire.NewEncoder(nil, 0)
-			if err := emit(snapshot.Slot{SlotLife: copywire.SlotLife{Group: 1, Slot: 1, Life: uint64(i) + 1}, Copies: 1, Dump: e.Open(1, 1)}); err != nil {
+			e := wire.NewEncoder(nil, 0)
+			if err := emit(snapshot.Slot{SlotLife: wire.SlotLife{Group: 1, Slot: 1, Life: uint64(i) + 1}, Copies: 1, Dump: e.Open(1, 1)}); err != nil {
 				return err
 			}
 		}

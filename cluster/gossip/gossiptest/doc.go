@@ -1,4 +1,4 @@
-// Package memory is an in-memory network for memberlist, with packet loss and delay, streams, network
+// Package gossiptest is an in-memory network for memberlist, with packet loss and delay, streams, network
 // partitions and node failures. It blocks only on channels and timers, so it runs in a testing/synctest bubble.
 // memberlist's own mock network does not, because its channels are unbuffered and nodes cannot leave it.
 //
@@ -15,4 +15,4 @@
 //   - A paused node keeps running, but neither sends nor receives anything.
 //
 // Unlike sockets, streams are unbuffered: a write blocks until the other end reads (net.Pipe).
-package memory
+package gossiptest

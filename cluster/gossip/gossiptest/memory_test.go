@@ -1,4 +1,4 @@
-package memory
+package gossiptest
 
 import (
 	"errors"

@@ -177,7 +177,7 @@ func (p *Pool) addGarbage(n int64) {
 
 // Fetching wraps the caller that fetches one dump. The first chunk tells the dump's size, and admit then grows the
 // buffer for its blocks.
-func (b *Buffer) Fetching(call copywire.Caller, admit func(ctx context.Context, blocks int) error) copywire.Caller {
+func (b *Buffer) Fetching(call wire.Caller, admit func(ctx context.Context, blocks int) error) wire.Caller {
 	admitted := false
 	return func(ctx context.Context, method string, req []byte) ([]byte, error) {
 		response, err := call(ctx, method, req)
@@ -186,7 +186,7 @@ func (b *Buffer) Fetching(call copywire.Caller, admit func(ctx context.Context, 
 			return response, err
 		}
 		admitted = true
-		c, err := copywire.DecodeChunk(response)
+		c, err := wire.DecodeChunk(response)
 		if err != nil {
 			return nil, err
 		}

@@ -16,7 +16,7 @@ func TestTransfersShareTheFreeMemory(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			_, err := b.Fetching(func(context.Context, string, []byte) ([]byte, error) {
-				return copywire.Chunk{Total: pieces * Piece}.Append(nil), nil
+				return wire.Chunk{Total: pieces * Piece}.Append(nil), nil
 			}, func(ctx context.Context, blocks int) error { return b.Grow(ctx, blocks*Dumped) })(ctx, "", nil)
 			if (err == nil) != want {
 				t.Errorf("%s: %v", what, err)

@@ -36,9 +36,9 @@ const (
 	recheckDelay = 2 * time.Second
 )
 
-// Ingest is the part of an ingest.Manager that a Monitor uses.
+// Ingest is the part of an stream.Manager that a Monitor uses.
 type Ingest interface {
-	Status() []*ingest.SourceStatus
+	Status() []*stream.SourceStatus
 	UnconnectedVersion() uint64
 	CanReach(ctx context.Context, endpoint string) bool
 }

@@ -53,11 +53,11 @@ func endpoint(engine int64) string { return fmt.Sprintf("tcp://engine-%03d:1", e
 
 func (n *fakeNode) connects(to string) bool { return to >= endpoint(n.blocked.Load()) }
 
-func (n *fakeNode) Status() (out []*ingest.SourceStatus) {
+func (n *fakeNode) Status() (out []*stream.SourceStatus) {
 	v := n.log.View()
 	for _, s := range v.Catalog.Sources() {
 		if v.Assignments[s.ID].Node == n.name {
-			out = append(out, &ingest.SourceStatus{ID: s.ID, Connected: n.connects(s.Endpoint)})
+			out = append(out, &stream.SourceStatus{ID: s.ID, Connected: n.connects(s.Endpoint)})
 		}
 	}
 	return out

@@ -56,7 +56,7 @@ func (m *Monitor) updateOutages(before map[uint64]*outage) (current map[uint64]*
 	now := time.Now()
 	current = map[uint64]*outage{}
 	for _, s := range m.deps.Ingest.Status() {
-		if s.Connected || s.Binds || s.State == ingest.Paused {
+		if s.Connected || s.Binds || s.State == stream.Paused {
 			continue
 		}
 		o := before[s.ID]

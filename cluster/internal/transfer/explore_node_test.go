@@ -85,7 +85,7 @@ func (m *model) receive(w *world, i int) {
 	m.pump(w, i)
 }
 
-// follow is ingest.Manager.Follow.
+// follow is stream.Manager.Follow.
 func (m *model) follow(w *world, i int, id logID) {
 	n, before, v, name := &w.nodes[i], m.view(w.nodes[i].view), m.view(id), string(rune('a'+i))
 	mine, h := v.Node == name, v.Handover

@@ -31,7 +31,7 @@ func TestMemoryOfABurstReturns(t *testing.T) {
 		runtime.ReadMemStats(&before)
 
 		// Admission precedes the allocation, as for a request: a round in between would count the buffers as lasting.
-		quota.quota.Temporary.Add(queries * queryBytes / 4) // it sees only a part of a query's memory
+		quota.Temporary.Add(queries * queryBytes / 4) // it sees only a part of a query's memory
 		var pool sync.Pool
 		buffers := make([]*[queryBytes]byte, queries)
 		for i := range buffers {
@@ -43,7 +43,7 @@ func TestMemoryOfABurstReturns(t *testing.T) {
 			pool.Put(b)
 		}
 		clear(buffers)
-		quota.quota.Temporary.Add(-queries * queryBytes / 4)
+		quota.Temporary.Add(-queries * queryBytes / 4)
 
 		time.Sleep(30 * time.Second)
 		runtime.ReadMemStats(&after)

@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import (
 	"context"
@@ -33,7 +33,7 @@ func (sl *slot) become(next transfer.Gate) {
 			r.epoch.Store(sl, 0)
 			r.sequence.Store(0)
 		}
-		sl.mu.cursor = copywire.Cursor{}
+		sl.mu.cursor = wire.Cursor{}
 	}
 	sl.epoch.Store(sl, next.Epoch)
 	if next.Life != old.Life || old.Epoch == 0 {
@@ -113,21 +113,21 @@ func (w *sessionWorker) awaitTurn(ctx context.Context, h indexer.Header, carrier
 	return sl, nil
 }
 
-func header(l copywire.SlotLife, epoch uint64, p indexer.PartitionID) indexer.Header {
+func header(l wire.SlotLife, epoch uint64, p indexer.PartitionID) indexer.Header {
 	return indexer.Header{Group: l.Group, Slot: l.Slot, Life: l.Life, Tenure: epoch, Partition: p}
 }
 
 // SetFence refuses all assignment epochs below epoch for an incarnation, even if the incarnation's first
 // message arrives later. Replicas of those epochs are unreadable until they are carried into a later epoch.
 // Replicas of the epoch readable are exempt (rule H3); 0 exempts none. SetFence does not block.
-func (o *Owner) SetFence(l copywire.SlotLife, epoch, readable uint64) {
+func (o *Owner) SetFence(l wire.SlotLife, epoch, readable uint64) {
 	o.fence(l, func(transfer.Fence) transfer.Fence {
 		return transfer.Fence{Life: l.Life, Epoch: epoch, Readable: readable}
 	})
 }
 
 // Fence is SetFence without a readable epoch, but does not end a handover to the same epoch.
-func (o *Owner) Fence(l copywire.SlotLife, epoch uint64) {
+func (o *Owner) Fence(l wire.SlotLife, epoch uint64) {
 	o.fence(l, func(f transfer.Fence) transfer.Fence {
 		if f.Life != l.Life || f.Epoch != epoch {
 			f = transfer.Fence{Life: l.Life, Epoch: epoch}
@@ -137,12 +137,12 @@ func (o *Owner) Fence(l copywire.SlotLife, epoch uint64) {
 }
 
 // BeginHandover is SetFence(l, to, from). The returned function ends the handover.
-func (o *Owner) BeginHandover(l copywire.SlotLife, from, to uint64) (end func()) {
+func (o *Owner) BeginHandover(l wire.SlotLife, from, to uint64) (end func()) {
 	o.SetFence(l, to, from)
 	return func() { o.SetFence(l, to, 0) }
 }
 
-func (o *Owner) fence(l copywire.SlotLife, next func(transfer.Fence) transfer.Fence) {
+func (o *Owner) fence(l wire.SlotLife, next func(transfer.Fence) transfer.Fence) {
 	if inBounds(l.Group, l.Slot) && l.Life != 0 {
 		o.table.slot(l.Group, l.Slot).update(func(g transfer.Gate) transfer.Gate { return g.Fenced(next(g.Fence)) })
 	}

@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import (
 	"errors"
@@ -14,8 +14,8 @@ import (
 func TestHandoverRefusesAReplicaThatMissedAMessage(t *testing.T) {
 	const successor = 9
 	for name, last := range map[string]func(*stream) []byte{
-		"frame": func(s *stream) []byte { return copywire.AppendFrame(nil, s.drop(0, 2)) },
-		"close": func(s *stream) []byte { return copywire.AppendClose(nil, s.SlotLife, s.epoch, list(0)) },
+		"frame": func(s *stream) []byte { return wire.AppendFrame(nil, s.drop(0, 2)) },
+		"close": func(s *stream) []byte { return wire.AppendClose(nil, s.SlotLife, s.epoch, list(0)) },
 		"fill":  func(s *stream) []byte { return s.resyncPayloads(0)[0] },
 	} {
 		for _, fenceFirst := range []bool{false, true} {

@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import (
 	"context"
@@ -16,9 +16,9 @@ import (
 // Adopt fences all assignment epochs of a slot below epoch and returns the applied positions of the slot's
 // replicas (rule T1). On return, all frames admitted under older epochs are applied, and no more will be
 // admitted. The error wraps ErrTenure if a higher epoch is known, and ErrLife if the incarnation has ended.
-func (o *Owner) Adopt(ctx context.Context, l copywire.SlotLife, epoch uint64) (copywire.Labels, error) {
-	fail := func(err error) (copywire.Labels, error) {
-		return copywire.Labels{}, fmt.Errorf("adopt %v under assignment epoch %d: %w", l, epoch, err)
+func (o *Owner) Adopt(ctx context.Context, l wire.SlotLife, epoch uint64) (wire.Labels, error) {
+	fail := func(err error) (wire.Labels, error) {
+		return wire.Labels{}, fmt.Errorf("adopt %v under assignment epoch %d: %w", l, epoch, err)
 	}
 	sl, v := o.admit(transfer.MessageClaim, header(l, epoch, 0), noCarrier)
 	switch v {
@@ -43,15 +43,15 @@ func (o *Owner) Adopt(ctx context.Context, l copywire.SlotLife, epoch uint64) (c
 
 // reported reports whether the slot's ingest node got the positions from this process. Those of an earlier process
 // may have described other content at a position that repeats.
-func (o *Owner) reported(l copywire.SlotLife) bool {
+func (o *Owner) reported(l wire.SlotLife) bool {
 	sl := o.table.lookup(l.Group, l.Slot)
 	return sl != nil && sl.reportedEpoch.Load() == sl.epoch.Load()
 }
 
 // Labels returns the applied positions (Label) of the slot's intact replicas, and its last cursor. The
 // positions are exact after Adopt. Before that, they may include frames that are in flight to the index.
-func (o *Owner) Labels(l copywire.SlotLife) copywire.Labels {
-	var out copywire.Labels
+func (o *Owner) Labels(l wire.SlotLife) wire.Labels {
+	var out wire.Labels
 	sl := o.table.lookup(l.Group, l.Slot)
 	if sl == nil || sl.incarnation.Load() != l.Life {
 		return out
@@ -60,7 +60,7 @@ func (o *Owner) Labels(l copywire.SlotLife) copywire.Labels {
 	out.Copies = slices.Grow(out.Copies, len(elements(&sl.group.columns)))
 	for p, r := range sl.group.ofSlot(l.Slot) {
 		if s := r.state.Load(); intact(s) {
-			out.Copies = append(out.Copies, copywire.Label{
+			out.Copies = append(out.Copies, wire.Label{
 				Partition: p, Current: phase(s) == open && check.current(carrierOf(s)), Tenure: r.epoch.Load(), Sequence: r.sequence.Load(),
 			})
 		}
@@ -72,7 +72,7 @@ func (o *Owner) Labels(l copywire.SlotLife) copywire.Labels {
 }
 
 func (o *Owner) serveAdopt(ctx context.Context, _ string, req []byte) ([]byte, error) {
-	r, err := copywire.DecodeAdoptRequest(req)
+	r, err := wire.DecodeAdoptRequest(req)
 	if err != nil {
 		return nil, err
 	}
@@ -86,7 +86,7 @@ func (o *Owner) serveAdopt(ctx context.Context, _ string, req []byte) ([]byte, e
 // Methods returns the owner's RPC handlers by method name, for link.Hub.Handle.
 func (o *Owner) Methods() map[string]link.CallHandler {
 	return map[string]link.CallHandler{
-		copywire.MethodDump: o.serveDump, copywire.MethodPeek: o.servePeek, copywire.MethodAdopt: o.serveAdopt,
+		wire.MethodDump: o.serveDump, wire.MethodPeek: o.servePeek, wire.MethodAdopt: o.serveAdopt,
 	}
 }
 

@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import (
 	"context"
@@ -12,7 +12,7 @@ import (
 
 // frame applies a frame if the gate admits it and its replica is open or resynced and carried by w.
 // Otherwise the frame is ignored and counted.
-func (w *sessionWorker) frame(ctx context.Context, m *copywire.Message) error {
+func (w *sessionWorker) frame(ctx context.Context, m *wire.Message) error {
 	h := m.Frame.Header()
 	sl, r := w.o.table.find(h.Group, h.Partition, h.Slot)
 	if r == nil || !sl.current(&h) {
@@ -71,10 +71,10 @@ func (o *Owner) quiesce(ctx context.Context, g indexer.GroupID, s indexer.Slot, 
 
 // resync handles one Fill message. The first part makes this session the replica's carrier. After the last
 // part the replica accepts frames, and it opens once the index has applied that part.
-func (w *sessionWorker) resync(ctx context.Context, m *copywire.Message) error {
+func (w *sessionWorker) resync(ctx context.Context, m *wire.Message) error {
 	h := m.Frame.Header()
 	if !inBounds(h.Group, h.Slot) || h.Partition >= maxPartitions {
-		return fmt.Errorf("%w: fill of slot %d of group %d, partition %d", copywire.ErrMessage, h.Slot, h.Group, h.Partition)
+		return fmt.Errorf("%w: fill of slot %d of group %d, partition %d", wire.ErrMessage, h.Slot, h.Group, h.Partition)
 	}
 	if m.First {
 		if ok, err := w.claimForResync(ctx, h); !ok {
@@ -132,14 +132,14 @@ func (w *sessionWorker) claimForResync(ctx context.Context, h indexer.Header) (b
 }
 
 // openFresh handles an Open message. The replicas of a new incarnation are empty, and therefore in sync.
-func (w *sessionWorker) openFresh(ctx context.Context, m *copywire.Message) error {
+func (w *sessionWorker) openFresh(ctx context.Context, m *wire.Message) error {
 	sl, h, err := w.claim(ctx, m)
 	if sl == nil {
 		return err
 	}
 	for _, h.Partition = range m.Partitions {
 		if h.Partition >= maxPartitions {
-			return fmt.Errorf("%w: open of %v, partition %d", copywire.ErrMessage, m.SlotLife, h.Partition)
+			return fmt.Errorf("%w: open of %v, partition %d", wire.ErrMessage, m.SlotLife, h.Partition)
 		}
 		r := w.o.table.ensureRecord(sl.group, h.Partition, m.Slot)
 		if !w.o.openRecord(sl, r, w.id, m.Tenure) {
@@ -153,10 +153,10 @@ func (w *sessionWorker) openFresh(ctx context.Context, m *copywire.Message) erro
 
 // claim admits a message that may begin an incarnation or raise the epoch, and returns its slot.
 // A nil slot means that the message must not be applied.
-func (w *sessionWorker) claim(ctx context.Context, m *copywire.Message) (*slot, indexer.Header, error) {
+func (w *sessionWorker) claim(ctx context.Context, m *wire.Message) (*slot, indexer.Header, error) {
 	h := header(m.SlotLife, m.Tenure, 0)
 	if !inBounds(m.Group, m.Slot) {
-		return nil, h, fmt.Errorf("%w: %v of %v", copywire.ErrMessage, m.Kind, m.SlotLife)
+		return nil, h, fmt.Errorf("%w: %v of %v", wire.ErrMessage, m.Kind, m.SlotLife)
 	}
 	sl, err := w.admit(ctx, transfer.MessageClaim, h, noCarrier)
 	return sl, h, err
@@ -177,7 +177,7 @@ func (o *Owner) openRecord(sl *slot, r *record, carrier uint32, epoch uint64) bo
 }
 
 // close closes those of the given replicas that carrier writes.
-func (o *Owner) close(l copywire.SlotLife, epoch uint64, partitions []indexer.PartitionID, carrier uint32) {
+func (o *Owner) close(l wire.SlotLife, epoch uint64, partitions []indexer.PartitionID, carrier uint32) {
 	var sl *slot
 	for _, p := range partitions {
 		if sl == nil { // a refusal concerns each replica, and an admission the whole slot
@@ -194,7 +194,7 @@ func (o *Owner) close(l copywire.SlotLife, epoch uint64, partitions []indexer.Pa
 // The cursor is valid only for the replicas that its sender has open here. A replica left by an earlier
 // session or ingest node, and neither carried over nor resynced since, lacks the batches in between. When the
 // cursor advances, noteCursor abandons such replicas, so that no ingest node continues them.
-func (o *Owner) noteCursor(c copywire.Cursor) bool {
+func (o *Owner) noteCursor(c wire.Cursor) bool {
 	sl := o.table.lookup(c.Group, c.Slot)
 	if sl == nil {
 		return false
@@ -219,6 +219,6 @@ func (sl *slot) dropOlderCursor(epoch uint64) {
 	sl.mu.Lock()
 	defer sl.mu.Unlock()
 	if sl.mu.cursor.Tenure < epoch {
-		sl.mu.cursor = copywire.Cursor{}
+		sl.mu.cursor = wire.Cursor{}
 	}
 }

@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import (
 	"context"
@@ -43,7 +43,7 @@ func cpu() (d time.Duration) {
 func benchFrames(slots, blocks int) (open, frames [][]byte) {
 	var b indexer.FrameBuilder
 	for s := range slots {
-		l := copywire.SlotLife{Group: 1, Slot: indexer.Slot(s), Life: 1}
+		l := wire.SlotLife{Group: 1, Slot: indexer.Slot(s), Life: 1}
 		var parts []indexer.PartitionID
 		for p := range indexer.PartitionID(4) {
 			parts = append(parts, p)
@@ -53,12 +53,12 @@ func benchFrames(slots, blocks int) (open, frames [][]byte) {
 			for i := range locals {
 				locals[i], engines[i] = uint64(s%8)<<40|uint64(p)<<32|uint64(i)+1, uint64(i)+1
 			}
-			frames = append(frames, copywire.AppendFrame(nil, b.Frame()))
+			frames = append(frames, wire.AppendFrame(nil, b.Frame()))
 			b.Reset(h)
 			b.Drop(indexer.Device, indexer.MakeRange(0, 0, blocks))
-			frames = append(frames, copywire.AppendFrame(nil, b.Frame()))
+			frames = append(frames, wire.AppendFrame(nil, b.Frame()))
 		}
-		open = append(open, copywire.AppendOpen(nil, l, 1, parts))
+		open = append(open, wire.AppendOpen(nil, l, 1, parts))
 	}
 	return open, frames
 }

@@ -1,4 +1,4 @@
-package owner
+package receive
 
 // Break disables the named protocol rule (see mutant), so that a cluster simulation can verify that it
 // detects the omission. It reports false for an unknown name. Do not use it in production.

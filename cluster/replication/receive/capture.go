@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import (
 	"context"
@@ -22,7 +22,7 @@ type observedReplica struct {
 
 // observe loads the positions of replicas. A later capture contains at least the frames up to them, once those
 // are applied.
-func (o *Owner) observe(l copywire.SlotLife, partitions []indexer.PartitionID) []observedReplica {
+func (o *Owner) observe(l wire.SlotLife, partitions []indexer.PartitionID) []observedReplica {
 	sl, out := o.table.lookup(l.Group, l.Slot), make([]observedReplica, len(partitions))
 	for i, p := range partitions {
 		x := &out[i]
@@ -40,11 +40,11 @@ func (o *Owner) observe(l copywire.SlotLife, partitions []indexer.PartitionID) [
 // captured is the content of some replicas of a slot at one moment. It must be closed.
 type captured struct {
 	indexer.Captured
-	slot     copywire.SlotLife
+	slot     wire.SlotLife
 	replicas []observedReplica
 }
 
-func (o *Owner) capture(ctx context.Context, l copywire.SlotLife, replicas []observedReplica) (captured, error) {
+func (o *Owner) capture(ctx context.Context, l wire.SlotLife, replicas []observedReplica) (captured, error) {
 	partitions := make([]indexer.PartitionID, len(replicas))
 	for i, x := range replicas {
 		partitions[i] = x.partition
@@ -77,7 +77,7 @@ func (c captured) appendReplica(ctx context.Context, dst []byte, i int) (_ []byt
 	for i := range stretches {
 		blocks += uint64(len(stretches[i].Locals))
 	}
-	return copywire.AppendCopy(dst, copywire.Copy{Partition: x.partition, Open: true, Tenure: x.epoch, Sequence: x.sequence, Stretches: stretches}), blocks, nil
+	return wire.AppendCopy(dst, wire.Copy{Partition: x.partition, Open: true, Tenure: x.epoch, Sequence: x.sequence, Stretches: stretches}), blocks, nil
 }
 
 // dump encodes and closes a capture. Replicas that are not intact are encoded as closed, without content.
@@ -104,7 +104,7 @@ func (o *Owner) dump(ctx context.Context, c captured, peek bool) (out []byte, er
 		// A closed replica may have missed a frame, which a position that repeats does not show.
 		doubtful := phase(x.state) == closed && transfer.Repeats(x.sequence) && !adopting
 		if !intact(x.state) || !x.stable || doubtful {
-			out = copywire.AppendCopy(out, copywire.Copy{Partition: x.partition})
+			out = wire.AppendCopy(out, wire.Copy{Partition: x.partition})
 			continue
 		}
 		out, _, err = c.appendReplica(ctx, out, i)

@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import (
 	"context"
@@ -12,14 +12,14 @@ import (
 // carry handles a Carry message, which makes this session the carrier of replicas that another session or
 // this node wrote before. Each must be intact and at the position that the sender saw, or else a resync is
 // requested. The sender has already fenced all older epochs here (Adopt).
-func (w *sessionWorker) carry(ctx context.Context, m *copywire.Message) error {
+func (w *sessionWorker) carry(ctx context.Context, m *wire.Message) error {
 	sl, h, err := w.claim(ctx, m)
 	if sl == nil {
 		return err
 	}
 	for _, l := range m.Labels {
 		if l.Partition >= maxPartitions {
-			return fmt.Errorf("%w: carry of %v, partition %d", copywire.ErrMessage, m.SlotLife, l.Partition)
+			return fmt.Errorf("%w: carry of %v, partition %d", wire.ErrMessage, m.SlotLife, l.Partition)
 		}
 		// The record may not exist: the sender may have got the position from this node's previous process.
 		r := w.o.table.ensureRecord(sl.group, l.Partition, m.Slot)
@@ -34,7 +34,7 @@ func (w *sessionWorker) carry(ctx context.Context, m *copywire.Message) error {
 }
 
 // carryRecord opens a replica for carrier in epoch if it is intact and at position l. It reports success.
-func (o *Owner) carryRecord(sl *slot, r *record, l copywire.Label, carrier uint32, epoch uint64) bool {
+func (o *Owner) carryRecord(sl *slot, r *record, l wire.Label, carrier uint32, epoch uint64) bool {
 	before := r.state.Load()
 	if !intact(before) || r.epoch.Load() != l.Tenure || r.sequence.Load() != l.Sequence {
 		return false
@@ -49,7 +49,7 @@ func (o *Owner) carryRecord(sl *slot, r *record, l copywire.Label, carrier uint3
 // CarryLocal makes this node the carrier of replicas that another node, or this node in an earlier epoch,
 // wrote before. The caller must have called Adopt. CarryLocal returns the partitions whose replicas were
 // intact and at the given positions. The caller must resync the others.
-func (o *Owner) CarryLocal(l copywire.SlotLife, epoch uint64, positions []copywire.Label) (out []indexer.PartitionID) {
+func (o *Owner) CarryLocal(l wire.SlotLife, epoch uint64, positions []wire.Label) (out []indexer.PartitionID) {
 	for _, x := range positions {
 		if sl, r := o.local(l, epoch, x.Partition); r != nil && o.carryRecord(sl, r, x, localCarrier, epoch) {
 			out = append(out, x.Partition)

@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import (
 	"cmp"
@@ -51,7 +51,7 @@ type Config struct {
 	Index indexer.Index
 	Links Links
 	// Broken notifies a slot's ingest node that a replica here went out of sync and needs a resync. It
-	// calls copywire.MethodRefill, or notifies this process if peer equals Name. The owner retries until
+	// calls wire.MethodRefill, or notifies this process if peer equals Name. The owner retries until
 	// Broken returns nil, the replica no longer needs the resync, or the peer's session ends.
 	Broken func(ctx context.Context, peer string, h indexer.Header) error
 	// FlushLocal blocks until the index has applied every frame of the slot that NoteLocal admitted.

@@ -1,4 +1,4 @@
-// Package owner is the receiving side of replication. It applies the messages that ingest nodes send over
+// Package receive is the receiving side of replication. It applies the messages that ingest nodes send over
 // links to the local index, and tracks which replicas may be read.
 //
 // A replica is this node's data for one incarnation of one slot in one partition. It has one writer at a
@@ -103,7 +103,7 @@
 // The session's goroutine handles a Fence message. It flushes, captures the replicas (indexer.Capture), and
 // only then continues, so the dump contains exactly the frames before the fence. A large capture is encoded by
 // another goroutine, once Config.Buffers admits it. The dump is retained for
-// copywire.MethodDump, within the limits MaxDumps, DumpBytes and DumpTTL. It is dropped when its last chunk is
+// wire.MethodDump, within the limits MaxDumps, DumpBytes and DumpTTL. It is dropped when its last chunk is
 // fetched or when the requesting session ends.
 //
 // Save dumps a slot without a fence, while writes continue. It loads the applied positions, waits until all
@@ -119,4 +119,4 @@
 //     is one that ended before this process joined (Enter).
 //   - A replica that a fault has closed is reported to its ingest node until that node responds or resyncs
 //     it, or its session ends.
-package owner
+package receive

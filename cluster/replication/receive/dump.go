@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import (
 	"context"
@@ -184,7 +184,7 @@ func (d *dumps) end() {
 
 // fence handles a Fence message: it applies all earlier messages and then captures the replicas. If the dump
 // fails, the error goes to the RPC that fetches it, and the session continues.
-func (w *sessionWorker) fence(ctx context.Context, m *copywire.Message) error {
+func (w *sessionWorker) fence(ctx context.Context, m *wire.Message) error {
 	if !w.o.cfg.broken.lateDump {
 		if err := w.writer.Flush(ctx); err != nil {
 			return err
@@ -214,7 +214,7 @@ func (w *sessionWorker) fence(ctx context.Context, m *copywire.Message) error {
 }
 
 // hasOtherCarrier reports whether any existing replica that the fence names is not carried by w.
-func (w *sessionWorker) hasOtherCarrier(m *copywire.Message) bool {
+func (w *sessionWorker) hasOtherCarrier(m *wire.Message) bool {
 	for _, p := range m.Partitions {
 		if _, r := w.o.table.find(m.Group, p, m.Slot); r != nil && carrierOf(r.state.Load()) != w.id {
 			return true
@@ -223,9 +223,9 @@ func (w *sessionWorker) hasOtherCarrier(m *copywire.Message) bool {
 	return false
 }
 
-// serveDump handles copywire.MethodDump.
+// serveDump handles wire.MethodDump.
 func (o *Owner) serveDump(ctx context.Context, peer string, req []byte) ([]byte, error) {
-	r, err := copywire.DecodeDumpRequest(req)
+	r, err := wire.DecodeDumpRequest(req)
 	if err != nil {
 		return nil, err
 	}
@@ -244,7 +244,7 @@ func (o *Owner) chunk(k dumpKey, bytes []byte, offset uint64) ([]byte, error) {
 	if offset >= uint64(len(bytes)) {
 		return nil, fmt.Errorf("dump %#x at %d of %d bytes: %w", k.token, offset, len(bytes), ErrNoDump)
 	}
-	c := copywire.Chunk{Token: k.token, Total: uint64(len(bytes)), Bytes: bytes[offset:]}
+	c := wire.Chunk{Token: k.token, Total: uint64(len(bytes)), Bytes: bytes[offset:]}
 	if len(c.Bytes) > buffers.Piece {
 		c.Bytes = c.Bytes[:buffers.Piece]
 		o.dumps.renew(k, time.Now().Add(o.cfg.DumpTTL))
@@ -254,9 +254,9 @@ func (o *Owner) chunk(k dumpKey, bytes []byte, offset uint64) ([]byte, error) {
 	return c.Append(nil), nil
 }
 
-// servePeek handles copywire.MethodPeek. It retains the dump only if it needs more than one chunk.
+// servePeek handles wire.MethodPeek. It retains the dump only if it needs more than one chunk.
 func (o *Owner) servePeek(ctx context.Context, peer string, req []byte) ([]byte, error) {
-	r, err := copywire.DecodePeekRequest(req)
+	r, err := wire.DecodePeekRequest(req)
 	if err != nil {
 		return nil, err
 	}
@@ -269,15 +269,15 @@ func (o *Owner) servePeek(ctx context.Context, peer string, req []byte) ([]byte,
 		o.dumps.finish(k, link.Session{}, bytes, nil, time.Now().Add(o.cfg.DumpTTL))
 	}
 	if len(bytes) == 0 {
-		return copywire.Chunk{Token: k.token}.Append(nil), nil
+		return wire.Chunk{Token: k.token}.Append(nil), nil
 	}
 	return o.chunk(k, bytes, 0)
 }
 
-// Peek dumps replicas without a fence, in the format that copywire.DecodeCopies reads. Empty partitions
+// Peek dumps replicas without a fence, in the format that wire.DecodeCopies reads. Empty partitions
 // selects all open replicas of the slot. Peek first waits for frames in flight to the index, so that the
 // dump contains all that was admitted before the call.
-func (o *Owner) Peek(ctx context.Context, l copywire.SlotLife, partitions []indexer.PartitionID) ([]byte, error) {
+func (o *Owner) Peek(ctx context.Context, l wire.SlotLife, partitions []indexer.PartitionID) ([]byte, error) {
 	if err := o.quiesce(ctx, l.Group, l.Slot, nil); err != nil {
 		return nil, fmt.Errorf("dump %v: %w", l, err)
 	}

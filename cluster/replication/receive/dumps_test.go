@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import (
 	"context"
@@ -11,10 +11,10 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-func fetch(s *sender, token uint64) ([]copywire.Copy, error) {
+func fetch(s *sender, token uint64) ([]wire.Copy, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
-	return copywire.Fetch(ctx, s.call, token, 1<<30)
+	return wire.Fetch(ctx, s.call, token, 1<<30)
 }
 
 func dumpAtFence(w *world) error {
@@ -23,13 +23,13 @@ func dumpAtFence(w *world) error {
 		return err
 	}
 	w.index.shut()
-	a.send(copywire.AppendFrame(nil, s.frame(0, 2)))
-	a.send(copywire.AppendFrame(nil, s.drop(5, 1)))
+	a.send(wire.AppendFrame(nil, s.frame(0, 2)))
+	a.send(wire.AppendFrame(nil, s.drop(5, 1)))
 	want := []string{s.want(0), s.want(5), ""}
 	seq := []uint64{3, 4, 0}
-	a.send(copywire.AppendFence(nil, 77, s.SlotLife, list(0, 5, 6)))
-	a.send(copywire.AppendFrame(nil, s.frame(0, 1)))
-	a.send(copywire.AppendFrame(nil, s.drop(5, 1)))
+	a.send(wire.AppendFence(nil, 77, s.SlotLife, list(0, 5, 6)))
+	a.send(wire.AppendFrame(nil, s.frame(0, 1)))
+	a.send(wire.AppendFrame(nil, s.drop(5, 1)))
 	time.Sleep(100 * time.Millisecond)
 	w.index.open()
 	d, err := fetch(a, 77)
@@ -54,9 +54,9 @@ func dumpNotOpen(w *world) error {
 	}
 	s.frame(0, 1)
 	a.send(s.resyncPayloads(0)[0][:])
-	a.send(copywire.AppendFill(nil, true, false, clearFrame(s.header(5))))
-	a.send(copywire.AppendFence(nil, 1, s.SlotLife, list(0, 5, 9)))
-	a.send(copywire.AppendFence(nil, 2, newStream(3, 11, 4).SlotLife, list(0)))
+	a.send(wire.AppendFill(nil, true, false, clearFrame(s.header(5))))
+	a.send(wire.AppendFence(nil, 1, s.SlotLife, list(0, 5, 9)))
+	a.send(wire.AppendFence(nil, 2, newStream(3, 11, 4).SlotLife, list(0)))
 	d, err := fetch(a, 1)
 	if err != nil || len(d) != 3 || !d[0].Open || d[1].Open || d[2].Open || len(d[1].Stretches) != 0 {
 		return fmt.Errorf("dump %+v, %v", d, err)
@@ -64,17 +64,17 @@ func dumpNotOpen(w *world) error {
 	if d, err = fetch(a, 2); err != nil || len(d) != 1 || d[0].Open {
 		return fmt.Errorf("dump of another life %+v, %v", d, err)
 	}
-	d, err = copywire.Peek(context.Background(), a.call, copywire.PeekRequest{SlotLife: s.SlotLife}, 1<<20)
+	d, err = wire.Peek(context.Background(), a.call, wire.PeekRequest{SlotLife: s.SlotLife}, 1<<20)
 	if err != nil || len(d) != 1 || d[0].Partition != 0 || text(d[0].Stretches) != s.want(0) {
 		return fmt.Errorf("peek %+v, %v", d, err)
 	}
-	d, err = copywire.Peek(context.Background(), a.call, copywire.PeekRequest{SlotLife: newStream(77, 1, 1).SlotLife}, 1<<20)
+	d, err = wire.Peek(context.Background(), a.call, wire.PeekRequest{SlotLife: newStream(77, 1, 1).SlotLife}, 1<<20)
 	if err != nil || len(d) != 0 {
 		return fmt.Errorf("peek of nothing %+v, %v", d, err)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	if _, err := copywire.Fetch(ctx, a.call, 1, 1<<20); !errors.Is(err, context.DeadlineExceeded) {
+	if _, err := wire.Fetch(ctx, a.call, 1, 1<<20); !errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("fetched twice: %v", err)
 	}
 	if !w.await(func() bool { return w.owner.Stats().DumpsKept == 0 }) {
@@ -98,7 +98,7 @@ func fenceComesLater(w *world) error {
 		got <- err
 	}()
 	time.Sleep(200 * time.Millisecond)
-	a.send(copywire.AppendFence(nil, 5, s.SlotLife, list(0)))
+	a.send(wire.AppendFence(nil, 5, s.SlotLife, list(0)))
 	return <-got
 }
 
@@ -108,18 +108,18 @@ func dumpInChunks(w *world) error {
 		return err
 	}
 	for range 3 {
-		a.send(copywire.AppendFrame(nil, s.frame(0, 20_000)))
+		a.send(wire.AppendFrame(nil, s.frame(0, 20_000)))
 	}
-	a.send(copywire.AppendFence(nil, 1, s.SlotLife, list(0, 5)))
-	a.send(copywire.AppendFence(nil, 2, s.SlotLife, list(0)))
+	a.send(wire.AppendFence(nil, 1, s.SlotLife, list(0, 5)))
+	a.send(wire.AppendFence(nil, 2, s.SlotLife, list(0)))
 	d, err := fetch(a, 1)
 	if err != nil || len(d) != 2 || text(d[0].Stretches) != s.want(0) || text(d[1].Stretches) != s.want(5) {
 		return fmt.Errorf("%d copies, %v", len(d), err)
 	}
-	if _, err := copywire.Fetch(context.Background(), a.call, 2, 1<<20); !errors.Is(err, copywire.ErrTooLarge) {
+	if _, err := wire.Fetch(context.Background(), a.call, 2, 1<<20); !errors.Is(err, wire.ErrTooLarge) {
 		return fmt.Errorf("fetched more than the limit: %v", err)
 	}
-	d, err = copywire.Peek(context.Background(), a.call, copywire.PeekRequest{SlotLife: s.SlotLife, Partitions: list(0)}, 1<<30)
+	d, err = wire.Peek(context.Background(), a.call, wire.PeekRequest{SlotLife: s.SlotLife, Partitions: list(0)}, 1<<30)
 	if err != nil || len(d) != 1 || text(d[0].Stretches) != s.want(0) {
 		return fmt.Errorf("peek: %d copies, %v", len(d), err)
 	}
@@ -141,7 +141,7 @@ func dumpLimitReached(w *world) error {
 		return err
 	}
 	for token := range uint64(70) {
-		a.send(copywire.AppendFence(nil, token, s.SlotLife, list(0)))
+		a.send(wire.AppendFence(nil, token, s.SlotLife, list(0)))
 	}
 	if err := a.awaitAcks(); err != nil {
 		return err
@@ -169,17 +169,17 @@ func largeDumpsOnAFullNode(w *world) error {
 		return err
 	}
 	for range 2 {
-		a.send(copywire.AppendFrame(nil, s.frame(0, 17_000)))
+		a.send(wire.AppendFrame(nil, s.frame(0, 17_000)))
 	}
 	want := s.want(0)
-	a.send(copywire.AppendFence(nil, 1, s.SlotLife, list(0)))
-	a.send(copywire.AppendFrame(nil, s.frame(0, 1)))
+	a.send(wire.AppendFence(nil, 1, s.SlotLife, list(0)))
+	a.send(wire.AppendFrame(nil, s.frame(0, 1)))
 	if err := a.awaitAcks(); err != nil || !w.owner.dumpsForgotten() {
 		return fmt.Errorf("without memory: %d dumps, %v", w.owner.dumps.len(), err)
 	}
 	older.Release()
 	time.Sleep(time.Second)
-	a.send(copywire.AppendFence(nil, 2, s.SlotLife, list(0)))
+	a.send(wire.AppendFence(nil, 2, s.SlotLife, list(0)))
 	if _, err := fetch(a, 2); !errors.Is(err, ErrBusy) {
 		return fmt.Errorf("a second dump: %v", err)
 	}
@@ -197,7 +197,7 @@ func refusedAtARepeatedPosition(w *world) error {
 	}
 	for range 2 { // the second frame is refused
 		s.seq = indexer.MaxSince - 1
-		a.send(copywire.AppendFrame(nil, s.drop(0, 1)))
+		a.send(wire.AppendFrame(nil, s.drop(0, 1)))
 		if err := a.awaitAcks(); err != nil {
 			return err
 		}
@@ -205,15 +205,15 @@ func refusedAtARepeatedPosition(w *world) error {
 	}
 	b := w.start("b")
 	for token, adopted := range []bool{false, true} {
-		a.send(copywire.AppendFence(nil, uint64(token), s.SlotLife, list(0)))
+		a.send(wire.AppendFence(nil, uint64(token), s.SlotLife, list(0)))
 		if d, err := fetch(a, uint64(token)); err != nil || d[0].Open {
 			return fmt.Errorf("dump for a resync: %+v, %v", d, err)
 		}
-		d, err := copywire.Peek(context.Background(), b.call, copywire.PeekRequest{SlotLife: s.SlotLife, Partitions: list(0)}, 1<<20)
+		d, err := wire.Peek(context.Background(), b.call, wire.PeekRequest{SlotLife: s.SlotLife, Partitions: list(0)}, 1<<20)
 		if err != nil || d[0].Open != adopted {
 			return fmt.Errorf("adopted %t: %+v, %v", adopted, d, err)
 		}
-		b.send(copywire.AppendCarry(nil, s.SlotLife, 9, []copywire.Label{{Tenure: s.epoch, Sequence: indexer.MaxSince}}))
+		b.send(wire.AppendCarry(nil, s.SlotLife, 9, []wire.Label{{Tenure: s.epoch, Sequence: indexer.MaxSince}}))
 		if err := b.awaitAcks(); err != nil {
 			return err
 		}

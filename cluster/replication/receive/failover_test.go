@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import (
 	"context"
@@ -24,13 +24,13 @@ func oldEpoch(w *world) error {
 	}
 	want := w.have(s, 0)
 	old := *s
-	a.send(copywire.AppendFrame(nil, old.frame(0, 1)))
+	a.send(wire.AppendFrame(nil, old.frame(0, 1)))
 	for _, p := range old.resyncPayloads(0) {
 		a.send(p)
 	}
-	a.send(copywire.AppendClose(nil, old.SlotLife, 4, list(0)))
-	a.send(copywire.AppendOpen(nil, old.SlotLife, 4, list(6)))
-	a.send(copywire.AppendCursor(nil, copywire.Cursor{SlotLife: old.SlotLife, Tenure: 4, Sequence: 1 << 40}))
+	a.send(wire.AppendClose(nil, old.SlotLife, 4, list(0)))
+	a.send(wire.AppendOpen(nil, old.SlotLife, 4, list(6)))
+	a.send(wire.AppendCursor(nil, wire.Cursor{SlotLife: old.SlotLife, Tenure: 4, Sequence: 1 << 40}))
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
@@ -50,15 +50,15 @@ func oldEpoch(w *world) error {
 		return fmt.Errorf("adopted an older life: %v", err)
 	}
 	// The sentinel error also survives an RPC.
-	_, err = a.call(context.Background(), copywire.MethodAdopt, copywire.AdoptRequest{SlotLife: s.SlotLife, Tenure: 6}.Append(nil))
+	_, err = a.call(context.Background(), wire.MethodAdopt, wire.AdoptRequest{SlotLife: s.SlotLife, Tenure: 6}.Append(nil))
 	if !errors.Is(err, ErrTenure) {
 		return fmt.Errorf("call: %v", err)
 	}
-	b, err := a.call(context.Background(), copywire.MethodAdopt, copywire.AdoptRequest{SlotLife: s.SlotLife, Tenure: 8}.Append(nil))
+	b, err := a.call(context.Background(), wire.MethodAdopt, wire.AdoptRequest{SlotLife: s.SlotLife, Tenure: 8}.Append(nil))
 	if err != nil {
 		return err
 	}
-	if l, err = copywire.DecodeLabels(b); err != nil || len(l.Copies) != 2 || l.Copies[1].Sequence != 2 {
+	if l, err = wire.DecodeLabels(b); err != nil || len(l.Copies) != 2 || l.Copies[1].Sequence != 2 {
 		return fmt.Errorf("labels %+v, %v", l, err)
 	}
 	return nil
@@ -70,8 +70,8 @@ func adoptWaits(w *world) error {
 		return err
 	}
 	w.index.shut()
-	a.send(copywire.AppendFrame(nil, s.frame(0, 1)))
-	a.send(copywire.AppendCursor(nil, copywire.Cursor{SlotLife: s.SlotLife, Tenure: 4, Sequence: s.seq, Digest: 5}))
+	a.send(wire.AppendFrame(nil, s.frame(0, 1)))
+	a.send(wire.AppendCursor(nil, wire.Cursor{SlotLife: s.SlotLife, Tenure: 4, Sequence: s.seq, Digest: 5}))
 	time.Sleep(50 * time.Millisecond)
 	opening := time.AfterFunc(100*time.Millisecond, w.index.open)
 	defer opening.Stop()
@@ -101,8 +101,8 @@ func failoverByResync(w *world) error {
 	if err := errors.Join(a.awaitAcks(), c.awaitAcks(), w.wantReadable("taken over", next, 0)); err != nil {
 		return err
 	}
-	a.send(copywire.AppendFrame(nil, s.frame(0, 1)))
-	c.send(copywire.AppendFrame(nil, next.frame(0, 1)))
+	a.send(wire.AppendFrame(nil, s.frame(0, 1)))
+	c.send(wire.AppendFrame(nil, next.frame(0, 1)))
 	return errors.Join(a.awaitAcks(), c.awaitAcks(), w.wantReadable("the old one ignored", next, 0))
 }
 
@@ -122,7 +122,7 @@ func (w *world) localResync(s *stream, p indexer.PartitionID) bool {
 		return false
 	}
 	for _, b := range s.resyncPayloads(p) {
-		m, err := copywire.Decode(b)
+		m, err := wire.Decode(b)
 		if err == nil {
 			err = w.local.Write(m.Frame)
 		}
@@ -140,7 +140,7 @@ func localReplicas(w *world) error {
 	s := newStream(6, 10, 2)
 	w.owner.OpenLocal(s.SlotLife, 2, list(0, 1))
 	ok := w.localWrite(s.frame(0, 2)) && w.localWrite(s.frame(1, 1)) && w.localWrite(s.drop(0, 1))
-	w.owner.CursorLocal(copywire.Cursor{SlotLife: s.SlotLife, Tenure: 2, Sequence: 3, Digest: 8})
+	w.owner.CursorLocal(wire.Cursor{SlotLife: s.SlotLife, Tenure: 2, Sequence: 3, Digest: 8})
 	if err := w.local.Flush(context.Background()); err != nil || !ok {
 		return fmt.Errorf("written: %t, %v", ok, err)
 	}
@@ -219,7 +219,7 @@ func fencedByTheLog(w *world) error {
 	if ok := w.localWrite(s.frame(0, 2)); !ok || w.local.Flush(context.Background()) != nil {
 		return errors.New("not written")
 	}
-	for _, other := range []copywire.SlotLife{{Group: 99, Slot: 6, Life: 10}, {Group: s.Group, Slot: s.Slot, Life: s.Life + 1}} {
+	for _, other := range []wire.SlotLife{{Group: 99, Slot: 6, Life: 10}, {Group: s.Group, Slot: s.Slot, Life: s.Life + 1}} {
 		w.owner.Fence(other, 9)
 	}
 	w.owner.Fence(s.SlotLife, 2)
@@ -243,7 +243,7 @@ func failoverToThisNode(w *world) error {
 		return err
 	}
 	w.index.shut()
-	a.send(copywire.AppendFrame(nil, s.frame(0, 1)))
+	a.send(wire.AppendFrame(nil, s.frame(0, 1)))
 	time.Sleep(50 * time.Millisecond)
 	opening := time.AfterFunc(50*time.Millisecond, w.index.open)
 	defer opening.Stop()
@@ -256,7 +256,7 @@ func failoverToThisNode(w *world) error {
 	if !w.localResync(s, 0) || !w.localWrite(s.frame(0, 1)) {
 		return errors.New("this node may not write")
 	}
-	a.send(copywire.AppendFrame(nil, old.drop(5, 1)))
+	a.send(wire.AppendFrame(nil, old.drop(5, 1)))
 	return errors.Join(a.awaitAcks(), w.local.Flush(context.Background()), w.wantReadable("taken over", s, 0))
 }
 
@@ -265,16 +265,16 @@ func failoverToThisNode(w *world) error {
 func swapIngestNodes(w *world) error {
 	a, c := w.start("a"), w.start("c")
 	x, y := newStream(1, 10, 4), newStream(2, 11, 4)
-	a.send(copywire.AppendOpen(nil, x.SlotLife, 4, list(0)))
-	c.send(copywire.AppendOpen(nil, y.SlotLife, 4, list(0)))
+	a.send(wire.AppendOpen(nil, x.SlotLife, 4, list(0)))
+	c.send(wire.AppendOpen(nil, y.SlotLife, 4, list(0)))
 	if err := errors.Join(a.awaitAcks(), c.awaitAcks()); err != nil {
 		return err
 	}
 	for round := range 5 {
 		w.index.shut()
 		for range 10 {
-			a.send(copywire.AppendFrame(nil, x.frame(0, 1)))
-			c.send(copywire.AppendFrame(nil, y.frame(0, 1)))
+			a.send(wire.AppendFrame(nil, x.frame(0, 1)))
+			c.send(wire.AppendFrame(nil, y.frame(0, 1)))
 		}
 		x.epoch, y.epoch = x.epoch+1, y.epoch+1
 		for _, p := range y.resyncPayloads(0) {
@@ -309,7 +309,7 @@ func carriedOn(w *world) error {
 	if err != nil || len(l.Copies) != 2 || l.Copies[0].Current || l.Copies[0].Sequence != 1 || l.Copies[1].Sequence != 2 {
 		return fmt.Errorf("labels %+v, %v", l, err)
 	}
-	c.send(copywire.AppendFence(nil, 9, s.SlotLife, list(0)))
+	c.send(wire.AppendFence(nil, 9, s.SlotLife, list(0)))
 	if d, err := fetch(c, 9); err != nil || !d[0].Open || d[0].Tenure != 4 || d[0].Sequence != 1 || text(d[0].Stretches) != s.want(0) {
 		return fmt.Errorf("dump %+v, %v", d, err)
 	}
@@ -318,9 +318,9 @@ func carriedOn(w *world) error {
 	}
 	mark := w.owner.Mark()
 	l.Copies[1].Sequence++ // does not match the replica
-	c.send(copywire.AppendCarry(nil, s.SlotLife, 6, l.Copies))
+	c.send(wire.AppendCarry(nil, s.SlotLife, 6, l.Copies))
 	s.epoch = 6
-	c.send(copywire.AppendFrame(nil, s.frame(0, 1)))
+	c.send(wire.AppendFrame(nil, s.frame(0, 1)))
 	if err := errors.Join(c.awaitAcks(), w.wantReadable("carried on", s, 0), w.wantUnreadable("other label", s, 5), w.wantReported("c", s, 5)); err != nil {
 		return err
 	}
@@ -354,10 +354,10 @@ func cursorOfNewIngestNode(w *world) error {
 	if err != nil || len(l.Copies) != 2 {
 		return fmt.Errorf("labels %+v, %v", l, err)
 	}
-	c.send(copywire.AppendCarry(nil, s.SlotLife, 6, l.Copies[:1]))
+	c.send(wire.AppendCarry(nil, s.SlotLife, 6, l.Copies[:1]))
 	s.epoch = 6
-	c.send(copywire.AppendFrame(nil, s.frame(0, 1)))
-	c.send(copywire.AppendCursor(nil, copywire.Cursor{SlotLife: s.SlotLife, Tenure: 6, Sequence: s.seq, Digest: 1 << 20}))
+	c.send(wire.AppendFrame(nil, s.frame(0, 1)))
+	c.send(wire.AppendCursor(nil, wire.Cursor{SlotLife: s.SlotLife, Tenure: 6, Sequence: s.seq, Digest: 1 << 20}))
 	if err := c.awaitAcks(); err != nil {
 		return err
 	}
@@ -371,7 +371,7 @@ func cursorOfNewIngestNode(w *world) error {
 // has no such replicas and requests their resync.
 func carryToRestartedOwner(w *world) error {
 	a, s := w.start("a"), newStream(3, 5, 6)
-	a.send(copywire.AppendCarry(nil, s.SlotLife, 6, []copywire.Label{{Partition: 0, Tenure: 4, Sequence: 1}, {Partition: 5, Tenure: 4}}))
+	a.send(wire.AppendCarry(nil, s.SlotLife, 6, []wire.Label{{Partition: 0, Tenure: 4, Sequence: 1}, {Partition: 5, Tenure: 4}}))
 	return errors.Join(a.awaitAcks(), w.wantUnreadable("never there", s, 0), w.wantReported("a", s, 0, 5))
 }
 
@@ -382,15 +382,15 @@ func cursorAfterLapse(w *world) error {
 	if err != nil {
 		return err
 	}
-	cursor := func() copywire.Cursor {
-		return copywire.Cursor{SlotLife: s.SlotLife, Tenure: s.epoch, Sequence: s.seq, Digest: 1 << 20}
+	cursor := func() wire.Cursor {
+		return wire.Cursor{SlotLife: s.SlotLife, Tenure: s.epoch, Sequence: s.seq, Digest: 1 << 20}
 	}
-	a.send(copywire.AppendCursor(nil, cursor()))
+	a.send(wire.AppendCursor(nil, cursor()))
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
 	a = w.start("a")
-	a.send(copywire.AppendCursor(nil, cursor())) // unchanged, so it is valid for both replicas
+	a.send(wire.AppendCursor(nil, cursor())) // unchanged, so it is valid for both replicas
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
@@ -402,7 +402,7 @@ func cursorAfterLapse(w *world) error {
 	for _, p := range s.resyncPayloads(0) {
 		a.send(p)
 	}
-	a.send(copywire.AppendCursor(nil, cursor()))
+	a.send(wire.AppendCursor(nil, cursor()))
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
@@ -427,7 +427,7 @@ func cursorDuringResync(w *world) error {
 		var b indexer.FrameBuilder
 		b.Reset(s.header(6))
 		b.Clear(indexer.AllTiers)
-		a.send(copywire.AppendFill(nil, !last, last, b.Frame()))
+		a.send(wire.AppendFill(nil, !last, last, b.Frame()))
 		return a.awaitAcks()
 	})
 }

@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import (
 	"errors"
@@ -50,7 +50,7 @@ func openAfterApply(w *world) error {
 	for _, p := range s.resyncPayloads(0) {
 		a.send(p)
 	}
-	a.send(copywire.AppendFrame(nil, s.frame(0, 1)))
+	a.send(wire.AppendFrame(nil, s.frame(0, 1)))
 	for range 20 {
 		time.Sleep(20 * time.Millisecond)
 		if err := w.wantUnreadable("not applied", s, 0); err != nil {
@@ -72,7 +72,7 @@ func faultDuringResync(w *world) error {
 	parts := s.resyncPayloads(0)
 	a.send(parts[0])
 	bad := *s
-	a.send(copywire.AppendFill(nil, false, false, bad.bad(0)))
+	a.send(wire.AppendFill(nil, false, false, bad.bad(0)))
 	for _, p := range parts[1:] {
 		a.send(p)
 	}
@@ -93,8 +93,8 @@ func faultOfOpenReplica(w *world) error {
 	if err != nil {
 		return err
 	}
-	a.send(copywire.AppendFrame(nil, s.bad(5)))
-	a.send(copywire.AppendFrame(nil, s.frame(5, 1)))
+	a.send(wire.AppendFrame(nil, s.bad(5)))
+	a.send(wire.AppendFrame(nil, s.frame(5, 1)))
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
@@ -116,7 +116,7 @@ func badFormat(w *world) error {
 	}
 	f := s.frame(5, 1)
 	f[6] = 99 // an unknown operation kind
-	a.send(copywire.AppendFrame(nil, f))
+	a.send(wire.AppendFrame(nil, f))
 	return errors.Join(a.awaitAcks(), w.wantUnreadable("faulty", s, 5), w.wantReadable("the other one", s, 0), w.wantReported("a", s, 5))
 }
 
@@ -125,13 +125,13 @@ func reopen(w *world) error {
 	if err != nil {
 		return err
 	}
-	a.send(copywire.AppendOpen(nil, s.SlotLife, 4, list(0, 6)))
+	a.send(wire.AppendOpen(nil, s.SlotLife, 4, list(0, 6)))
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
 	// Empty replicas may be opened again, even by a new session.
 	b := w.start("a")
-	b.send(copywire.AppendOpen(nil, s.SlotLife, 4, list(6)))
+	b.send(wire.AppendOpen(nil, s.SlotLife, 4, list(6)))
 	return errors.Join(w.wantUnreadable("has content", s, 0), w.wantReported("a", s, 0), b.awaitAcks(), w.wantReadable("empty", s, 6))
 }
 
@@ -143,8 +143,8 @@ func faultReportRetried(w *world) error {
 	w.mu.Lock()
 	w.mu.refuse = 4
 	w.mu.Unlock()
-	a.send(copywire.AppendFrame(nil, s.bad(0)))
-	a.send(copywire.AppendFrame(nil, s.bad(5)))
+	a.send(wire.AppendFrame(nil, s.bad(0)))
+	a.send(wire.AppendFrame(nil, s.bad(5)))
 	if err := errors.Join(a.awaitAcks(), w.wantReported("a", s, 0, 5)); err != nil {
 		return err
 	}
@@ -155,7 +155,7 @@ func faultReportRetried(w *world) error {
 	for _, p := range s.resyncPayloads(0) {
 		a.send(p)
 	}
-	a.send(copywire.AppendFrame(nil, s.bad(0)))
+	a.send(wire.AppendFrame(nil, s.bad(0)))
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
@@ -173,7 +173,7 @@ func faultReportRetried(w *world) error {
 	w.mu.Lock()
 	w.mu.refuse = 1
 	w.mu.Unlock()
-	a.send(copywire.AppendFrame(nil, s.bad(0)))
+	a.send(wire.AppendFrame(nil, s.bad(0)))
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
@@ -194,24 +194,24 @@ func malformedMessage(w *world) error {
 	}
 	c := w.start("c")
 	other := newStream(4, 11, 4)
-	c.send(copywire.AppendOpen(nil, other.SlotLife, 4, list(0)))
-	c.send(copywire.AppendFrame(nil, other.frame(0, 1)))
+	c.send(wire.AppendOpen(nil, other.SlotLife, 4, list(0)))
+	c.send(wire.AppendFrame(nil, other.frame(0, 1)))
 	if err := c.awaitAcks(); err != nil {
 		return err
 	}
-	far := copywire.SlotLife{Group: 1 << 30, Slot: 1, Life: 1}
-	p := copywire.NewPacker(0)
+	far := wire.SlotLife{Group: 1 << 30, Slot: 1, Life: 1}
+	p := wire.NewPacker(0)
 	p.AppendFrame(nil, s.frame(0, 1))
 	p.Sent()
 	for name, payload := range map[string][]byte{
 		"no message":                  []byte("what is this"),
 		"nothing":                     nil,
-		"group out of bounds":         copywire.AppendOpen(nil, far, 1, list(0)),
-		"slot out of bounds":          copywire.AppendOpen(nil, copywire.SlotLife{Group: 1, Slot: 1 << 30, Life: 1}, 1, list(0)),
-		"partition out of bounds":     copywire.AppendOpen(nil, copywire.SlotLife{Group: 1, Slot: 9, Life: 1}, 1, list(1<<20)),
-		"fill out of bounds":          copywire.AppendFill(nil, true, true, clearFrame(newStream(1<<30, 1, 1).header(1<<30))),
+		"group out of bounds":         wire.AppendOpen(nil, far, 1, list(0)),
+		"slot out of bounds":          wire.AppendOpen(nil, wire.SlotLife{Group: 1, Slot: 1 << 30, Life: 1}, 1, list(0)),
+		"partition out of bounds":     wire.AppendOpen(nil, wire.SlotLife{Group: 1, Slot: 9, Life: 1}, 1, list(1<<20)),
+		"fill out of bounds":          wire.AppendFill(nil, true, true, clearFrame(newStream(1<<30, 1, 1).header(1<<30))),
 		"relies on what never came":   p.AppendFrame(nil, s.frame(0, 1)),
-		"packed, and it is cut short": copywire.NewPacker(0).AppendFrame(nil, s.frame(0, 1))[:20],
+		"packed, and it is cut short": wire.NewPacker(0).AppendFrame(nil, s.frame(0, 1))[:20],
 	} {
 		before, number := w.owner.Stats(), a.number()
 		a.send(payload)
@@ -232,8 +232,8 @@ func malformedMessage(w *world) error {
 		}
 	}
 	// Out-of-range IDs are ignored in messages that allocate no records.
-	a.send(copywire.AppendFence(nil, 1, copywire.SlotLife{Group: 1 << 30, Slot: 1 << 30, Life: 1}, list(1<<30)))
-	a.send(copywire.AppendCursor(nil, copywire.Cursor{SlotLife: copywire.SlotLife{Group: 1 << 30, Slot: 1 << 30, Life: 1}}))
-	a.send(copywire.AppendFrame(nil, newStream(1<<30, 1, 1).frame(1<<30, 1)))
+	a.send(wire.AppendFence(nil, 1, wire.SlotLife{Group: 1 << 30, Slot: 1 << 30, Life: 1}, list(1<<30)))
+	a.send(wire.AppendCursor(nil, wire.Cursor{SlotLife: wire.SlotLife{Group: 1 << 30, Slot: 1 << 30, Life: 1}}))
+	a.send(wire.AppendFrame(nil, newStream(1<<30, 1, 1).frame(1<<30, 1)))
 	return errors.Join(a.awaitAcks(), w.wantReadable("the session goes on", s, 0))
 }

@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import "github.com/kvcluster/kvcluster/indexer/metric"
 

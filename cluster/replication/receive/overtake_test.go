@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import (
 	"context"
@@ -14,7 +14,7 @@ func (w *world) stallFrames(a *sender, s *stream) {
 	w.index.slowEpoch.Store(s.epoch)
 	w.index.shut()
 	for range 5 {
-		a.send(copywire.AppendFrame(nil, s.frame(0, 1)))
+		a.send(wire.AppendFrame(nil, s.frame(0, 1)))
 	}
 	time.Sleep(50 * time.Millisecond)
 }

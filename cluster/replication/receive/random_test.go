@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import (
 	"context"
@@ -128,7 +128,7 @@ func (s *schedule) step() error {
 	case v < 97:
 		return s.failover(x)
 	case v < 98:
-		s.send(x, copywire.AppendFrame(nil, x.bad(0)), "")
+		s.send(x, wire.AppendFrame(nil, x.bad(0)), "")
 		x.open = false
 	}
 	return nil
@@ -155,7 +155,7 @@ func (s *schedule) write(x *scheduled) {
 	} else {
 		f = x.frame(0, 1+s.rng.IntN(3))
 	}
-	s.send(x, copywire.AppendFrame(nil, f), x.want(0))
+	s.send(x, wire.AppendFrame(nil, f), x.want(0))
 }
 
 func (s *schedule) resync(x *scheduled) {
@@ -175,7 +175,7 @@ func (s *schedule) fence(x *scheduled) {
 	f := &fenced{want: x.want(0), got: make(chan error, 1)}
 	s.fetches = append(s.fetches, f)
 	token := s.token
-	s.send(x, copywire.AppendFence(nil, token, x.SlotLife, list(0)), x.want(0))
+	s.send(x, wire.AppendFence(nil, token, x.SlotLife, list(0)), x.want(0))
 	go func() {
 		d, err := fetch(p, token)
 		if err != nil || !d[0].Open {

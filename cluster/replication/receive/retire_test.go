@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import (
 	"context"
@@ -24,7 +24,7 @@ func TestLateResyncCreatesNoRecords(t *testing.T) {
 		for p := range indexer.PartitionID(256) {
 			b.Reset(indexer.Header{Group: 9, Partition: p, Life: 5, Tenure: 5})
 			b.Clear(indexer.AllTiers)
-			a.send(copywire.AppendFill(nil, true, false, b.Frame()))
+			a.send(wire.AppendFill(nil, true, false, b.Frame()))
 		}
 		if err := a.awaitAcks(); err != nil {
 			return err
@@ -45,7 +45,7 @@ func TestLateResyncCreatesNoRecords(t *testing.T) {
 // An incarnation ends while frames of a local resync are in flight to the index.
 func TestRetireWaitsForLocalResync(t *testing.T) {
 	if err := inWorld(t, mutant{}, func(w *world) error {
-		l := copywire.SlotLife{Group: testGroup, Slot: 3, Life: 5}
+		l := wire.SlotLife{Group: testGroup, Slot: 3, Life: 5}
 		if !w.owner.BeginLocal(l, 5, 0) {
 			t.Fatal("not begun")
 		}

@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import (
 	"errors"
@@ -105,9 +105,9 @@ func TestMutants(t *testing.T) {
 func opened(w *world) (*sender, *stream, error) {
 	a := w.start("a")
 	s := newStream(3, 10, 4)
-	a.send(copywire.AppendOpen(nil, s.SlotLife, s.epoch, list(0, 5)))
-	a.send(copywire.AppendFrame(nil, s.frame(0, 3)))
-	a.send(copywire.AppendFrame(nil, s.frame(5, 2)))
+	a.send(wire.AppendOpen(nil, s.SlotLife, s.epoch, list(0, 5)))
+	a.send(wire.AppendFrame(nil, s.frame(0, 3)))
+	a.send(wire.AppendFrame(nil, s.frame(5, 2)))
 	return a, s, a.awaitAcks()
 }
 
@@ -119,11 +119,11 @@ func openAndWrite(w *world) error {
 	if err != nil {
 		return err
 	}
-	a.send(copywire.AppendFrame(nil, s.drop(0, 2)))
+	a.send(wire.AppendFrame(nil, s.drop(0, 2)))
 	for range 100 {
-		a.send(copywire.AppendFrame(nil, s.frame(5, 1)))
+		a.send(wire.AppendFrame(nil, s.frame(5, 1)))
 	}
-	a.send(copywire.AppendCursor(nil, copywire.Cursor{SlotLife: s.SlotLife, Tenure: 4, Sequence: s.seq, Digest: 99}))
+	a.send(wire.AppendCursor(nil, wire.Cursor{SlotLife: s.SlotLife, Tenure: 4, Sequence: s.seq, Digest: 99}))
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
@@ -133,12 +133,12 @@ func openAndWrite(w *world) error {
 	if w.readable(newStream(3, 11, 4), 0, w.owner.Mark()) {
 		return errors.New("another life is readable")
 	}
-	a.send(copywire.AppendClose(nil, s.SlotLife, 4, list(5, 77)))
+	a.send(wire.AppendClose(nil, s.SlotLife, 4, list(5, 77)))
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
 	l := w.owner.Labels(s.SlotLife)
-	want := copywire.Label{Partition: 0, Current: true, Tenure: 4, Sequence: 3}
+	want := wire.Label{Partition: 0, Current: true, Tenure: 4, Sequence: 3}
 	if len(l.Copies) != 1 || l.Copies[0] != want || l.Cursor.Sequence != s.seq || l.Cursor.Digest != 99 {
 		return fmt.Errorf("labels %+v, want %+v and the cursor at %d", l, want, s.seq)
 	}
@@ -155,16 +155,16 @@ func closedReplicas(w *world) error {
 		return err
 	}
 	other := newStream(8, 11, 4)
-	a.send(copywire.AppendFrame(nil, other.frame(0, 1)))               // an unknown slot
-	a.send(copywire.AppendFrame(nil, newStream(3, 10, 4).frame(9, 1))) // a partition that is not open
-	a.send(copywire.AppendFrame(nil, newStream(3, 9, 4).frame(0, 1)))  // another incarnation
-	a.send(copywire.AppendClose(nil, s.SlotLife, 4, list(5)))
-	a.send(copywire.AppendFrame(nil, newStream(3, 10, 4).frame(5, 1)))                     // a closed replica
-	a.send(copywire.AppendFill(nil, false, true, newStream(3, 10, 4).frame(5, 1)))         // the end of a resync that never began
-	a.send(copywire.AppendClose(nil, newStream(3, 9, 4).SlotLife, 4, list(0)))             // another incarnation
-	a.send(copywire.AppendCursor(nil, copywire.Cursor{SlotLife: other.SlotLife}))          // an unknown slot
-	a.send(copywire.AppendOpen(nil, newStream(3, 9, 4).SlotLife, 4, list(0)))              // an older incarnation
-	a.send(copywire.AppendFill(nil, true, true, clearFrame(newStream(3, 9, 4).header(0)))) // an older incarnation
+	a.send(wire.AppendFrame(nil, other.frame(0, 1)))               // an unknown slot
+	a.send(wire.AppendFrame(nil, newStream(3, 10, 4).frame(9, 1))) // a partition that is not open
+	a.send(wire.AppendFrame(nil, newStream(3, 9, 4).frame(0, 1)))  // another incarnation
+	a.send(wire.AppendClose(nil, s.SlotLife, 4, list(5)))
+	a.send(wire.AppendFrame(nil, newStream(3, 10, 4).frame(5, 1)))                     // a closed replica
+	a.send(wire.AppendFill(nil, false, true, newStream(3, 10, 4).frame(5, 1)))         // the end of a resync that never began
+	a.send(wire.AppendClose(nil, newStream(3, 9, 4).SlotLife, 4, list(0)))             // another incarnation
+	a.send(wire.AppendCursor(nil, wire.Cursor{SlotLife: other.SlotLife}))              // an unknown slot
+	a.send(wire.AppendOpen(nil, newStream(3, 9, 4).SlotLife, 4, list(0)))              // an older incarnation
+	a.send(wire.AppendFill(nil, true, true, clearFrame(newStream(3, 9, 4).header(0)))) // an older incarnation
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}

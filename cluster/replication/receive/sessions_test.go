@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import (
 	"context"
@@ -20,7 +20,7 @@ func ackAfterApply(w *world) error {
 	before := a.acked()
 	w.index.shut()
 	for range 20 {
-		a.send(copywire.AppendFrame(nil, s.frame(0, 1)))
+		a.send(wire.AppendFrame(nil, s.frame(0, 1)))
 	}
 	time.Sleep(500 * time.Millisecond)
 	if n := a.acked(); n != before {
@@ -45,20 +45,20 @@ func sessionChange(w *world) error {
 	}
 	have := w.have(s, 0)
 	lost := *s
-	a.send(copywire.AppendFrame(nil, lost.drop(0, 1)))
+	a.send(wire.AppendFrame(nil, lost.drop(0, 1)))
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
 	if w.have(s, 0) != have {
 		return errors.New("a frame of the new session was applied to a copy of the old one")
 	}
-	if l := w.owner.Labels(s.SlotLife); slices.ContainsFunc(l.Copies, func(c copywire.Label) bool { return c.Current }) {
+	if l := w.owner.Labels(s.SlotLife); slices.ContainsFunc(l.Copies, func(c wire.Label) bool { return c.Current }) {
 		return fmt.Errorf("current copies %+v", l.Copies)
 	}
 	for _, p := range s.resyncPayloads(0) {
 		a.send(p)
 	}
-	a.send(copywire.AppendFrame(nil, s.frame(0, 1)))
+	a.send(wire.AppendFrame(nil, s.frame(0, 1)))
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
@@ -93,7 +93,7 @@ func silence(w *world) error {
 		return fmt.Errorf("labels of lapsed copies: %+v", l.Copies)
 	}
 	old := w.have(s, 0)
-	a.send(copywire.AppendFrame(nil, s.drop(0, 2))) // counts as acknowledged, because the sender does not wait for the owner
+	a.send(wire.AppendFrame(nil, s.drop(0, 2))) // counts as acknowledged, because the sender does not wait for the owner
 	w.index.shut()
 	w.net.HealMesh("a", "o")
 	w.net.HealMesh("o", "a")
@@ -135,7 +135,7 @@ func purgeWaits(w *world) error {
 		return err
 	}
 	w.index.shut()
-	a.send(copywire.AppendFrame(nil, s.frame(0, 3)))
+	a.send(wire.AppendFrame(nil, s.frame(0, 3)))
 	time.Sleep(50 * time.Millisecond)
 	done := make(chan error, 1)
 	w.owner.Retire(catalog.Retired{Group: uint32(s.Group), Slot: uint32(s.Slot), Life: s.Life}, func(err error) { done <- err })
@@ -143,8 +143,8 @@ func purgeWaits(w *world) error {
 	if err := errors.Join(w.wantUnreadable("retired", s, 0), w.wantUnreadable("retired", s, 5)); err != nil {
 		return err
 	}
-	a.send(copywire.AppendFrame(nil, s.frame(0, 3)))
-	a.send(copywire.AppendOpen(nil, s.SlotLife, 4, list(9)))
+	a.send(wire.AppendFrame(nil, s.frame(0, 3)))
+	a.send(wire.AppendOpen(nil, s.SlotLife, 4, list(9)))
 	w.index.open()
 	if err := errors.Join(<-done, a.awaitAcks()); err != nil {
 		return err
@@ -169,9 +169,9 @@ func successiveIncarnations(w *world) error {
 		return err
 	}
 	next := newStream(3, 20, 1) // epochs are compared only within an incarnation
-	a.send(copywire.AppendOpen(nil, next.SlotLife, 1, list(0)))
-	a.send(copywire.AppendFrame(nil, next.frame(0, 2)))
-	a.send(copywire.AppendFrame(nil, s.frame(0, 2)))
+	a.send(wire.AppendOpen(nil, next.SlotLife, 1, list(0)))
+	a.send(wire.AppendFrame(nil, next.frame(0, 2)))
+	a.send(wire.AppendFrame(nil, s.frame(0, 2)))
 	if err := errors.Join(a.awaitAcks(), w.wantReadable("next life", next, 0), w.wantUnreadable("old life", s, 0)); err != nil {
 		return err
 	}

@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import (
 	"context"
@@ -24,13 +24,13 @@ const maxSaveAttempts = 12
 const noteMask = 1<<16 - 1
 
 // Lives yields the current incarnation (Life) of every slot that has one here.
-func (o *Owner) Lives(yield func(copywire.SlotLife) bool) {
+func (o *Owner) Lives(yield func(wire.SlotLife) bool) {
 	for _, g := range elements(&o.table.groups) {
 		if g == nil {
 			continue
 		}
 		for sl := range g.allSlots {
-			if incarnation := sl.incarnation.Load(); incarnation != 0 && !yield(copywire.SlotLife{Group: g.id, Slot: sl.number, Life: incarnation}) {
+			if incarnation := sl.incarnation.Load(); incarnation != 0 && !yield(wire.SlotLife{Group: g.id, Slot: sl.number, Life: incarnation}) {
 				return
 			}
 		}
@@ -39,11 +39,11 @@ func (o *Owner) Lives(yield func(copywire.SlotLife) bool) {
 
 // Saved is the result of Save.
 type Saved struct {
-	Dump   []byte // dst, followed by the replicas in the format of copywire.DecodeCopies
+	Dump   []byte // dst, followed by the replicas in the format of wire.DecodeCopies
 	Copies int    // number of replicas saved
 	Blocks uint64 // number of live block names in them
 	// Cursor is valid for all saved replicas. It is zero if no cursor is.
-	Cursor copywire.Cursor
+	Cursor wire.Cursor
 }
 
 // Save appends a dump of the slot's intact replicas to dst. Each replica is dumped at a frame boundary, with
@@ -54,7 +54,7 @@ type Saved struct {
 // returns false: a former owner's leftover lacks later batches, which the cursor includes.
 //
 // The error wraps ErrLarge if the dump would exceed limit bytes, and ErrLife if the incarnation has ended.
-func (o *Owner) Save(ctx context.Context, dst []byte, l copywire.SlotLife, limit int, held func(indexer.PartitionID) bool) (Saved, error) {
+func (o *Owner) Save(ctx context.Context, dst []byte, l wire.SlotLife, limit int, held func(indexer.PartitionID) bool) (Saved, error) {
 	fail := func(err error) (Saved, error) { return Saved{}, fmt.Errorf("save %v: %w", l, err) }
 	sl := o.table.lookup(l.Group, l.Slot)
 	if sl == nil {
@@ -86,14 +86,14 @@ func (o *Owner) Save(ctx context.Context, dst []byte, l copywire.SlotLife, limit
 	sl.mu.Lock()
 	defer sl.mu.Unlock()
 	if now := sl.mu.cursor; c.Life != l.Life || now.Life != c.Life || now.Tenure != c.Tenure || (now.Digest^c.Digest)&noteMask != 0 {
-		c = copywire.Cursor{}
+		c = wire.Cursor{}
 	}
 	out.Cursor = c
 	return out, nil
 }
 
 // saveUnchanged makes one attempt of Save, and returns the partitions that need another.
-func (o *Owner) saveUnchanged(ctx context.Context, out *Saved, l copywire.SlotLife, partitions []indexer.PartitionID, limit int, held func(indexer.PartitionID) bool) (again []indexer.PartitionID, err error) {
+func (o *Owner) saveUnchanged(ctx context.Context, out *Saved, l wire.SlotLife, partitions []indexer.PartitionID, limit int, held func(indexer.PartitionID) bool) (again []indexer.PartitionID, err error) {
 	replicas := o.observe(l, partitions)
 	// Wait until the index has applied the frames up to the loaded positions.
 	if err := o.quiesce(ctx, l.Group, l.Slot, nil); err != nil {
@@ -133,7 +133,7 @@ func (o *Owner) saveUnchanged(ctx context.Context, out *Saved, l copywire.SlotLi
 // this process. All other incarnations up to that index have ended, and Retire will not be called for them.
 // The owner must refuse them: an ingest node that has not seen the end may still send their frames, while
 // the slot ID may be about to be reused. Call Enter before Keep and Run.
-func (o *Owner) Enter(index uint64, incarnations iter.Seq[copywire.SlotLife]) {
+func (o *Owner) Enter(index uint64, incarnations iter.Seq[wire.SlotLife]) {
 	for l := range incarnations {
 		if inBounds(l.Group, l.Slot) {
 			o.table.slot(l.Group, l.Slot).retired.Store(l.Life - 1)
@@ -149,9 +149,9 @@ func (o *Owner) Enter(index uint64, incarnations iter.Seq[copywire.SlotLife]) {
 // c is the cursor that is valid for them, or zero. empty lists the partitions without content. If the
 // incarnation has ended or the slot has a newer one, Keep does nothing and reports false, and the caller must
 // purge the content. Call Keep before Run.
-func (o *Owner) Keep(l copywire.SlotLife, positions []copywire.Label, empty map[indexer.PartitionID]bool, c copywire.Cursor) bool {
+func (o *Owner) Keep(l wire.SlotLife, positions []wire.Label, empty map[indexer.PartitionID]bool, c wire.Cursor) bool {
 	if c.Life != l.Life {
-		c = copywire.Cursor{}
+		c = wire.Cursor{}
 	}
 	epoch := c.Tenure
 	for _, x := range positions {

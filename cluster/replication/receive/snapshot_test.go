@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import (
 	"context"
@@ -32,11 +32,11 @@ func TestKeep(t *testing.T) {
 func TestEnter(t *testing.T) {
 	err := inWorld(t, mutant{}, func(w *world) error {
 		there, older, unknown, later := newStream(3, 20, 20), newStream(3, 10, 10), newStream(4, 10, 10), newStream(5, 60, 60)
-		w.owner.Enter(50, slices.Values([]copywire.SlotLife{there.SlotLife}))
+		w.owner.Enter(50, slices.Values([]wire.SlotLife{there.SlotLife}))
 		a := w.start("a")
 		for _, s := range []*stream{older, unknown, there, later} {
-			a.send(copywire.AppendOpen(nil, s.SlotLife, s.epoch, list(0)))
-			a.send(copywire.AppendFrame(nil, s.frame(0, 1)))
+			a.send(wire.AppendOpen(nil, s.SlotLife, s.epoch, list(0)))
+			a.send(wire.AppendFrame(nil, s.frame(0, 1)))
 			s.frame(6, 1)
 			for _, part := range s.resyncPayloads(6) {
 				a.send(part)
@@ -70,8 +70,8 @@ func keepTwo(w *world) (*stream, error) {
 	if err := w.local.Flush(context.Background()); err != nil {
 		return nil, err
 	}
-	positions := []copywire.Label{{Partition: 0, Tenure: 4, Sequence: s.seq}, {Partition: 6, Tenure: 4}}
-	if !w.owner.Keep(s.SlotLife, positions, map[indexer.PartitionID]bool{6: true}, copywire.Cursor{SlotLife: s.SlotLife, Tenure: 4, Sequence: 9, Digest: 7}) {
+	positions := []wire.Label{{Partition: 0, Tenure: 4, Sequence: s.seq}, {Partition: 6, Tenure: 4}}
+	if !w.owner.Keep(s.SlotLife, positions, map[indexer.PartitionID]bool{6: true}, wire.Cursor{SlotLife: s.SlotLife, Tenure: 4, Sequence: 9, Digest: 7}) {
 		return nil, errors.New("not kept")
 	}
 	if have, want := w.have(s, 0), s.want(0); have != want {
@@ -87,8 +87,8 @@ func keptCarried(w *world) error {
 	}
 	a := w.start("a")
 	// No message of the old epoch opens the replica with content.
-	a.send(copywire.AppendFrame(nil, s.frame(0, 1)))
-	a.send(copywire.AppendOpen(nil, s.SlotLife, 4, list(0)))
+	a.send(wire.AppendFrame(nil, s.frame(0, 1)))
+	a.send(wire.AppendOpen(nil, s.SlotLife, 4, list(0)))
 	if err := errors.Join(a.awaitAcks(), w.wantUnreadable("opened as new", s, 0)); err != nil {
 		return err
 	}
@@ -101,10 +101,10 @@ func keptCarried(w *world) error {
 	if err != nil {
 		return err
 	}
-	if len(l.Copies) != 2 || l.Copies[0] != (copywire.Label{Partition: 0, Tenure: 4, Sequence: 1}) || l.Cursor.Sequence != 9 || l.Cursor.Digest != 7 {
+	if len(l.Copies) != 2 || l.Copies[0] != (wire.Label{Partition: 0, Tenure: 4, Sequence: 1}) || l.Cursor.Sequence != 9 || l.Cursor.Digest != 7 {
 		return fmt.Errorf("labels %+v", l)
 	}
-	a.send(copywire.AppendCarry(nil, s.SlotLife, 20, l.Copies))
+	a.send(wire.AppendCarry(nil, s.SlotLife, 20, l.Copies))
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
@@ -112,8 +112,8 @@ func keptCarried(w *world) error {
 	if err := errors.Join(w.wantReadable("carried", s, 0), w.wantReadable("carried", s, 6)); err != nil {
 		return err
 	}
-	a.send(copywire.AppendFrame(nil, s.frame(0, 2)))
-	a.send(copywire.AppendFrame(nil, s.frame(6, 2)))
+	a.send(wire.AppendFrame(nil, s.frame(0, 2)))
+	a.send(wire.AppendFrame(nil, s.frame(6, 2)))
 	return errors.Join(a.awaitAcks(), w.wantReadable("goes on", s, 0), w.wantReadable("goes on", s, 6))
 }
 
@@ -126,8 +126,8 @@ func keptAgain(w *world, old *stream) (*stream, error) {
 	if err := w.local.Flush(context.Background()); err != nil {
 		return nil, err
 	}
-	positions := []copywire.Label{{Partition: 0, Tenure: 4, Sequence: s.seq}, {Partition: 6, Tenure: 4}}
-	if !w.owner.Keep(s.SlotLife, positions, map[indexer.PartitionID]bool{6: true}, copywire.Cursor{SlotLife: s.SlotLife, Tenure: 4, Sequence: 9, Digest: 7}) {
+	positions := []wire.Label{{Partition: 0, Tenure: 4, Sequence: s.seq}, {Partition: 6, Tenure: 4}}
+	if !w.owner.Keep(s.SlotLife, positions, map[indexer.PartitionID]bool{6: true}, wire.Cursor{SlotLife: s.SlotLife, Tenure: 4, Sequence: 9, Digest: 7}) {
 		return nil, errors.New("not kept")
 	}
 	return s, nil
@@ -147,7 +147,7 @@ func keptResynced(w *world) error {
 		a.send(p)
 	}
 	// The empty replica can still be opened as new.
-	a.send(copywire.AppendOpen(nil, s.SlotLife, 6, list(6)))
+	a.send(wire.AppendOpen(nil, s.SlotLife, 6, list(6)))
 	if err := errors.Join(a.awaitAcks(), w.wantReadable("filled", next, 0), w.wantReadable("opened", next, 6)); err != nil {
 		return err
 	}
@@ -175,8 +175,8 @@ func keptPurged(w *world) error {
 	}
 	// The slot ID is reused and begins empty.
 	a, next := w.start("a"), newStream(3, 30, 30)
-	a.send(copywire.AppendOpen(nil, next.SlotLife, 30, list(0)))
-	a.send(copywire.AppendFrame(nil, next.frame(0, 1)))
+	a.send(wire.AppendOpen(nil, next.SlotLife, 30, list(0)))
+	a.send(wire.AppendFrame(nil, next.frame(0, 1)))
 	return errors.Join(a.awaitAcks(), w.wantReadable("the next life", next, 0))
 }
 
@@ -186,7 +186,7 @@ func keptOld(w *world) error {
 		return err
 	}
 	old := newStream(s.Slot, s.Life-1, 1)
-	if w.owner.Keep(old.SlotLife, []copywire.Label{{Partition: 0, Tenure: 1, Sequence: 1}}, nil, copywire.Cursor{}) {
+	if w.owner.Keep(old.SlotLife, []wire.Label{{Partition: 0, Tenure: 1, Sequence: 1}}, nil, wire.Cursor{}) {
 		return errors.New("an older life was kept")
 	}
 	return errors.Join(a.awaitAcks(), w.wantReadable("untouched", s, 0))
@@ -197,7 +197,7 @@ func allPartitions(indexer.PartitionID) bool { return true }
 // checkSaved compares each saved replica with its expected content at its applied position. The keys of at
 // are partition<<32 | sequence.
 func checkSaved(sv Saved, at map[uint64]string) error {
-	replicas, err := copywire.DecodeCopies(sv.Dump)
+	replicas, err := wire.DecodeCopies(sv.Dump)
 	if err != nil {
 		return err
 	}
@@ -217,7 +217,7 @@ func saveOpened(w *world) error {
 	if err != nil {
 		return err
 	}
-	a.send(copywire.AppendCursor(nil, copywire.Cursor{SlotLife: s.SlotLife, Tenure: 4, Sequence: 2, Digest: 7 << 16}))
+	a.send(wire.AppendCursor(nil, wire.Cursor{SlotLife: s.SlotLife, Tenure: 4, Sequence: 2, Digest: 7 << 16}))
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
@@ -263,7 +263,7 @@ func saveWaits(w *world) error {
 		return err
 	}
 	w.index.shut()
-	a.send(copywire.AppendFrame(nil, s.frame(0, 1)))
+	a.send(wire.AppendFrame(nil, s.frame(0, 1)))
 	time.Sleep(50 * time.Millisecond)
 	opening := time.AfterFunc(100*time.Millisecond, w.index.open)
 	defer opening.Stop()
@@ -281,7 +281,7 @@ func saveWaits(w *world) error {
 func saveBusy(w *world) error {
 	a := w.start("a")
 	s := newStream(3, 10, 4)
-	a.send(copywire.AppendOpen(nil, s.SlotLife, 4, list(0, 5)))
+	a.send(wire.AppendOpen(nil, s.SlotLife, 4, list(0, 5)))
 	at := map[uint64]string{0: "", 5 << 32: ""}
 	rng := rand.New(rand.NewPCG(1, 2))
 	found := 0
@@ -302,7 +302,7 @@ func saveBusy(w *world) error {
 				f = s.frame(p, 1+rng.IntN(3))
 			}
 			at[uint64(p)<<32|s.seq] = s.want(p)
-			a.send(copywire.AppendFrame(nil, f))
+			a.send(wire.AppendFrame(nil, f))
 			if rng.IntN(2) == 0 {
 				time.Sleep(time.Duration(rng.IntN(3)) * time.Millisecond)
 			}

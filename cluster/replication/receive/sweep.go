@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import (
 	"context"
@@ -29,7 +29,7 @@ const sweepBatch = 1024
 
 // leftover is a replica that has content although this node no longer receives its partition and stripe.
 type leftover struct {
-	copywire.SlotLife
+	wire.SlotLife
 	partition indexer.PartitionID
 	slot      *slot
 	record    *record
@@ -54,7 +54,7 @@ func (o *Owner) Sweep(ctx context.Context, local Placement, confirm func(context
 	}
 	// The unique version shows later that no writer has touched the replica since.
 	closedState := makeState(closed, 0, o.version.Add(1)) | written
-	slots := map[copywire.SlotLife]bool{}
+	slots := map[wire.SlotLife]bool{}
 	found = slices.DeleteFunc(found, func(x leftover) bool {
 		if !x.unwanted(current, current.Received(x.partition)) || !x.record.state.CompareAndSwap(x.slot, x.state, closedState) {
 			return true
@@ -93,7 +93,7 @@ func (o *Owner) leftovers(p Placement) (out []leftover) {
 		if sl == nil {
 			continue
 		}
-		x := leftover{copywire.SlotLife{Group: k.group, Slot: k.slot, Life: sl.incarnation.Load()}, k.partition, sl, r, s}
+		x := leftover{wire.SlotLife{Group: k.group, Slot: k.slot, Life: sl.incarnation.Load()}, k.partition, sl, r, s}
 		if x.unwanted(p, received[k.partition]) {
 			out = append(out, x)
 		}

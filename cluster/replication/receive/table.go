@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import (
 	"cmp"
@@ -17,7 +17,7 @@ import (
 const (
 	maxGroups     = catalog.MaxGroups
 	maxSlots      = catalog.MaxSlots
-	maxPartitions = copywire.MaxPartitions
+	maxPartitions = wire.MaxPartitions
 	// chunkSlots is the number of records, of 24 bytes each, that are allocated together.
 	chunkSlots = 64
 )
@@ -91,7 +91,7 @@ type slot struct {
 	// mu serializes changes of the gate and guards cursor.
 	mu struct {
 		sync.Mutex
-		cursor copywire.Cursor // the last admitted cursor, or zero
+		cursor wire.Cursor // the last admitted cursor, or zero
 	}
 }
 

@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import (
 	"context"
@@ -29,7 +29,7 @@ type sessionWorker struct {
 
 	// The remaining fields belong to the worker's goroutine.
 	writer   indexer.CompleteWriter // created by run
-	decoder  copywire.Decoder       // holds the session's history for packed frames
+	decoder  wire.Decoder           // holds the session's history for packed frames
 	handled  uint64                 // number of the last payload that was handled
 	acked    uint64                 // number of the last payload that was acknowledged
 	bytes    int                    // payload bytes since the last checkpoint
@@ -200,21 +200,21 @@ func (w *sessionWorker) handle(ctx context.Context, payload []byte) bool {
 		return w.stop(ctx, err)
 	}
 	switch m.Kind {
-	case copywire.KindFrame:
+	case wire.KindFrame:
 		err = w.frame(ctx, &m)
-	case copywire.KindFill:
+	case wire.KindFill:
 		err = w.resync(ctx, &m)
-	case copywire.KindOpen:
+	case wire.KindOpen:
 		err = w.openFresh(ctx, &m)
-	case copywire.KindClose:
+	case wire.KindClose:
 		w.o.close(m.SlotLife, m.Tenure, m.Partitions, w.id)
-	case copywire.KindFence:
+	case wire.KindFence:
 		err = w.fence(ctx, &m)
-	case copywire.KindCursor:
+	case wire.KindCursor:
 		if !w.o.noteCursor(m.Cursor()) {
 			w.o.count.ignored[ignoredIncarnation].Add(1)
 		}
-	case copywire.KindCarry:
+	case wire.KindCarry:
 		err = w.carry(ctx, &m)
 	}
 	if err != nil {
@@ -229,7 +229,7 @@ func (w *sessionWorker) handle(ctx context.Context, payload []byte) bool {
 func (w *sessionWorker) stop(ctx context.Context, err error) bool {
 	w.stopped = true
 	if ctx.Err() == nil {
-		if errors.Is(err, copywire.ErrMessage) {
+		if errors.Is(err, wire.ErrMessage) {
 			w.o.count.ignored[ignoredMalformed].Add(1)
 		}
 		w.o.log.Error("session stops; its sender has to begin another one and to fill all copies", "session", w.carrier.session, "error", err)

@@ -1,4 +1,4 @@
-package owner
+package receive
 
 import (
 	"context"
@@ -251,7 +251,7 @@ func (w *world) await(cond func() bool) bool {
 
 // stream generates the frames of one incarnation of a slot and tracks the expected content of its replicas.
 type stream struct {
-	copywire.SlotLife
+	wire.SlotLife
 	epoch    uint64
 	seq      uint64
 	replicas map[indexer.PartitionID]*expectedReplica
@@ -265,7 +265,7 @@ type expectedReplica struct {
 }
 
 func newStream(slot indexer.Slot, incarnation, epoch uint64) *stream {
-	return &stream{SlotLife: copywire.SlotLife{Group: testGroup, Slot: slot, Life: incarnation}, epoch: epoch, replicas: map[indexer.PartitionID]*expectedReplica{}}
+	return &stream{SlotLife: wire.SlotLife{Group: testGroup, Slot: slot, Life: incarnation}, epoch: epoch, replicas: map[indexer.PartitionID]*expectedReplica{}}
 }
 
 func (s *stream) replica(p indexer.PartitionID) *expectedReplica {
@@ -338,8 +338,8 @@ func (s *stream) stretches(p indexer.PartitionID) (out []indexer.Stretch) {
 // resyncPayloads returns the Fill messages that resync a replica to its expected content.
 func (s *stream) resyncPayloads(p indexer.PartitionID) (out [][]byte) {
 	var b indexer.FrameBuilder
-	if err := copywire.Rebuild(&b, s.header(p), s.stretches(p), 64, func(first, last bool, f indexer.Frame) error {
-		out = append(out, copywire.AppendFill(nil, first, last, f))
+	if err := wire.Rebuild(&b, s.header(p), s.stretches(p), 64, func(first, last bool, f indexer.Frame) error {
+		out = append(out, wire.AppendFill(nil, first, last, f))
 		return nil
 	}); err != nil {
 		panic(err)

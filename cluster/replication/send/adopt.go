@@ -1,4 +1,4 @@
-package fanout
+package send
 
 import (
 	"errors"
@@ -35,7 +35,7 @@ func (f *Fanout) RespondingBoot(peer string) uint64 {
 //
 // Adopt fails with ErrAdopt if some partition has no matching replica on a reachable node, or if the slot
 // is not waiting for adoption on this node.
-func (f *Fanout) Adopt(l copywire.SlotLife, epoch uint64, have map[string][]copywire.Label, at []uint64) error {
+func (f *Fanout) Adopt(l wire.SlotLife, epoch uint64, have map[string][]wire.Label, at []uint64) error {
 	t := f.table.Load()
 	s := t.slots.get(l.Group, l.Slot)
 	if s == nil || s.name != l || s.epoch != epoch || len(at) != t.partitions {
@@ -62,7 +62,7 @@ func (f *Fanout) Adopt(l copywire.SlotLife, epoch uint64, have map[string][]copy
 				carried.add(int(p))
 			}
 		} else {
-			if !f.sendControl(c.sess, copywire.AppendCarry(nil, l, epoch, positions)) {
+			if !f.sendControl(c.sess, wire.AppendCarry(nil, l, epoch, positions)) {
 				continue
 			}
 			for _, x := range positions {
@@ -92,7 +92,7 @@ func (f *Fanout) Adopt(l copywire.SlotLife, epoch uint64, have map[string][]copy
 
 // closeUnadopted clears and closes the replicas that Adopt did not keep. It adds a hold for each owner that
 // may still serve reads from them. The caller holds s.mu.
-func (f *Fanout) closeUnadopted(t *table, s *slot, fenced map[string][]copywire.Label) {
+func (f *Fanout) closeUnadopted(t *table, s *slot, fenced map[string][]wire.Label) {
 	released := s.released(t)
 	for _, pe := range f.peers.all() {
 		unadopted := t.routed(s, pe).clone()

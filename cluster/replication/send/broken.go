@@ -1,4 +1,4 @@
-package fanout
+package send
 
 // Break disables the named protocol rule, so that the cluster simulation can show that it detects the
 // violation. It returns false for an unknown name. It is for tests only.

@@ -1,4 +1,4 @@
-package fanout
+package send
 
 import (
 	"cmp"
@@ -23,21 +23,21 @@ import (
 // A SlotLife names one incarnation of a slot, and epoch is the assignment epoch of its stream.
 type Owner interface {
 	// OpenLocal marks empty replicas as in sync.
-	OpenLocal(l copywire.SlotLife, epoch uint64, partitions []indexer.PartitionID)
+	OpenLocal(l wire.SlotLife, epoch uint64, partitions []indexer.PartitionID)
 	// BeginLocal takes a replica out of sync before a resync. It returns false if this node may not write it.
-	BeginLocal(l copywire.SlotLife, epoch uint64, p indexer.PartitionID) bool
+	BeginLocal(l wire.SlotLife, epoch uint64, p indexer.PartitionID) bool
 	// EndLocal marks a replica as in sync after its content has been applied up to sequence. It returns
 	// false, and the replica stays out of sync, if the index rejected content or another node writes the slot.
-	EndLocal(l copywire.SlotLife, epoch uint64, p indexer.PartitionID, sequence uint64) bool
+	EndLocal(l wire.SlotLife, epoch uint64, p indexer.PartitionID, sequence uint64) bool
 	// CloseLocal takes replicas out of sync.
-	CloseLocal(l copywire.SlotLife, epoch uint64, partitions []indexer.PartitionID)
+	CloseLocal(l wire.SlotLife, epoch uint64, partitions []indexer.PartitionID)
 	// CarryLocal moves the replicas that are at the given applied positions into epoch, and returns their
 	// partitions. Older epochs have already been fenced.
-	CarryLocal(l copywire.SlotLife, epoch uint64, positions []copywire.Label) []indexer.PartitionID
+	CarryLocal(l wire.SlotLife, epoch uint64, positions []wire.Label) []indexer.PartitionID
 	// NoteLocal is called before a frame is written to a replica. It returns false if the replica is out of sync.
 	NoteLocal(h indexer.Header) bool
 	// CursorLocal stores the cursor of a slot's stream.
-	CursorLocal(c copywire.Cursor)
+	CursorLocal(c wire.Cursor)
 }
 
 // completeOwner has every method that the fan-out calls on its Owner.
@@ -63,7 +63,7 @@ type completeLinks interface {
 }
 
 var (
-	_ completeOwner = (*owner.Owner)(nil)
+	_ completeOwner = (*receive.Owner)(nil)
 	_ completeLinks = (*link.Hub)(nil)
 )
 

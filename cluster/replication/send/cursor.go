@@ -1,17 +1,17 @@
-package fanout
+package send
 
 import "github.com/kvcluster/kvcluster/cluster/replication/wire"
 
 // AppendCursor sends a slot's cursor to all nodes with open replicas of it, after the frames written so far.
 // The next ingest node resumes the stream from that cursor.
-func (f *Fanout) AppendCursor(c copywire.Cursor) {
+func (f *Fanout) AppendCursor(c wire.Cursor) {
 	f.QueueCursor(c)
 	f.links.Flush()
 }
 
 // QueueCursor is AppendCursor for an event loop, which flushes its writer soon afterwards. Every node has some
 // replica of a slot, if only an empty one, so the cursors of many slots must share a message.
-func (f *Fanout) QueueCursor(c copywire.Cursor) {
+func (f *Fanout) QueueCursor(c wire.Cursor) {
 	t := f.table.Load()
 	s := t.slots.get(c.Group, c.Slot)
 	if s == nil || s.name != c.SlotLife || s.epoch != c.Tenure {
@@ -34,7 +34,7 @@ func (f *Fanout) QueueCursor(c copywire.Cursor) {
 			continue
 		}
 		if payload == nil {
-			payload = copywire.AppendCursor(nil, c)
+			payload = wire.AppendCursor(nil, c)
 		}
 		f.control(cp.sess, payload, f.links.Queue)
 	}
@@ -48,6 +48,6 @@ func (s *slot) sendCursor(pe *peer, sess *session) {
 	case pe.self():
 		s.f.owner.CursorLocal(s.cursor)
 	default:
-		s.f.sendControl(sess, copywire.AppendCursor(nil, s.cursor))
+		s.f.sendControl(sess, wire.AppendCursor(nil, s.cursor))
 	}
 }

@@ -1,4 +1,4 @@
-// Package fanout is the sending side of replication: it sends an ingest node's frames to the owners and
+// Package send is the sending side of replication: it sends an ingest node's frames to the owners and
 // resyncs replicas that are out of sync. ARCHITECTURE.md defines the terms, and docs/design/rules.md the rules.
 //
 // The package treats the operations in a frame as opaque and keeps nothing on disk. It follows the shard
@@ -50,12 +50,12 @@
 //
 // A resync follows a lost session, a restart or a fault, and is part of every layout change. It transfers some
 // partitions of one slot from one in-sync source to one target. The content always passes through the slot's
-// ingest node. Its messages are of kind copywire.KindFill.
+// ingest node. Its messages are of kind wire.KindFill.
 //
 //  1. With the slot locked, send a fence to the source and start buffering the target's frames. The other
 //     receivers keep getting frames.
-//  2. Fetch the dump from the source (copywire.MethodDump), once the node has the memory (buffers.Pool).
-//  3. Convert the dump to frames (copywire.Rebuild) and send them, within the window that all resyncs of
+//  2. Fetch the dump from the source (wire.MethodDump), once the node has the memory (buffers.Pool).
+//  3. Convert the dump to frames (wire.Rebuild) and send them, within the window that all resyncs of
 //     the session share (admission.Window).
 //  4. Send the buffered frames while more arrive.
 //  5. With the slot locked, send the remaining frames and the final message, and mark the replicas open.
@@ -117,4 +117,4 @@
 // adds its session's packing lock, one packed encoding (which the link copies to reused memory), one copy into
 // the session's packing window, and one Send. That window is 4 MiB divided by the number of peers known when
 // the session began.
-package fanout
+package send

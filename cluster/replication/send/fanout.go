@@ -1,4 +1,4 @@
-package fanout
+package send
 
 import (
 	"context"
@@ -142,9 +142,9 @@ func (f *Fanout) Refill(peer string, h indexer.Header) {
 	f.signalRun()
 }
 
-// ServeRefill handles the RPC copywire.MethodRefill, with which an owner requests a resync.
+// ServeRefill handles the RPC wire.MethodRefill, with which an owner requests a resync.
 func (f *Fanout) ServeRefill(_ context.Context, peer string, req []byte) ([]byte, error) {
-	h, err := copywire.DecodeRefill(req)
+	h, err := wire.DecodeRefill(req)
 	if err != nil {
 		return nil, fmt.Errorf("refill for %s: %w", peer, err)
 	}

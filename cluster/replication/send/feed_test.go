@@ -1,4 +1,4 @@
-package fanout
+package send
 
 import (
 	"cmp"
@@ -26,9 +26,9 @@ type feed struct {
 	cancel           context.CancelFunc
 	done             sync.WaitGroup
 	wake             chan struct{}
-	incarnations     map[copywire.SlotLife]*history
+	incarnations     map[wire.SlotLife]*history
 	left             map[catalog.Retired]bool // incarnations whose stream was reassigned
-	renewalRequested map[copywire.SlotLife]bool
+	renewalRequested map[wire.SlotLife]bool
 	purges           []purge
 
 	batches sync.Mutex // held while a batch is written
@@ -51,8 +51,8 @@ type purge struct {
 func (n *node) startFeed(seed uint64, pause time.Duration) *feed {
 	f := &feed{
 		n: n, w: n.fan.NewWriter(), truth: n.w.truth.NewWriter(), rng: rand.New(rand.NewPCG(seed, 77)),
-		wake: make(chan struct{}, 1), incarnations: map[copywire.SlotLife]*history{},
-		left: map[catalog.Retired]bool{}, renewalRequested: map[copywire.SlotLife]bool{},
+		wake: make(chan struct{}, 1), incarnations: map[wire.SlotLife]*history{},
+		left: map[catalog.Retired]bool{}, renewalRequested: map[wire.SlotLife]bool{},
 	}
 	f.mu.mine, f.mu.pause = map[catalog.Retired]bool{}, pause
 	n.fed.Store(f)
@@ -130,14 +130,14 @@ func (f *feed) follow(v *state.View) {
 	if v == nil {
 		return
 	}
-	now := map[copywire.SlotLife]bool{}
+	now := map[wire.SlotLife]bool{}
 	for _, src := range v.Catalog.Sources() {
 		a := v.Assignments[src.ID]
 		if a.Node != f.n.name {
 			continue
 		}
 		for _, r := range src.Ranks {
-			l := copywire.SlotLife{Group: indexer.GroupID(src.Group.ID), Slot: indexer.Slot(r.Slot), Life: r.Life}
+			l := wire.SlotLife{Group: indexer.GroupID(src.Group.ID), Slot: indexer.Slot(r.Slot), Life: r.Life}
 			if r.Life < a.Tenure {
 				f.requestRenewal(l, src.Instance, r.Rank)
 				continue
@@ -181,14 +181,14 @@ func (f *feed) follow(v *state.View) {
 }
 
 // requestRenewal proposes, once, to replace an incarnation that another node may have written.
-func (f *feed) requestRenewal(l copywire.SlotLife, instance string, rank uint32) {
+func (f *feed) requestRenewal(l wire.SlotLife, instance string, rank uint32) {
 	if !f.renewalRequested[l] {
 		f.renewalRequested[l] = true
 		_, _ = f.n.w.propose(state.Command{NewLife: &state.NewLife{Instance: instance, Rank: rank, Life: l.Life}})
 	}
 }
 
-func retiredOf(l copywire.SlotLife) catalog.Retired {
+func retiredOf(l wire.SlotLife) catalog.Retired {
 	return catalog.Retired{Group: uint32(l.Group), Slot: uint32(l.Slot), Life: l.Life}
 }
 
@@ -211,7 +211,7 @@ func (f *feed) batch() {
 		return
 	}
 	// The order of a map would defeat the seed.
-	all := slices.SortedFunc(maps.Keys(f.incarnations), func(a, b copywire.SlotLife) int {
+	all := slices.SortedFunc(maps.Keys(f.incarnations), func(a, b wire.SlotLife) int {
 		return cmp.Or(cmp.Compare(a.Slot, b.Slot), cmp.Compare(a.Life, b.Life))
 	})
 	h := f.incarnations[all[f.rng.IntN(len(all))]]

@@ -1,4 +1,4 @@
-package fanout
+package send
 
 import (
 	"context"
@@ -26,9 +26,9 @@ type fixture struct {
 
 	mu struct {
 		sync.Mutex
-		sent    map[link.Session][]copywire.Message
+		sent    map[link.Session][]wire.Message
 		numbers map[link.Session]uint64
-		read    map[link.Session]*copywire.Decoder
+		read    map[link.Session]*wire.Decoder
 		err     map[string]error // the error that Send returns, by peer
 		discard bool             // do not record messages or Owner calls
 		local   []string
@@ -49,7 +49,7 @@ func (p *fixture) Send(s link.Session, payload []byte) (uint64, error) {
 	p.mu.numbers[s]++
 	if !p.mu.discard {
 		if p.mu.read[s] == nil {
-			p.mu.read[s] = &copywire.Decoder{}
+			p.mu.read[s] = &wire.Decoder{}
 		}
 		m, err := p.mu.read[s].Decode(payload)
 		if err != nil {
@@ -73,23 +73,23 @@ func (p *fixture) note(format string, args ...any) {
 	}
 }
 
-func (p *fixture) OpenLocal(l copywire.SlotLife, _ uint64, parts []indexer.PartitionID) {
+func (p *fixture) OpenLocal(l wire.SlotLife, _ uint64, parts []indexer.PartitionID) {
 	p.note("open %d %v", l.Slot, parts)
 	for _, q := range parts {
 		p.mu.open[q] = true
 	}
 }
-func (p *fixture) BeginLocal(copywire.SlotLife, uint64, indexer.PartitionID) bool       { return true }
-func (p *fixture) EndLocal(copywire.SlotLife, uint64, indexer.PartitionID, uint64) bool { return true }
-func (p *fixture) CloseLocal(l copywire.SlotLife, _ uint64, parts []indexer.PartitionID) {
+func (p *fixture) BeginLocal(wire.SlotLife, uint64, indexer.PartitionID) bool       { return true }
+func (p *fixture) EndLocal(wire.SlotLife, uint64, indexer.PartitionID, uint64) bool { return true }
+func (p *fixture) CloseLocal(l wire.SlotLife, _ uint64, parts []indexer.PartitionID) {
 	p.note("close %d %v", l.Slot, parts)
 }
-func (*fixture) CarryLocal(copywire.SlotLife, uint64, []copywire.Label) []indexer.PartitionID {
+func (*fixture) CarryLocal(wire.SlotLife, uint64, []wire.Label) []indexer.PartitionID {
 	return nil
 }
 
 func (p *fixture) NoteLocal(h indexer.Header) bool { return p.mu.open[h.Partition] }
-func (p *fixture) CursorLocal(c copywire.Cursor)   { p.note("cursor %d", c.Sequence) }
+func (p *fixture) CursorLocal(c wire.Cursor)       { p.note("cursor %d", c.Sequence) }
 
 // newFixture returns node a of a cluster with a, b and c, in which a and b own both partitions.
 func newFixture(t testing.TB, tune func(*Config)) *fixture {
@@ -104,8 +104,8 @@ func newFixture(t testing.TB, tune func(*Config)) *fixture {
 // newEmptyFixture is like newFixture, but no partition has an owner.
 func newEmptyFixture(t testing.TB, partitions uint32, tune func(*Config)) *fixture {
 	p := &fixture{t: t, state: state.New(), x: reference.New(reference.Config{})}
-	p.mu.sent, p.mu.numbers = map[link.Session][]copywire.Message{}, map[link.Session]uint64{}
-	p.mu.read = map[link.Session]*copywire.Decoder{}
+	p.mu.sent, p.mu.numbers = map[link.Session][]wire.Message{}, map[link.Session]uint64{}
+	p.mu.read = map[link.Session]*wire.Decoder{}
 	p.mu.err, p.mu.open = map[string]error{}, map[indexer.PartitionID]bool{}
 	cfg := Config{
 		Name: "a", Index: p.x, Owner: p, Links: p,
@@ -139,12 +139,12 @@ func (p *fixture) do(c state.Command) {
 	p.fan.SetView(p.state.View())
 }
 
-func (p *fixture) register(instance string) copywire.SlotLife {
+func (p *fixture) register(instance string) wire.SlotLife {
 	p.do(state.Command{Register: &state.Registration{Node: "a", Registration: catalog.Registration{
 		Instance: instance, Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://" + instance + ":1",
 	}}})
 	wk, _ := p.state.View().Catalog.Worker(instance)
-	return copywire.SlotLife{Group: indexer.GroupID(wk.Group.ID), Slot: indexer.Slot(wk.Ranks[0].Slot), Life: wk.Ranks[0].Life}
+	return wire.SlotLife{Group: indexer.GroupID(wk.Group.ID), Slot: indexer.Slot(wk.Ranks[0].Slot), Life: wk.Ranks[0].Life}
 }
 
 func sessionTo(peer string, number uint64) link.Session {
@@ -152,7 +152,7 @@ func sessionTo(peer string, number uint64) link.Session {
 }
 
 // frame makes a frame that stores one block in a run of its own.
-func frame(l copywire.SlotLife, p indexer.PartitionID, seq uint64) indexer.Frame {
+func frame(l wire.SlotLife, p indexer.PartitionID, seq uint64) indexer.Frame {
 	var b indexer.FrameBuilder
 	b.Reset(indexer.Header{Group: l.Group, Partition: p, Slot: l.Slot, Life: l.Life, Tenure: l.Life, Sequence: seq})
 	locals, engines := b.Store(indexer.Device, indexer.Run(seq), 0, indexer.Parent{}, 1)

@@ -1,4 +1,4 @@
-package fanout
+package send
 
 import (
 	"encoding/binary"
@@ -13,7 +13,7 @@ import (
 // history generates valid random frames for one incarnation of a slot and records their effects. It is the
 // test oracle for reads.
 type history struct {
-	name     copywire.SlotLife
+	name     wire.SlotLife
 	epoch    uint64
 	rng      *rand.Rand
 	seq      uint64
@@ -51,7 +51,7 @@ type genFrame struct {
 	ops    int    // operations up to and including this frame
 }
 
-func newHistory(name copywire.SlotLife, epoch uint64, partitions int, seed uint64) *history {
+func newHistory(name wire.SlotLife, epoch uint64, partitions int, seed uint64) *history {
 	h := &history{name: name, epoch: epoch, rng: rand.New(rand.NewPCG(seed, uint64(name.Slot)<<32|name.Life))}
 	for range partitions {
 		h.replicas = append(h.replicas, &genReplica{held: map[string]int{}, changes: map[string][]change{}})

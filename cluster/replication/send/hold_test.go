@@ -1,4 +1,4 @@
-package fanout
+package send
 
 import (
 	"testing"
@@ -34,8 +34,8 @@ func TestHandoverWaitsForUnnotifiedOwner(t *testing.T) {
 				b, c := sessionTo("b", 1), sessionTo("c", 2)
 				p.fan.OnPeer(b, true)
 				p.fan.OnPeer(c, true)
-				l := copywire.SlotLife{Group: 1, Slot: 0, Life: src.Ranks[0].Life}
-				must(t, p.fan.Adopt(l, epoch, map[string][]copywire.Label{
+				l := wire.SlotLife{Group: 1, Slot: 0, Life: src.Ranks[0].Life}
+				must(t, p.fan.Adopt(l, epoch, map[string][]wire.Label{
 					"c": {{Partition: 0, Tenure: l.Life, Sequence: 7}, {Partition: 1, Tenure: l.Life, Sequence: 9}},
 				}, []uint64{7, 9}))
 				p.fan.OnAck(b, 1<<20)

@@ -1,4 +1,4 @@
-package fanout
+package send
 
 import (
 	"context"
@@ -11,13 +11,13 @@ import (
 
 // capturedReplicas are a resync's local replicas, in the order of resync.list. Their Stretches are still to be taken.
 type capturedReplicas struct {
-	copies  []copywire.Copy
+	copies  []wire.Copy
 	content indexer.Captured
 }
 
 // dumpLocal dumps this node's replicas. They are captured between two frames of the slot, and the later
 // frames are buffered for the target.
-func (rs *resync) dumpLocal(ctx context.Context) ([]copywire.Copy, error) {
+func (rs *resync) dumpLocal(ctx context.Context) ([]wire.Copy, error) {
 	c, err := rs.capture(ctx)
 	if err != nil {
 		return nil, err
@@ -89,13 +89,13 @@ func (rs *resync) captureNow(ctx context.Context) (c capturedReplicas, err error
 		return c, err
 	}
 	self := s.live(rs.at)
-	c.copies = make([]copywire.Copy, len(rs.list))
+	c.copies = make([]wire.Copy, len(rs.list))
 	for i, p := range rs.list {
 		// A replica that a fault took out of sync is empty, and its dump must not pass for its content. All frames
 		// are applied, so the Owner knows of any fault. The header repeats the last frame's position, so NoteLocal
 		// records nothing new.
 		open := self != nil && self.open.has(int(p)) && s.f.owner.NoteLocal(s.header(p, s.position[p]))
-		c.copies[i] = copywire.Copy{Partition: p, Open: open, Tenure: s.epoch, Sequence: s.position[p]}
+		c.copies[i] = wire.Copy{Partition: p, Open: open, Tenure: s.epoch, Sequence: s.position[p]}
 		if open {
 			s.replicas[rs.target.index].buffering.add(int(p))
 		}
@@ -183,7 +183,7 @@ func (rs *resync) writeBuffered(ctx context.Context, w *workerState, frames []bu
 		if !rs.parts.has(int(e.p)) {
 			continue
 		}
-		m, err := copywire.Decode(e.payload)
+		m, err := wire.Decode(e.payload)
 		if err != nil {
 			return fmt.Errorf("own payload: %w", err)
 		}
@@ -210,7 +210,7 @@ func (f *Fanout) trackLocalResync(rs *resync, begin bool) {
 }
 
 // FlushLocal cancels a running resync of the slot's local replicas, and waits until the local index has applied
-// all frames that this node's ingest has written so far. It implements owner.Config.FlushLocal, which the owner
+// all frames that this node's ingest has written so far. It implements receive.Config.FlushLocal, which the owner
 // calls when another node becomes the slot's writer.
 func (f *Fanout) FlushLocal(ctx context.Context, g indexer.GroupID, s indexer.Slot) error {
 	f.localResyncs.mu.Lock()

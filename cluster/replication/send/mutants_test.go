@@ -1,6 +1,6 @@
 //go:build !race
 
-package fanout
+package send
 
 import (
 	"testing"

@@ -1,4 +1,4 @@
-package fanout
+package send
 
 import (
 	"context"
@@ -24,7 +24,7 @@ type node struct {
 	boot   uint64
 	index  indexer.Index
 	hub    *link.Hub
-	owner  *owner.Owner
+	owner  *receive.Owner
 	fan    *Fanout
 	cancel context.CancelFunc
 	done   sync.WaitGroup
@@ -70,10 +70,10 @@ func (w *world) start(name string) *node {
 	n.hub, err = link.New(link.Config{
 		Name: name, Cluster: "c", Boot: n.boot, Bind: endpoint(name), Window: 32 << 10, Retention: 256 << 10, RetentionAge: 3 * time.Second,
 		MaxPayload: 128 << 10, Heartbeat: 100 * time.Millisecond, Timeout: time.Second, FlushDelay: time.Millisecond,
-		Errors: owner.Errors(), Logger: w.log.With("node", name),
+		Errors: receive.Errors(), Logger: w.log.With("node", name),
 	}, w.net, handler{n})
 	fail()
-	n.owner, err = owner.New(owner.Config{
+	n.owner, err = receive.New(receive.Config{
 		Name: name, Index: n.index, Links: n.hub, Logger: w.log.With("node", name),
 		Broken: func(ctx context.Context, peer string, h indexer.Header) error {
 			if peer == name {
@@ -82,7 +82,7 @@ func (w *world) start(name string) *node {
 			}
 			ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 			defer cancel()
-			_, err := n.hub.Call(ctx, peer, copywire.MethodRefill, copywire.AppendRefill(nil, h))
+			_, err := n.hub.Call(ctx, peer, wire.MethodRefill, wire.AppendRefill(nil, h))
 			return err
 		},
 		FlushLocal: func(ctx context.Context, g indexer.GroupID, s indexer.Slot) error { return n.fan.FlushLocal(ctx, g, s) },
@@ -101,7 +101,7 @@ func (w *world) start(name string) *node {
 	for method, fn := range n.owner.Methods() {
 		n.hub.Handle(method, fn)
 	}
-	n.hub.Handle(copywire.MethodRefill, n.fan.ServeRefill)
+	n.hub.Handle(wire.MethodRefill, n.fan.ServeRefill)
 	fail()
 	ctx, cancel := context.WithCancel(context.Background())
 	n.cancel = cancel
@@ -304,17 +304,17 @@ func (n *node) read(p uint32, path []uint64) {
 	if v == nil || !v.Ready(p, n.name) {
 		return
 	}
-	incarnations := map[indexer.Slot]copywire.SlotLife{}
+	incarnations := map[indexer.Slot]wire.SlotLife{}
 	for _, wk := range v.Catalog.Workers() {
 		for _, r := range wk.Ranks {
-			incarnations[indexer.Slot(r.Slot)] = copywire.SlotLife{Group: indexer.GroupID(wk.Group.ID), Slot: indexer.Slot(r.Slot), Life: r.Life}
+			incarnations[indexer.Slot(r.Slot)] = wire.SlotLife{Group: indexer.GroupID(wk.Group.ID), Slot: indexer.Slot(r.Slot), Life: r.Life}
 		}
 	}
 	if len(incarnations) == 0 {
 		return
 	}
 	group := indexer.GroupID(1)
-	acked := map[copywire.SlotLife]uint64{}
+	acked := map[wire.SlotLife]uint64{}
 	w.mu.Lock()
 	for _, l := range incarnations {
 		if w.mu.histories[l] != nil {

@@ -1,4 +1,4 @@
-package fanout
+package send
 
 import (
 	"time"
@@ -59,7 +59,7 @@ func (s *slot) openEmpty(t *table, pe *peer, now time.Time) (deferred bool) {
 	list := parts.list()
 	if pe.self() {
 		s.f.owner.OpenLocal(s.name, s.epoch, list)
-	} else if !s.f.sendControl(c.sess, copywire.AppendOpen(nil, s.name, s.epoch, list)) {
+	} else if !s.f.sendControl(c.sess, wire.AppendOpen(nil, s.name, s.epoch, list)) {
 		return false
 	}
 	c.open.or(parts)
@@ -92,7 +92,7 @@ func (s *slot) freeUnrouted(t *table, pe *peer) {
 	c := &s.replicas[pe.index]
 	parts := c.had.clone()
 	parts.andNot(t.routed(s, pe))
-	if !s.clearAndClose(c, parts) || !s.f.sendControl(c.sess, copywire.AppendClose(nil, s.name, s.epoch, parts.list())) {
+	if !s.clearAndClose(c, parts) || !s.f.sendControl(c.sess, wire.AppendClose(nil, s.name, s.epoch, parts.list())) {
 		return
 	}
 	c.open.andNot(parts)
@@ -108,7 +108,7 @@ func (s *slot) clearAndClose(c *replicas, parts set) bool {
 	for _, p := range parts.list() {
 		b.Reset(s.header(p, s.position[p]))
 		b.Clear(indexer.AllTiers)
-		if !s.f.sendControl(c.sess, copywire.AppendFill(nil, true, false, b.Frame())) {
+		if !s.f.sendControl(c.sess, wire.AppendFill(nil, true, false, b.Frame())) {
 			return false
 		}
 	}
@@ -132,7 +132,7 @@ func (s *slot) close(pe *peer, parts set) {
 		s.f.owner.CloseLocal(s.name, s.epoch, parts.list())
 		return
 	}
-	s.f.sendControl(c.sess, copywire.AppendClose(nil, s.name, s.epoch, parts.list()))
+	s.f.sendControl(c.sess, wire.AppendClose(nil, s.name, s.epoch, parts.list()))
 }
 
 // redundant returns the replicas with content that pe sheds and that are open on a healthy node. Their frames could

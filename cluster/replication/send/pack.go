@@ -1,4 +1,4 @@
-package fanout
+package send
 
 import (
 	"sync"
@@ -19,7 +19,7 @@ const (
 // Frames must therefore be packed in the order in which the link numbers them.
 type packing struct {
 	mu     sync.Mutex // guards packer; held from packing a frame until the link has numbered it
-	packer *copywire.Packer
+	packer *wire.Packer
 }
 
 // sendFrame packs and sends a live frame. It returns the message number, the payload size in bytes, and the

@@ -1,4 +1,4 @@
-package fanout
+package send
 
 import (
 	"slices"
@@ -139,7 +139,7 @@ func (f *Fanout) OnPeer(id link.Session, up bool) {
 	p := ps.getLocked(id.Peer)
 	if up {
 		s := &session{id: id, peer: p}
-		s.packer = copywire.NewPacker(windowBytes / f.otherMembers())
+		s.packer = wire.NewPacker(windowBytes / f.otherMembers())
 		all := append(slices.Clip(*ps.counted.Load()), s)
 		ps.counted.Store(&all)
 		p.cur.Store(s)

@@ -1,4 +1,4 @@
-package fanout
+package send
 
 import (
 	"context"
@@ -130,7 +130,7 @@ func (s *slot) beginResync(t *table, pe *peer, now time.Time) *resync {
 	case fromPeer:
 		rs.token = s.f.token.Add(1)
 		rs.fenced = s.replicas[rs.at.index].sess
-		if !s.f.sendControl(rs.fenced, copywire.AppendFence(nil, rs.token, s.name, rs.list)) {
+		if !s.f.sendControl(rs.fenced, wire.AppendFence(nil, rs.token, s.name, rs.list)) {
 			return nil
 		}
 		c.buffering.or(rs.parts)
@@ -187,15 +187,15 @@ func (w *workerState) close() {
 
 // fetch returns the dumps of all partitions. If the source cannot supply a current dump of some, fetch closes
 // those replicas at the source and fails.
-func (rs *resync) fetch(ctx context.Context) (dump map[indexer.PartitionID]copywire.Copy, err error) {
-	var list []copywire.Copy
+func (rs *resync) fetch(ctx context.Context) (dump map[indexer.PartitionID]wire.Copy, err error) {
+	var list []wire.Copy
 	switch rs.from {
 	case fromSelf:
 		list, err = rs.dumpLocal(ctx)
 	case fromPeer:
 		ctx, stop := rs.whileAlive(ctx)
 		defer stop()
-		list, err = copywire.Fetch(ctx, rs.memory.Fetching(rs.awaitSource(), rs.awaitMemory), rs.token, rs.f.cfg.DumpBytes)
+		list, err = wire.Fetch(ctx, rs.memory.Fetching(rs.awaitSource(), rs.awaitMemory), rs.token, rs.f.cfg.DumpBytes)
 		if err != nil {
 			rs.at.avoidUntil.Store(rs.f.clock() + int64(rs.f.cfg.RetryMax))
 		}
@@ -205,7 +205,7 @@ func (rs *resync) fetch(ctx context.Context) (dump map[indexer.PartitionID]copyw
 	if err != nil {
 		return nil, err
 	}
-	dump = map[indexer.PartitionID]copywire.Copy{}
+	dump = map[indexer.PartitionID]wire.Copy{}
 	for _, c := range list {
 		if c.Open && int(c.Partition) < len(rs.s.position) && rs.parts.has(int(c.Partition)) && rs.current(&c) {
 			dump[c.Partition] = c
@@ -246,7 +246,7 @@ func (rs *resync) whileAlive(ctx context.Context) (context.Context, context.Canc
 // current reports whether a dump contains every frame that was written to its partition before the fence.
 // It may not if the peer learned of a newer epoch before this node did. The peer has then rejected frames,
 // and its replica is consistent but old.
-func (rs *resync) current(c *copywire.Copy) bool {
+func (rs *resync) current(c *wire.Copy) bool {
 	return rs.from != fromPeer || rs.f.cfg.broken.anyLabel ||
 		c.Tenure == rs.s.epoch && c.Sequence == rs.positions[c.Partition]
 }
@@ -298,7 +298,7 @@ func (rs *resync) close(more []bufferedFrame) error {
 	for _, p := range rs.list {
 		// The final frame has no operations. Its sequence is the replica's applied position.
 		b.Reset(s.header(p, s.position[p]))
-		if !send(copywire.AppendFill(nil, false, true, b.Frame())) {
+		if !send(wire.AppendFill(nil, false, true, b.Frame())) {
 			return errLost
 		}
 	}

@@ -1,4 +1,4 @@
-package fanout
+package send
 
 import (
 	"context"
@@ -12,7 +12,7 @@ import (
 // This file has every wait of a running resync, in the order in which they occur. Each goes through gate.wait.
 
 // awaitSource returns a Caller for the RPCs that fetch the dump. Each times out after Config.CallTimeout.
-func (rs *resync) awaitSource() copywire.Caller {
+func (rs *resync) awaitSource() wire.Caller {
 	return func(ctx context.Context, method string, req []byte) (response []byte, err error) {
 		ctx, cancel := context.WithTimeout(ctx, rs.f.cfg.CallTimeout)
 		defer cancel()

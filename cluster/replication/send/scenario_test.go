@@ -1,4 +1,4 @@
-package fanout
+package send
 
 import (
 	"context"
@@ -27,9 +27,9 @@ func (w *world) startReadLoops() (stop func()) {
 }
 
 // incarnation returns the current incarnation of an instance's first rank.
-func (w *world) incarnation(instance string) copywire.SlotLife {
+func (w *world) incarnation(instance string) wire.SlotLife {
 	wk, _ := w.view().Catalog.Worker(instance)
-	return copywire.SlotLife{Group: indexer.GroupID(wk.Group.ID), Slot: indexer.Slot(wk.Ranks[0].Slot), Life: wk.Ranks[0].Life}
+	return wire.SlotLife{Group: indexer.GroupID(wk.Group.ID), Slot: indexer.Slot(wk.Ranks[0].Slot), Life: wk.Ranks[0].Life}
 }
 
 // epochOf returns the assignment epoch of an instance's stream.

@@ -1,4 +1,4 @@
-package fanout
+package send
 
 import (
 	"errors"
@@ -19,10 +19,10 @@ import (
 type slot struct {
 	// Immutable after construction.
 	f      *Fanout
-	name   copywire.SlotLife // group, slot ID and incarnation
-	epoch  uint64            // the stream's assignment epoch
-	stripe shard.Stripe      // the stream's stripe
-	since  time.Time         // when this node became the slot's writer
+	name   wire.SlotLife // group, slot ID and incarnation
+	epoch  uint64        // the stream's assignment epoch
+	stripe shard.Stripe  // the stream's stripe
+	since  time.Time     // when this node became the slot's writer
 
 	suspect bool // it is listed in Fanout.suspects, whose lock guards this
 
@@ -42,7 +42,7 @@ type slot struct {
 	pend pending
 
 	// cursor is the latest cursor sent to the owners. Replicas that open later receive it then.
-	cursor copywire.Cursor
+	cursor wire.Cursor
 
 	// local is the writer that last wrote a frame of the slot to the local index. localCount counts those
 	// frames across all writers, so that dumpOne can detect new ones.
@@ -162,14 +162,14 @@ func (s *slot) write(w *writer, t *table, h indexer.Header, fr indexer.Frame) (e
 			s.sendFrame(w, pe, c, p, fr, blocks)
 		case c.buffering.has(p) && c.resync != nil:
 			if kept == nil {
-				kept = copywire.AppendFill(nil, false, false, fr)
+				kept = wire.AppendFill(nil, false, false, fr)
 			}
 			c.resync.buffer(bufferedFrame{h.Partition, kept})
 		}
 	}
 	if s.pend.parts != nil && s.pend.parts.has(p) {
 		if kept == nil {
-			kept = copywire.AppendFill(nil, false, false, fr)
+			kept = wire.AppendFill(nil, false, false, fr)
 		}
 		if !s.f.enqueue(&s.pend.queue, bufferedFrame{h.Partition, kept}) {
 			s.f.count.overflows.Add(1)

@@ -1,4 +1,4 @@
-package fanout
+package send
 
 import (
 	"iter"
@@ -175,14 +175,14 @@ func (f *Fanout) slotsOf(t, old *table, changed []uint64) (fresh, gone []*slot) 
 }
 
 // ranksOf yields the ranks of a source if the view assigns it to this node. v may be nil.
-func (f *Fanout) ranksOf(v *state.View, source uint64) iter.Seq2[copywire.SlotLife, catalog.Rank] {
-	return func(yield func(copywire.SlotLife, catalog.Rank) bool) {
+func (f *Fanout) ranksOf(v *state.View, source uint64) iter.Seq2[wire.SlotLife, catalog.Rank] {
+	return func(yield func(wire.SlotLife, catalog.Rank) bool) {
 		if v == nil || v.Assignment(source).Node != f.cfg.Name {
 			return
 		}
 		src, _ := v.Catalog.Source(source)
 		for _, r := range src.Ranks {
-			name := copywire.SlotLife{Group: indexer.GroupID(src.Group.ID), Slot: indexer.Slot(r.Slot), Life: r.Life}
+			name := wire.SlotLife{Group: indexer.GroupID(src.Group.ID), Slot: indexer.Slot(r.Slot), Life: r.Life}
 			if r.Life != 0 && !yield(name, r) {
 				return
 			}
@@ -190,7 +190,7 @@ func (f *Fanout) ranksOf(v *state.View, source uint64) iter.Seq2[copywire.SlotLi
 	}
 }
 
-func (f *Fanout) newSlot(t *table, source uint64, name copywire.SlotLife, r catalog.Rank) *slot {
+func (f *Fanout) newSlot(t *table, source uint64, name wire.SlotLife, r catalog.Rank) *slot {
 	a := t.view.Assignment(source)
 	return &slot{
 		f:        f,

@@ -1,4 +1,4 @@
-package fanout
+package send
 
 import (
 	"context"
@@ -168,7 +168,7 @@ func TestIncarnations(t *testing.T) {
 	if got := p.kinds(s); !slices.Equal(got, []string{"open"}) {
 		t.Errorf("a new life: sent %v", got)
 	}
-	l := copywire.SlotLife{Group: 1, Slot: indexer.Slot(p.state.View().Catalog.Sources()[0].Ranks[0].Slot), Life: p.state.View().Catalog.Sources()[0].Ranks[0].Life}
+	l := wire.SlotLife{Group: 1, Slot: indexer.Slot(p.state.View().Catalog.Sources()[0].Ranks[0].Slot), Life: p.state.View().Catalog.Sources()[0].Ranks[0].Life}
 	epoch := p.state.View().Assignments[source].Tenure
 	send := func(seq uint64) {
 		w := p.fan.NewWriter()
@@ -205,8 +205,8 @@ func TestCursor(t *testing.T) {
 	w := p.fan.NewWriter()
 	defer w.Close()
 	must(t, w.Write(frame(l, 0, 5)))
-	p.fan.AppendCursor(copywire.Cursor{SlotLife: l, Tenure: l.Life, Sequence: 5, Digest: 9})
-	p.fan.AppendCursor(copywire.Cursor{SlotLife: l, Tenure: l.Life - 1, Sequence: 6})
+	p.fan.AppendCursor(wire.Cursor{SlotLife: l, Tenure: l.Life, Sequence: 5, Digest: 9})
+	p.fan.AppendCursor(wire.Cursor{SlotLife: l, Tenure: l.Life - 1, Sequence: 6})
 	if got := p.kinds(s); !slices.Equal(got, []string{"open", "frame", "cursor"}) || len(p.kinds(sessionTo("c", 2))) != 0 {
 		t.Errorf("sent %v", got)
 	}
@@ -298,16 +298,16 @@ func TestConfig(t *testing.T) {
 
 func TestServeRefill(t *testing.T) {
 	p := newFixture(t, nil)
-	if _, err := p.fan.ServeRefill(t.Context(), "b", []byte("x")); !errors.Is(err, copywire.ErrMessage) {
+	if _, err := p.fan.ServeRefill(t.Context(), "b", []byte("x")); !errors.Is(err, wire.ErrMessage) {
 		t.Error(err)
 	}
 	s := sessionTo("b", 1)
 	p.fan.OnPeer(s, true)
 	l := p.register("i0")
 	h := indexer.Header{Group: l.Group, Partition: 1, Slot: l.Slot, Life: l.Life, Tenure: l.Life}
-	must(t, second(p.fan.ServeRefill(t.Context(), "b", copywire.AppendRefill(nil, h))))
+	must(t, second(p.fan.ServeRefill(t.Context(), "b", wire.AppendRefill(nil, h))))
 	h.Tenure++
-	must(t, second(p.fan.ServeRefill(t.Context(), "b", copywire.AppendRefill(nil, h))))
+	must(t, second(p.fan.ServeRefill(t.Context(), "b", wire.AppendRefill(nil, h))))
 	p.fan.handleResyncRequests(p.fan.table.Load())
 	if got := p.kinds(s); !slices.Equal(got, []string{"open", "close"}) {
 		t.Errorf("sent %v", got)

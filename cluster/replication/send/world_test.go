@@ -1,4 +1,4 @@
-package fanout
+package send
 
 import (
 	"context"
@@ -44,8 +44,8 @@ type world struct {
 		index     uint64
 		boots     uint64
 		nodes     map[string]*node
-		histories map[copywire.SlotLife]*history
-		feeds     map[copywire.SlotLife]*feed // the feed that wrote each incarnation
+		histories map[wire.SlotLife]*history
+		feeds     map[wire.SlotLife]*feed // the feed that wrote each incarnation
 		failures  []string
 		lag       func(name string) time.Duration // delay before a node applies a view
 		read      struct{ all, complete, unreadable uint64 }
@@ -63,7 +63,7 @@ func newWorld(t *testing.T, partitions uint32, broken mutant, tune func(*Config)
 	w.open = func(h indexer.FaultHandler) indexer.Index { return reference.New(reference.Config{OnFault: h}) }
 	w.mu.state = state.New()
 	w.mu.nodes = map[string]*node{}
-	w.mu.histories, w.mu.feeds = map[copywire.SlotLife]*history{}, map[copywire.SlotLife]*feed{}
+	w.mu.histories, w.mu.feeds = map[wire.SlotLife]*history{}, map[wire.SlotLife]*feed{}
 	w.must(state.Command{Found: &state.Founding{ClusterID: "c", Partitions: partitions, Replicas: 2}})
 	return w
 }
@@ -187,7 +187,7 @@ type stretch struct {
 	Engines []uint64
 }
 
-func dumpOf(x indexer.Index, l copywire.SlotLife, p uint32) (out []stretch, err error) {
+func dumpOf(x indexer.Index, l wire.SlotLife, p uint32) (out []stretch, err error) {
 	err = x.Dump(context.Background(), l.Group, indexer.PartitionID(p), l.Slot, func(s indexer.Stretch) error {
 		out = append(out, stretch{s.Run, s.Start, s.Tiers, s.Path.All(), slices.Clone(s.Locals), slices.Clone(s.Engines)})
 		return nil
@@ -206,7 +206,7 @@ func (w *world) compare() (replicas int, errs []string) {
 			}
 			for _, wk := range v.Catalog.Workers() {
 				for _, r := range wk.Ranks {
-					l := copywire.SlotLife{Group: indexer.GroupID(wk.Group.ID), Slot: indexer.Slot(r.Slot), Life: r.Life}
+					l := wire.SlotLife{Group: indexer.GroupID(wk.Group.ID), Slot: indexer.Slot(r.Slot), Life: r.Life}
 					got, err := dumpOf(n.index, l, p)
 					if err != nil {
 						errs = append(errs, err.Error())

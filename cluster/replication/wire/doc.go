@@ -1,4 +1,4 @@
-// Package copywire defines the wire formats of replication: link payloads, RPC requests and responses, and
+// Package wire defines the wire formats of replication: link payloads, RPC requests and responses, and
 // dumps. It also builds the frames that restore a replica from a dump (Rebuild).
 //
 // A replica is one node's data for one incarnation of one slot in one partition. ARCHITECTURE.md defines the
@@ -43,4 +43,4 @@
 //   - Carry makes the sender the writer of replicas that are still at the applied positions that MethodAdopt
 //     returned. They continue without a resync (rule T2).
 //   - Cursor states that the preceding frames contain all batches up to the sequence.
-package copywire
+package wire

@@ -1,4 +1,4 @@
-package copywire_test
+package wire_test
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package copywire_test
+package wire_test
 
 import (
 	"bytes"
@@ -12,7 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-var incarnation = copywire.SlotLife{Group: 3, Slot: 70_000, Life: 1 << 40}
+var incarnation = wire.SlotLife{Group: 3, Slot: 70_000, Life: 1 << 40}
 
 func header() indexer.Header {
 	return indexer.Header{Group: incarnation.Group, Partition: 17, Slot: incarnation.Slot, Life: incarnation.Life, Tenure: 9, Sequence: 1234}
@@ -34,37 +34,37 @@ func frame(clear bool) indexer.Frame {
 // samples returns one message of each kind, both encoded and decoded.
 func samples() map[string]struct {
 	bytes []byte
-	want  copywire.Message
+	want  wire.Message
 } {
 	parts := []indexer.PartitionID{5, 0, 1023}
-	cursor := copywire.Cursor{SlotLife: incarnation, Tenure: 9, Sequence: 77, Digest: 1 << 63}
-	positions := []copywire.Label{{Partition: 3, Tenure: 7, Sequence: 1 << 40}, {Partition: 1023, Tenure: 8}}
+	cursor := wire.Cursor{SlotLife: incarnation, Tenure: 9, Sequence: 77, Digest: 1 << 63}
+	positions := []wire.Label{{Partition: 3, Tenure: 7, Sequence: 1 << 40}, {Partition: 1023, Tenure: 8}}
 	f, g := frame(false), frame(true)
 	type sample = struct {
 		bytes []byte
-		want  copywire.Message
+		want  wire.Message
 	}
 	return map[string]sample{
-		"frame": {copywire.AppendFrame(nil, f),
-			copywire.Message{Kind: copywire.KindFrame, Frame: f, SlotLife: incarnation, Tenure: 9, Sequence: 1234}},
-		"packed": {copywire.NewPacker(0).AppendFrame(nil, f),
-			copywire.Message{Kind: copywire.KindFrame, Frame: f, SlotLife: incarnation, Tenure: 9, Sequence: 1234}},
-		"fill first": {copywire.AppendFill(nil, true, false, g),
-			copywire.Message{Kind: copywire.KindFill, First: true, Frame: g, SlotLife: incarnation, Tenure: 9, Sequence: 1234}},
-		"fill last": {copywire.AppendFill(nil, false, true, f),
-			copywire.Message{Kind: copywire.KindFill, Last: true, Frame: f, SlotLife: incarnation, Tenure: 9, Sequence: 1234}},
-		"fill in one": {copywire.AppendFill(nil, true, true, g),
-			copywire.Message{Kind: copywire.KindFill, First: true, Last: true, Frame: g, SlotLife: incarnation, Tenure: 9, Sequence: 1234}},
-		"open": {copywire.AppendOpen(nil, incarnation, 9, parts),
-			copywire.Message{Kind: copywire.KindOpen, SlotLife: incarnation, Tenure: 9, Partitions: parts}},
-		"close": {copywire.AppendClose(nil, incarnation, 9, parts[:2]),
-			copywire.Message{Kind: copywire.KindClose, SlotLife: incarnation, Tenure: 9, Partitions: parts[:2]}},
-		"carry": {copywire.AppendCarry(nil, incarnation, 9, positions),
-			copywire.Message{Kind: copywire.KindCarry, SlotLife: incarnation, Tenure: 9, Labels: positions}},
-		"fence": {copywire.AppendFence(nil, 1<<50, incarnation, parts[:1]),
-			copywire.Message{Kind: copywire.KindFence, SlotLife: incarnation, Token: 1 << 50, Partitions: parts[:1]}},
-		"cursor": {copywire.AppendCursor(nil, cursor),
-			copywire.Message{Kind: copywire.KindCursor, SlotLife: incarnation, Tenure: 9, Sequence: 77, Digest: 1 << 63}},
+		"frame": {wire.AppendFrame(nil, f),
+			wire.Message{Kind: wire.KindFrame, Frame: f, SlotLife: incarnation, Tenure: 9, Sequence: 1234}},
+		"packed": {wire.NewPacker(0).AppendFrame(nil, f),
+			wire.Message{Kind: wire.KindFrame, Frame: f, SlotLife: incarnation, Tenure: 9, Sequence: 1234}},
+		"fill first": {wire.AppendFill(nil, true, false, g),
+			wire.Message{Kind: wire.KindFill, First: true, Frame: g, SlotLife: incarnation, Tenure: 9, Sequence: 1234}},
+		"fill last": {wire.AppendFill(nil, false, true, f),
+			wire.Message{Kind: wire.KindFill, Last: true, Frame: f, SlotLife: incarnation, Tenure: 9, Sequence: 1234}},
+		"fill in one": {wire.AppendFill(nil, true, true, g),
+			wire.Message{Kind: wire.KindFill, First: true, Last: true, Frame: g, SlotLife: incarnation, Tenure: 9, Sequence: 1234}},
+		"open": {wire.AppendOpen(nil, incarnation, 9, parts),
+			wire.Message{Kind: wire.KindOpen, SlotLife: incarnation, Tenure: 9, Partitions: parts}},
+		"close": {wire.AppendClose(nil, incarnation, 9, parts[:2]),
+			wire.Message{Kind: wire.KindClose, SlotLife: incarnation, Tenure: 9, Partitions: parts[:2]}},
+		"carry": {wire.AppendCarry(nil, incarnation, 9, positions),
+			wire.Message{Kind: wire.KindCarry, SlotLife: incarnation, Tenure: 9, Labels: positions}},
+		"fence": {wire.AppendFence(nil, 1<<50, incarnation, parts[:1]),
+			wire.Message{Kind: wire.KindFence, SlotLife: incarnation, Token: 1 << 50, Partitions: parts[:1]}},
+		"cursor": {wire.AppendCursor(nil, cursor),
+			wire.Message{Kind: wire.KindCursor, SlotLife: incarnation, Tenure: 9, Sequence: 77, Digest: 1 << 63}},
 	}
 }
 
@@ -78,7 +78,7 @@ func at(b []byte, off int) []byte {
 func TestMessages(t *testing.T) {
 	for name, s := range samples() {
 		for off := range 8 {
-			got, err := copywire.Decode(at(s.bytes, off))
+			got, err := wire.Decode(at(s.bytes, off))
 			if err != nil || !reflect.DeepEqual(got, s.want) {
 				t.Errorf("%s at %d: %+v, %v, want %+v", name, off, got, err, s.want)
 			}
@@ -87,11 +87,11 @@ func TestMessages(t *testing.T) {
 			t.Errorf("%s has %d bytes", name, len(s.bytes))
 		}
 	}
-	if got := len(copywire.AppendFrame(nil, frame(false))); got != 8*len(frame(false))+copywire.FrameOverhead {
+	if got := len(wire.AppendFrame(nil, frame(false))); got != 8*len(frame(false))+wire.FrameOverhead {
 		t.Errorf("frame has %d bytes", got)
 	}
-	m, err := copywire.Decode(samples()["cursor"].bytes)
-	if want := (copywire.Cursor{SlotLife: incarnation, Tenure: 9, Sequence: 77, Digest: 1 << 63}); err != nil || m.Cursor() != want {
+	m, err := wire.Decode(samples()["cursor"].bytes)
+	if want := (wire.Cursor{SlotLife: incarnation, Tenure: 9, Sequence: 77, Digest: 1 << 63}); err != nil || m.Cursor() != want {
 		t.Errorf("cursor %+v, want %+v", m.Cursor(), want)
 	}
 }
@@ -105,15 +105,15 @@ func TestDecodeInPlace(t *testing.T) {
 			continue
 		}
 		if n := testing.AllocsPerRun(20, func() {
-			if _, err := copywire.Decode(b); err != nil {
+			if _, err := wire.Decode(b); err != nil {
 				t.Fatal(err)
 			}
 		}); n != 0 {
 			t.Errorf("%s: %v allocations", name, n)
 		}
 	}
-	b := at(copywire.AppendFrame(nil, frame(false)), 0)
-	m, err := copywire.Decode(b)
+	b := at(wire.AppendFrame(nil, frame(false)), 0)
+	m, err := wire.Decode(b)
 	if err != nil || unsafe.Pointer(&m.Frame[0]) != unsafe.Pointer(&b[8]) {
 		t.Errorf("frame was copied: %v", err)
 	}
@@ -129,7 +129,7 @@ func TestMalformed(t *testing.T) {
 		"kind 8":                func() []byte { return edit(all["cursor"].bytes, 0, 8) },
 		"short labels":          func() []byte { b := all["carry"].bytes; return b[:len(b)-8] },
 		"label of no partition": func() []byte { return edit(all["carry"].bytes, 8+24+2, 1) },
-		"no labels":             func() []byte { return copywire.AppendCarry(nil, incarnation, 9, nil) },
+		"no labels":             func() []byte { return wire.AppendCarry(nil, incarnation, 9, nil) },
 		"flags of a frame":      func() []byte { return edit(all["frame"].bytes, 1, 1) },
 		"unknown flag":          func() []byte { return edit(all["fill last"].bytes, 1, 4) },
 		"reserved bytes":        func() []byte { return edit(all["frame"].bytes, 2, 1) },
@@ -139,21 +139,21 @@ func TestMalformed(t *testing.T) {
 		"cut frame":             func() []byte { b := all["frame"].bytes; return b[:len(b)-8] },
 		"odd length":            func() []byte { b := all["frame"].bytes; return b[:len(b)-3] },
 		"frame version":         func() []byte { return edit(all["frame"].bytes, 8+20, 9) },
-		"fill without clear":    func() []byte { return copywire.AppendFill(nil, true, true, frame(false)) },
+		"fill without clear":    func() []byte { return wire.AppendFill(nil, true, true, frame(false)) },
 		"fill of one tier":      func() []byte { return edit(all["fill first"].bytes, 8+48+1, 0) },
 		"fill of a header":      func() []byte { return append(edit(all["fill first"].bytes, 8, 6)[:56:56], []byte{}...) },
-		"no partitions":         func() []byte { return copywire.AppendOpen(nil, incarnation, 1, nil) },
+		"no partitions":         func() []byte { return wire.AppendOpen(nil, incarnation, 1, nil) },
 		"too few partitions":    func() []byte { return edit(all["open"].bytes, 4, 1) },
 		"more than there are":   func() []byte { return edit(all["open"].bytes, 4, 5) },
 		"far more than can be":  func() []byte { return edit(all["open"].bytes, 7, 0xff) },
 		"behind the last":       func() []byte { b := all["open"].bytes; return edit(b, len(b)-1, 1) },
-		"too many":              func() []byte { return copywire.AppendClose(nil, incarnation, 1, make([]indexer.PartitionID, 1<<16+2)) },
+		"too many":              func() []byte { return wire.AppendClose(nil, incarnation, 1, make([]indexer.PartitionID, 1<<16+2)) },
 		"short cursor":          func() []byte { return all["cursor"].bytes[:40] },
 		"long cursor":           func() []byte { return append(slices.Clone(all["cursor"].bytes), make([]byte, 8)...) },
 		"list without its life": func() []byte { return all["close"].bytes[:24] },
 	} {
-		if m, err := copywire.Decode(corrupt()); !errors.Is(err, copywire.ErrMessage) {
-			t.Errorf("%s: %+v, %v, want %v", name, m, err, copywire.ErrMessage)
+		if m, err := wire.Decode(corrupt()); !errors.Is(err, wire.ErrMessage) {
+			t.Errorf("%s: %+v, %v, want %v", name, m, err, wire.ErrMessage)
 		}
 	}
 }
@@ -165,22 +165,22 @@ func edit(b []byte, i int, v byte) []byte {
 }
 
 // reencode encodes a decoded message again.
-func reencode(m *copywire.Message) []byte {
+func reencode(m *wire.Message) []byte {
 	switch m.Kind {
-	case copywire.KindFrame:
-		return copywire.AppendFrame(nil, m.Frame)
-	case copywire.KindFill:
-		return copywire.AppendFill(nil, m.First, m.Last, m.Frame)
-	case copywire.KindOpen:
-		return copywire.AppendOpen(nil, m.SlotLife, m.Tenure, m.Partitions)
-	case copywire.KindClose:
-		return copywire.AppendClose(nil, m.SlotLife, m.Tenure, m.Partitions)
-	case copywire.KindFence:
-		return copywire.AppendFence(nil, m.Token, m.SlotLife, m.Partitions)
-	case copywire.KindCarry:
-		return copywire.AppendCarry(nil, m.SlotLife, m.Tenure, m.Labels)
+	case wire.KindFrame:
+		return wire.AppendFrame(nil, m.Frame)
+	case wire.KindFill:
+		return wire.AppendFill(nil, m.First, m.Last, m.Frame)
+	case wire.KindOpen:
+		return wire.AppendOpen(nil, m.SlotLife, m.Tenure, m.Partitions)
+	case wire.KindClose:
+		return wire.AppendClose(nil, m.SlotLife, m.Tenure, m.Partitions)
+	case wire.KindFence:
+		return wire.AppendFence(nil, m.Token, m.SlotLife, m.Partitions)
+	case wire.KindCarry:
+		return wire.AppendCarry(nil, m.SlotLife, m.Tenure, m.Labels)
 	}
-	return copywire.AppendCursor(nil, m.Cursor())
+	return wire.AppendCursor(nil, m.Cursor())
 }
 
 // FuzzDecode checks that any input either fails or, unless it is packed, encodes back to the same bytes.
@@ -190,9 +190,9 @@ func FuzzDecode(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		for off := range 2 {
-			m, err := copywire.Decode(at(b, 4*off))
+			m, err := wire.Decode(at(b, 4*off))
 			if err != nil {
-				if !errors.Is(err, copywire.ErrMessage) {
+				if !errors.Is(err, wire.ErrMessage) {
 					t.Errorf("error %v", err)
 				}
 				continue

@@ -1,4 +1,4 @@
-package copywire_test
+package wire_test
 
 import (
 	"errors"
@@ -52,8 +52,8 @@ func batch(r *rand.Rand, n int) indexer.Frame {
 // the hashes is small.
 func TestPacked(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
-	var d copywire.Decoder
-	p := copywire.NewPacker(1 << 20)
+	var d wire.Decoder
+	p := wire.NewPacker(1 << 20)
 	for range 5000 {
 		f := batch(r, 1+r.IntN(60))
 		b := p.AppendFrame([]byte("before"), f)
@@ -65,10 +65,10 @@ func TestPacked(t *testing.T) {
 		if err != nil {
 			t.Fatalf("frame %x: %v", []uint64(f), err)
 		}
-		if !slices.Equal(m.Frame, f) || m.Kind != copywire.KindFrame || m.Sequence != f.Header().Sequence {
+		if !slices.Equal(m.Frame, f) || m.Kind != wire.KindFrame || m.Sequence != f.Header().Sequence {
 			t.Fatalf("frame %x came back as %x", []uint64(f), []uint64(m.Frame))
 		}
-		if len(b)-6 > 8*len(f)+copywire.FrameOverhead {
+		if len(b)-6 > 8*len(f)+wire.FrameOverhead {
 			t.Errorf("%d words take %d bytes", len(f), len(b)-6)
 		}
 	}
@@ -117,19 +117,19 @@ func TestPackedInvalidFrames(t *testing.T) {
 		if r.IntN(4) > 0 {
 			f[0] = f[0]&^0xffffffff | uint64(len(f))
 		}
-		b := copywire.NewPacker(0).AppendFrame(nil, f)
-		m, err := copywire.Decode(at(b, 0))
+		b := wire.NewPacker(0).AppendFrame(nil, f)
+		m, err := wire.Decode(at(b, 0))
 		switch {
 		case err == nil && !slices.Equal(m.Frame, f):
 			t.Fatalf("%x came back as %x", []uint64(f), []uint64(m.Frame))
-		case err != nil && (!errors.Is(err, copywire.ErrMessage) || int(uint32(f[0])) == len(f)):
+		case err != nil && (!errors.Is(err, wire.ErrMessage) || int(uint32(f[0])) == len(f)):
 			t.Fatalf("%x: %v", []uint64(f), err)
 		}
 		for n := range b {
 			if b[0] != packed {
 				break
 			}
-			if m, err := copywire.Decode(at(b[:n], 0)); !errors.Is(err, copywire.ErrMessage) {
+			if m, err := wire.Decode(at(b[:n], 0)); !errors.Is(err, wire.ErrMessage) {
 				t.Fatalf("%d bytes of %x are taken for %+v, %v", n, b, m, err)
 			}
 		}

@@ -1,4 +1,4 @@
-package copywire
+package wire
 
 import (
 	"math/rand/v2"

@@ -1,4 +1,4 @@
-package copywire_test
+package wire_test
 
 import (
 	"context"
@@ -79,25 +79,25 @@ func (n *node) close() {
 func send(t testing.TB, from, to *node, slot, maxWords int) {
 	t.Helper()
 	d := dump(t, from.x, slot)
-	replicas := []copywire.Copy{
+	replicas := []wire.Copy{
 		{Partition: 1}, {Partition: 2, Open: true, Tenure: 3, Sequence: 44, Stretches: d}, {Partition: 9, Open: true},
 	}
 	var b []byte
 	for _, c := range replicas {
-		b = copywire.AppendCopy(b, c)
+		b = wire.AppendCopy(b, c)
 	}
-	got, err := copywire.DecodeCopies(b)
+	got, err := wire.DecodeCopies(b)
 	if err != nil || !equalReplicas(got, replicas) {
 		t.Fatalf("dump %+v comes back as %+v, %v", replicas, got, err)
 	}
 	var fb indexer.FrameBuilder
 	n, ended := 0, false
-	if err := copywire.Rebuild(&fb, header0(slot, 44), got[1].Stretches, maxWords, func(first, last bool, f indexer.Frame) error {
+	if err := wire.Rebuild(&fb, header0(slot, 44), got[1].Stretches, maxWords, func(first, last bool, f indexer.Frame) error {
 		if first != (n == 0) || ended || len(f) > maxWords || f.Header() != header0(slot, 44) {
 			return fmt.Errorf("frame %d: first %t, after the last %t, %d words, header %+v", n, first, ended, len(f), f.Header())
 		}
 		n, ended = n+1, last
-		m, err := copywire.Decode(copywire.AppendFill(nil, first, last, f))
+		m, err := wire.Decode(wire.AppendFill(nil, first, last, f))
 		if err != nil {
 			return err
 		}
@@ -112,8 +112,8 @@ func send(t testing.TB, from, to *node, slot, maxWords int) {
 }
 
 // equalReplicas compares dumps, treating nil and empty slices as equal.
-func equalReplicas(a, b []copywire.Copy) bool {
-	return slices.EqualFunc(a, b, func(a, b copywire.Copy) bool {
+func equalReplicas(a, b []wire.Copy) bool {
+	return slices.EqualFunc(a, b, func(a, b wire.Copy) bool {
 		same := slices.EqualFunc(a.Stretches, b.Stretches, func(a, b indexer.Stretch) bool {
 			return a.Path.Equal(b.Path) && slices.Equal(a.Locals, b.Locals) && slices.Equal(a.Engines, b.Engines) &&
 				a.Run == b.Run && a.Start == b.Start && a.Tiers == b.Tiers && a.Anchor == b.Anchor && a.Parent == b.Parent && a.Mark == b.Mark
@@ -276,7 +276,7 @@ func TestRebuildRefuses(t *testing.T) {
 	}
 	var b indexer.FrameBuilder
 	run := func(s []indexer.Stretch, words int) error {
-		return copywire.Rebuild(&b, header0(0, 1), s, words, func(_, _ bool, f indexer.Frame) error { return f.Validate() })
+		return wire.Rebuild(&b, header0(0, 1), s, words, func(_, _ bool, f indexer.Frame) error { return f.Validate() })
 	}
 	if err := run(good(), 64); err != nil {
 		t.Fatal(err)
@@ -302,15 +302,15 @@ func TestRebuildRefuses(t *testing.T) {
 		},
 		"no number left": func(s []indexer.Stretch) []indexer.Stretch { s[0].Run, s[1].Run = 1<<32-1, 1<<32-1; return s },
 	} {
-		if err := run(corrupt(good()), 64); !errors.Is(err, copywire.ErrMessage) {
-			t.Errorf("%s: %v, want %v", name, err, copywire.ErrMessage)
+		if err := run(corrupt(good()), 64); !errors.Is(err, wire.ErrMessage) {
+			t.Errorf("%s: %v, want %v", name, err, wire.ErrMessage)
 		}
 	}
-	if err := run(good(), 63); !errors.Is(err, copywire.ErrMessage) {
+	if err := run(good(), 63); !errors.Is(err, wire.ErrMessage) {
 		t.Errorf("frames of 63 words: %v", err)
 	}
 	stop := errors.New("stop")
-	if err := copywire.Rebuild(&b, header0(0, 1), good(), 64, func(bool, bool, indexer.Frame) error { return stop }); !errors.Is(err, stop) {
+	if err := wire.Rebuild(&b, header0(0, 1), good(), 64, func(bool, bool, indexer.Frame) error { return stop }); !errors.Is(err, stop) {
 		t.Errorf("an error of emit becomes %v", err)
 	}
 }
@@ -329,7 +329,7 @@ func TestDumpSize(t *testing.T) {
 		s.Parent.Root = i == 0
 		d = append(d, s)
 	}
-	b := copywire.AppendCopy(nil, copywire.Copy{Open: true, Stretches: d})
+	b := wire.AppendCopy(nil, wire.Copy{Open: true, Stretches: d})
 	if most := 8 * (4 + turns*(6+2*blocks)); len(b) > most {
 		t.Errorf("%d bytes, want at most %d", len(b), most)
 	}
@@ -344,29 +344,29 @@ func FuzzDump(f *testing.F) {
 		for range 20 {
 			n.write(h.frame(0))
 		}
-		f.Add(copywire.AppendCopy(nil, copywire.Copy{Partition: 3, Open: true, Tenure: 1, Sequence: 2, Stretches: dump(f, n.x, 0)}))
+		f.Add(wire.AppendCopy(nil, wire.Copy{Partition: 3, Open: true, Tenure: 1, Sequence: 2, Stretches: dump(f, n.x, 0)}))
 		n.close()
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		replicas, err := copywire.DecodeCopies(b)
+		replicas, err := wire.DecodeCopies(b)
 		if err != nil {
-			if !errors.Is(err, copywire.ErrMessage) && !errors.Is(err, copywire.ErrTooLarge) {
+			if !errors.Is(err, wire.ErrMessage) && !errors.Is(err, wire.ErrTooLarge) {
 				t.Errorf("error %v", err)
 			}
 			return
 		}
 		var again []byte
 		for _, c := range replicas {
-			again = copywire.AppendCopy(again, c)
+			again = wire.AppendCopy(again, c)
 		}
-		got, err := copywire.DecodeCopies(again)
+		got, err := wire.DecodeCopies(again)
 		if err != nil || !equalReplicas(got, replicas) {
 			t.Fatalf("%+v comes back as %+v, %v", replicas, got, err)
 		}
 		for _, c := range replicas {
 			n := newNode(t, openers()[0])
 			var fb indexer.FrameBuilder
-			err := copywire.Rebuild(&fb, header0(0, 1), c.Stretches, 128, func(_, _ bool, f indexer.Frame) error {
+			err := wire.Rebuild(&fb, header0(0, 1), c.Stretches, 128, func(_, _ bool, f indexer.Frame) error {
 				n.write(f)
 				return nil
 			})
@@ -375,7 +375,7 @@ func FuzzDump(f *testing.F) {
 				if got := withoutEngines(names(&quiet{t}, dump(t, n.x, 0))); !slices.Equal(got, want) {
 					t.Errorf("rebuilt %v, want %v", got, want)
 				}
-			} else if !errors.Is(err, copywire.ErrMessage) {
+			} else if !errors.Is(err, wire.ErrMessage) {
 				t.Errorf("error %v", err)
 			}
 			n.close()

@@ -1,4 +1,4 @@
-package copywire_test
+package wire_test
 
 import (
 	"encoding/binary"
@@ -66,7 +66,7 @@ func TestSessions(t *testing.T) {
 	sent, bytes, blocks, named := 0, 0, 0, 0
 	for range 60 {
 		// The smallest window, of 1,024 blocks, wraps often, even within one store.
-		p, d := copywire.NewPacker(1<<(10+r.IntN(12))), &copywire.Decoder{}
+		p, d := wire.NewPacker(1<<(10+r.IntN(12))), &wire.Decoder{}
 		content := newPrompts(r, 1+r.IntN(20), []int{5, 200, 3000}[r.IntN(3)])
 		for n := range 150 {
 			f := content.frame(uint64(n))
@@ -77,7 +77,7 @@ func TestSessions(t *testing.T) {
 			known := p.Named()
 			p.Sent()
 			if r.IntN(10) == 0 {
-				if _, err := d.Decode(copywire.AppendFill(nil, false, false, f)); err != nil {
+				if _, err := d.Decode(wire.AppendFill(nil, false, false, f)); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -110,7 +110,7 @@ func TestDivergedWindowIsDetected(t *testing.T) {
 	r := rand.New(rand.NewPCG(7, 8))
 	refused := 0
 	for range 300 {
-		p := copywire.NewPacker(1 << 14)
+		p := wire.NewPacker(1 << 14)
 		content := newPrompts(r, 3, 400)
 		var frames []indexer.Frame
 		var payloads [][]byte
@@ -131,15 +131,15 @@ func TestDivergedWindowIsDetected(t *testing.T) {
 		case 2:
 			order[i], order[i+1] = order[i+1], order[i]
 		}
-		var d copywire.Decoder
+		var d wire.Decoder
 		for _, i := range order {
 			m, err := d.Decode(payloads[i])
 			if err != nil {
-				if !errors.Is(err, copywire.ErrMessage) {
+				if !errors.Is(err, wire.ErrMessage) {
 					t.Fatal(err)
 				}
 				refused++
-				if _, err := d.Decode(copywire.NewPacker(1<<14).AppendFrame(nil, frames[0])); err == nil {
+				if _, err := d.Decode(wire.NewPacker(1<<14).AppendFrame(nil, frames[0])); err == nil {
 					t.Fatal("a packed frame behind a damaged one is taken")
 				}
 				break
@@ -158,7 +158,7 @@ func TestDivergedWindowIsDetected(t *testing.T) {
 func FuzzSession(f *testing.F) {
 	r := rand.New(rand.NewPCG(9, 10))
 	for range 5 {
-		p, content := copywire.NewPacker(0), newPrompts(r, 2, 20)
+		p, content := wire.NewPacker(0), newPrompts(r, 2, 20)
 		var all []byte
 		for n := range 4 {
 			b := p.AppendFrame(nil, content.frame(uint64(n)))
@@ -168,19 +168,19 @@ func FuzzSession(f *testing.F) {
 		f.Add(all)
 	}
 	f.Fuzz(func(t *testing.T, all []byte) {
-		var d, again copywire.Decoder
-		p := copywire.NewPacker(0)
+		var d, again wire.Decoder
+		p := wire.NewPacker(0)
 		for len(all) > 2 {
 			n := min(int(binary.LittleEndian.Uint16(all)), len(all)-2)
 			m, err := d.Decode(all[2 : 2+n])
 			all = all[2+n:]
 			if err != nil {
-				if !errors.Is(err, copywire.ErrMessage) {
+				if !errors.Is(err, wire.ErrMessage) {
 					t.Errorf("error %v", err)
 				}
 				continue
 			}
-			if m.Kind != copywire.KindFrame {
+			if m.Kind != wire.KindFrame {
 				continue
 			}
 			b := p.AppendFrame(nil, m.Frame)
@@ -213,8 +213,8 @@ func BenchmarkSession(b *testing.B) {
 		of     int // number of distinct frames
 	}{{"whole", false, frames}, {"new", true, frames}, {"again", true, frames / 10}} {
 		b.Run(c.name, func(b *testing.B) {
-			p, buf, bytes, n := copywire.NewPacker(4<<20), []byte(nil), 0, 0
-			var d copywire.Decoder
+			p, buf, bytes, n := wire.NewPacker(4<<20), []byte(nil), 0, 0
+			var d wire.Decoder
 			used := cpuTime()
 			for b.Loop() {
 				f := list[n%c.of]
@@ -223,7 +223,7 @@ func BenchmarkSession(b *testing.B) {
 					buf = p.AppendFrame(buf[:0], f)
 					p.Sent()
 				} else {
-					buf = copywire.AppendFrame(buf[:0], f)
+					buf = wire.AppendFrame(buf[:0], f)
 				}
 				if _, err := d.Decode(buf); err != nil {
 					b.Fatal(err)

@@ -28,7 +28,7 @@ func TestStatusAndRunbookExplainEveryResyncWait(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	causes := new(fanout.Fanout).ResyncWaits()
+	causes := new(send.Fanout).ResyncWaits()
 	for cause := range causes {
 		if resyncWaitTexts[cause] == "" || !strings.Contains(string(runbook), "| `"+cause+"` |") {
 			t.Errorf("%s lacks a text or a row in the runbook", cause)

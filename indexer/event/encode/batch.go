@@ -14,7 +14,7 @@ type Batch struct {
 
 // Event has the fields of all formats. Each format writes only those that it supports.
 type Event struct {
-	Kind engine.Kind
+	Kind event.Kind
 	// Hashes are the blocks' engine hashes. If Digests is set, it is written instead, as msgpack bin values.
 	Hashes  []uint64
 	Digests [][]byte

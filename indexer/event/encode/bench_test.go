@@ -7,7 +7,7 @@ import (
 )
 
 func benchBatch() *Batch {
-	ev := Event{Kind: engine.Stored, HasParent: true, Parent: 1 << 60, BlockSize: 16, Medium: "GPU", LoraName: "adapter-a", SpecKind: "full_attention",
+	ev := Event{Kind: event.Stored, HasParent: true, Parent: 1 << 60, BlockSize: 16, Medium: "GPU", LoraName: "adapter-a", SpecKind: "full_attention",
 		Session: "r-1", ExtraKeys: make([][]Key, 64)}
 	for i := range 64 {
 		ev.Hashes = append(ev.Hashes, uint64(i+1)*0x9e3779b97f4a7c15)
@@ -15,7 +15,7 @@ func benchBatch() *Batch {
 	for i := range 1024 {
 		ev.Tokens = append(ev.Tokens, uint32(i*131)%150000)
 	}
-	return &Batch{Time: sent, Events: []Event{ev, {Kind: engine.Removed, Hashes: ev.Hashes[:8], Medium: "GPU"}, {Kind: engine.Cleared}}}
+	return &Batch{Time: sent, Events: []Event{ev, {Kind: event.Removed, Hashes: ev.Hashes[:8], Medium: "GPU"}, {Kind: event.Cleared}}}
 }
 
 func TestNoAllocations(t *testing.T) {

@@ -70,9 +70,9 @@ func appendNonZero(b []byte, v int64) []byte {
 // tagOf returns the event's type name on the wire.
 func tagOf(ev *Event) string {
 	switch ev.Kind {
-	case engine.Stored:
+	case event.Stored:
 		return "BlockStored"
-	case engine.Removed:
+	case event.Removed:
 		return "BlockRemoved"
 	}
 	if ev.Medium != "" {
@@ -84,7 +84,7 @@ func tagOf(ev *Event) string {
 // appendArrayEvent writes an event as an array, with all elements that the format has.
 func appendArrayEvent(b []byte, s *spec, f Format, ev *Event) []byte {
 	switch ev.Kind {
-	case engine.Stored:
+	case event.Stored:
 		salted := f == SGLang0518 && ev.Salt != ""
 		n := 1 + s.stored
 		if salted {
@@ -115,7 +115,7 @@ func appendArrayEvent(b []byte, s *spec, f Format, ev *Event) []byte {
 			b = appendText(b, ev.SpecKind)
 			b = appendNonZero(b, int64(ev.SlidingWindow))
 		}
-	case engine.Removed:
+	case event.Removed:
 		b = appendStr(appendArray(b, 1+s.removed), tagOf(ev))
 		b = appendHashes(b, s, ev)
 		if s.removed >= 2 {

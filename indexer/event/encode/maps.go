@@ -56,7 +56,7 @@ func appendMapEvent(b []byte, s *spec, ev *Event) []byte {
 	p := beginMap(b)
 	p.text("type", tagOf(ev))
 	switch ev.Kind {
-	case engine.Stored:
+	case event.Stored:
 		p.key("block_hashes")
 		p.b = appendHashes(p.b, s, ev)
 		p.key("parent_block_hash")
@@ -96,7 +96,7 @@ func appendMapEvent(b []byte, s *spec, ev *Event) []byte {
 				p.b = appendTokens(p.b, &Event{Tokens: tokens})
 			}
 		}
-	case engine.Removed:
+	case event.Removed:
 		p.key("block_hashes")
 		p.b = appendHashes(p.b, s, ev)
 		if s.sglang {
@@ -131,7 +131,7 @@ func (p *mapWriter) localityAndOwner(s *spec, ev *Event) {
 // appendPooled writes an event of the Mooncake master, including the legacy aliases and the object key. The
 // master sends no clears, so a clear is written in the form that Mooncake's RFC specifies.
 func appendPooled(b []byte, ev *Event, id uint64, ms int64) []byte {
-	words := [...]string{engine.Stored: "stored", engine.Removed: "removed", engine.Cleared: "cleared"}
+	words := [...]string{event.Stored: "stored", event.Removed: "removed", event.Cleared: "cleared"}
 	p := beginMap(b)
 	p.key("event_id")
 	p.b = appendUint(p.b, id)
@@ -148,7 +148,7 @@ func appendPooled(b []byte, ev *Event, id uint64, ms int64) []byte {
 	p.null("group_id")
 	p.text("medium", ev.Medium)
 	p.null("dp_rank")
-	if ev.Kind == engine.Cleared {
+	if ev.Kind == event.Cleared {
 		return p.finish()
 	}
 	p.key("object_key")
@@ -157,7 +157,7 @@ func appendPooled(b []byte, ev *Event, id uint64, ms int64) []byte {
 	p.b = appendHashes(p.b, &spec{}, ev)
 	p.key("block_hashes") // the alias is cast to int64
 	p.b = appendHashes(p.b, &spec{signed: true}, ev)
-	if ev.Kind == engine.Stored {
+	if ev.Kind == event.Stored {
 		p.key("base_block_idx")
 		p.b = append(p.b, 0)
 		p.null("parent_hash")

@@ -20,14 +20,14 @@ func init() { testtier.SeedRapid() }
 func TestRoundTrip(t *testing.T) {
 	for _, f := range Formats() {
 		t.Run(f.String(), func(t *testing.T) {
-			d := engine.NewDecoder(engine.DecoderConfig{}) // shared by all batches, to detect leaked state
+			d := event.NewDecoder(event.DecoderConfig{}) // shared by all batches, to detect leaked state
 			rapid.Check(t, func(t *rapid.T) {
 				b := &Batch{
 					Time: float64(rapid.Int64Range(1e9, 4e9).Draw(t, "seconds")) + 0.25,
 					Rank: rapid.Int64Range(-1, 1<<20).Draw(t, "rank"),
 				}
-				var want []engine.Event
-				var skipped engine.SkipCounts
+				var want []event.Event
+				var skipped event.SkipCounts
 				for range rapid.IntRange(0, 8).Draw(t, "events") {
 					ev := drawEvent(t, f)
 					b.Events = append(b.Events, ev)
@@ -75,11 +75,11 @@ func drawEvent(t *rapid.T, f Format) Event {
 	s := &specs[f]
 	word := func(name string) string { return rapid.SampledFrom(words).Draw(t, name) }
 	tier := indexer.Tier(rapid.IntRange(0, 3).Draw(t, "tier"))
-	ev := Event{Kind: engine.Kind(rapid.IntRange(1, 3).Draw(t, "kind")), Group: -1, Medium: f.Medium(tier)}
+	ev := Event{Kind: event.Kind(rapid.IntRange(1, 3).Draw(t, "kind")), Group: -1, Medium: f.Medium(tier)}
 	if rapid.IntRange(0, 9).Draw(t, "no medium") == 0 {
 		ev.Medium = ""
 	}
-	if ev.Kind == engine.Cleared {
+	if ev.Kind == event.Cleared {
 		return ev
 	}
 	n := rapid.IntRange(0, 24).Draw(t, "blocks")
@@ -108,7 +108,7 @@ func drawEvent(t *rapid.T, f Format) Event {
 	ev.Locality = rapid.SampledFrom([]string{"", "LOCAL", "LOCAL", "REMOTE"}).Draw(t, "locality")
 	ev.Ownership = rapid.SampledFrom([]string{"", "", "", "kvcr", "other"}).Draw(t, "owner")
 	ev.Backend = word("backend")
-	if ev.Kind == engine.Removed {
+	if ev.Kind == event.Removed {
 		return ev
 	}
 	ev.HasParent = rapid.Bool().Draw(t, "has parent")
@@ -176,29 +176,29 @@ func drawKeys(t *rapid.T, lora string) []Key {
 }
 
 // expectSkip reports whether the decoder must skip the event, and for which reason.
-func expectSkip(f Format, ev *Event) (engine.SkipReason, bool) {
+func expectSkip(f Format, ev *Event) (event.SkipReason, bool) {
 	s := &specs[f]
-	if ev.Kind == engine.Cleared {
+	if ev.Kind == event.Cleared {
 		return 0, false
 	}
 	if s.ownership && ev.Ownership != "" && (ev.Ownership != "kvcr" || expect(f, ev).Tier == indexer.Device) {
-		return engine.SkipForeign, true
+		return event.SkipForeign, true
 	}
 	if s.locality && ev.Locality == "REMOTE" {
-		return engine.SkipNotLocal, true
+		return event.SkipNotLocal, true
 	}
 	return 0, false
 }
 
 // expect returns the normalised form of an event, limited to the fields that its format carries.
-func expect(f Format, ev *Event) engine.Event {
+func expect(f Format, ev *Event) event.Event {
 	s := &specs[f]
 	tierOf := map[string]indexer.Tier{
 		"GPU": indexer.Device, "gpu": indexer.Device, "CPU": indexer.Host, "cpu": indexer.Host, "CPU_PINNED": indexer.Host,
 		"STORAGE": indexer.Disk, "DISK": indexer.Disk, "disk": indexer.Disk, "EXTERNAL": indexer.External, "external": indexer.External,
 	}
-	want := engine.Event{Kind: ev.Kind, Tier: tierOf[ev.Medium], Group: -1}
-	if ev.Kind == engine.Cleared {
+	want := event.Event{Kind: ev.Kind, Tier: tierOf[ev.Medium], Group: -1}
+	if ev.Kind == event.Cleared {
 		if ev.Medium == "" || s.mooncake {
 			want.Tier = indexer.AllTiers
 		}
@@ -209,7 +209,7 @@ func expect(f Format, ev *Event) engine.Event {
 	}
 	want.Hashes = append([]uint64{}, ev.Hashes...)
 	inMap, slots := s.vllmKeys, s.stored
-	if ev.Kind == engine.Removed {
+	if ev.Kind == event.Removed {
 		slots = map[bool]int{true: 9}[s.removed >= 3]
 	}
 	if inMap || slots >= 9 {
@@ -221,7 +221,7 @@ func expect(f Format, ev *Event) engine.Event {
 	if s.mooncake {
 		want.Backend = ev.Backend
 	}
-	if ev.Kind == engine.Removed {
+	if ev.Kind == event.Removed {
 		return want
 	}
 	if s.mooncake {
@@ -242,8 +242,8 @@ func expect(f Format, ev *Event) engine.Event {
 		want.Session = ev.Session
 	}
 	if inMap || slots >= 11 {
-		want.SpecKind = map[string]engine.SpecKind{"full_attention": engine.SpecFullAttention, "mla_attention": engine.SpecMLAAttention,
-			"sink_full_attention": engine.SpecSinkFullAttention, "mamba": engine.SpecOther}[ev.SpecKind]
+		want.SpecKind = map[string]event.SpecKind{"full_attention": event.SpecFullAttention, "mla_attention": event.SpecMLAAttention,
+			"sink_full_attention": event.SpecSinkFullAttention, "mamba": event.SpecOther}[ev.SpecKind]
 		want.Recurrent, want.SlidingWindow = ev.SpecKind == "mamba", ev.SlidingWindow
 	}
 	want.Keyless = want.Tier != indexer.Device && want.Group >= 0 && !want.Placeholder && ev.ExtraKeys == nil
@@ -253,9 +253,9 @@ func expect(f Format, ev *Event) engine.Event {
 				switch {
 				case i == 0 && k.Text == ev.LoraName && k.Bytes == nil && ev.LoraName != "":
 				case k.Bytes != nil:
-					want.Extra = append(want.Extra, engine.ExtraKey{Block: block, Digest: blockhash.ItemHash(k.Bytes)})
+					want.Extra = append(want.Extra, event.ExtraKey{Block: block, Digest: blockhash.ItemHash(k.Bytes)})
 				default:
-					want.Extra = append(want.Extra, engine.ExtraKey{Block: block, Text: k.Text, Digest: blockhash.ItemHash([]byte(k.Text)), HasOffset: k.HasOffset})
+					want.Extra = append(want.Extra, event.ExtraKey{Block: block, Text: k.Text, Digest: blockhash.ItemHash([]byte(k.Text)), HasOffset: k.HasOffset})
 				}
 			}
 		}

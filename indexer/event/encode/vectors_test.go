@@ -32,9 +32,9 @@ func TestVectors(t *testing.T) {
 	two := []uint32{5, 6, 7, 8}
 	digests := [][]byte{digest(t, "e1bc29393a2da9fd798f35ff04d215f846aee6df4b803ce3d43b57df56b58fb1")}
 	parent := digest(t, "58d0879dff3800f65f8c5fd449d73048c0f7699dd238a03b84b146b151d55111")
-	store := func(ev Event) Event { ev.Kind = engine.Stored; return ev }
-	remove := func(ev Event) Event { ev.Kind = engine.Removed; return ev }
-	clear := Event{Kind: engine.Cleared}
+	store := func(ev Event) Event { ev.Kind = event.Stored; return ev }
+	remove := func(ev Event) Event { ev.Kind = event.Removed; return ev }
+	clear := Event{Kind: event.Cleared}
 	child := store(Event{Hashes: []uint64{hashB}, HasParent: true, Parent: hashA, Tokens: two, BlockSize: 4, Medium: "GPU"})
 	binary := child
 	binary.Digests, binary.ParentDigest = digests, parent

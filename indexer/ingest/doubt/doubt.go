@@ -12,7 +12,7 @@
 //     when the engine has cleared those tiers or replaced their whole content (see Review), or with Set(d, false).
 //     Replacement does not end a doubt about blocks that only the index has, because no eviction removes them.
 //
-// A stage that applies events without package interpret must call NoteStore, NoteEvicted and NoteClear itself.
+// A stage that applies events without package ingest must call NoteStore, NoteEvicted and NoteClear itself.
 //
 // # Path of a doubt
 //

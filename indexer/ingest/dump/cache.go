@@ -28,8 +28,8 @@ type block struct {
 
 // Cache is the result of a sequence of events. One goroutine at a time may use it.
 type Cache struct {
-	Skipped engine.SkipCounts // of the added batches
-	Omitted uint64            // blocks that exceeded the limit
+	Skipped event.SkipCounts // of the added batches
+	Omitted uint64           // blocks that exceeded the limit
 
 	chunks []*[chunkBlocks]block // by ID, from 1
 	table  []uint32              // IDs by hash, with linear probing
@@ -85,15 +85,15 @@ func (c *Cache) intern(hash uint64) uint32 {
 }
 
 // Add applies a batch whose stores have local hashes. It must precede Keep and Next.
-func (c *Cache) Add(b *engine.Batch) {
+func (c *Cache) Add(b *event.Batch) {
 	for reason, n := range b.Skipped {
 		c.Skipped[reason] += n
 	}
 	for i := range b.Events {
 		switch ev := &b.Events[i]; {
-		case ev.Kind == engine.Stored:
+		case ev.Kind == event.Stored:
 			c.store(ev)
-		case ev.Kind == engine.Removed:
+		case ev.Kind == event.Removed:
 			c.remove(ev)
 		case c.n > 0:
 			c.table = make([]uint32, 8)
@@ -104,7 +104,7 @@ func (c *Cache) Add(b *engine.Batch) {
 	}
 }
 
-func (c *Cache) store(ev *engine.Event) {
+func (c *Cache) store(ev *event.Event) {
 	var parent uint32
 	if ev.HasParent {
 		parent = c.intern(ev.Parent)
@@ -131,7 +131,7 @@ func (c *Cache) store(ev *engine.Event) {
 	}
 }
 
-func (c *Cache) remove(ev *engine.Event) {
+func (c *Cache) remove(ev *event.Event) {
 	for _, hash := range ev.Hashes {
 		if id := *c.entry(hash); id != 0 {
 			b := c.at(id)

@@ -19,7 +19,7 @@ type Demand struct {
 type branch struct{ parent, first, last uint64 }
 
 // Note records a store that has become orphans.
-func (d *Demand) Note(ev *engine.Event) {
+func (d *Demand) Note(ev *event.Event) {
 	next := branch{parent: ev.Parent, first: ev.Hashes[0], last: ev.Hashes[len(ev.Hashes)-1]}
 	for i, b := range slices.Backward(d.branches) {
 		switch {

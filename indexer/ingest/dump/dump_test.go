@@ -13,8 +13,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/event"
 )
 
-func add(c *Cache, kind engine.Kind, tier indexer.Tier, parent, hash uint64) {
-	c.Add(&engine.Batch{Events: []engine.Event{{Kind: kind, Tier: tier, HasParent: parent != 0, Parent: parent, Hashes: []uint64{hash}, Locals: &[]uint64{^hash}}}})
+func add(c *Cache, kind event.Kind, tier indexer.Tier, parent, hash uint64) {
+	c.Add(&event.Batch{Events: []event.Event{{Kind: kind, Tier: tier, HasParent: parent != 0, Parent: parent, Hashes: []uint64{hash}, Locals: &[]uint64{^hash}}}})
 }
 
 // Whatever the order of a dump, its pieces are bounded, have parents first, and add exactly what the index lacks.
@@ -30,13 +30,13 @@ func TestPiecesCompleteTheIndex(t *testing.T) {
 			h, tier := 1+rnd.Uint64N(199), indexer.Tier(rnd.IntN(2))
 			switch n := rnd.IntN(1000); {
 			case n == 0:
-				add(c, engine.Cleared, indexer.AllTiers, 0, 0)
+				add(c, event.Cleared, indexer.AllTiers, 0, 0)
 				clear(held)
 			case n < 200:
-				add(c, engine.Removed, tier, 0, h)
+				add(c, event.Removed, tier, 0, h)
 				held[h] &^= tier.Mask()
 			default:
-				add(c, engine.Stored, tier, parents[h], h)
+				add(c, event.Stored, tier, parents[h], h)
 				held[h] |= tier.Mask()
 			}
 		}
@@ -69,8 +69,8 @@ func TestPiecesCompleteTheIndex(t *testing.T) {
 
 func TestCycleEnds(t *testing.T) {
 	c := NewCache(0, 10)
-	add(c, engine.Stored, indexer.Host, 1, 2)
-	add(c, engine.Stored, indexer.Host, 2, 1)
+	add(c, event.Stored, indexer.Host, 1, 2)
+	add(c, event.Stored, indexer.Host, 2, 1)
 	var p Piece
 	if c.Next(&p, 100, 16) == 0 || len(p.hashes) != 2 {
 		t.Errorf("%+v", p)

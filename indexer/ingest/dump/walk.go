@@ -21,7 +21,7 @@ const scansPerStep = 16
 
 // Piece is a reusable buffer for the result of Next.
 type Piece struct {
-	Events         []engine.Event
+	Events         []event.Event
 	hashes, locals []uint64
 }
 
@@ -84,7 +84,7 @@ func (c *Cache) descend(p *Piece, limit int, blockSize uint32) (n int) {
 		p.locals = append(p.locals, b.local)
 		w.path = w.path[:len(w.path)-1]
 	}
-	ev := engine.Event{Kind: engine.Stored, Group: -1, BlockSize: blockSize, Hashes: p.hashes[from:], Locals: new(p.locals[from:])}
+	ev := event.Event{Kind: event.Stored, Group: -1, BlockSize: blockSize, Hashes: p.hashes[from:], Locals: new(p.locals[from:])}
 	if first.parent != 0 {
 		ev.HasParent = true
 		ev.Parent = c.at(first.parent).hash

@@ -4,11 +4,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	engine "github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/ingest/write"
 )
 
-// The blocks of a reloaded adapter are discarded, although they may still be valid (package interpret). The engine never
+// The blocks of a reloaded adapter are discarded, although they may still be valid (package ingest). The engine never
 // announces them again, so a store below one is an orphan on a stream without losses, and is healed.
 
 // pendingDiscard has the blocks of an adapter that wait until the healer has read their chains.
@@ -52,6 +52,6 @@ func (sl *Slot) tickDiscards() {
 }
 
 // mayConcernDiscarded reports whether an event may continue discarded blocks, or remove some that a proof covers.
-func (sl *Slot) mayConcernDiscarded(ev *engine.Event) bool {
-	return sl.discarded && (ev.LoraName != "" || ev.Kind == engine.Removed && len(sl.proofs) > 0)
+func (sl *Slot) mayConcernDiscarded(ev *event.Event) bool {
+	return sl.discarded && (ev.LoraName != "" || ev.Kind == event.Removed && len(sl.proofs) > 0)
 }

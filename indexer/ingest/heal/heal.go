@@ -14,7 +14,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
-	engine "github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/ingest/ancestry"
 	"github.com/kvcluster/kvcluster/indexer/ingest/dump"
 	"github.com/kvcluster/kvcluster/indexer/ingest/write"
@@ -106,18 +106,18 @@ func (sl *Slot) Start(now time.Time) {
 type Effect struct{ Stored, Orphaned, Unknown bool }
 
 // Observe updates healing after an event was translated.
-func (sl *Slot) Observe(ev *engine.Event, effect Effect, now time.Time) {
-	if effect.Stored && ev.Kind == engine.Stored {
+func (sl *Slot) Observe(ev *event.Event, effect Effect, now time.Time) {
+	if effect.Stored && ev.Kind == event.Stored {
 		sl.debt -= min(sl.debt, uint64(len(ev.Hashes)))
 	}
-	if !sl.rootTested && ev.Kind == engine.Stored && !ev.HasParent {
+	if !sl.rootTested && ev.Kind == event.Stored && !ev.HasParent {
 		sl.testRoot(ev)
 	}
 	if effect.Orphaned && sl.Lacks {
 		sl.Demand.Note(ev)
 	}
 	switch {
-	case ev.Kind == engine.Cleared && ev.Tier.Mask().Has(indexer.Device):
+	case ev.Kind == event.Cleared && ev.Tier.Mask().Has(indexer.Device):
 		sl.proofs = nil
 		sl.removals = nil
 		sl.Emptied = true
@@ -128,7 +128,7 @@ func (sl *Slot) Observe(ev *engine.Event, effect Effect, now time.Time) {
 		if effect.Orphaned && provesAncestors(ev) && !sl.skippedStores() {
 			sl.Disordered = true
 		}
-	case ev.Kind == engine.Removed:
+	case ev.Kind == event.Removed:
 		if effect.Unknown && !sl.full(now) {
 			sl.Start(now)
 		}
@@ -148,12 +148,12 @@ func (sl *Slot) lacksNothing() bool { return sl.Complete() && (!sl.MissedBatches
 // skippedStores reports whether the node has discarded stores before they reached the translator.
 func (sl *Slot) skippedStores() bool {
 	skipped := &sl.N.Skipped
-	return skipped[engine.SkipMalformed]+skipped[engine.SkipTokenCount]+skipped[engine.SkipUnknownTag]+sl.N.WrongSizeBlocks > 0
+	return skipped[event.SkipMalformed]+skipped[event.SkipTokenCount]+skipped[event.SkipUnknownTag]+sl.N.WrongSizeBlocks > 0
 }
 
 // provesAncestors reports whether a store proves that its ancestors are resident. Stores of window and
 // state-space groups do not, because those groups free blocks of running requests.
-func provesAncestors(ev *engine.Event) bool {
+func provesAncestors(ev *event.Event) bool {
 	full, known := ev.SpecKind.PrefixIndexable()
 	hasTokens := !ev.Placeholder && ev.Locals == nil // healing needs them
 	mayBeFull := full || !known
@@ -161,7 +161,7 @@ func provesAncestors(ev *engine.Event) bool {
 }
 
 // newProof returns a proof, valid from now, for the chain that ends in last, in the namespace of ev.
-func (sl *Slot) newProof(last uint64, ev *engine.Event) proof {
+func (sl *Slot) newProof(last uint64, ev *event.Event) proof {
 	p := proof{parent: last, since: len(sl.removals)}
 	p.lora, p.salt = blockhash.Namespace(cmp.Or(sl.Lora(ev), sl.Reg.Lora), ev.Salt)
 	return p
@@ -177,7 +177,7 @@ func (sl *Slot) keep(p proof) {
 }
 
 // healStore claims the ancestors of a store, or saves the proof if the store is an orphan with an unknown chain.
-func (sl *Slot) healStore(ev *engine.Event, orphaned bool, now time.Time) {
+func (sl *Slot) healStore(ev *event.Event, orphaned bool, now time.Time) {
 	p := sl.newProof(ev.Parent, ev)
 	if orphaned {
 		sl.lora = ev.LoraName != "" || ev.LoraID != 0
@@ -384,7 +384,7 @@ func (sl *Slot) Unhealed(now time.Time) string {
 
 // HashAlong computes the hashes that a model with only Mamba layers omits. It announces every token, but only the
 // hashes of the states that it keeps. No query contains an answer before the next turn is scored.
-func (sl *Slot) HashAlong(ev *engine.Event) {
+func (sl *Slot) HashAlong(ev *event.Event) {
 	p := sl.hashProfile()
 	hasAdapter := ev.LoraName != "" || ev.LoraID != 0 || sl.Reg.Lora != ""
 	if !p.Continued || int(ev.BlockSize) != p.BlockSize || hasAdapter {
@@ -400,7 +400,7 @@ func (sl *Slot) HashAlong(ev *engine.Event) {
 
 // PlaceWindow uses healing to find the chain that leads to the blocks of a window-only model. A store that is
 // longer than the window lists only the hashes that vLLM retains, without their positions.
-func (sl *Slot) PlaceWindow(ev *engine.Event, now time.Time) {
+func (sl *Slot) PlaceWindow(ev *event.Event, now time.Time) {
 	// A query that omits the prompt's last token may not contain the last block.
 	for _, h := range slices.Backward(ev.Hashes[max(0, len(ev.Hashes)-2):]) {
 		if sl.Tr.Lookup(h) == translate.HashHeld {

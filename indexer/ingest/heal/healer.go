@@ -34,14 +34,14 @@ const (
 	SalvageTimeout = 500 * time.Millisecond
 )
 
-// Prompt is ingest.Prompt.
+// Prompt is stream.Prompt.
 type Prompt struct {
 	Group      indexer.GroupID
 	Tokens     []uint32
 	Lora, Salt string
 }
 
-// Deps is ingest.HealDeps, with the node's latest view.
+// Deps is stream.HealDeps, with the node's latest view.
 type Deps struct {
 	Prompts  func(context.Context, []indexer.GroupID) []Prompt
 	DumpSlot func(context.Context, indexer.GroupID, indexer.Slot, uint64, func(indexer.Stretch) error) error

@@ -57,7 +57,7 @@ func (sl *Slot) seed() string {
 }
 
 // testRoot tries the common seeds on a root store, if its first hash covers nothing but its first tokens.
-func (sl *Slot) testRoot(ev *engine.Event) {
+func (sl *Slot) testRoot(ev *event.Event) {
 	size := int(ev.BlockSize)
 	dense := size > 0 && len(ev.Hashes) > 0 && len(ev.Tokens) == size*len(ev.Hashes)
 	keyed := ev.LoraName != "" || ev.LoraID != 0 || ev.Salt != "" || len(ev.Extra) > 0

@@ -88,7 +88,7 @@ const (
 // Failure is the reason why a replay did not deliver the requested batches.
 type Failure uint8
 
-// The failures. ingest.ReplayEnd describes all but the last, in this order.
+// The failures. stream.ReplayEnd describes all but the last, in this order.
 const (
 	NoReply Failure = iota
 	Empty

@@ -47,7 +47,7 @@ func (q *queue) remove(i uint8) message {
 	return m
 }
 
-// world is the explored state: an engine, the network, a Stream, and a caller that acts like package ingest.
+// world is the explored state: an engine, the network, a Stream, and a caller that acts like package stream.
 type world struct {
 	// The engine. Its replay buffer has the batches in [oldest, next).
 	run, oldest, next uint8

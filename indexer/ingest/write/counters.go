@@ -5,7 +5,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
 )
 
-// The outcomes of an event. ingest.Result describes them.
+// The outcomes of an event. stream.Result describes them.
 const (
 	Applied = iota
 	Orphaned
@@ -20,8 +20,8 @@ const (
 // Counters are the counters of one rank since this node opened its source.
 type Counters struct {
 	Batches uint64
-	Events  [engine.Cleared + 1][NumResults]uint64 // by engine.Kind and ingest.Result
-	Skipped [engine.NumSkipReasons]uint64          // events that the decoder skipped, by engine.SkipReason
+	Events  [event.Cleared + 1][NumResults]uint64 // by event.Kind and stream.Result
+	Skipped [event.NumSkipReasons]uint64          // events that the decoder skipped, by event.SkipReason
 
 	Stored, Claimed, Trimmed, Attached, Orphaned, Dropped uint64 // blocks; see translate.Outcome
 	Unknown, Uncredited, OrphansLost, Shed                uint64 // blocks; see translate.Outcome

@@ -9,7 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// Cursor is ingest.Cursor. The upper 48 bits of Digest come from the digest of the batch. The low 16 bits are the
+// Cursor is stream.Cursor. The upper 48 bits of Digest come from the digest of the batch. The low 16 bits are the
 // note: slot state as of that batch that a dump does not contain. The note is unsound, gapped, or the indexed
 // cache group's number plus 1, with the flags missed, disordered, repeats, doubted, reported and unproved.
 type Cursor struct {

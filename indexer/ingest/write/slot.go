@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
-	engine "github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/ingest/doubt"
 	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -55,7 +55,7 @@ type Slot struct {
 	ShedAt    time.Time // when a memory limit last dropped blocks
 }
 
-// Facts is ingest.EngineFacts.
+// Facts is stream.EngineFacts.
 type Facts struct {
 	Unused, UntrackedGroups bool
 	Capacity                uint32
@@ -232,7 +232,7 @@ func (s *Slot) WindowOnly() (only bool) {
 
 // Lora returns the adapter that an event names. One that is known only by the engine's numeric ID gets a namespace
 // that no query can name, which keeps its blocks apart from those of the base model.
-func (s *Slot) Lora(ev *engine.Event) string {
+func (s *Slot) Lora(ev *event.Event) string {
 	if ev.LoraName == "" && ev.LoraID != 0 && s.Reg.Lora == "" {
 		return "\x00lora_id:" + strconv.FormatInt(ev.LoraID, 10)
 	}

@@ -79,7 +79,7 @@ type Body struct {
 // New returns a budget of limit bytes.
 func New(limit int) *Memory { return NewWithin(limit, nil) }
 
-// Process is the memory for requests in a process that also runs a node; see router.MemoryBudget.
+// Process is the memory for requests in a process that also runs a node; see server.MemoryBudget.
 type Process interface {
 	Share() int64
 	Add(bytes int64)

@@ -1,4 +1,4 @@
-// Package contract defines the HTTP contract as a test suite: a table of requests and expected responses that
+// Package servertest defines the HTTP contract as a test suite: a table of requests and expected responses that
 // every server must pass.
 //
 //	func TestContract(t *testing.T) { contract.Run(t, site) }
@@ -6,7 +6,7 @@
 // A Site is one node, or several nodes that form one index. The suite drives it through HTTP and through mock
 // engines that store and remove blocks. Requests that change no shared state, including rejected ones, go to
 // every node, and every response must pass the same checks. Requests that change it go to the nodes in round-robin
-// order. Package router's in-memory fake, a standalone node and a five-node cluster all run the same table. The
+// order. Package server's in-memory fake, a standalone node and a five-node cluster all run the same table. The
 // subtests run sequentially.
 //
 // # What it covers
@@ -22,7 +22,7 @@
 //
 // It does not check an index under load (package chaos does), or a node's reports about itself (/metrics,
 // /status, /members, /shards).
-package contract
+package servertest
 
 import (
 	"bytes"

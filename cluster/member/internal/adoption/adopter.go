@@ -63,7 +63,7 @@ var errChanged = errors.New("it has changed since the fence")
 type Deps struct {
 	Peers      *peers.Directory
 	Fences     *Fences
-	Fanout     *fanout.Fanout
+	Fanout     *send.Fanout
 	Admission  *admission.Node
 	Pressure   *pressure.Monitor
 	Background *tasks.Background
@@ -71,7 +71,7 @@ type Deps struct {
 	Log        *slog.Logger
 }
 
-// Adopter implements ingest.Takeover. It is safe for concurrent use.
+// Adopter implements stream.Takeover. It is safe for concurrent use.
 type Adopter struct {
 	deps    Deps
 	self    string
@@ -83,7 +83,7 @@ type Adopter struct {
 func New(deps Deps) *Adopter { return &Adopter{deps: deps, self: deps.Peers.Self()} }
 
 // Start begins to follow the log. The node's snapshot must have been restored.
-func (a *Adopter) Start(log cluster.Log) {
+func (a *Adopter) Start(log local.Log) {
 	a.began = time.Now()
 	log.Subscribe(a.deps.Fences.follow)
 }
@@ -110,17 +110,17 @@ func (a *Adopter) Ready() bool { return len(a.Unreached()) == 0 }
 
 // job is the adoption of one slot, across its attempts.
 type job struct {
-	slot     copywire.SlotLife
+	slot     wire.SlotLife
 	epoch    uint64
 	deadline time.Time              // for the owners' responses to the fence
 	live     func(name string) bool // the members to wait for
-	done     func(ingest.Inheritance, error)
+	done     func(stream.Inheritance, error)
 }
 
-// Adopt implements ingest.Takeover.
-func (a *Adopter) Adopt(group indexer.GroupID, slot indexer.Slot, incarnation, epoch uint64, done func(ingest.Inheritance, error)) {
+// Adopt implements stream.Takeover.
+func (a *Adopter) Adopt(group indexer.GroupID, slot indexer.Slot, incarnation, epoch uint64, done func(stream.Inheritance, error)) {
 	j := &job{
-		slot:     copywire.SlotLife{Group: group, Slot: slot, Life: incarnation},
+		slot:     wire.SlotLife{Group: group, Slot: slot, Life: incarnation},
 		epoch:    epoch,
 		deadline: time.Now().Add(adoptTimeout),
 		// The first attempt trusts gossip, so that a failover does not wait for the dead node.
@@ -129,7 +129,7 @@ func (a *Adopter) Adopt(group indexer.GroupID, slot indexer.Slot, incarnation, e
 	}
 	a.deps.Background.Go(func(ctx context.Context) {
 		if err := a.retry(ctx, j); err != nil {
-			done(ingest.Inheritance{}, err)
+			done(stream.Inheritance{}, err)
 		}
 	})
 }
@@ -139,7 +139,7 @@ func (a *Adopter) retry(ctx context.Context, j *job) error {
 	began := time.Now()
 	for {
 		err := a.attempt(ctx, j)
-		busy := errors.Is(err, owner.ErrBusy) // with the dumps of other slots
+		busy := errors.Is(err, receive.ErrBusy) // with the dumps of other slots
 		if busy && time.Since(began) < admission.MaxRenewal {
 			j.deadline = time.Now().Add(adoptTimeout)
 		}
@@ -181,7 +181,7 @@ func (a *Adopter) attempt(ctx context.Context, j *job) error {
 	return err
 }
 
-func blocksOf(in ingest.Inheritance) (blocks int) {
+func blocksOf(in stream.Inheritance) (blocks int) {
 	for _, part := range in.Parts {
 		for i := range part.Stretches {
 			blocks += len(part.Stretches[i].Locals)
@@ -190,7 +190,7 @@ func blocksOf(in ingest.Inheritance) (blocks int) {
 	return blocks
 }
 
-func (a *Adopter) adopt(ctx context.Context, j *job, buffer *buffers.Buffer) (in ingest.Inheritance, err error) {
+func (a *Adopter) adopt(ctx context.Context, j *job, buffer *buffers.Buffer) (in stream.Inheritance, err error) {
 	stripe := a.deps.Peers.View().SlotStripe(uint32(j.slot.Group), uint32(j.slot.Slot))
 	reports, err := a.fence(ctx, j, stripe)
 	if err != nil {
@@ -231,7 +231,7 @@ func (a *Adopter) adopt(ctx context.Context, j *job, buffer *buffers.Buffer) (in
 	// An owner that is resynced has no cursor. It would otherwise get one only after the engine's run is proved,
 	// and another failure before then would lose the slot's blocks.
 	if c, ok := covered.common(); ok {
-		a.deps.Fanout.AppendCursor(copywire.Cursor{SlotLife: j.slot, Tenure: j.epoch, Sequence: c.Sequence, Digest: c.Digest})
+		a.deps.Fanout.AppendCursor(wire.Cursor{SlotLife: j.slot, Tenure: j.epoch, Sequence: c.Sequence, Digest: c.Digest})
 	}
 	return in, nil
 }
@@ -255,14 +255,14 @@ func (a *Adopter) releasedBySlowNode(v *state.View, j *job) bool {
 }
 
 // dump fetches the blocks of the chosen replicas. It fails if one has changed since the fence.
-func (a *Adopter) dump(ctx context.Context, slot copywire.SlotLife, chosen []chosenReplica, buffer *buffers.Buffer) ([]translate.Inherited, error) {
+func (a *Adopter) dump(ctx context.Context, slot wire.SlotLife, chosen []chosenReplica, buffer *buffers.Buffer) ([]translate.Inherited, error) {
 	byNode := map[string][]indexer.PartitionID{}
 	for p, replica := range chosen {
 		byNode[replica.node] = append(byNode[replica.node], indexer.PartitionID(p))
 	}
 	out := make([]translate.Inherited, len(chosen))
 	for name, partitions := range byNode {
-		dumps, err := a.dumpAt(ctx, name, copywire.PeekRequest{SlotLife: slot, Partitions: partitions}, buffer)
+		dumps, err := a.dumpAt(ctx, name, wire.PeekRequest{SlotLife: slot, Partitions: partitions}, buffer)
 		if err != nil {
 			return nil, fmt.Errorf("dump at %s: %w", name, err)
 		}
@@ -287,7 +287,7 @@ func (a *Adopter) dump(ctx context.Context, slot copywire.SlotLife, chosen []cho
 
 // dumpAt fetches replicas from one owner. An RPC to a dead node lasts until its deadline, so dumpAt returns errAbsent
 // once the owner is unreachable, and the next attempt chooses another. A slow owner is awaited.
-func (a *Adopter) dumpAt(ctx context.Context, name string, req copywire.PeekRequest, buffer *buffers.Buffer) ([]copywire.Copy, error) {
+func (a *Adopter) dumpAt(ctx context.Context, name string, req wire.PeekRequest, buffer *buffers.Buffer) ([]wire.Copy, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	if name != a.self {
@@ -302,7 +302,7 @@ func (a *Adopter) dumpAt(ctx context.Context, name string, req copywire.PeekRequ
 	call := buffer.Fetching(a.deps.Peers.Caller(name), func(ctx context.Context, blocks int) error {
 		return buffer.Grow(ctx, blocks*(buffers.Dumped+buffers.Translated))
 	})
-	dumps, err := copywire.Peek(ctx, call, req, peers.MaxDump)
+	dumps, err := wire.Peek(ctx, call, req, peers.MaxDump)
 	if err != nil && errors.Is(context.Cause(ctx), errAbsent) {
 		return nil, errAbsent
 	}

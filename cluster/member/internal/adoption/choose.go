@@ -17,7 +17,7 @@ import (
 // chosenReplica is the replica from which a partition continues.
 type chosenReplica struct {
 	node     string
-	position copywire.Label
+	position wire.Label
 }
 
 // choose selects the replica with the highest applied position for each partition. It ignores whether the
@@ -94,10 +94,10 @@ func absentOwners(owners []state.Owner, stripe shard.StripeSet, reports map[stri
 
 // matching returns each node's replicas that equal the chosen ones. It lists every fenced node, even one
 // without such a replica.
-func matching(reports map[string]ownerReport, chosen []chosenReplica) map[string][]copywire.Label {
-	have := map[string][]copywire.Label{}
+func matching(reports map[string]ownerReport, chosen []chosenReplica) map[string][]wire.Label {
+	have := map[string][]wire.Label{}
 	for name, r := range reports {
-		have[name] = slices.DeleteFunc(slices.Clone(r.replicas), func(x copywire.Label) bool {
+		have[name] = slices.DeleteFunc(slices.Clone(r.replicas), func(x wire.Label) bool {
 			b := chosen[x.Partition].position
 			mayDiffer := transfer.Repeats(x.Sequence) && !r.final && name != chosen[x.Partition].node
 			return x.Tenure != b.Tenure || x.Sequence != b.Sequence || mayDiffer
@@ -109,8 +109,8 @@ func matching(reports map[string]ownerReport, chosen []chosenReplica) map[string
 // coverage says how far the chosen replicas are known to be complete. The replay begins at the lowest cursor.
 type coverage struct {
 	upTo    []uint64        // sequences, by partition
-	cursors []ingest.Cursor // without the outdated ones
-	lowest  ingest.Cursor   // zero if there are none
+	cursors []stream.Cursor // without the outdated ones
+	lowest  stream.Cursor   // zero if there are none
 }
 
 // coverageOf applies each node's cursor to its matching replicas. They equal the chosen ones (rule I2), so the
@@ -118,7 +118,7 @@ type coverage struct {
 //
 // A cursor is outdated if later ones cover every partition. A former owner or a node that has loaded a snapshot
 // may have one that is older than the engine's replay buffer.
-func coverageOf(incarnation uint64, reports map[string]ownerReport, have map[string][]copywire.Label, chosen []chosenReplica) coverage {
+func coverageOf(incarnation uint64, reports map[string]ownerReport, have map[string][]wire.Label, chosen []chosenReplica) coverage {
 	out := coverage{upTo: make([]uint64, len(chosen))}
 	for name, equal := range have {
 		if c := reports[name].cursor; c.Life == incarnation {
@@ -130,7 +130,7 @@ func coverageOf(incarnation uint64, reports map[string]ownerReport, have map[str
 	needed := slices.Min(out.upTo)
 	for name, equal := range have {
 		r := reports[name].cursor
-		c := ingest.Cursor{
+		c := stream.Cursor{
 			Group:    r.Group,
 			Slot:     r.Slot,
 			Life:     r.Life,
@@ -156,8 +156,8 @@ func coverageOf(incarnation uint64, reports map[string]ownerReport, have map[str
 
 // common returns a cursor that holds for all chosen replicas, if there is one. An unsound cursor takes precedence,
 // so that no owner's is replaced by a sound one.
-func (c *coverage) common() (_ ingest.Cursor, ok bool) {
-	if i := slices.IndexFunc(c.cursors, ingest.Cursor.Unsound); i >= 0 {
+func (c *coverage) common() (_ stream.Cursor, ok bool) {
+	if i := slices.IndexFunc(c.cursors, stream.Cursor.Unsound); i >= 0 {
 		return c.cursors[i], true
 	}
 	return c.lowest, len(c.cursors) > 0 && slices.Min(c.upTo) >= c.lowest.Sequence

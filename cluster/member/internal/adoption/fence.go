@@ -19,7 +19,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// MethodHandover is copywire.MethodAdopt for a handover. The owner fences the slot only
+// MethodHandover is wire.MethodAdopt for a handover. The owner fences the slot only
 // after it has applied the release, so that its replicas stay readable.
 const MethodHandover = "member.adopt-handover"
 
@@ -30,20 +30,20 @@ const fenceTimeout = 2 * time.Second
 // Fences gives this node's owner the fences of each view (rules L3, H3). The new ingest node's own fence is not
 // enough, because it may be unable to reach this node and continue without it. It is safe for concurrent use.
 type Fences struct {
-	owner    *owner.Owner
+	owner    *receive.Owner
 	previous *state.View   // used only by follow
 	index    atomic.Uint64 // of the latest view whose fences the owner has
 }
 
 // NewFences returns Fences that follow the log once their Adopter starts.
-func NewFences(o *owner.Owner) *Fences { return &Fences{owner: o} }
+func NewFences(o *receive.Owner) *Fences { return &Fences{owner: o} }
 
 func (f *Fences) follow(v *state.View) {
 	for _, id := range v.ChangedSources(f.previous) {
 		source, _ := v.Catalog.Source(id)
 		for _, rank := range source.Ranks {
 			fence := transfer.FenceOf(v.Assignment(id), rank.Life)
-			slot := copywire.SlotLife{Group: indexer.GroupID(source.Group.ID), Slot: indexer.Slot(rank.Slot), Life: fence.Life}
+			slot := wire.SlotLife{Group: indexer.GroupID(source.Group.ID), Slot: indexer.Slot(rank.Slot), Life: fence.Life}
 			f.owner.SetFence(slot, fence.Epoch, fence.Readable)
 		}
 	}
@@ -53,7 +53,7 @@ func (f *Fences) follow(v *state.View) {
 
 // ServeHandover is the handler of MethodHandover.
 func (f *Fences) ServeHandover(ctx context.Context, peer string, req []byte) ([]byte, error) {
-	r, err := copywire.DecodeAdoptRequest(req)
+	r, err := wire.DecodeAdoptRequest(req)
 	if err != nil {
 		return nil, err
 	}
@@ -62,14 +62,14 @@ func (f *Fences) ServeHandover(ctx context.Context, peer string, req []byte) ([]
 			return nil, ctx.Err()
 		}
 	}
-	return f.owner.Methods()[copywire.MethodAdopt](ctx, peer, req)
+	return f.owner.Methods()[wire.MethodAdopt](ctx, peer, req)
 }
 
 // ownerReport is one node's response to the fence: its cursor and replicas for a slot.
 type ownerReport struct {
 	final    bool // the replicas have all frames of the previous ingest node, as in a handover
-	cursor   copywire.Cursor
-	replicas []copywire.Label // applied positions, only for partitions that the node owns
+	cursor   wire.Cursor
+	replicas []wire.Label // applied positions, only for partitions that the node owns
 }
 
 // fence makes every live member reject the slot's frames from older epochs, and returns their reports by
@@ -92,7 +92,7 @@ func (a *Adopter) fence(ctx context.Context, j *job, stripe shard.StripeSet) (ma
 		switch {
 		case err == nil:
 			return reportOf(v, name, stripe, response, handover), nil
-		case errors.Is(err, owner.ErrTenure), errors.Is(err, owner.ErrLife):
+		case errors.Is(err, receive.ErrTenure), errors.Is(err, receive.ErrLife):
 			refused.Store(&err)
 		case name == a.self:
 			// Frames from the previous ingest node may still be queued here. They would reach the index
@@ -110,7 +110,7 @@ func (a *Adopter) fence(ctx context.Context, j *job, stripe shard.StripeSet) (ma
 }
 
 // fenceAt makes the fence RPC to one member.
-func (a *Adopter) fenceAt(ctx context.Context, name string, j *job, handover bool) (copywire.Labels, error) {
+func (a *Adopter) fenceAt(ctx context.Context, name string, j *job, handover bool) (wire.Labels, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	live := j.live // the next attempt changes the field
@@ -118,16 +118,16 @@ func (a *Adopter) fenceAt(ctx context.Context, name string, j *job, handover boo
 		a.awaitFailure(ctx, name, live)
 		cancel()
 	})
-	method := copywire.MethodAdopt
+	method := wire.MethodAdopt
 	if handover {
 		method = MethodHandover
 	}
-	req := copywire.AdoptRequest{SlotLife: j.slot, Tenure: j.epoch}
+	req := wire.AdoptRequest{SlotLife: j.slot, Tenure: j.epoch}
 	response, err := a.deps.Peers.Call(ctx, name, method, req.Append(nil))
 	if err != nil {
-		return copywire.Labels{}, err
+		return wire.Labels{}, err
 	}
-	return copywire.DecodeLabels(response)
+	return wire.DecodeLabels(response)
 }
 
 // awaitFailure returns after fenceTimeout, or once a node is found dead. The leader may have detected the
@@ -143,18 +143,18 @@ func (a *Adopter) awaitFailure(ctx context.Context, name string, live func(name 
 }
 
 // reportOf keeps the part of a member's response that an adoption may use.
-func reportOf(v *state.View, name string, stripe shard.StripeSet, response copywire.Labels, handover state.Handover) ownerReport {
+func reportOf(v *state.View, name string, stripe shard.StripeSet, response wire.Labels, handover state.Handover) ownerReport {
 	r := ownerReport{final: handover.Released(), cursor: response.Cursor, replicas: response.Copies}
 	if handover.Released() {
 		// A handover is not marked in responses, so it may adopt only replicas that have all that the outgoing node wrote.
 		// One of an earlier epoch may look current, because an isolated owner is not told to close its replicas.
-		r.replicas = slices.DeleteFunc(r.replicas, func(x copywire.Label) bool { return !x.Current || x.Tenure < handover.FromTenure })
+		r.replicas = slices.DeleteFunc(r.replicas, func(x wire.Label) bool { return !x.Current || x.Tenure < handover.FromTenure })
 		if len(r.replicas) == 0 {
-			r.cursor = copywire.Cursor{}
+			r.cursor = wire.Cursor{}
 		}
 	}
 	// Former owners and the targets of moves may hold leftovers, which lack the later batches that the cursor covers.
-	r.replicas = slices.DeleteFunc(r.replicas, func(x copywire.Label) bool {
+	r.replicas = slices.DeleteFunc(r.replicas, func(x wire.Label) bool {
 		return int(x.Partition) >= len(v.Owners) || v.Owned(uint32(x.Partition), name)&stripe == 0
 	})
 	return r

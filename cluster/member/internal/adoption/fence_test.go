@@ -15,16 +15,16 @@ func TestHandoverAdoptsOnlyReplicasOfTheOutgoingNode(t *testing.T) {
 	released := state.Handover{Step: state.HandoverRelease, FromTenure: outgoing}
 	for name, c := range map[string]struct {
 		handover state.Handover
-		replica  copywire.Label
+		replica  wire.Label
 		usable   bool
 	}{
-		"in sync":                        {released, copywire.Label{Current: true, Tenure: outgoing}, true},
-		"carried by an earlier attempt":  {released, copywire.Label{Current: true, Tenure: successor}, true},
-		"out of sync":                    {released, copywire.Label{Tenure: outgoing}, false},
-		"left open in an earlier epoch":  {released, copywire.Label{Current: true, Tenure: earlier}, false},
-		"failover from an older replica": {state.Handover{}, copywire.Label{Tenure: earlier}, true},
+		"in sync":                        {released, wire.Label{Current: true, Tenure: outgoing}, true},
+		"carried by an earlier attempt":  {released, wire.Label{Current: true, Tenure: successor}, true},
+		"out of sync":                    {released, wire.Label{Tenure: outgoing}, false},
+		"left open in an earlier epoch":  {released, wire.Label{Current: true, Tenure: earlier}, false},
+		"failover from an older replica": {state.Handover{}, wire.Label{Tenure: earlier}, true},
 	} {
-		response := copywire.Labels{Cursor: copywire.Cursor{Sequence: 8}, Copies: []copywire.Label{c.replica}}
+		response := wire.Labels{Cursor: wire.Cursor{Sequence: 8}, Copies: []wire.Label{c.replica}}
 		r := reportOf(v, "a", shard.AllStripes, response, c.handover)
 		if (len(r.replicas) == 1) != c.usable || (r.cursor == response.Cursor) != c.usable {
 			t.Errorf("%s: report %+v; want usable: %t", name, r, c.usable)

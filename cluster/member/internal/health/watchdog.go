@@ -26,8 +26,8 @@ type Watchdog struct {
 // Watched lists what a Watchdog polls and suspends. All fields are required.
 type Watched struct {
 	Lanes indexer.ProgressReporter
-	Loops *ingest.Manager
-	Owner *owner.Owner
+	Loops *stream.Manager
+	Owner *receive.Owner
 	Hub   *link.Hub
 	Raft  *raftlog.Log
 	Log   *slog.Logger

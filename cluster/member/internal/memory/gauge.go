@@ -13,14 +13,14 @@ import (
 // Gauge measures this node's memory. It is safe for concurrent use.
 type Gauge struct {
 	process budget.Process                 // nil = no budget
-	sampler atomic.Pointer[ingest.Manager] // nil before Attach
+	sampler atomic.Pointer[stream.Manager] // nil before Attach
 }
 
 // NewGauge returns the Gauge of a process, which may be nil.
 func NewGauge(process budget.Process) *Gauge { return &Gauge{process: process} }
 
 // Attach sets the component that samples the memory periodically.
-func (g *Gauge) Attach(sampler *ingest.Manager) { g.sampler.Store(sampler) }
+func (g *Gauge) Attach(sampler *stream.Manager) { g.sampler.Store(sampler) }
 
 // Latest returns the latest periodic sample. sampled is false while the node is starting.
 func (g *Gauge) Latest() (u budget.Usage, sampled bool) {

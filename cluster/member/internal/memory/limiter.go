@@ -70,14 +70,14 @@ type cooldowns struct {
 // Limiter is both ends of these RPCs. It is safe for concurrent use.
 type Limiter struct {
 	peers     *peers.Directory
-	ingest    *ingest.Manager
+	ingest    *stream.Manager
 	index     indexer.Index
 	log       *slog.Logger
 	cooldowns cooldowns
 }
 
 // NewLimiter returns a Limiter that drops blocks when other owners request it.
-func NewLimiter(directory *peers.Directory, manager *ingest.Manager, index indexer.Index, log *slog.Logger) *Limiter {
+func NewLimiter(directory *peers.Directory, manager *stream.Manager, index indexer.Index, log *slog.Logger) *Limiter {
 	l := &Limiter{peers: directory, ingest: manager, index: index, log: log}
 	directory.Handle(methodShed, l.serveShed)
 	l.serveCaches(methodCacheSizes, methodLimitCaches, manager.CacheSizes, manager.LimitCaches)

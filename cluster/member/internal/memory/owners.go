@@ -39,7 +39,7 @@ func NewOwners(directory *peers.Directory, reporter *report.Reporter) *Owners {
 	return &Owners{peers: directory, reporter: reporter, wanted: make(chan struct{}, 1)}
 }
 
-// Usage implements ingest.Deps.OwnersUsage. Each call requests a poll.
+// Usage implements stream.Deps.OwnersUsage. Each call requests a poll.
 func (o *Owners) Usage() (_ []budget.Usage, known bool) {
 	select {
 	case o.wanted <- struct{}{}:

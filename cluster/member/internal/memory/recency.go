@@ -18,7 +18,7 @@ const (
 	methodOrderOfUse = "ingest.order_of_use" // see recency.Encode
 )
 
-// Succession implements ingest.Succession.
+// Succession implements stream.Succession.
 type Succession struct {
 	*recency.Orders
 	peers *peers.Directory
@@ -34,7 +34,7 @@ func NewSuccession(directory *peers.Directory, orders *recency.Orders) Successio
 	return Succession{Orders: orders, peers: directory}
 }
 
-// Send implements ingest.Succession.
+// Send implements stream.Succession.
 func (s Succession) Send(successor string, order recency.Order) {
 	if s.peers.View().Supports(state.Protocol12) {
 		s.peers.Notify(successor, methodOrderOfUse, recency.Encode(order))
@@ -44,12 +44,12 @@ func (s Succession) Send(successor string, order recency.Order) {
 // Uses tells ingest nodes which of their blocks the queries at this owner match.
 type Uses struct {
 	peers  *peers.Directory
-	ingest *ingest.Manager
+	ingest *stream.Manager
 	index  indexer.Index
 }
 
 // NewUses returns a Uses that accepts the samples of other owners.
-func NewUses(directory *peers.Directory, manager *ingest.Manager, index indexer.Index) *Uses {
+func NewUses(directory *peers.Directory, manager *stream.Manager, index indexer.Index) *Uses {
 	u := &Uses{peers: directory, ingest: manager, index: index}
 	directory.Handle(methodUse, u.serve)
 	return u

@@ -32,7 +32,7 @@ func (d *Directory) Call(ctx context.Context, name, method string, req []byte) (
 }
 
 // Caller returns a function for RPCs to one node.
-func (d *Directory) Caller(name string) copywire.Caller {
+func (d *Directory) Caller(name string) wire.Caller {
 	return func(ctx context.Context, method string, req []byte) ([]byte, error) {
 		return d.Call(ctx, name, method, req)
 	}

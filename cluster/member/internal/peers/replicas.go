@@ -13,7 +13,7 @@ const MaxDump = 512 << 20
 
 // RequestResync notifies a slot's ingest node that the replica on this node has gone out of sync.
 func (d *Directory) RequestResync(ctx context.Context, ingestNode string, h indexer.Header) error {
-	_, err := d.Call(ctx, ingestNode, copywire.MethodRefill, copywire.AppendRefill(nil, h))
+	_, err := d.Call(ctx, ingestNode, wire.MethodRefill, wire.AppendRefill(nil, h))
 	return err
 }
 
@@ -22,11 +22,11 @@ func (d *Directory) Peek(
 	ctx context.Context, peer string, g indexer.GroupID, s indexer.Slot, incarnation uint64,
 	partitions []indexer.PartitionID, visit func(indexer.PartitionID, indexer.Stretch) error,
 ) error {
-	req := copywire.PeekRequest{
-		SlotLife:   copywire.SlotLife{Group: g, Slot: s, Life: incarnation},
+	req := wire.PeekRequest{
+		SlotLife:   wire.SlotLife{Group: g, Slot: s, Life: incarnation},
 		Partitions: partitions,
 	}
-	replicas, err := copywire.Peek(ctx, d.Caller(peer), req, MaxDump)
+	replicas, err := wire.Peek(ctx, d.Caller(peer), req, MaxDump)
 	if err != nil {
 		return err
 	}

@@ -42,4 +42,4 @@ func (m *Monitor) Intake() control.Intake {
 	return in
 }
 
-func replaySilent(r ingest.RankStatus) bool { return r.ReplaySilent != "" }
+func replaySilent(r stream.RankStatus) bool { return r.ReplaySilent != "" }

@@ -74,7 +74,7 @@ func announceEach(t *testing.T, m *Monitor, samples ...notice) {
 	}
 }
 
-var behind = notice{Backlogs: []cluster.Backlog{{Node: "old", Streams: 1}}}
+var behind = notice{Backlogs: []local.Backlog{{Node: "old", Streams: 1}}}
 
 // An overloaded node misses its probes, and only the members that have its notice vouch for it.
 func TestStartLearnsFromEveryPeerThatSends(t *testing.T) {

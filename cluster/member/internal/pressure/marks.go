@@ -15,7 +15,7 @@ import (
 )
 
 // AppendBacklogs appends the current backlogs of this node and of the other members, as far as they can affect a score.
-func (m *Monitor) AppendBacklogs(dst []cluster.Backlog) []cluster.Backlog {
+func (m *Monitor) AppendBacklogs(dst []local.Backlog) []local.Backlog {
 	now := time.Now()
 	first := len(dst)
 	dst = m.appendOwnBacklogs(dst, now)
@@ -31,7 +31,7 @@ func (m *Monitor) AppendBacklogs(dst []cluster.Backlog) []cluster.Backlog {
 		return dst
 	}
 	r := m.roles()
-	kept := slices.DeleteFunc(dst[first:], func(b cluster.Backlog) bool { return !r.affectsScores(b) })
+	kept := slices.DeleteFunc(dst[first:], func(b local.Backlog) bool { return !r.affectsScores(b) })
 	return dst[:first+len(kept)]
 }
 
@@ -43,7 +43,7 @@ func (m *Monitor) Struggles(name string) bool {
 }
 
 // AppendCleared appends the uncommitted doubts of this node and of the other members.
-func (m *Monitor) AppendCleared(dst []ingest.Cleared) []ingest.Cleared {
+func (m *Monitor) AppendCleared(dst []stream.Cleared) []stream.Cleared {
 	dst = m.node().Ingest().AppendCleared(dst)
 	for x := range m.notices.valid {
 		dst = append(dst, x.Cleared...)
@@ -73,7 +73,7 @@ func (m *Monitor) sampleDoubts() {
 	}
 }
 
-func (m *Monitor) appendOwnBacklogs(dst []cluster.Backlog, now time.Time) []cluster.Backlog {
+func (m *Monitor) appendOwnBacklogs(dst []local.Backlog, now time.Time) []local.Backlog {
 	// A stalled node's replicas are out of service. Its streams stay announced: the replicas that they feed are read
 	// again as soon as the stall ends, sooner than a new notice could arrive.
 	if m.deps.Watchdog.Stalled() == "" {
@@ -82,23 +82,23 @@ func (m *Monitor) appendOwnBacklogs(dst []cluster.Backlog, now time.Time) []clus
 	return m.node().AppendBacklogs(dst, now)
 }
 
-func (m *Monitor) appendReplicaBacklogs(dst []cluster.Backlog) []cluster.Backlog {
+func (m *Monitor) appendReplicaBacklogs(dst []local.Backlog) []local.Backlog {
 	self := m.deps.Peers.Self()
 	if lag := m.deps.Hub.Lag(); lag >= transport.LateAfter {
-		dst = append(dst, cluster.Backlog{Node: self, Replicas: true, Age: lag, Cause: m.causeOfLateFrames(lag)})
+		dst = append(dst, local.Backlog{Node: self, Replicas: true, Age: lag, Cause: m.causeOfLateFrames(lag)})
 	}
 	if lag := time.Duration(m.transitLag.Load()); lag >= admission.MarkFrom {
-		dst = append(dst, cluster.Backlog{Node: self, Replicas: true, Age: lag, Cause: m.causeOfLateFrames(lag)})
+		dst = append(dst, local.Backlog{Node: self, Replicas: true, Age: lag, Cause: m.causeOfLateFrames(lag)})
 	}
 	return dst
 }
 
 // causeOfLateFrames blames the network unless the frames spent most of their lag in this process, or it reads late.
-func (m *Monitor) causeOfLateFrames(lag time.Duration) ingest.Cause {
+func (m *Monitor) causeOfLateFrames(lag time.Duration) stream.Cause {
 	if 2*m.deps.Hub.OwnLag() > lag {
-		return ingest.CPU
+		return stream.CPU
 	}
-	return cmp.Or(ingest.Cause(m.own.Pressure().Cause), ingest.Network)
+	return cmp.Or(stream.Cause(m.own.Pressure().Cause), stream.Network)
 }
 
 // roles is what the members do in one view, by name. It is immutable.
@@ -155,7 +155,7 @@ func rolesIn(v *state.View) *roles {
 
 // affectsScores reports whether any response can depend on a backlog. A slow node learns late that its streams and
 // replicas have moved.
-func (r *roles) affectsScores(b cluster.Backlog) bool {
+func (r *roles) affectsScores(b local.Backlog) bool {
 	if b.Replicas {
 		return r.owns[b.Node]
 	}
@@ -163,12 +163,12 @@ func (r *roles) affectsScores(b cluster.Backlog) bool {
 }
 
 // Delays reports whether a backlog of streams can include the events of one of the workers.
-func (m *Monitor) Delays(b cluster.Backlog, instances []string) bool {
+func (m *Monitor) Delays(b local.Backlog, instances []string) bool {
 	r := m.roles()
 	return slices.ContainsFunc(instances, func(id string) bool { return r.delays(b, id) })
 }
 
-func (r *roles) delays(b cluster.Backlog, instance string) bool {
+func (r *roles) delays(b local.Backlog, instance string) bool {
 	if !b.Workers.MayHold(instance) {
 		return false
 	}

@@ -27,14 +27,14 @@ func TestBacklogMarksOnlyWhatItCanAffect(t *testing.T) {
 		}}})
 	}
 	r := rolesIn(s.View())
-	for b, want := range map[cluster.Backlog]bool{
+	for b, want := range map[local.Backlog]bool{
 		{Node: "a", Replicas: true}: true, {Node: "b", Replicas: true}: false, {Node: "b"}: true, {Node: "idle"}: false,
 	} {
 		if r.affectsScores(b) != want {
 			t.Errorf("%+v affects scores: %t", b, !want)
 		}
 	}
-	named, anyStream := cluster.Backlog{Node: "a", Workers: admission.NewWorkerSet([]string{"late"})}, cluster.Backlog{Node: "a"}
+	named, anyStream := local.Backlog{Node: "a", Workers: admission.NewWorkerSet([]string{"late"})}, local.Backlog{Node: "a"}
 	for worker, want := range map[string][2]bool{"late": {true, true}, "current": {false, true}, "elsewhere": {}, "unknown": {}} {
 		if got := [2]bool{r.delays(named, worker), r.delays(anyStream, worker)}; got != want {
 			t.Errorf("%s is delayed by a backlog with and without names: %v", worker, got)

@@ -56,7 +56,7 @@ type Monitor struct {
 
 // streams holds the components that exist only once this process is a member.
 type streams struct {
-	node  *cluster.Node
+	node  *local.Node
 	reach *reach.Monitor
 }
 
@@ -66,12 +66,12 @@ func NewMonitor(s *State, deps Deps) *Monitor {
 }
 
 // Attach adds the node's streams, and begins to accept notices. It must precede Run and the Append methods.
-func (m *Monitor) Attach(node *cluster.Node, engines *reach.Monitor) {
+func (m *Monitor) Attach(node *local.Node, engines *reach.Monitor) {
 	m.streams.Store(&streams{node: node, reach: engines})
 	m.deps.Peers.Handle(methodBehind, m.serveNotice)
 }
 
-func (m *Monitor) node() *cluster.Node { return m.streams.Load().node }
+func (m *Monitor) node() *local.Node { return m.streams.Load().node }
 
 // Slow reports whether pressure explains why a member misses probes and RPCs, although it still sends.
 func (m *Monitor) Slow(name string) bool { return m.stillSends(name) && m.ExplainsSilence(name) }

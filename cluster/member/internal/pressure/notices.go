@@ -30,12 +30,12 @@ const (
 
 // notice is the request of methodBehind. It replaces the sender's previous one.
 type notice struct {
-	Boot       uint64            `msgpack:"Boot"`   // the sender's boot ID
-	Number     uint64            `msgpack:"Number"` // orders the notices of that process
-	Backlogs   []cluster.Backlog `msgpack:"Backlogs"`
-	Cleared    []ingest.Cleared  `msgpack:"Cleared"`
-	Overloaded bool              `msgpack:"Overloaded"` // see State.UnderPressure
-	Adopting   bool              `msgpack:"Adopting"`   // see State.Adopting
+	Boot       uint64           `msgpack:"Boot"`   // the sender's boot ID
+	Number     uint64           `msgpack:"Number"` // orders the notices of that process
+	Backlogs   []local.Backlog  `msgpack:"Backlogs"`
+	Cleared    []stream.Cleared `msgpack:"Cleared"`
+	Overloaded bool             `msgpack:"Overloaded"` // see State.UnderPressure
+	Adopting   bool             `msgpack:"Adopting"`   // see State.Adopting
 
 	// The receiver sets these. They are not encoded.
 	peer      string
@@ -54,7 +54,7 @@ func (x *notice) empty() bool {
 
 // sameMarks reports whether two notices mark the same responses.
 func (x *notice) sameMarks(other *notice) bool {
-	return reflect.DeepEqual(x.Cleared, other.Cleared) && slices.EqualFunc(x.Backlogs, other.Backlogs, func(a, b cluster.Backlog) bool {
+	return reflect.DeepEqual(x.Cleared, other.Cleared) && slices.EqualFunc(x.Backlogs, other.Backlogs, func(a, b local.Backlog) bool {
 		sameKind := a.Replicas == b.Replicas && (a.Streams == 0) == (b.Streams == 0)
 		return sameKind && a.Group == b.Group && a.Workers == b.Workers
 	})

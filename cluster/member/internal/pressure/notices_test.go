@@ -28,7 +28,7 @@ func TestBacklogLapsesOnlyIfARenewalCouldHaveArrived(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var n notices
-			n.add("a", notice{Number: 1, Backlogs: []cluster.Backlog{{Node: "a"}}, received: time.Now()})
+			n.add("a", notice{Number: 1, Backlogs: []local.Backlog{{Node: "a"}}, received: time.Now()})
 			for _, transits := range c.phases {
 				for range noticeTTL/noticeEvery + 1 {
 					time.Sleep(noticeEvery)
@@ -62,7 +62,7 @@ func TestCauseEndsWithItsNotice(t *testing.T) {
 	} {
 		var n notices
 		now := time.Now()
-		n.add("a", notice{Number: 1, Backlogs: []cluster.Backlog{{Node: "a", Cause: "cpu"}}, received: now})
+		n.add("a", notice{Number: 1, Backlogs: []local.Backlog{{Node: "a", Cause: "cpu"}}, received: now})
 		if n.forget(c.transits, now.Add(noticeTTL)); n.cause("a") != "cpu" {
 			t.Errorf("%s: a valid notice is forgotten", name)
 		}

@@ -44,7 +44,7 @@ type Report struct {
 type Deps struct {
 	Peers  *peers.Directory
 	Index  indexer.CompleteIndex
-	Fanout *fanout.Fanout
+	Fanout *send.Fanout
 	// Memory returns the latest sample of this node's memory, and whether there is one.
 	Memory func() (_ budget.Usage, sampled bool)
 	// Load describes the machine's CPU and network, or returns nil. The program that runs the member encodes it.

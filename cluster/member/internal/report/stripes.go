@@ -91,7 +91,7 @@ type writeRates struct {
 }
 
 // sample folds the writes since the last call into the average. It returns stripes that have only their Rate.
-func (w *writeRates) sample(writer *fanout.Fanout) map[StripeKey]Stripe {
+func (w *writeRates) sample(writer *send.Fanout) map[StripeKey]Stripe {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if elapsed := time.Since(w.sampledAt); elapsed > 0 {

@@ -38,7 +38,7 @@ func (s *Store) OnFault(h indexer.Header, err error) {
 	s.mu.Lock()
 	loading := s.mu.refused != nil
 	if loading {
-		slot := copywire.SlotLife{Group: h.Group, Slot: h.Slot, Life: h.Life}
+		slot := wire.SlotLife{Group: h.Group, Slot: h.Slot, Life: h.Life}
 		s.mu.refused[replica{slot, h.Partition}] = true
 	}
 	s.mu.Unlock()
@@ -56,7 +56,7 @@ func (s *Store) Restore(ctx context.Context) error {
 	s.omitUnusable(v, incarnations)
 
 	stripes := v.SlotStripes()
-	wanted := func(slot copywire.SlotLife) (bool, func(indexer.PartitionID) bool) {
+	wanted := func(slot wire.SlotLife) (bool, func(indexer.PartitionID) bool) {
 		stripe := stripes.Of(uint32(slot.Group), uint32(slot.Slot))
 		return incarnations[slot], func(p indexer.PartitionID) bool { return s.owns(v, p, stripe) }
 	}
@@ -102,7 +102,7 @@ func (s *Store) giveToOwner(k snapshot.Kept) bool {
 }
 
 // omitUnusable deletes the incarnations whose loaded replicas do not fit the cluster or the memory budget.
-func (s *Store) omitUnusable(v *state.View, incarnations map[copywire.SlotLife]bool) {
+func (s *Store) omitUnusable(v *state.View, incarnations map[wire.SlotLife]bool) {
 	if partitions := s.loaded.Header.Partitions; partitions != v.Cluster.Partitions && len(s.loaded.Slots) > 0 {
 		s.deps.Log.Error("ignoring the index snapshot", "partitions", partitions, "of_cluster", v.Cluster.Partitions)
 		clear(incarnations)
@@ -120,7 +120,7 @@ func (s *Store) omitUnusable(v *state.View, incarnations map[copywire.SlotLife]b
 
 // excessSlots returns the loaded slots that the budget cannot hold. Those start over, all at once, so if there are
 // any, more are given up to leave memory for their replays.
-func (s *Store) excessSlots(slots []snapshot.Kept, owners int) []copywire.SlotLife {
+func (s *Store) excessSlots(slots []snapshot.Kept, owners int) []wire.SlotLife {
 	if len(withoutTranslators(slots, owners, 0, s.deps.Memory.FreeForSnapshot())) == 0 {
 		return nil
 	}
@@ -130,7 +130,7 @@ func (s *Store) excessSlots(slots []snapshot.Kept, owners int) []copywire.SlotLi
 // withoutTranslators returns the loaded slots to give up, so that the translators of the others fit into free bytes.
 // No block can be dropped until its translator is built. The slots take indexBytes, and each has the given number of owners, of
 // which about one ingests it. The last slots go first, so that all nodes tend to give up the same.
-func withoutTranslators(slots []snapshot.Kept, owners int, indexBytes uint64, free int64) (out []copywire.SlotLife) {
+func withoutTranslators(slots []snapshot.Kept, owners int, indexBytes uint64, free int64) (out []wire.SlotLife) {
 	translated := buffers.Translated / float64(owners)
 	blocks := 0.0
 	for _, k := range slots {

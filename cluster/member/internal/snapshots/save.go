@@ -149,9 +149,9 @@ func (s *Store) emitSlots(ctx context.Context, v *state.View, counted *snapshot.
 		s.advanced.Store(true)
 		saved, err := s.dump(ctx, buffer[:0], slot, stripes.Of(uint32(slot.Group), uint32(slot.Slot)))
 		switch {
-		case errors.Is(err, owner.ErrLife):
+		case errors.Is(err, receive.ErrLife):
 			continue
-		case errors.Is(err, owner.ErrLarge):
+		case errors.Is(err, receive.ErrLarge):
 			s.deps.Log.Warn("a slot is too large for a snapshot, or for the free memory", "slot", slot, "error", err)
 			counted.Skipped++
 			continue
@@ -174,11 +174,11 @@ func (s *Store) emitSlots(ctx context.Context, v *state.View, counted *snapshot.
 }
 
 // dump appends a slot's replicas, if they fit into the free memory.
-func (s *Store) dump(ctx context.Context, dst []byte, slot copywire.SlotLife, stripe shard.StripeSet) (owner.Saved, error) {
+func (s *Store) dump(ctx context.Context, dst []byte, slot wire.SlotLife, stripe shard.StripeSet) (receive.Saved, error) {
 	s.reading <- struct{}{}
 	defer func() { <-s.reading }()
 	if err := ctx.Err(); err != nil { // the index may be closed by now
-		return owner.Saved{}, err
+		return receive.Saved{}, err
 	}
 	affordable := s.deps.Memory.FreeForSnapshot() / buffers.Encoding * buffers.Dumped
 	limit := min(max(affordable, buffers.Piece), snapshot.MaxSlotBytes)

@@ -43,7 +43,7 @@ func TestShutdownDoesNotWaitForAHangingDisk(t *testing.T) {
 	const every = time.Minute
 	for name, uptime := range map[string]time.Duration{"final snapshot": every / 2, "periodic snapshot": 2 * every} {
 		synctest.Test(t, func(t *testing.T) {
-			replicas, err := owner.New(owner.Config{
+			replicas, err := receive.New(receive.Config{
 				Name:   "a",
 				Index:  new(reference.Index),
 				Links:  new(link.Hub),

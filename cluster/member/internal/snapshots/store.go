@@ -26,7 +26,7 @@ type Deps struct {
 	Identity snapshot.Header // has the cluster's and this node's ID
 	Peers    *peers.Directory
 	Index    indexer.Index
-	Owner    *owner.Owner
+	Owner    *receive.Owner
 	Memory   *memory.Gauge
 	Orders   *recency.Orders
 	// DiskFull reports that the remaining disk space is reserved for Raft.
@@ -55,7 +55,7 @@ type Store struct {
 }
 
 type replica struct {
-	slot      copywire.SlotLife
+	slot      wire.SlotLife
 	partition indexer.PartitionID
 }
 
@@ -79,12 +79,12 @@ func (s *Store) owns(v *state.View, p indexer.PartitionID, stripe shard.StripeSe
 }
 
 // incarnationsOf returns the set of current slot incarnations in a view.
-func incarnationsOf(v *state.View) map[copywire.SlotLife]bool {
-	out := map[copywire.SlotLife]bool{}
+func incarnationsOf(v *state.View) map[wire.SlotLife]bool {
+	out := map[wire.SlotLife]bool{}
 	for _, source := range v.Catalog.Sources() {
 		group := indexer.GroupID(source.Group.ID)
 		for _, r := range source.Ranks {
-			out[copywire.SlotLife{Group: group, Slot: indexer.Slot(r.Slot), Life: r.Life}] = true
+			out[wire.SlotLife{Group: group, Slot: indexer.Slot(r.Slot), Life: r.Life}] = true
 		}
 	}
 	return out

@@ -26,7 +26,7 @@ const (
 // memory_limit survive a failover. Like the backlog notices, it bypasses Raft.
 type LossSharer struct {
 	Peers  *peers.Directory
-	Ingest *ingest.Manager
+	Ingest *stream.Manager
 }
 
 func (s LossSharer) serve(_ context.Context, peer string, req []byte) ([]byte, error) {

@@ -23,7 +23,7 @@ const sweepEvery = 5 * time.Second
 // does that after a move, but its successor does not know about the former owners.
 type Sweeper struct {
 	Peers *peers.Directory
-	Owner *owner.Owner
+	Owner *receive.Owner
 	Raft  *raftlog.Log
 	// Sync returns once Raft has applied all that was committed at the call.
 	Sync func(context.Context) error
@@ -50,14 +50,14 @@ func (s Sweeper) Run(ctx context.Context) error {
 }
 
 // confirmedPlacement returns the placement under a shard map that is no older than the call.
-func (s Sweeper) confirmedPlacement(ctx context.Context) (owner.Placement, error) {
+func (s Sweeper) confirmedPlacement(ctx context.Context) (receive.Placement, error) {
 	ctx, cancel := context.WithTimeout(ctx, sweepEvery)
 	defer cancel()
 	err := s.Sync(ctx)
 	return newPlacement(s.Raft.View(), s.Peers.Self()), err
 }
 
-// viewPlacement implements owner.Placement for one node. It belongs to one goroutine.
+// viewPlacement implements receive.Placement for one node. It belongs to one goroutine.
 type viewPlacement struct {
 	view *state.View
 	node string

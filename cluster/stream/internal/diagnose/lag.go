@@ -21,7 +21,7 @@ type LagMeter struct {
 	pending []lagSample                       // oldest first; used only by the loop goroutine
 	counts  [len(lagBounds) + 1]atomic.Uint64 // samples per bucket
 	sum     atomic.Int64                      // nanoseconds
-	Skewed  atomic.Uint64                     // see ingest.LagHistogram
+	Skewed  atomic.Uint64                     // see stream.LagHistogram
 }
 
 type lagSample struct {

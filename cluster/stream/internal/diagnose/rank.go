@@ -8,7 +8,7 @@ import (
 	"fmt"
 	"time"
 
-	interpret "github.com/kvcluster/kvcluster/indexer/ingest"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/indexer/ingest/write"
 	"github.com/kvcluster/kvcluster/indexer/losses"
 	"github.com/kvcluster/kvcluster/indexer/translate"
@@ -38,11 +38,11 @@ func (m Message) Shown(now time.Time, stuck bool) string {
 
 // Rank is what a slot records for its status.
 type Rank struct {
-	LastBatch, LastEvent time.Time // see ingest.RankStatus, as for Lag
+	LastBatch, LastEvent time.Time // see stream.RankStatus, as for Lag
 	Lag                  time.Duration
 	// An in-order batch uses none of the fields from here on.
 	*write.Slot
-	Events    *interpret.Slot
+	Events    *ingest.Slot
 	Error     Message // of the incarnation
 	Failover  Failover
 	UnknownAt time.Time // when a Dynamo event of an unknown kind or tier was last skipped
@@ -65,7 +65,7 @@ type Facts struct {
 	ReplayEndpoint         string
 }
 
-// Diagnosis has the derived fields of ingest.RankStatus.
+// Diagnosis has the derived fields of stream.RankStatus.
 type Diagnosis struct {
 	LastError, ReplaySilent, Oversized, Unhealed string
 	UnknownEvents, Gapped, Unusable              string

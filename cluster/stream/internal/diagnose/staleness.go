@@ -20,7 +20,7 @@ type Connection struct {
 	Paused, Connected, CanReplay bool
 	Proved                       bool          // see sequence.Stream.Proved
 	Overloaded                   bool          // this node may be the cause of a missing connection
-	DeadAfter                    time.Duration // see ingest.Config
+	DeadAfter                    time.Duration // see stream.Config
 }
 
 // staleness records how long a rank has not been current.

@@ -11,18 +11,18 @@ import (
 )
 
 // dropCauses has the diagnosis for a tier whose stores are mostly dropped.
-var dropCauses = map[interpret.DropCause]string{
-	interpret.Malformed:      skipCauses[engine.SkipMalformed],
-	interpret.TokenCount:     skipCauses[engine.SkipTokenCount],
-	interpret.UnknownMedium:  "they name an unknown storage medium; upgrade kvcluster, or turn off that tier's events",
-	interpret.UnknownBackend: "they belong to an unknown storage backend; upgrade kvcluster, or turn off that backend's events",
-	interpret.WrongSize:      "their block size does not fit the registered one; register the engine's, and make chunks a multiple of it",
-	interpret.Contradiction:  "their hashes contradict earlier events; check that only one engine publishes at this endpoint, and restart it",
-	interpret.UnknownNamespace: "the connector omits the cache salt or LoRA name of their prompts; " +
+var dropCauses = map[ingest.DropCause]string{
+	ingest.Malformed:      skipCauses[event.SkipMalformed],
+	ingest.TokenCount:     skipCauses[event.SkipTokenCount],
+	ingest.UnknownMedium:  "they name an unknown storage medium; upgrade kvcluster, or turn off that tier's events",
+	ingest.UnknownBackend: "they belong to an unknown storage backend; upgrade kvcluster, or turn off that backend's events",
+	ingest.WrongSize:      "their block size does not fit the registered one; register the engine's, and make chunks a multiple of it",
+	ingest.Contradiction:  "their hashes contradict earlier events; check that only one engine publishes at this endpoint, and restart it",
+	ingest.UnknownNamespace: "the connector omits the cache salt or LoRA name of their prompts; " +
 		"such prompts are scored on the device only",
-	interpret.UnknownParent: "they continue prompts whose beginning was not indexed; " +
+	ingest.UnknownParent: "they continue prompts whose beginning was not indexed; " +
 		"if its announcement was missed, restart the engine and the cache that holds them",
-	interpret.UnknownHashes: "they have no tokens, and the device does not hold their hashes; make the connector publish tokens",
+	ingest.UnknownHashes: "they have no tokens, and the device does not hold their hashes; make the connector publish tokens",
 }
 
 var tierNames = [indexer.NumTiers]string{
@@ -39,7 +39,7 @@ func (r *Rank) addUnusable(d *Diagnosis, f *Facts, now time.Time) {
 		if cause := r.whyNothingStored(f); cause != "" {
 			text := "no score: " + cause
 			d.Warnings = append(d.Warnings, text)
-			if r.unusableEvents(f) >= interpret.MinDropped {
+			if r.unusableEvents(f) >= ingest.MinDropped {
 				d.Unusable = text
 			}
 			return
@@ -51,8 +51,8 @@ func (r *Rank) addUnusable(d *Diagnosis, f *Facts, now time.Time) {
 			continue
 		}
 		cause := dropCauses[drops.Cause]
-		switch orphaned := drops.Cause == interpret.UnknownParent; {
-		case empty && drops.Cause == interpret.WrongSize: // reported as a wrong registration
+		switch orphaned := drops.Cause == ingest.UnknownParent; {
+		case empty && drops.Cause == ingest.WrongSize: // reported as a wrong registration
 			continue
 		case orphaned && now.Sub(r.ShedAt) < ReportedFor: // reported as a memory limit
 			continue
@@ -69,11 +69,11 @@ func (r *Rank) addUnusable(d *Diagnosis, f *Facts, now time.Time) {
 // belong to other models.
 func (r *Rank) unusableEvents(f *Facts) uint64 {
 	skipped := &r.N.Skipped
-	n := skipped[engine.SkipMalformed] + skipped[engine.SkipUnknownTag] + skipped[engine.SkipTokenCount]
-	n += skipped[engine.SkipMedium] + skipped[engine.SkipNotLocal] + skipped[engine.SkipForeign]
+	n := skipped[event.SkipMalformed] + skipped[event.SkipUnknownTag] + skipped[event.SkipTokenCount]
+	n += skipped[event.SkipMedium] + skipped[event.SkipNotLocal] + skipped[event.SkipForeign]
 	n += f.Counters.Malformed + f.Counters.Undecodable + f.Counters.NoRank
 	if !f.Mooncake {
-		stores := &r.N.Events[engine.Stored]
+		stores := &r.N.Events[event.Stored]
 		n += stores[write.Applied] + stores[write.OtherGroup]
 	}
 	return n

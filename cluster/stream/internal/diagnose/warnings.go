@@ -78,20 +78,20 @@ func (r *Rank) connectionLost(now time.Time) string {
 }
 
 // skipCauses has the diagnosis for a slot that has stored nothing, by its most frequent skip reason.
-var skipCauses = map[engine.SkipReason]string{
-	engine.SkipMalformed:  "its events are malformed; check that the endpoint publishes KV events of a supported engine version",
-	engine.SkipUnknownTag: "its event types are unknown; check that the endpoint publishes KV events of a supported engine version",
-	engine.SkipTokenCount: "the token count of its stores is not the number of hashes times the block size; upgrade the engine or its connector",
-	engine.SkipMedium:     "its events name an unknown storage medium; register the engine's own publisher",
-	engine.SkipNotLocal:   "its events describe blocks of other workers; register each engine's own publisher",
-	engine.SkipForeign:    "its events belong to an unknown storage backend; register the engine's own publisher",
+var skipCauses = map[event.SkipReason]string{
+	event.SkipMalformed:  "its events are malformed; check that the endpoint publishes KV events of a supported engine version",
+	event.SkipUnknownTag: "its event types are unknown; check that the endpoint publishes KV events of a supported engine version",
+	event.SkipTokenCount: "the token count of its stores is not the number of hashes times the block size; upgrade the engine or its connector",
+	event.SkipMedium:     "its events name an unknown storage medium; register the engine's own publisher",
+	event.SkipNotLocal:   "its events describe blocks of other workers; register each engine's own publisher",
+	event.SkipForeign:    "its events belong to an unknown storage backend; register the engine's own publisher",
 }
 
 // whyNothingStored explains why the slot has no blocks. It returns "" if nothing is wrong, or if another
 // warning already reports the cause.
 func (r *Rank) whyNothingStored(f *Facts) string {
 	source := f.Counters
-	stores := &r.N.Events[engine.Stored]
+	stores := &r.N.Events[event.Stored]
 	switch most := slices.Max(r.N.Skipped[:]); {
 	case stores[write.WrongBlockSize] > 0:
 		return ""
@@ -100,7 +100,7 @@ func (r *Rank) whyNothingStored(f *Facts) string {
 	case stores[write.Applied] > 0 && r.N.Unknown > 0 && !r.Events.Heal.Active():
 		return `its stores have hashes and no tokens; register a Mooncake master with type "Mooncake", and otherwise the engine's own publisher`
 	case most > 0:
-		return skipCauses[engine.SkipReason(slices.Index(r.N.Skipped[:], most))]
+		return skipCauses[event.SkipReason(slices.Index(r.N.Skipped[:], most))]
 	case r.N.Batches > 0:
 		return ""
 	case source.Malformed+source.Undecodable > 0:

@@ -42,7 +42,7 @@ type Shared struct {
 	decoded []dynamo.Event // of the latest message, without those that Decode has passed
 	other   dynamo.Decoder // for buffered and recovered batches
 	events  []dynamo.Event // backs decoded
-	batch   engine.Batch   // the result of Decode
+	batch   event.Batch    // the result of Decode
 }
 
 // Rest releases the memory of large batches.
@@ -127,7 +127,7 @@ func (k *kind) stamp(published float64) float64 {
 }
 
 // Decode implements wire.Kind.
-func (k *kind) Decode(b wire.Batch) (_ *engine.Batch, err error) {
+func (k *kind) Decode(b wire.Batch) (_ *event.Batch, err error) {
 	if len(k.decoded) > 0 && len(b.Payload) > 0 && &k.decoded[0].Payload[0] == &b.Payload[0] {
 		k.batch = k.decoded[0].Batch
 		k.decoded = k.decoded[1:]

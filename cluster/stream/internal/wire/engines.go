@@ -14,17 +14,17 @@ import (
 type Engines struct {
 	Loop    transport.Loop
 	Decoder interface {
-		Decode(payload []byte) (*engine.Batch, error)
+		Decode(payload []byte) (*event.Batch, error)
 	}
 }
 
 func engineBatch(seq uint64, payload []byte) Batch {
-	return Batch{Seq: seq, Digest: xxh3.Hash(payload), Time: engine.PeekTime(payload), Payload: payload}
+	return Batch{Seq: seq, Digest: xxh3.Hash(payload), Time: event.PeekTime(payload), Payload: payload}
 }
 
 // Split implements Kind.
 func (*Engines) Split(dst []Batch, frames [][]byte) ([]byte, []Batch, error) {
-	topic, seq, payload, err := engine.ParseLive(frames)
+	topic, seq, payload, err := event.ParseLive(frames)
 	if err != nil {
 		return nil, dst, err
 	}
@@ -35,7 +35,7 @@ func (*Engines) Split(dst []Batch, frames [][]byte) ([]byte, []Batch, error) {
 func (*Engines) Dumps() bool { return false }
 
 // Decode implements Kind.
-func (k *Engines) Decode(b Batch) (*engine.Batch, error) { return k.Decoder.Decode(b.Payload) }
+func (k *Engines) Decode(b Batch) (*event.Batch, error) { return k.Decoder.Decode(b.Payload) }
 
 // OpenReplay implements Kind.
 func (k *Engines) OpenReplay(endpoint string, maxMessage int64, r Receiver) (transport.ReplaySocket, error) {
@@ -51,7 +51,7 @@ type replyParser struct {
 func (p replyParser) MaxMessage() int64 { return p.maxMessage }
 
 func (p replyParser) OnReply(frames [][]byte) {
-	switch topic, seq, payload, end, err := engine.ParseReplay(frames); {
+	switch topic, seq, payload, end, err := event.ParseReplay(frames); {
 	case err != nil:
 		p.Receiver.OnReply(Reply{Type: Malformed, Err: err})
 	case end:
@@ -62,7 +62,7 @@ func (p replyParser) OnReply(frames [][]byte) {
 }
 
 func (p replyParser) OnOversize(frames [][]byte, limit int64) {
-	if _, seq, _, _, err := engine.ParseReplay(append(slices.Clip(frames), []byte{0})); err == nil {
+	if _, seq, _, _, err := event.ParseReplay(append(slices.Clip(frames), []byte{0})); err == nil {
 		p.Receiver.OnReply(Reply{Type: TooLarge, Batch: Batch{Seq: seq}, Limit: limit})
 	}
 }

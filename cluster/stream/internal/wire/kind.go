@@ -13,7 +13,7 @@ type Kind interface {
 	// Split appends the batches of a live message to dst, in order. The results may alias frames.
 	Split(dst []Batch, frames [][]byte) (topic []byte, batches []Batch, err error)
 	// Decode returns the events of a batch. They are valid until the next call on the loop.
-	Decode(Batch) (*engine.Batch, error)
+	Decode(Batch) (*event.Batch, error)
 	// OpenReplay prepares one request for missed batches, and limits each reply to maxMessage bytes. It calls r
 	// on the loop, but neither from within a method of the kind or the socket, nor after Close.
 	OpenReplay(endpoint string, maxMessage int64, r Receiver) (transport.ReplaySocket, error)

@@ -15,7 +15,7 @@ type Node struct {
 	Stream func() Stream // of the explained rank
 }
 
-// Stream is what a rank's stream may have missed. See router.StreamStatus.
+// Stream is what a rank's stream may have missed. See server.StreamStatus.
 type Stream struct {
 	State     string
 	Stopped   bool // paused or failed

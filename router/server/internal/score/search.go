@@ -64,7 +64,7 @@ func (r *Result) Alike(a, b *Worker) bool {
 //
 // A slot may be reused while the query runs, and nodes apply the Raft log at different times. Slots are
 // therefore resolved in a view taken after the read, and only incarnations that began at or before the
-// read's pin are credited (see router.Searcher.Pin).
+// read's pin are credited (see server.Searcher.Pin).
 func (s *Searcher) Search(g *catalog.Group, q *request.Query, want indexer.Details, hints Hints) *Result {
 	s.longest = max(s.longest, q.Blocks(g.BlockSize))
 	before := s.node.View()

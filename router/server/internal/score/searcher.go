@@ -15,14 +15,14 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// Node is the part of router.CompleteCluster that a search uses.
+// Node is the part of server.CompleteCluster that a search uses.
 type Node interface {
 	View() *catalog.View
 	Layout() shard.Layout
 	Bigram(group uint32) bool
 }
 
-// Reader is the part of router.SetSearcher that searches and explanations use.
+// Reader is the part of server.SetSearcher that searches and explanations use.
 type Reader interface {
 	Begin(ctx context.Context)
 	ScoreSets(reads []indexer.Read, out []indexer.Sets)
@@ -37,7 +37,7 @@ type Reader interface {
 	Explain(q indexer.Query, slot indexer.Slot, dst []indexer.BlockState) []indexer.BlockState
 }
 
-// Marks describe what a response may lack. The type converts to and from router.Completeness, which documents it.
+// Marks describe what a response may lack. The type converts to and from server.Completeness, which documents it.
 type Marks struct {
 	Partial    bool
 	Missing    []string
