@@ -18,7 +18,7 @@ type Captured interface {
 	// Blocks estimates the number of names in all replicas.
 	Blocks() int
 	// Take returns what Dump would have visited in the i-th partition. Call it at most once for each.
-	Take(ctx context.Context, i int) ([]Stretch, error)
+	Take(ctx context.Context, i int) ([]Extent, error)
 	// Close releases the replicas that were not taken.
 	Close()
 }
@@ -28,9 +28,9 @@ func Capture(ctx context.Context, x Index, g GroupID, s Slot, partitions []Parti
 	if c, ok := x.(Capturer); ok {
 		return c.Capture(ctx, g, s, partitions)
 	}
-	d := &dumped{replicas: make([][]Stretch, len(partitions))}
+	d := &dumped{replicas: make([][]Extent, len(partitions))}
 	for i, p := range partitions {
-		err := x.Dump(ctx, g, p, s, func(st Stretch) error {
+		err := x.Dump(ctx, g, p, s, func(st Extent) error {
 			st.Locals, st.Engines = slices.Clone(st.Locals), slices.Clone(st.Engines)
 			d.replicas[i], d.blocks = append(d.replicas[i], st), d.blocks+len(st.Locals)
 			return nil
@@ -43,10 +43,10 @@ func Capture(ctx context.Context, x Index, g GroupID, s Slot, partitions []Parti
 }
 
 type dumped struct {
-	replicas [][]Stretch
+	replicas [][]Extent
 	blocks   int
 }
 
-func (d *dumped) Blocks() int                                      { return d.blocks }
-func (d *dumped) Take(_ context.Context, i int) ([]Stretch, error) { return d.replicas[i], nil }
-func (d *dumped) Close()                                           { d.replicas = nil }
+func (d *dumped) Blocks() int                                     { return d.blocks }
+func (d *dumped) Take(_ context.Context, i int) ([]Extent, error) { return d.replicas[i], nil }
+func (d *dumped) Close()                                          { d.replicas = nil }

@@ -16,8 +16,8 @@ type CompleteIndex interface {
 // CompleteWriter has every method that a node calls on a writer of its index.
 type CompleteWriter interface {
 	Writer
-	// Gather lets frames wait until flush or Flush is called. The caller must do so soon after every Write.
-	Gather() (flush func())
+	// Coalesce lets frames wait until flush or Flush is called. The caller must do so soon after every Write.
+	Coalesce() (flush func())
 	// AppendMark appends a mark that represents all frames written so far. Lanes progress independently, so a
 	// count of applied frames does not show which frames they are.
 	AppendMark(dst []uint64) []uint64

@@ -13,8 +13,8 @@ import (
 //	word 0   words (32) | operations (32)         low half first
 //	word 1   group (32) | partition (32)
 //	word 2   slot (32) | format version (32)
-//	word 3   incarnation (Life)
-//	word 4   assignment epoch (Tenure)
+//	word 3   incarnation
+//	word 4   assignment epoch
 //	word 5   sequence
 //	then the operations, each one head word and its body:
 //
@@ -101,12 +101,12 @@ func (o *Op) Range(i int) Range { return Range(o.ranges[i]) }
 
 // Header identifies a frame's replica and the frame's position in the slot's stream.
 type Header struct {
-	Group     GroupID
-	Partition PartitionID
-	Slot      Slot
-	Life      uint64 // the slot's incarnation: one run of a rank, ended by a restart or unrecovered loss
-	Tenure    uint64 // the assignment epoch: the Raft index that assigned the stream; a fencing token
-	Sequence  uint64 // see Sequence
+	Group           GroupID
+	Partition       PartitionID
+	Slot            Slot
+	Incarnation     uint64 // the slot's incarnation: one run of a rank, ended by a restart or unrecovered loss
+	AssignmentEpoch uint64 // the assignment epoch: the Raft index that assigned the stream; a fencing token
+	Sequence        uint64 // see Sequence
 }
 
 // SinceBits is the number of low bits of a sequence that count the frames since the latest batch.
@@ -132,7 +132,7 @@ func LastBatch(sequence uint64) int64 { return int64(sequence>>SinceBits) - 1 }
 func (f Frame) Header() Header {
 	return Header{
 		Group: GroupID(f[1]), Partition: PartitionID(f[1] >> 32), Slot: Slot(f[2]),
-		Life: f[3], Tenure: f[4], Sequence: f[5],
+		Incarnation: f[3], AssignmentEpoch: f[4], Sequence: f[5],
 	}
 }
 
@@ -286,7 +286,7 @@ func (b *FrameBuilder) Reset(h Header) {
 	b.words[0] = 0
 	b.words[1] = uint64(h.Group) | uint64(h.Partition)<<32
 	b.words[2] = uint64(h.Slot) | FrameVersion<<32
-	b.words[3], b.words[4], b.words[5] = h.Life, h.Tenure, h.Sequence
+	b.words[3], b.words[4], b.words[5] = h.Incarnation, h.AssignmentEpoch, h.Sequence
 	b.ops, b.open = 0, 0
 }
 

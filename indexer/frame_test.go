@@ -12,7 +12,7 @@ import (
 func randomFrame(rng *rand.Rand, b *FrameBuilder) (Frame, Header, []Op) {
 	h := Header{
 		Group: GroupID(rng.Uint32()), Partition: PartitionID(rng.Uint32()), Slot: Slot(rng.Uint32()),
-		Life: rng.Uint64(), Tenure: rng.Uint64(), Sequence: rng.Uint64(),
+		Incarnation: rng.Uint64(), AssignmentEpoch: rng.Uint64(), Sequence: rng.Uint64(),
 	}
 	b.Reset(h)
 	var want []Op

@@ -38,9 +38,9 @@ func lastCheckpoint(states []BlockState, from uint32, tier, checkpoint Tier) uin
 	return end
 }
 
-// BlockTiers returns the tiers that hold the stretch's blocks. It is empty for ledger
+// BlockTiers returns the tiers that hold the extent's blocks. It is empty for ledger
 // records and leaves out checkpoint marks.
-func (s *Stretch) BlockTiers() TierMask {
+func (s *Extent) BlockTiers() TierMask {
 	switch s.Anchor {
 	case LedgerAnchor:
 		return 0

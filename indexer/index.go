@@ -26,9 +26,9 @@ type Index interface {
 	// Purge removes the slot's blocks and runs from every partition. It returns once Readers can no longer
 	// see them. The caller must guarantee that no more frames arrive for the slot.
 	Purge(ctx context.Context, g GroupID, s Slot) error
-	// Dump calls visit for every stretch of live names that the slot holds in a partition. The stretches
+	// Dump calls visit for every extent of live names that the slot holds in a partition. The extents
 	// form a consistent snapshot, taken between two frames. visit must not retain the slices.
-	Dump(ctx context.Context, g GroupID, p PartitionID, s Slot, visit func(Stretch) error) error
+	Dump(ctx context.Context, g GroupID, p PartitionID, s Slot, visit func(Extent) error) error
 	// Stats returns a snapshot of the counters. Safe to call at any time.
 	Stats() Stats
 	// PartitionBlocks adds to blocks[p] the number of blocks held in partition p, summed over all slots,
@@ -160,19 +160,19 @@ type SequenceReader interface {
 	AppendPath(dst []uint64, q SequenceQuery) []uint64
 }
 
-// Stretch is a contiguous part of a run whose names are live in the same tiers. Dump delivers stretches
+// Extent is a contiguous part of a run whose names are live in the same tiers. Dump delivers extents
 // grouped by run, and ordered by position within a run.
-type Stretch struct {
+type Extent struct {
 	Run    Run
 	Start  uint32 // first position
 	Tiers  TierMask
 	Anchor uint64 // root key of the tree (Parent.Anchor of the store), 0 for the group's own root
-	// Path holds the local hashes of all blocks above the stretch, starting at the root. A stretch can lie
+	// Path holds the local hashes of all blocks above the extent, starting at the root. An extent can lie
 	// below blocks that its slot no longer holds or names, so a restore needs the path to place it. The last
 	// Start entries are the earlier positions of the same run. Unlike the slices, Path may be retained.
 	Path   *Path
 	Parent struct {
-		Root bool // the stretch begins at the root of its tree: Path is empty
+		Root bool // the extent begins at the root of its tree: Path is empty
 		// Engine is set if Root is false. It is an engine hash of the preceding block. If the parent's name
 		// is live, the hash belongs to a live name of the slot; otherwise, to any name that was there.
 		Engine uint64

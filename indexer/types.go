@@ -65,7 +65,7 @@ func (t Tier) Mask() TierMask {
 // Has reports whether t is in the set.
 func (m TierMask) Has(t Tier) bool { return m&(1<<t) != 0 }
 
-// Range is a stretch of positions of one run, packed into a word:
+// Range is an extent of positions of one run, packed into a word:
 // run<<32 | from<<16 | (length-1).
 type Range uint64
 

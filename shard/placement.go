@@ -56,14 +56,14 @@ type PlaceConfig struct {
 	// surplus replicas, or makes at most MaxMoves moves for zones and balance, at most one per partition.
 	// Steps converge if each is carried out completely.
 	MaxMoves int
-	// Sizes has the memory of one replica of each partition, and Room what each member may still receive, by name.
+	// Sizes has the memory of one replica of each partition, and Headroom what each member may still receive, by name.
 	// A replica that fits nowhere stays missing. Without Sizes there is no limit.
-	Sizes []float64
-	Room  map[string]Room
+	Sizes    []float64
+	Headroom map[string]Headroom
 }
 
-// Room is the memory that a member has left for missing replicas, and for replicas that only move.
-type Room struct{ Repair, Balance float64 }
+// Headroom is the memory that a member has left for missing replicas, and for replicas that only move.
+type Headroom struct{ Repair, Balance float64 }
 
 // Place computes the owners of all partitions. It is pure: equal arguments give an equal result on every node.
 //
@@ -213,8 +213,8 @@ func (p *placer) fits(part, member int, missing bool) bool {
 	if p.cfg.Sizes == nil || p.cfg.Sizes[part] == 0 {
 		return true
 	}
-	room, needed := p.cfg.Room[p.members[member].Name], p.received[member]+p.cfg.Sizes[part]
-	return needed <= room.Balance || missing && needed <= room.Repair
+	headroom, needed := p.cfg.Headroom[p.members[member].Name], p.received[member]+p.cfg.Sizes[part]
+	return needed <= headroom.Balance || missing && needed <= headroom.Repair
 }
 
 func (p *placer) drop(part, member int) {

@@ -174,7 +174,7 @@ func (j *checker) checkClaimsOf(p *pipeline, r *rank, h int) error {
 	var got []model.Claim
 	var errs []error
 	for part := range indexer.PartitionID(p.setup.partitions()) {
-		errs = append(errs, p.x.Dump(ctx, group, part, r.slot, func(s indexer.Stretch) error {
+		errs = append(errs, p.x.Dump(ctx, group, part, r.slot, func(s indexer.Extent) error {
 			path := s.Path.All()
 			for i, l := range s.Locals {
 				path = append(path, l)

@@ -267,7 +267,7 @@ func (tr *fleetOracle) Append(r mockengine.Record) {
 	defer tr.mu.Unlock()
 	h := tr.worker(r.Publisher)
 	switch r.Kind {
-	case mockengine.RecordLife:
+	case mockengine.RecordIncarnation:
 		tr.mu.model.Remove(h)
 	case mockengine.RecordCleared:
 		tr.mu.model.Apply(h, model.Event{Kind: model.Cleared, Tier: model.AllTiers})

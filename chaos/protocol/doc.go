@@ -26,7 +26,7 @@
 //	M5 the source stops serving first         "the query reads A", "ingest hears that A serves no more"; ServeOn, StopAtCommit
 //	I5 all counted owners have confirmed      (the acknowledged cursor); ReadyUncounted
 //	L2 a new boot ID invalidates replicas     "B restarts"; NoBoot
-//	L3 epoch and sync state are checked       "A refuses", "B refuses", "B ignores"; NoTenure
+//	L3 epoch and sync state are checked       "A refuses", "B refuses", "B ignores"; NoAssignmentEpoch
 //	T1, T2 failover from an in-sync replica   "the ingest dies"
 //	Q2, Q4 a query reads only ready owners    "the query reads B"; NoBoot
 //

@@ -44,7 +44,7 @@ func TestFailoverSurvivesTheSourceOfItsDump(t *testing.T) {
 	inWorld(t, Config{Seed: 1, Nodes: 5, Engines: 1, Partitions: 5, Replicas: 3, Log: testLog()}, false, func(w *world) {
 		w.traffic(5 * time.Second) // a new process would wait for all owners
 		w.setDistance(farDelay)
-		incarnations := w.counts.Lives
+		incarnations := w.counts.Incarnations
 		source := make(chan string, 1)
 		w.onNextPeek(func(owner string, _ []byte) { source <- owner })
 		w.named(firstIngestNode(w)).kill()
@@ -56,7 +56,7 @@ func TestFailoverSurvivesTheSourceOfItsDump(t *testing.T) {
 		}
 		w.named(<-source).kill()
 		w.traffic(w.adoptTimeout() + 2*time.Second)
-		if w.counts.Lives != incarnations {
+		if w.counts.Incarnations != incarnations {
 			w.fail("the worker was cleared")
 		}
 	})
@@ -74,7 +74,7 @@ func TestFailoverSurvivesAReplicaThatClosesDuringItsDump(t *testing.T) {
 			for id := range v.AllAssignments() {
 				source, _ := v.Catalog.Source(id)
 				for _, rank := range source.Ranks {
-					all[rank.Life] = true
+					all[rank.Incarnation] = true
 				}
 			}
 			return all

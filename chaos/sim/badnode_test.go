@@ -51,9 +51,9 @@ func TestDistanceSlowsAHandover(t *testing.T) {
 			from := w.view().Assignment(source)
 			successor := w.which(func(n *node) bool { return n.name != from.Node })[0]
 			before := w.tally.late.Load()
-			w.proposeAtLeader(state.Command{Handover: &state.AdvanceHandover{Source: source, Tenure: from.Tenure, Step: state.HandoverOffer, To: successor.name}})
+			w.proposeAtLeader(state.Command{Handover: &state.AdvanceHandover{Source: source, AssignmentEpoch: from.AssignmentEpoch, Step: state.HandoverOffer, To: successor.name}})
 			w.traffic(2 * time.Second)
-			if w.view().Assignment(source).Tenure == from.Tenure {
+			if w.view().Assignment(source).AssignmentEpoch == from.AssignmentEpoch {
 				w.fail("far %t: the stream has not moved", far)
 			}
 			if marked := w.tally.late.Load() - before; (marked > 0) != far {
@@ -111,7 +111,7 @@ func TestSlowNodeIsQuarantinedAndReturnsInSteps(t *testing.T) {
 	for seed, who := range []func(*world) string{follower, leader} {
 		inWorld(t, roomyCluster(uint64(seed)), false, func(w *world) {
 			w.traffic(3 * time.Second)
-			victim, incarnations := w.named(who(w)), w.counts.Lives
+			victim, incarnations := w.named(who(w)), w.counts.Incarnations
 			victim.setBandwidth(w.cfg.Bandwidth / 6)
 			w.within(15*time.Second, func() string { return w.workOf(victim) })
 			w.requireUnmarkedBeside(victim)
@@ -127,8 +127,8 @@ func TestSlowNodeIsQuarantinedAndReturnsInSteps(t *testing.T) {
 				}
 				return "it has not returned"
 			})
-			if !slices.Equal(shares, []float64{0, 0.25, 0.5, 0.75, 1}) || w.counts.Lives != incarnations || w.counts.Quarantines != 1 {
-				w.fail("shares %v, %d workers cleared, %d quarantines", shares, w.counts.Lives-incarnations, w.counts.Quarantines)
+			if !slices.Equal(shares, []float64{0, 0.25, 0.5, 0.75, 1}) || w.counts.Incarnations != incarnations || w.counts.Quarantines != 1 {
+				w.fail("shares %v, %d workers cleared, %d quarantines", shares, w.counts.Incarnations-incarnations, w.counts.Quarantines)
 			}
 		})
 	}
@@ -213,8 +213,8 @@ func TestLeaderWithAHungDiskIsReplaced(t *testing.T) {
 		registered := make(chan error, 1)
 		w.background(10*time.Second, other, func(ctx context.Context, p *process) error {
 			spare := w.engines[0].registration()
-			spare.Instance, spare.Endpoint, spare.ReplayEndpoint = "spare", "nowhere", ""
-			return errors.Join(p.member.Node().Register(ctx, spare), p.member.Node().Unregister(ctx, catalog.Unregistration{Instance: "spare", Model: spare.Group.Model}))
+			spare.Worker, spare.Endpoint, spare.ReplayEndpoint = "spare", "nowhere", ""
+			return errors.Join(p.member.Node().Register(ctx, spare), p.member.Node().Unregister(ctx, catalog.Unregistration{Worker: "spare", Model: spare.Group.Model}))
 		}, func(err error) { registered <- err })
 		w.traffic(10 * time.Second)
 		if err := <-registered; err != nil {

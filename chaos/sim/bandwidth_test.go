@@ -12,7 +12,7 @@ func TestSlowCards(t *testing.T) { schedules(t, slowCards, flagSchedules()/12) }
 
 func TestOutgrow(t *testing.T) {
 	total, n := schedules(t, outgrow, flagSchedules()/12)
-	if n > 0 && total.Takeovers == 0 {
+	if n > 0 && total.Failovers == 0 {
 		t.Errorf("no stream moved: %+v", total)
 	}
 	if n > 0 && total.ResyncWaits["source"] == 0 {
@@ -58,7 +58,7 @@ func allStreamsOnOneNode(t *testing.T, seed uint64) []string {
 		if n := w.view().Workload(w.nodes[0].name).Sources; n != cfg.Engines {
 			w.fail("%s has %d streams, want all", w.nodes[0].name, n)
 		}
-		incarnations := w.counts.Lives
+		incarnations := w.counts.Incarnations
 		w.healAll()
 		w.within(30*time.Second, func() string {
 			if problem := w.backlogProblem(0); problem != "" {
@@ -66,8 +66,8 @@ func allStreamsOnOneNode(t *testing.T, seed uint64) []string {
 			}
 			return ""
 		})
-		if w.counts.Lives != incarnations {
-			w.fail("%d workers were cleared", w.counts.Lives-incarnations)
+		if w.counts.Incarnations != incarnations {
+			w.fail("%d workers were cleared", w.counts.Incarnations-incarnations)
 		}
 	})
 }
@@ -100,8 +100,8 @@ func backlogBeyondTheReplay(t *testing.T, seed uint64) []string {
 		publish(replayBuffer * 6 / 5)
 		w.join(nil)
 		publish(2000)
-		if w.counts.Lives > 0 {
-			w.fail("%d workers were cleared", w.counts.Lives)
+		if w.counts.Incarnations > 0 {
+			w.fail("%d workers were cleared", w.counts.Incarnations)
 		}
 	})
 }

@@ -62,13 +62,13 @@ func (e *engine) steady() {
 	}
 }
 
-// checkRoom fails a schedule with Config.Steady if a node has exceeded its budget. A new incarnation excuses that,
+// checkHeadroom fails a schedule with Config.Steady if a node has exceeded its budget. A new incarnation excuses that,
 // because its cache grows again, perhaps after the leader has placed its replicas. The blocks of a move that
 // could not wait do not count.
-func (w *world) checkRoom() {
+func (w *world) checkHeadroom() {
 	for _, n := range w.which(func(n *node) bool { return n.process != nil }) {
 		held := int64(n.overfilled.Swap(0))
-		if held == 0 || !w.cfg.Steady || w.counts.Lives > 0 {
+		if held == 0 || !w.cfg.Steady || w.counts.Incarnations > 0 {
 			continue
 		}
 		if excused := w.blocksIn(n.unlimited); held-excused > n.budget.Load() {

@@ -132,8 +132,8 @@ func placementIn(v *state.View, instance string) (p placement, ok bool) {
 		return p, false
 	}
 	for _, s := range v.Catalog.Sources() {
-		if a := v.Assignment(s.ID); s.Instance == instance {
-			p = placement{source: s.ID, incarnation: l.id, epoch: a.Tenure, ingestNode: a.Node, released: a.Handover.Released(), catchingUp: s.Ranks[0].Filling}
+		if a := v.Assignment(s.ID); s.Worker == instance {
+			p = placement{source: s.ID, incarnation: l.id, epoch: a.AssignmentEpoch, ingestNode: a.Node, released: a.Handover.Released(), catchingUp: s.Ranks[0].CatchingUp}
 		}
 	}
 	for partition := range v.Owners {

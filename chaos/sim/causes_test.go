@@ -120,7 +120,7 @@ func restartInHandover(seed uint64, _ int) (Config, []Step) {
 }
 
 func TestRestartInHandoverEndsOneIncarnation(t *testing.T) {
-	if total, _ := schedules(t, restartInHandover, 2); total.Lives == 0 || total.Takeovers == 0 {
+	if total, _ := schedules(t, restartInHandover, 2); total.Incarnations == 0 || total.Failovers == 0 {
 		t.Errorf("no engine restarted, or no stream moved: %+v", total)
 	}
 }

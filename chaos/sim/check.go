@@ -201,8 +201,8 @@ func (p *process) askModel(ctx context.Context, model catalog.GroupKey, q *promp
 	a.at, a.view, a.walks = p.node.name, p.member.Node().View(), map[string]walk{}
 	if g, ok := a.view.Catalog.GroupByID(group.ID); ok {
 		for slot, got := range walks {
-			if h, live := g.Holder(uint32(slot)); live && h.Life <= pin {
-				a.walks[h.Instance] = got
+			if h, live := g.Holder(uint32(slot)); live && h.Incarnation <= pin {
+				a.walks[h.Worker] = got
 			}
 		}
 	}

@@ -19,7 +19,7 @@ func worldWithHistory(t *testing.T) (*world, *state.View) {
 	e.begin(held{0: {0b011, 0}})
 	w.engines = []*engine{e}
 	c := catalog.New()
-	if err := c.Register(7, catalog.Registration{Instance: "e0", Group: groupKey, BlockSize: blockTokens, Endpoint: "engine"}); err != nil {
+	if err := c.Register(7, catalog.Registration{Worker: "e0", Group: groupKey, BlockSize: blockTokens, Endpoint: "engine"}); err != nil {
 		t.Fatal(err)
 	}
 	return w, &state.View{Index: 7, Catalog: c.View()}

@@ -36,7 +36,7 @@ func TestAllDown(t *testing.T) {
 func TestMemoryLimit(t *testing.T) {
 	testtier.System.Require(t)
 	for seed := range uint64(2) {
-		r := run(t, Config{Seed: seed, Nodes: 3, Engines: 3, Partitions: 4, Replicas: 2, Room: 30}, []Step{
+		r := run(t, Config{Seed: seed, Nodes: 3, Engines: 3, Partitions: 4, Replicas: 2, Headroom: 30}, []Step{
 			{"calm", 0, 0, 3 * time.Second, seed}, {"move", 1, 1, 3 * time.Second, seed}, {"kill", 1, 0, 3 * time.Second, seed},
 		})
 		for _, f := range r.Failures {

@@ -31,8 +31,8 @@ type Config struct {
 	// SnapshotEvery is the interval between index snapshots. With 0, nodes write one only at a graceful
 	// shutdown and in a "snapshot" step.
 	SnapshotEvery time.Duration
-	// Room is the memory limit, in blocks, of the index of every second process. 0 means no limit.
-	Room uint64
+	// Headroom is the memory limit, in blocks, of the index of every second process. 0 means no limit.
+	Headroom uint64
 	// Budgets has the memory budgets of the first nodes, as the blocks that fit. Further nodes have ample memory.
 	Budgets []int
 	// Steady keeps the engines' caches at one size, and forbids any node to exceed its budget (budgets.go).

@@ -22,7 +22,7 @@
 //
 // A step selects its node or engine by an index that is resolved when it runs, so any subsequence of a
 // schedule is a valid schedule. Schedule draws from all kinds of steps. Churn, Moves, Rebalance, Striping,
-// Takeovers, Handovers and Pauses (schedule.go) draw from a few, to make rare interleavings frequent.
+// Failovers, Handovers and Pauses (schedule.go) draw from a few, to make rare interleavings frequent.
 //
 // Nodes have one to three lanes and one or two event loops. In a quarter of the schedules two nodes share each
 // machine, and may die with it (hardware.go).
@@ -73,7 +73,7 @@
 //   - Liveness: after all faults have ended, all layout changes finish, all replicas are readable, every
 //     stream is ingested, all nodes have the same members and view, and every process stops on request.
 //   - Machines: after all faults have ended, the replicas of each stripe are on as many machines as possible.
-//   - Room: while the caches keep their size, no node exceeds its budget (rule R4; budgets.go). Only the
+//   - Headroom: while the caches keep their size, no node exceeds its budget (rule R4; budgets.go). Only the
 //     blocks of a partition that was placed while no owner served it do not count.
 //   - Doubts: an idle engine whose blocks were lost or dropped stays in doubt, also across an upgrade. At the end only the
 //     doubts of losses are left, and those end when the engines clear their caches (doubts.go).

@@ -60,7 +60,7 @@ func (w *world) countRecords(v *state.View, n *node, l incarnation) (records uin
 		if !v.Owned(p, n.name).Has(l.stripe) {
 			continue // records there are leftovers
 		}
-		err = n.index.Load().Dump(context.Background(), indexer.GroupID(l.group), indexer.PartitionID(p), indexer.Slot(l.slot), func(s indexer.Stretch) error {
+		err = n.index.Load().Dump(context.Background(), indexer.GroupID(l.group), indexer.PartitionID(p), indexer.Slot(l.slot), func(s indexer.Extent) error {
 			if s.Anchor == indexer.LedgerAnchor {
 				records += uint64(len(s.Engines))
 			}

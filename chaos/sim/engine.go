@@ -111,7 +111,7 @@ func (e *engine) check(what string, err error) {
 
 func (e *engine) registration() catalog.Registration {
 	r := catalog.Registration{
-		Instance: e.id, Group: groupKey, BlockSize: blockTokens, Endpoint: e.endpoint, ReplayEndpoint: e.replay,
+		Worker: e.id, Group: groupKey, BlockSize: blockTokens, Endpoint: e.endpoint, ReplayEndpoint: e.replay,
 		CountCopies: e.countsCopies(),
 	}
 	if e.w.cfg.NoReplay {

@@ -76,7 +76,7 @@ func (w *world) engineRegistersAnew(s *Step) {
 	}
 	e.causes.registrations++
 	w.background(10*time.Second, at, func(ctx context.Context, p *process) error {
-		if err := p.member.Node().Unregister(ctx, catalog.Unregistration{Instance: e.id, Model: groupKey.Model}); err != nil {
+		if err := p.member.Node().Unregister(ctx, catalog.Unregistration{Worker: e.id, Model: groupKey.Model}); err != nil {
 			return err
 		}
 		return p.member.Node().Register(ctx, e.registration())

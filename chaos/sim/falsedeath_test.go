@@ -110,9 +110,9 @@ func TestFailoverIgnoresAFormerOwnersCursor(t *testing.T) {
 func (w *world) wantFailedOver(before catalog.Source, from *node) {
 	v := w.view()
 	after, _ := v.Catalog.Source(before.ID)
-	if r, to := after.Ranks[0], v.Assignment(before.ID).Node; to == from.name || r.Filling || r.Life != before.Ranks[0].Life {
-		w.fail("%s had incarnation %d; now %s has %d, catching up: %t%s", from.name, before.Ranks[0].Life, to, r.Life, r.Filling,
-			w.reasonOf(to, &engine{id: before.Instance}))
+	if r, to := after.Ranks[0], v.Assignment(before.ID).Node; to == from.name || r.CatchingUp || r.Incarnation != before.Ranks[0].Incarnation {
+		w.fail("%s had incarnation %d; now %s has %d, catching up: %t%s", from.name, before.Ranks[0].Incarnation, to, r.Incarnation, r.CatchingUp,
+			w.reasonOf(to, &engine{id: before.Worker}))
 	}
 }
 
@@ -157,7 +157,7 @@ func TestOutdatedNodeDoesNotRenewAStream(t *testing.T) {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 		defer cancel()
 		w.healAll()
-		err := old.member.Node().Renew(ctx, s.Group.ID, s.Ranks[0].Slot, s.Ranks[0].Life)
+		err := old.member.Node().Renew(ctx, s.Group.ID, s.Ranks[0].Slot, s.Ranks[0].Incarnation)
 		if after := assignment(); before.Node == old.name || after != before {
 			w.fail("the assignment went from %+v to %+v when %s renewed the stream: %v", before, after, old.name, err)
 		}

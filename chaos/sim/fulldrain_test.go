@@ -59,7 +59,7 @@ func (w *world) stopFullNodes(percent int64, order []*node) {
 		w.restart(n)
 	}
 	w.requireIncarnations(before)
-	w.checkRoom()
+	w.checkHeadroom()
 }
 
 func (w *world) incarnationIDs() (ids []uint64) {

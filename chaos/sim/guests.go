@@ -45,7 +45,7 @@ func (w *world) changeGuests() {
 		w.addGuest(at, g.rng.IntN(3) > 0)
 	case choice == 2:
 		w.closeGuest(g.present[0])
-		w.unregister(at, g.present[0].Instance, g.present[0].Group.Model)
+		w.unregister(at, g.present[0].Worker, g.present[0].Group.Model)
 		g.present = g.present[1:]
 	}
 }
@@ -56,7 +56,7 @@ func (w *world) addGuest(at *node, pushes bool) {
 	w.guests.added++
 	id := fmt.Sprint(guestPrefix, number)
 	g := &guest{Registration: catalog.Registration{
-		Instance:       id,
+		Worker:         id,
 		Group:          catalog.GroupKey{Model: fmt.Sprint(guestPrefix, "-model-", number/2)},
 		BlockSize:      blockTokens,
 		Endpoint:       id + "-events",
@@ -81,13 +81,13 @@ func (w *world) addGuest(at *node, pushes bool) {
 
 func (w *world) unregister(at *node, instance, model string) {
 	w.background(5*time.Second, at, func(ctx context.Context, p *process) error {
-		return p.member.Node().Unregister(ctx, catalog.Unregistration{Instance: instance, Model: model})
+		return p.member.Node().Unregister(ctx, catalog.Unregistration{Worker: instance, Model: model})
 	}, func(err error) { w.logf("unregister %s at %s: %v", instance, at.name, err) })
 }
 
 func (w *world) closeGuest(g *guest) {
 	if err := g.pub.Close(); err != nil {
-		w.fail("close %s: %v", g.Instance, err)
+		w.fail("close %s: %v", g.Worker, err)
 	}
 }
 
@@ -112,7 +112,7 @@ func (w *world) guestTraffic() {
 			g.seq++
 		}
 		if err := g.pub.Publish("", g.seq, encode.Append(nil, encode.VLLMMap, &batch)); err != nil {
-			w.fail("%s publishes: %v", g.Instance, err)
+			w.fail("%s publishes: %v", g.Worker, err)
 		}
 		g.seq++
 		if at := pick(w.up(), rng.IntN(1000)); at != nil && rng.IntN(4) == 0 {
@@ -138,8 +138,8 @@ func (w *world) dismissGuests() string {
 	if time.Since(w.guests.dismissed) > 5*time.Second {
 		w.guests.dismissed = time.Now()
 		for _, x := range registered {
-			w.unregister(at, x.Instance, x.Group.Key.Model)
+			w.unregister(at, x.Name, x.Group.Key.Model)
 		}
 	}
-	return registered[0].Instance + " is still registered"
+	return registered[0].Name + " is still registered"
 }

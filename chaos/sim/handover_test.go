@@ -35,7 +35,7 @@ func TestHandoverOutlastsTheSilentLinksOfASlowNode(t *testing.T) {
 	t.Parallel()
 	inWorld(t, Config{Seed: 1, Nodes: 4, Engines: 12, Partitions: 12, Replicas: 2, NoReplay: true, Log: testLog()}, false, func(w *world) {
 		w.traffic(grace)
-		at, victim, incarnations := w.named(leader(w)), w.named(follower(w)), w.counts.Lives
+		at, victim, incarnations := w.named(leader(w)), w.named(follower(w)), w.counts.Incarnations
 		for _, n := range w.which(func(n *node) bool { return n != at && n != victim }) {
 			w.net.setCut(n.name, victim.name, planeLinks)
 		}
@@ -47,8 +47,8 @@ func TestHandoverOutlastsTheSilentLinksOfASlowNode(t *testing.T) {
 		w.traffic(5 * linkTimeout / 2)
 		w.healAll()
 		w.within(15*time.Second, func() string { return w.workOf(victim) })
-		if w.counts.Lives != incarnations {
-			w.fail("%d workers were cleared", w.counts.Lives-incarnations)
+		if w.counts.Incarnations != incarnations {
+			w.fail("%d workers were cleared", w.counts.Incarnations-incarnations)
 		}
 	})
 }
@@ -72,7 +72,7 @@ func TestHandoverPastAPausedOwner(t *testing.T) {
 			w.net.pause(paused.name, resumes)
 			w.changed()
 			time.AfterFunc(pause, w.changedLater)
-			w.proposeAtLeader(state.Command{Handover: &state.AdvanceHandover{Source: source, Tenure: from.Tenure, Step: state.HandoverOffer, To: successor.name}})
+			w.proposeAtLeader(state.Command{Handover: &state.AdvanceHandover{Source: source, AssignmentEpoch: from.AssignmentEpoch, Step: state.HandoverOffer, To: successor.name}})
 
 			for !successor.member.Node().View().Assignment(source).Handover.Released() {
 				if time.Now().After(resumes) {

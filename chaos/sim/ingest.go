@@ -21,7 +21,7 @@ func (w *world) ingestNodeOf(v *state.View, e *engine) (name string, handed time
 // sourceOf returns the ID of an engine's source, or 0 if it is not registered.
 func sourceOf(v *state.View, e *engine) uint64 {
 	for _, s := range v.Catalog.Sources() {
-		if s.Instance == e.id {
+		if s.Worker == e.id {
 			return s.ID
 		}
 	}
@@ -44,7 +44,7 @@ func (w *world) trustIngestAck(v *state.View, e *engine) {
 	}
 	r, _, err := n.member.Node().Ingest().RankStatus(e.id, 0)
 	switch {
-	case err != nil || r.Life != known.incarnation || !r.HasAcknowledged:
+	case err != nil || r.Incarnation != known.incarnation || !r.HasAcknowledged:
 	case r.Acknowledged >= uint64(len(e.after)):
 		w.fail("%s calls batch %d of engine %s acknowledged, which has made %d", name, r.Acknowledged, e.id, len(e.after))
 	case e.after[r.Acknowledged] > known.state:
@@ -73,7 +73,7 @@ func (w *world) late(v *state.View, e *engine) string {
 	if time.Since(handed) < timely || time.Since(e.failedOver) < recovers {
 		return ""
 	}
-	if worker, ok := v.Catalog.Worker(e.id); ok && worker.Ranks[0].Filling {
+	if worker, ok := v.Catalog.Worker(e.id); ok && worker.Ranks[0].CatchingUp {
 		return "" // a failover needs owners and a leader
 	}
 	if w.handoverWaits(v, e) || w.mostPeersWerePaused(w.named(name)) {
@@ -96,7 +96,7 @@ func (w *world) late(v *state.View, e *engine) string {
 // owner has yet to confirm (rule H2). checkMarks requires a mark meanwhile.
 func (w *world) handoverWaits(v *state.View, e *engine) bool {
 	for _, id := range v.Handovers() {
-		if s, _ := v.Catalog.Source(id); s.Instance == e.id && v.Assignment(id).Handover.Step == state.HandoverSubscribed {
+		if s, _ := v.Catalog.Source(id); s.Worker == e.id && v.Assignment(id).Handover.Step == state.HandoverSubscribed {
 			return slices.ContainsFunc(w.nodes, func(n *node) bool { return !n.undisturbed() })
 		}
 	}

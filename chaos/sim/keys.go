@@ -123,7 +123,7 @@ func (a *access) SetOpen(open bool) { a.apiOpen.Store(open) }
 func (a *access) IsClosed() bool { return !a.apiOpen.Load() }
 
 // openPorts gives a starting process the key of its release, and returns the stage at which its gossip starts.
-func (p *process) openPorts(dir *disktest.Folder, logger *slog.Logger) gossip.KeyStage {
+func (p *process) openPorts(dir *disktest.Dir, logger *slog.Logger) gossip.KeyStage {
 	n, w := p.node, p.node.w
 	w.net.setKeyUse(n.name, keyUse{hasKey: p.release.hasKey})
 	if !p.release.upgraded {

@@ -15,7 +15,7 @@ func mapAt(index uint64, owner string) *state.View {
 
 // The ledger rejects exactly those histories that contradict the order of the log.
 func TestLedger(t *testing.T) {
-	bootstrap := state.Command{ID: [16]byte{1}, Found: &state.Founding{ClusterID: "c", Partitions: 4, Replicas: 1}}
+	bootstrap := state.Command{ID: [16]byte{1}, Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 4, Replicas: 1}}
 	abort := func(id byte) state.Command { return state.Command{ID: [16]byte{id}, Abort: new(uint64(1))} }
 	s := state.New()
 	s.Apply(4, bootstrap)

@@ -19,7 +19,7 @@ func TestFormerOwnerFreesItsReplicas(t *testing.T) {
 		v, sources := w.view(), w.view().Catalog.Sources()
 		source := sources[slices.IndexFunc(sources, func(s catalog.Source) bool { return v.Assignment(s.ID).Node != leader(w) })]
 		ingest := w.named(v.Assignment(source.ID).Node)
-		l, _ := incarnationIn(v, source.Instance)
+		l, _ := incarnationIn(v, source.Worker)
 		var former *node
 		var move state.Move
 		for p, owners := range v.Owners {

@@ -34,13 +34,13 @@ func (p *pauses) note(v *state.View) {
 	for _, id := range v.Handovers() {
 		s, _ := v.Catalog.Source(id)
 		h := v.Assignment(id).Handover
-		if h.Step == state.HandoverOffer || s.Ranks[0].Standing != catalog.Current { // the worker may not be credited
+		if h.Step == state.HandoverOffer || s.Ranks[0].Condition != catalog.Current { // the worker may not be credited
 			continue
 		}
 		if s.Group.Key != groupKey { // a guest's pause marks only its own model
 			continue
 		}
-		key := pausedStream{s.Instance, h.ID}
+		key := pausedStream{s.Worker, h.ID}
 		if p.since[key] = before[key]; before[key].IsZero() {
 			p.since[key] = time.Now()
 		}

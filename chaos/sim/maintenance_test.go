@@ -53,8 +53,8 @@ func rollingRestarts(t *testing.T, lateLinks bool, check func(*world)) {
 		// In production a node counts as stuck only after 5 s, which is later than any link opens.
 		inWorld(t, cfg, true, func(w *world) {
 			w.rollingRestart()
-			if w.counts.Takeovers < cfg.Engines && !w.failed() {
-				w.fail("only %d streams moved", w.counts.Takeovers)
+			if w.counts.Failovers < cfg.Engines && !w.failed() {
+				w.fail("only %d streams moved", w.counts.Failovers)
 			}
 			check(w)
 		})
@@ -101,7 +101,7 @@ func TestDrainOutlastsItsTimeout(t *testing.T) {
 		v := w.view()
 		for _, g := range v.Catalog.Groups() {
 			for _, h := range g.Unwhole(before) {
-				w.fail("engine %s has failed over", h.Instance)
+				w.fail("engine %s has failed over", h.Worker)
 			}
 		}
 		if left := len(v.Handovers()); left > 0 {

@@ -63,27 +63,27 @@ func (x metered) Stats() indexer.Stats {
 	return s
 }
 
-// indexLimit returns the memory limit of the process's index in bytes, or 0. Every second process has Config.Room.
-func (p *process) indexLimit() uint64 { return p.boot % 2 * p.node.w.cfg.Room * blockBytes }
+// indexLimit returns the memory limit of the process's index in bytes, or 0. Every second process has Config.Headroom.
+func (p *process) indexLimit() uint64 { return p.boot % 2 * p.node.w.cfg.Headroom * blockBytes }
 
 // Memory implements the Process of stream.Config. A node drops blocks above seven eighths of its budget.
 func (p *process) Memory() (budget, needed uint64) {
-	room := uint64(p.node.budget.Load()) * blockBytes
+	headroom := uint64(p.node.budget.Load()) * blockBytes
 	var used uint64
 	if x := p.index.Load(); x != nil {
 		used = x.Stats().Reserved
 	}
-	if used > room {
+	if used > headroom {
 		p.overfilled.Store(max(p.overfilled.Load(), used/blockBytes))
-		p.node.w.memoryLimit.noteExcess(p, used, room)
+		p.node.w.memoryLimit.noteExcess(p, used, headroom)
 	}
-	return (idleBytes + room + 6) / 7 * 8, idleBytes + used
+	return (idleBytes + headroom + 6) / 7 * 8, idleBytes + used
 }
 
 // Reclaim implements the Process of stream.Config. A simulated process has no garbage.
 func (p *process) Reclaim() {}
 
-func (c Config) limitsMemory() bool { return c.Room > 0 || len(c.Budgets) > 0 }
+func (c Config) limitsMemory() bool { return c.Headroom > 0 || len(c.Budgets) > 0 }
 
 // checkDrops checks that all owners hold the same blocks after the limits have ended. It then restarts the
 // engines, so that the final checks can compare exactly.

@@ -57,7 +57,7 @@ func withGuests(seed uint64, steps int) (Config, []Step) {
 // upgradesWithLittleMemory is upgrades with a limit that drops blocks in every schedule.
 func upgradesWithLittleMemory(seed uint64, steps int) (Config, []Step) {
 	cfg, list := upgrades(seed, steps)
-	cfg.Room = 30
+	cfg.Headroom = 30
 	return cfg, list
 }
 
@@ -90,7 +90,7 @@ var mutants = []mutant{
 	switched("fanout.openFirst", Moves, ""),
 	switched("fanout.early", Rebalance, "partial without"),
 	switched("link.ignoreBoot", Churn, ""),
-	switched("link.duplicates", Takeovers, ""),
+	switched("link.duplicates", Failovers, ""),
 	switched("owner.earlyAck", Moves, wrongScore),
 	switched("owner.lateDump", Moves, ""),
 	switched("search.unreadable", Schedule, ""),
@@ -101,8 +101,8 @@ var mutants = []mutant{
 	switched(otherEntry, Schedule, "is another one at"),
 	switched(noPreVote, Schedule, "to term"),
 	{name: "catalog.sameSlot", in: Schedule, edits: []edit{{"shard/catalog/catalog.go", "s, err := w.group.acquire(h)",
-		"if MUTANT { w.group.slots[r.Slot].holder, r.Life = h, index; c.changed(index); return Retired{}, nil }; OLD"}}},
-	{name: "owner.noFence", in: Takeovers, edits: []edit{{"cluster/internal/transfer/fence.go", "epoch < g.Epoch", "OLD && !MUTANT"}}},
+		"if MUTANT { w.group.slots[r.Slot].holder, r.Incarnation = h, index; c.changed(index); return Retired{}, nil }; OLD"}}},
+	{name: "owner.noFence", in: Failovers, edits: []edit{{"cluster/internal/transfer/fence.go", "epoch < g.Epoch", "OLD && !MUTANT"}}},
 	{name: "search.ahead", in: Rebalance, edits: []edit{{"cluster/search/fanout.go", "a.index <= c.index", "OLD || MUTANT"}}},
 	{name: "search.stripeEarly", in: Striping, wantFailure: wrongScore, edits: []edit{trustUnowned,
 		{"cluster/search/plan.go", "if s.cfg.broken.anyOwner {", "if r := v.Received(uint32(i), s.cfg.Name); MUTANT && r != shard.AllStripes { g.here |= r }; OLD"}}},
@@ -112,12 +112,12 @@ var mutants = []mutant{
 			if old := s.current.Load(); MUTANT && old != nil && p.segments[i].striped { p.segments[i].here |= old.segment(indexer.PartitionID(i)).here }
 		}; OLD`}}},
 	{name: "ingest.noGaps", in: Schedule, edits: []edit{{"indexer/ingest/sequence/live.go", "seq == s.Cursor.Seq+1", "(OLD || MUTANT && seq > s.Cursor.Seq)"}}},
-	{name: "ingest.noDigest", in: Takeovers, edits: []edit{{"indexer/ingest/sequence/state.go", "c.Digest == digest", "OLD || MUTANT"}}},
+	{name: "ingest.noDigest", in: Failovers, edits: []edit{{"indexer/ingest/sequence/state.go", "c.Digest == digest", "OLD || MUTANT"}}},
 	{name: "ingest.restartTwice", in: restartInHandover, wantFailure: "without cause", edits: []edit{
 		{"cluster/stream/backlog.go", "b.items[i].back = false", "if !MUTANT { OLD }"},
 		{"cluster/internal/transfer/source.go", "o.Restarted, o.Reconnected = false, false", "if !MUTANT { OLD }"}}},
-	{name: "translate.replayAll", in: Takeovers, wantFailure: " batch, {", edits: []edit{replayAll}},
-	{name: "translate.copiesSkip", in: Takeovers, edits: []edit{replayAll,
+	{name: "translate.replayAll", in: Failovers, wantFailure: " batch, {", edits: []edit{replayAll}},
+	{name: "translate.copiesSkip", in: Failovers, edits: []edit{replayAll,
 		{"cluster/replication/send/slot.go", "s.position[p] = h.Sequence", "if MUTANT && h.Sequence <= s.position[p] { return nil }; OLD"}}},
 	{name: "translate.noTrim", in: Schedule, edits: []edit{{"indexer/translate/store.go", "t.blocks.tiers(id).Has(tier)", "OLD && !MUTANT"}}},
 	{name: "fanout.stopAtCommit", in: Moves, wantFailure: wrongScore, edits: []edit{{"cluster/replication/send/routing.go", "l.stripes != 0", "OLD && !MUTANT"}}},
@@ -146,16 +146,16 @@ var mutants = []mutant{
 	{name: "member.vouchesForSilent", scenario: loseProbes, wantFailure: "counts as alive", edits: []edit{
 		{vouchFile, vouchFunc, "OLD if MUTANT { return m.UnderPressure() };"}}},
 	{name: "plan.placesWithoutRoom", in: smallNodes, wantFailure: "rule R4", edits: []edit{
-		{"cluster/plan/moves.go", "return shard.Place(cfg, members, &now)", "if MUTANT { cfg.Room, cfg.Sizes = nil, nil }; OLD"}}},
+		{"cluster/plan/moves.go", "return shard.Place(cfg, members, &now)", "if MUTANT { cfg.Headroom, cfg.Sizes = nil, nil }; OLD"}}},
 	{name: "plan.everythingFits", in: drainBesideSmallNodes, wantFailure: "rule R4", edits: []edit{
-		{"cluster/plan/room.go", "t.excess(member, w, limit) == 0", "OLD || MUTANT"}}},
+		{"cluster/plan/headroom.go", "t.excess(member, w, limit) == 0", "OLD || MUTANT"}}},
 	{name: "sizes.shrinksUnconfirmed", in: outOfSyncOwnerReportsAlone, wantFailure: "rule R4", edits: []edit{
 		{"cluster/member/internal/sizes/measurement.go", "if r.inSync {", "if r.inSync || MUTANT {"}}},
 	{name: "plan.trustsOutOfSync", scenario: leaveUnderANewLeader, wantFailure: "rule R4", edits: []edit{
-		{"cluster/plan/room.go", "case !next.OutOfSync:", "case !next.OutOfSync || MUTANT:"}}},
+		{"cluster/plan/headroom.go", "case !next.OutOfSync:", "case !next.OutOfSync || MUTANT:"}}},
 	{name: "plan.forgetsFormer", scenario: leaveAfterAShortAbsence, wantFailure: "dropped a replica", edits: []edit{
-		{"cluster/plan/room.go", "restarted || !skipped", `OLD || MUTANT && member.Stuck == "" && !member.Quarantine.Isolated()`},
-		{"cluster/plan/room.go", "case next.Former == 0:", "case next.Former == 0 || MUTANT:"}}},
+		{"cluster/plan/headroom.go", "restarted || !skipped", `OLD || MUTANT && member.Stuck == "" && !member.Quarantine.Isolated()`},
+		{"cluster/plan/headroom.go", "case next.Former == 0:", "case next.Former == 0 || MUTANT:"}}},
 	{name: "control.backlogsStay", scenario: allStreamsOnOneNode, wantFailure: "no relief", edits: []edit{
 		{"cluster/control/evacuate.go", "return waits && ", "OLD !MUTANT && "}}},
 	{name: "control.anyBacklogFailsOver", scenario: backlogBeyondTheReplay, wantFailure: "were cleared", edits: []edit{

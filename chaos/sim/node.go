@@ -184,7 +184,7 @@ func (n *node) start(bootstrap bool) error {
 	}, stage)
 	m, err := member.New(member.Config{
 		Self:      state.Member{Name: n.name, ServerID: n.serverID, Boot: p.boot, Raft: n.name, Link: "link-" + n.name, Zone: n.zone, Machine: n.machine, Weight: w.cfg.Weights[n.name]},
-		ClusterID: clusterID, Found: bootstrap, Partitions: w.cfg.Partitions, Replicas: w.cfg.Replicas, MaxProtocol: p.release.maxProtocol,
+		ClusterID: clusterID, Bootstrap: bootstrap, Partitions: w.cfg.Partitions, Replicas: w.cfg.Replicas, MaxProtocol: p.release.maxProtocol,
 		Ingest: stream.Config{
 			RestartBackoff: time.Millisecond, RestartBackoffMax: 200 * time.Millisecond, RetryMin: 50 * time.Millisecond, RetryMax: time.Second,
 			ProbeAfter: 500 * time.Millisecond, ProbeMax: probeMax, ReplayTimeout: replayTimeout, CursorEvery: 200 * time.Millisecond,

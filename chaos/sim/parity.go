@@ -268,7 +268,7 @@ func (e *engine) ingestProblem(n *node) string {
 // replicaOf returns the node's claims for a slot and partition, by engine hash.
 func (n *node) replicaOf(group, slot, p uint32) (map[uint64]model.Claim, error) {
 	out := map[uint64]model.Claim{}
-	err := n.index.Load().Dump(context.Background(), indexer.GroupID(group), indexer.PartitionID(p), indexer.Slot(slot), func(s indexer.Stretch) error {
+	err := n.index.Load().Dump(context.Background(), indexer.GroupID(group), indexer.PartitionID(p), indexer.Slot(slot), func(s indexer.Extent) error {
 		if s.Anchor == indexer.LedgerAnchor {
 			return nil
 		}
@@ -430,7 +430,7 @@ func (w *world) streams() string {
 	for _, n := range w.up() {
 		for _, e := range w.engines {
 			if r, s, err := n.member.Node().Ingest().RankStatus(e.id, 0); err == nil {
-				fmt.Fprintf(&b, "\n    %s reads %s: %v %q, incarnation %d, slot %d, batch %d; %v; source %+v", n.name, e.id, r.State, r.LastError, r.Life, r.Slot, r.Sequence, r.Warnings, s.Counters)
+				fmt.Fprintf(&b, "\n    %s reads %s: %v %q, incarnation %d, slot %d, batch %d; %v; source %+v", n.name, e.id, r.State, r.LastError, r.Incarnation, r.Slot, r.Sequence, r.Warnings, s.Counters)
 			}
 		}
 	}
@@ -451,7 +451,7 @@ func (w *world) logs() string {
 			continue
 		}
 		for _, m := range n.member.Control().Members() {
-			fmt.Fprintf(&b, "%s (%s) boot %d %s %s %s; ", m.Name, m.ServerID, m.Boot, m.Standing, m.Role, m.Reason)
+			fmt.Fprintf(&b, "%s (%s) boot %d %s %s %s; ", m.Name, m.ServerID, m.Boot, m.Condition, m.Role, m.Reason)
 		}
 	}
 	return b.String()

@@ -147,7 +147,7 @@ func checkStreamRecovery(t *testing.T, seed uint64, nodes int, most time.Duratio
 			if v.Assignment(s.ID).Node == victim.name {
 				return "a source is still read by who goes"
 			}
-			if s.Ranks[0].Filling {
+			if s.Ranks[0].CatchingUp {
 				return "a source is not whole"
 			}
 		}

@@ -153,7 +153,7 @@ func (n *node) complaints() (found []string) {
 	cut := m.CutLinks()
 	add(len(cut) > 0, "the cut links %v", cut)
 	for _, x := range m.Control().Members() {
-		add(x.Reason != "" || !m.Alive(x.Name), "the member %s as %s: %s", x.Name, x.Standing, x.Reason)
+		add(x.Reason != "" || !m.Alive(x.Name), "the member %s as %s: %s", x.Name, x.Condition, x.Reason)
 	}
 	for _, c := range m.AppendCleared(nil) { // a loss of the engines is reported for ten minutes
 		add(c.Group != indexer.GroupID(n.w.group), "the cleared ranks %+v", c)
@@ -171,7 +171,7 @@ func (n *node) streamWarnings() (found []string) {
 	for _, s := range n.member.Node().Ingest().Status() {
 		for _, r := range s.Ranks {
 			if r.State != stream.Active || r.Degraded != "" || len(r.Warnings) > 0 || s.Waiting {
-				found = append(found, fmt.Sprintf("the stream %s as %v (waiting: %t), with %q %q", s.Instance, r.State, s.Waiting, r.Degraded, r.Warnings))
+				found = append(found, fmt.Sprintf("the stream %s as %v (waiting: %t), with %q %q", s.Worker, r.State, s.Waiting, r.Degraded, r.Warnings))
 			}
 		}
 	}

@@ -76,7 +76,7 @@ func TestPastModelsLeaveNoEntries(t *testing.T) {
 				w.traffic(200 * time.Millisecond)
 				g := w.guests.present[0]
 				w.closeGuests()
-				u := catalog.Unregistration{Instance: g.Instance, Model: g.Group.Model}
+				u := catalog.Unregistration{Worker: g.Worker, Model: g.Group.Model}
 				if err := w.up()[0].member.Node().Unregister(context.Background(), u); err != nil {
 					w.fail("unregister: %v", err)
 				}

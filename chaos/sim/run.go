@@ -10,7 +10,7 @@ type Counts struct {
 	Steps                  map[string]int // by kind
 	Batches, Acknowledged  int            // published batches; states acknowledged through markers
 	Believed, Timely       int            // states acknowledged on the ingest node's report; timeliness checks of owners
-	Lives                  int            // incarnations that replaced an earlier one
+	Incarnations           int            // incarnations that replaced an earlier one
 	LateLinks, Quarantines int
 	Pushers, LostForGood   int   // guests that pushed their events; nodes that never returned to one
 	Asked, None            int64 // queries; those without a response
@@ -21,7 +21,7 @@ type Counts struct {
 	Host, Disk             int64                    // scores to which that tier had to add blocks
 	Resumed, Cut           int64                    // hybrid scores with a lower bound above 0; those that a missing checkpoint had to shorten
 	Striped                int64                    // checked responses from striped partitions
-	Jobs, Takeovers        int                      // layout changes; stream reassignments
+	Jobs, Failovers        int                      // layout changes; stream reassignments
 	Survived, Refused      int                      // incarnations that survived a full outage; nodes that rejected a damaged snapshot
 	Doubted                int                      // idle engines whose missing blocks required a doubt at the end
 	Shed                   int                      // blocks missing at the end because of the memory limit
@@ -47,13 +47,13 @@ func (c *Counts) Add(o Counts) {
 	c.Acknowledged += o.Acknowledged
 	c.Believed += o.Believed
 	c.Timely += o.Timely
-	c.Lives += o.Lives
+	c.Incarnations += o.Incarnations
 	c.LateLinks += o.LateLinks
 	c.Quarantines += o.Quarantines
 	c.Pushers += o.Pushers
 	c.LostForGood += o.LostForGood
 	c.Jobs += o.Jobs
-	c.Takeovers += o.Takeovers
+	c.Failovers += o.Failovers
 	c.Survived += o.Survived
 	c.Refused += o.Refused
 	c.Shed += o.Shed

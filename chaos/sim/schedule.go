@@ -17,7 +17,7 @@ func Schedule(seed uint64, steps int) (Config, []Step) {
 	cfg.SnapshotEvery = snapshotEvery(rng)
 	cfg.Holes = rng.IntN(6) == 0
 	if !cfg.Holes && rng.IntN(8) == 0 {
-		cfg.Room = 20 + rng.Uint64N(60)
+		cfg.Headroom = 20 + rng.Uint64N(60)
 	}
 	if rng.IntN(6) == 0 {
 		cfg.Replicas = 1 + 2*rng.IntN(2)
@@ -51,7 +51,7 @@ func (c Config) withEngineKinds() Config {
 
 // DynamoWorkers returns a schedule of one of three other families, in which one engine is a Dynamo worker.
 func DynamoWorkers(seed uint64, steps int) (Config, []Step) {
-	cfg, out := [...]func(uint64, int) (Config, []Step){Schedule, Takeovers, Handovers}[seed%3](seed, steps)
+	cfg, out := [...]func(uint64, int) (Config, []Step){Schedule, Failovers, Handovers}[seed%3](seed, steps)
 	cfg.Dynamo = !cfg.Holes // a dump omits the parents that holes lack
 	return cfg, out
 }
@@ -89,9 +89,9 @@ func Striping(seed uint64, steps int) (Config, []Step) {
 	return cfg.withEngineKinds().withHardware(), mix{"widen": 10, "narrow": 3, "kill": 3, "return": 4, "cut raft": 2, "cut links": 2, "stall index": 2, "heal": 3, "leave": 1, "join": 1}.draw(rng, steps)
 }
 
-// Takeovers returns a schedule of failovers, in which the owners' applied positions differ and the
+// Failovers returns a schedule of failovers, in which the owners' applied positions differ and the
 // previous ingest node keeps writing.
-func Takeovers(seed uint64, steps int) (Config, []Step) {
+func Failovers(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 8))
 	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(2), Engines: 3, Partitions: 4, Replicas: 1 + rng.IntN(2), Slow: seed%2 == 0}
 	return cfg.withEngineKinds().withHardware(), mix{"depose": 6, "cut links": 3, "weather": 3, "heal": 3, "kill": 1, "return": 2, "stall index": 1, "restart ahead": 1}.draw(rng, steps)

@@ -23,7 +23,7 @@ func TestFailoverSharesAViewWithANewIncarnation(t *testing.T) {
 				source = s
 			}
 		}
-		e := w.engines[slices.IndexFunc(w.engines, func(e *engine) bool { return e.id == source.Instance })]
+		e := w.engines[slices.IndexFunc(w.engines, func(e *engine) bool { return e.id == source.Worker })]
 		propose := func(c state.Command) {
 			w.background(time.Second, leader, func(ctx context.Context, p *process) error { return w.propose(ctx, p, c) }, func(error) {})
 			w.tick(10 * time.Millisecond)
@@ -44,18 +44,18 @@ func TestFailoverSharesAViewWithANewIncarnation(t *testing.T) {
 			mu.Lock()
 			defer mu.Unlock()
 			s, _ := now.Catalog.Source(source.ID)
-			switch moved := now.Assignment(s.ID).Tenure != v.Assignment(s.ID).Tenure; {
+			switch moved := now.Assignment(s.ID).AssignmentEpoch != v.Assignment(s.ID).AssignmentEpoch; {
 			case moved:
-				incarnations = append(incarnations, s.Ranks[0].Life)
-			case s.Ranks[0].Life != source.Ranks[0].Life:
+				incarnations = append(incarnations, s.Ranks[0].Incarnation)
+			case s.Ranks[0].Incarnation != source.Ranks[0].Incarnation:
 				w.fail("a view shows the new incarnation before the failover")
 			}
 		})
 		w.traffic(2 * time.Second)
 		mu.Lock()
 		defer mu.Unlock()
-		if got := slices.Compact(slices.Clone(incarnations)); len(got) != 2 || got[0] == source.Ranks[0].Life {
-			w.fail("incarnation %d was followed by %v, want one with the failover and one after it", source.Ranks[0].Life, got)
+		if got := slices.Compact(slices.Clone(incarnations)); len(got) != 2 || got[0] == source.Ranks[0].Incarnation {
+			w.fail("incarnation %d was followed by %v, want one with the failover and one after it", source.Ranks[0].Incarnation, got)
 		}
 	})
 }

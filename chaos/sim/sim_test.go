@@ -100,12 +100,12 @@ func TestChurn(t *testing.T) {
 
 func TestMoves(t *testing.T)     { schedules(t, Moves, flagSchedules()/6) }
 func TestRebalance(t *testing.T) { schedules(t, Rebalance, flagSchedules()/12) }
-func TestFailovers(t *testing.T) { schedules(t, Takeovers, flagSchedules()/6) }
+func TestFailovers(t *testing.T) { schedules(t, Failovers, flagSchedules()/6) }
 
 func TestDynamoWorkers(t *testing.T) { schedules(t, DynamoWorkers, flagSchedules()/6) }
 
 func TestHandovers(t *testing.T) {
-	if total, n := schedules(t, Handovers, flagSchedules()/6); n > 1 && total.Takeovers == 0 {
+	if total, n := schedules(t, Handovers, flagSchedules()/6); n > 1 && total.Failovers == 0 {
 		t.Errorf("no stream moved: %+v", total)
 	}
 }
@@ -148,8 +148,8 @@ func schedules(t *testing.T, schedule family, n int) (total Counts, _ int) {
 // requireCoverage fails if the schedules exercised any check or kind of step too rarely.
 func requireCoverage(t *testing.T, c *Counts) {
 	for what, n := range map[string]int64{
-		"batches": int64(c.Batches) / 1000, "acknowledged states": int64(c.Acknowledged) / 100, "new lives": int64(c.Lives) / 10,
-		"layout changes": int64(c.Jobs) / 50, "readers that changed": int64(c.Takeovers) / 20,
+		"batches": int64(c.Batches) / 1000, "acknowledged states": int64(c.Acknowledged) / 100, "new lives": int64(c.Incarnations) / 10,
+		"layout changes": int64(c.Jobs) / 50, "readers that changed": int64(c.Failovers) / 20,
 		"lives that went on after all nodes were down": int64(c.Survived), "damaged snapshots that were refused": int64(c.Refused), "blocks without room": int64(c.Shed),
 		"answers judged": c.Judged / 2000, "answers from stripes": c.Striped / 100, "answers under way": c.Moving / 1000, "scores under way": c.Rows / 500,
 		"scores with a lower bound": c.Full / 1000, "commands of clients": int64(c.Decided) / 200,
@@ -173,7 +173,7 @@ func requireCoverage(t *testing.T, c *Counts) {
 }
 
 func TestEveryFamilyDrawsBothIndexes(t *testing.T) {
-	families := []family{Schedule, Churn, Moves, Rebalance, Striping, Takeovers, Handovers, DynamoWorkers, Pauses, slowCards, outgrow, badNodes, faultyClocks, smallNodes, upgrades}
+	families := []family{Schedule, Churn, Moves, Rebalance, Striping, Failovers, Handovers, DynamoWorkers, Pauses, slowCards, outgrow, badNodes, faultyClocks, smallNodes, upgrades}
 	for i, schedule := range families {
 		trees := 0
 		for seed := range uint64(100) {

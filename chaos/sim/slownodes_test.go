@@ -57,10 +57,10 @@ func TestTwoOfFiveNodesAreSlow(t *testing.T) {
 	cfg.Nodes, cfg.Engines, cfg.Bandwidth = 5, 15, 12*engineRate
 	inWorld(t, cfg, false, func(w *world) {
 		w.traffic(3 * time.Second)
-		owners, incarnations := w.view().Owners[0], w.counts.Lives
+		owners, incarnations := w.view().Owners[0], w.counts.Incarnations
 		t.Log(w.slowDown(w.named(owners[0].Name), w.named(owners[1].Name)))
-		if w.counts.Lives != incarnations {
-			w.fail("%d workers were cleared", w.counts.Lives-incarnations)
+		if w.counts.Incarnations != incarnations {
+			w.fail("%d workers were cleared", w.counts.Incarnations-incarnations)
 		}
 	})
 }

@@ -99,8 +99,8 @@ func (w *slowWriter) apply(lane int) {
 	l.empty = nil
 }
 
-// Gather implements indexer.CompleteWriter.
-func (w *slowWriter) Gather() (flush func()) {
+// Coalesce implements indexer.CompleteWriter.
+func (w *slowWriter) Coalesce() (flush func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.mu.gathers = true
@@ -178,9 +178,9 @@ type lateWaker struct {
 func (w *lateWaker) lock()   { w.turn <- struct{}{} }
 func (w *lateWaker) unlock() { <-w.turn }
 
-// Gather implements indexer.CompleteWriter.
-func (w *lateWaker) Gather() (flush func()) {
-	wake := w.CompleteWriter.Gather()
+// Coalesce implements indexer.CompleteWriter.
+func (w *lateWaker) Coalesce() (flush func()) {
+	wake := w.CompleteWriter.Coalesce()
 	return func() {
 		if w.Applied() == w.Written() {
 			return

@@ -387,7 +387,7 @@ func (w *world) handOver(s *Step) {
 	}
 	sources := v.Catalog.Sources()
 	src, to := sources[s.B%len(sources)], v.Members[w.rng.IntN(len(v.Members))].Name
-	offer := state.AdvanceHandover{Source: src.ID, Tenure: v.Assignment(src.ID).Tenure, Step: state.HandoverOffer, To: to}
+	offer := state.AdvanceHandover{Source: src.ID, AssignmentEpoch: v.Assignment(src.ID).AssignmentEpoch, Step: state.HandoverOffer, To: to}
 	if from := v.Assignment(src.ID).Node; s.A%2 == 0 && from != to {
 		w.logf("the links between %s and %s are cut", from, to)
 		w.net.setCut(from, to, planeLinks)
@@ -399,11 +399,11 @@ func (w *world) handOver(s *Step) {
 			w.heal(s)
 		}()
 	}
-	w.logf("engine %s is offered to %s, asked at %s", src.Instance, to, at.name)
+	w.logf("engine %s is offered to %s, asked at %s", src.Worker, to, at.name)
 	w.background(5*time.Second, at, func(ctx context.Context, p *process) error {
 		return w.propose(ctx, p, state.Command{Handover: &offer})
 	}, func(err error) { w.logf("offer: %v", err) })
-	if i := slices.IndexFunc(w.engines, func(e *engine) bool { return e.id == src.Instance }); i >= 0 && s.A%3 == 0 {
+	if i := slices.IndexFunc(w.engines, func(e *engine) bool { return e.id == src.Worker }); i >= 0 && s.A%3 == 0 {
 		if s.A%4 == 3 {
 			w.restartBeforeRelease(w.engines[i], src.ID, to)
 			return

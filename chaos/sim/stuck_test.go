@@ -68,14 +68,14 @@ func stuck(t *testing.T, seed uint64, do func(*world, *Step), from func(*world) 
 func (w *world) usesStuck(victim *node) string {
 	v := w.view()
 	for _, s := range v.Catalog.Sources() {
-		if at := v.Assignment(s.ID).Node; at == victim.name || s.Ranks[0].Filling {
-			return fmt.Sprintf("source %d is read by %s, filling: %t", s.ID, at, s.Ranks[0].Filling)
+		if at := v.Assignment(s.ID).Node; at == victim.name || s.Ranks[0].CatchingUp {
+			return fmt.Sprintf("source %d is read by %s, filling: %t", s.ID, at, s.Ranks[0].CatchingUp)
 		}
 	}
 	for _, n := range w.up() {
 		for _, m := range n.member.Control().Members() {
-			if n != victim && m.Name == victim.name && (m.Standing != control.StandingStuck || m.Reason == "") {
-				return fmt.Sprintf("%s shows it as %s %q", n.name, m.Standing, m.Reason)
+			if n != victim && m.Name == victim.name && (m.Condition != control.ConditionStuck || m.Reason == "") {
+				return fmt.Sprintf("%s shows it as %s %q", n.name, m.Condition, m.Reason)
 			}
 		}
 	}

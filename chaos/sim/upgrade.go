@@ -52,7 +52,7 @@ func upgrades(seed uint64, steps int) (Config, []Step) {
 		cfg.Upgrade = KeyedToKeyed
 	}
 	if rng.IntN(4) == 0 {
-		cfg.Room = 20 + rng.Uint64N(60)
+		cfg.Headroom = 20 + rng.Uint64N(60)
 	}
 	return cfg.withEngineKinds().withHardware(), mix{
 		"upgrade": 16, "roll back": 4, "join": 3, "leave": 1, "replace": 1, "kill": 2, "stop": 1, "kill all": 1, "return": 5,

@@ -89,7 +89,7 @@ func (w watchedWriter) Passed(mark []uint64) bool {
 	return true
 }
 
-// positions has the applied position of each replica. The key is the frame header with zero Tenure and
+// positions has the applied position of each replica. The key is the frame header with zero AssignmentEpoch and
 // Sequence.
 type positions map[indexer.Header]position
 
@@ -107,8 +107,8 @@ func (l positions) follow(f indexer.Frame) string {
 		return ""
 	}
 	h := f.Header()
-	now := position{h.Tenure, h.Sequence, first.Kind == indexer.OpClear && first.Tier == indexer.AllTiers}
-	h.Tenure, h.Sequence = 0, 0
+	now := position{h.AssignmentEpoch, h.Sequence, first.Kind == indexer.OpClear && first.Tier == indexer.AllTiers}
+	h.AssignmentEpoch, h.Sequence = 0, 0
 	before, what := l[h], ""
 	switch {
 	case now.epoch < before.epoch:
@@ -124,5 +124,5 @@ func (l positions) follow(f indexer.Frame) string {
 	default:
 		what = "the same batch"
 	}
-	return fmt.Sprintf("slot %d of incarnation %d, partition %d: a frame of %s, %+v behind %+v", h.Slot, h.Life, h.Partition, what, now, before)
+	return fmt.Sprintf("slot %d of incarnation %d, partition %d: a frame of %s, %+v behind %+v", h.Slot, h.Incarnation, h.Partition, what, now, before)
 }

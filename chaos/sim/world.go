@@ -144,7 +144,7 @@ func (w *world) tick(d time.Duration) {
 	w.net.note(w.nodeNames())
 	w.observe()
 	w.checkPressure()
-	w.checkRoom()
+	w.checkHeadroom()
 	w.checkAccess()
 	w.checkDoubtLasts()
 }
@@ -160,8 +160,8 @@ func (w *world) observe() {
 	}
 	now := time.Now()
 	for id, a := range v.AllAssignments() {
-		if old, ok := w.epochs[id]; ok && old != a.Tenure {
-			w.counts.Takeovers++
+		if old, ok := w.epochs[id]; ok && old != a.AssignmentEpoch {
+			w.counts.Failovers++
 			w.handed[id] = now
 			w.endHoles()
 		}
@@ -172,7 +172,7 @@ func (w *world) observe() {
 		if a.Handover.Released() { // the old replicas stay readable until it ends (rule H3)
 			w.handed[id] = now
 		}
-		w.epochs[id] = a.Tenure
+		w.epochs[id] = a.AssignmentEpoch
 	}
 	if g, ok := v.Catalog.Group(groupKey); ok && g.ID != w.group {
 		w.group = g.ID
@@ -184,7 +184,7 @@ func (w *world) observe() {
 		if l, ok := incarnationIn(v, e.id); ok {
 			if n := len(e.incarnations); n == 0 || e.incarnations[n-1].id < l.id {
 				if n > 0 {
-					w.counts.Lives++
+					w.counts.Incarnations++
 				}
 				e.incarnations = append(e.incarnations, l)
 			}
@@ -221,9 +221,9 @@ func incarnationIn(v *state.View, instance string) (l incarnation, ok bool) {
 	if !ok || len(worker.Ranks) == 0 {
 		return l, false
 	}
-	l = incarnation{group: worker.Group.ID, slot: worker.Ranks[0].Slot, id: worker.Ranks[0].Life}
+	l = incarnation{group: worker.Group.ID, slot: worker.Ranks[0].Slot, id: worker.Ranks[0].Incarnation}
 	for _, s := range v.Catalog.Sources() {
-		if s.Instance == instance {
+		if s.Worker == instance {
 			l.stripe = v.SourceStripe(s.ID)
 		}
 	}

@@ -74,7 +74,7 @@ func TestAnyMachineMayDie(t *testing.T) {
 	inWorld(t, Config{Seed: 1, Nodes: 6, Machines: "aabbcc", Engines: 2, Partitions: 12, Replicas: 2}, false, func(w *world) {
 		for _, machine := range []string{"a", "b", "c"} {
 			w.traffic(grace)
-			victims, incarnations := w.which(func(n *node) bool { return n.machine == machine }), w.counts.Lives
+			victims, incarnations := w.which(func(n *node) bool { return n.machine == machine }), w.counts.Incarnations
 			v := w.view()
 			for p := range uint32(len(v.Owners)) {
 				if v.ReadyReplicas(p, func(name string) bool { return w.named(name).machine != machine }) == 0 {
@@ -87,8 +87,8 @@ func TestAnyMachineMayDie(t *testing.T) {
 			}
 			w.traffic(detect + tServe)
 			w.requireUnmarkedBeside(victims...)
-			if w.counts.Lives != incarnations {
-				w.fail("machine %s took %d workers' blocks with it", machine, w.counts.Lives-incarnations)
+			if w.counts.Incarnations != incarnations {
+				w.fail("machine %s took %d workers' blocks with it", machine, w.counts.Incarnations-incarnations)
 			}
 			for _, n := range victims {
 				w.restart(n)

@@ -34,7 +34,7 @@ func (a *funcAdapter) Slow(member string) bool     { return callFor(a.deps.Slow,
 func (a *funcAdapter) Adopting(member string) bool { return callFor(a.deps.Adopting, member) }
 func (a *funcAdapter) Cause(member string) string  { return callFor(a.deps.Cause, member) }
 func (a *funcAdapter) Loads() *plan.Loads          { return call(a.deps.Loads) }
-func (a *funcAdapter) Room() *plan.Room            { return call(a.deps.Room) }
+func (a *funcAdapter) Headroom() *plan.Headroom    { return call(a.deps.Headroom) }
 
 // Weights defaults to equal weights, because nil would stop all rebalancing.
 func (a *funcAdapter) Weights() []float64 {

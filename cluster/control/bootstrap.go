@@ -11,8 +11,8 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// Founding holds the parameters for bootstrapping a cluster.
-type Founding struct {
+// BootstrapConfig holds the parameters for bootstrapping a cluster.
+type BootstrapConfig struct {
 	First      state.Member // this node
 	ClusterID  string       // empty selects a random ID
 	Partitions uint32
@@ -22,20 +22,20 @@ type Founding struct {
 	Join bool
 }
 
-// Found bootstraps a one-node cluster and returns its ID. This node becomes the only voter and member,
-// and owns every partition. Found completes an interrupted bootstrap.
+// Bootstrap bootstraps a one-node cluster and returns its ID. This node becomes the only voter and member,
+// and owns every partition. Bootstrap completes an interrupted bootstrap.
 //
-// It fails with ErrMayNotFound if f.Join is set, or if gossip shows a node with data, whose cluster
+// It fails with ErrMayNotBootstrap if f.Join is set, or if gossip shows a node with data, whose cluster
 // this node should join. It fails with raftlog.ErrFounded if the data directory belongs to a cluster.
-func Found(ctx context.Context, log *raftlog.Log, gossip Gossip, f Founding) (string, error) {
+func Bootstrap(ctx context.Context, log *raftlog.Log, gossip Gossip, f BootstrapConfig) (string, error) {
 	if f.Join {
-		return "", fmt.Errorf("%w: this node was started with join", ErrMayNotFound)
+		return "", fmt.Errorf("%w: this node was started with join", ErrMayNotBootstrap)
 	}
 	for _, p := range gossip.Peers() {
 		// If the log has been used, its content decides, regardless of the peers.
 		if !log.Used() && p.ServerID != f.First.ServerID && p.HasData {
 			return "", fmt.Errorf("%w: node %s (%s) already belongs to cluster %s: join it",
-				ErrMayNotFound, p.Name, p.Address, p.ClusterID)
+				ErrMayNotBootstrap, p.Name, p.Address, p.ClusterID)
 		}
 	}
 	if f.ClusterID == "" {
@@ -45,9 +45,9 @@ func Found(ctx context.Context, log *raftlog.Log, gossip Gossip, f Founding) (st
 	for p := range moves {
 		moves[p] = state.Move{Partition: uint32(p), To: f.First.Name}
 	}
-	cluster := state.Founding{ClusterID: f.ClusterID, Partitions: f.Partitions, Replicas: f.Replicas}
-	err := log.Found(ctx, raft.ServerAddress(f.First.Raft),
-		state.Command{ID: newID(), Found: &cluster, Protocol: f.Protocol},
+	cluster := state.BootstrapConfig{ClusterID: f.ClusterID, Partitions: f.Partitions, Replicas: f.Replicas}
+	err := log.Bootstrap(ctx, raft.ServerAddress(f.First.Raft),
+		state.Command{ID: newID(), Bootstrap: &cluster, Protocol: f.Protocol},
 		state.Command{ID: newID(), Introduce: &f.First},
 		state.Command{ID: newID(), Begin: &state.Begin{Moves: moves}},
 	)

@@ -30,7 +30,7 @@ func TestBootstrapAndJoinUpToEight(t *testing.T) {
 		roles := map[Role]int{}
 		for _, m := range infos {
 			roles[m.Role]++
-			if m.Standing != StandingAlive || m.Ready != m.Owned || m.Owned == 0 || m.Self != (m.Name == "n5") {
+			if m.Condition != ConditionAlive || m.Ready != m.Owned || m.Owned == 0 || m.Self != (m.Name == "n5") {
 				t.Errorf("%+v", m)
 			}
 		}
@@ -80,33 +80,33 @@ func TestBootstrapPreconditions(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(1)
 		first := w.node("n0")
-		f := Founding{First: first.member(), Partitions: parts, Replicas: 2}
-		if _, err := Found(w.ctx, first.p().log, &testGossip{first}, f); !errors.Is(err, raftlog.ErrFounded) {
+		f := BootstrapConfig{First: first.member(), Partitions: parts, Replicas: 2}
+		if _, err := Bootstrap(w.ctx, first.p().log, &testGossip{first}, f); !errors.Is(err, raftlog.ErrFounded) {
 			t.Errorf("a founded node founds again: %v", err)
 		}
 		n := w.add("n1")
 		f.First = n.member()
-		if _, err := Found(w.ctx, n.p().log, &testGossip{n}, f); !errors.Is(err, ErrMayNotFound) || !strings.Contains(err.Error(), "n0") {
+		if _, err := Bootstrap(w.ctx, n.p().log, &testGossip{n}, f); !errors.Is(err, ErrMayNotBootstrap) || !strings.Contains(err.Error(), "n0") {
 			t.Errorf("beside a node with data: %v", err)
 		}
 		f.Join = true
 		w.settle() // n1 has joined
-		if _, err := Found(w.ctx, n.p().log, &testGossip{n}, f); !errors.Is(err, ErrMayNotFound) {
+		if _, err := Bootstrap(w.ctx, n.p().log, &testGossip{n}, f); !errors.Is(err, ErrMayNotBootstrap) {
 			t.Errorf("a member that was told to join founds: %v", err)
 		}
 		f.Join = false // the bootstrap node's flags, on a restart beside other nodes with data
-		if _, err := Found(w.ctx, n.p().log, &testGossip{n}, f); !errors.Is(err, raftlog.ErrFounded) {
+		if _, err := Bootstrap(w.ctx, n.p().log, &testGossip{n}, f); !errors.Is(err, raftlog.ErrFounded) {
 			t.Errorf("a member founds: %v", err)
 		}
 	})
 	inWorld(t, func(w *world) {
 		n := w.add("n0")
-		f := Founding{First: n.member(), Partitions: parts, Replicas: 2, Join: true}
-		if _, err := Found(w.ctx, n.p().log, &testGossip{n}, f); !errors.Is(err, ErrMayNotFound) {
+		f := BootstrapConfig{First: n.member(), Partitions: parts, Replicas: 2, Join: true}
+		if _, err := Bootstrap(w.ctx, n.p().log, &testGossip{n}, f); !errors.Is(err, ErrMayNotBootstrap) {
 			t.Errorf("told to join: %v", err)
 		}
 		f.Join = false
-		id, err := Found(w.ctx, n.p().log, &testGossip{n}, f)
+		id, err := Bootstrap(w.ctx, n.p().log, &testGossip{n}, f)
 		if err != nil || id == "" || n.p().log.View().Cluster.ClusterID != id {
 			t.Errorf("founded %q: %v", id, err)
 		}
@@ -119,20 +119,20 @@ func TestBootstrapPreconditions(t *testing.T) {
 func TestInterruptedBootstrap(t *testing.T) {
 	inWorld(t, func(w *world) {
 		n := w.add("n0")
-		if err := n.p().log.Found(w.ctx, "n0"); err != nil { // no entries
+		if err := n.p().log.Bootstrap(w.ctx, "n0"); err != nil { // no entries
 			t.Fatal(err)
 		}
 		w.kill("n0")
 		n.start()
-		f := Founding{First: n.member(), Partitions: parts, Replicas: 2}
-		if _, err := Found(w.ctx, n.p().log, &testGossip{n}, f); err != nil {
+		f := BootstrapConfig{First: n.member(), Partitions: parts, Replicas: 2}
+		if _, err := Bootstrap(w.ctx, n.p().log, &testGossip{n}, f); err != nil {
 			t.Fatal(err)
 		}
 		w.settle()
 		w.kill("n0")
 		n.start()
 		f.First = n.member()
-		if _, err := Found(w.ctx, n.p().log, &testGossip{n}, f); !errors.Is(err, raftlog.ErrFounded) {
+		if _, err := Bootstrap(w.ctx, n.p().log, &testGossip{n}, f); !errors.Is(err, raftlog.ErrFounded) {
 			t.Errorf("founded twice: %v", err)
 		}
 		w.settle()
@@ -160,7 +160,7 @@ func TestWholeClusterRestarts(t *testing.T) {
 		w.settle()
 		after := w.leader().p().log.View()
 		for id, a := range after.Assignments {
-			if was := before.Assignments[id]; was.Node != a.Node || was.Tenure >= a.Tenure {
+			if was := before.Assignments[id]; was.Node != a.Node || was.AssignmentEpoch >= a.AssignmentEpoch {
 				t.Errorf("source %d was read as %+v and is as %+v", id, was, a)
 			}
 		}

@@ -12,7 +12,7 @@ import (
 // bootstrap adds a node and bootstraps a cluster on it.
 func (w *world) bootstrap(name string) *node {
 	n := w.add(name)
-	id, err := Found(w.t.Context(), n.p().log, &testGossip{n}, Founding{First: n.member(), ClusterID: "c", Partitions: parts, Replicas: 2, Protocol: w.protocol})
+	id, err := Bootstrap(w.t.Context(), n.p().log, &testGossip{n}, BootstrapConfig{First: n.member(), ClusterID: "c", Partitions: parts, Replicas: 2, Protocol: w.protocol})
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -45,7 +45,7 @@ func (w *world) registerAt(at string, n int, home, endpoint string) {
 	ctx, cancel := context.WithTimeout(w.ctx, time.Minute)
 	defer cancel()
 	r, err := w.ctl(at).Propose(ctx, state.Command{Register: &state.Registration{Node: home, Registration: catalog.Registration{
-		Instance: fmt.Sprint(n), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: endpoint}}})
+		Worker: fmt.Sprint(n), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: endpoint}}})
 	if err == nil {
 		err = r.Err()
 	}

@@ -34,8 +34,8 @@ var (
 	ErrNeeded = errors.New("the member is needed")
 	// ErrNotMember means that no member has the given name.
 	ErrNotMember = errors.New("no such member")
-	// ErrMayNotFound means that this node must not bootstrap a cluster (see Found).
-	ErrMayNotFound = errors.New("cannot bootstrap a cluster")
+	// ErrMayNotBootstrap means that this node must not bootstrap a cluster (see Bootstrap).
+	ErrMayNotBootstrap = errors.New("cannot bootstrap a cluster")
 )
 
 // CallErrors returns the sentinel errors that keep their identity across RPCs, for link.Config.Errors.
@@ -172,8 +172,8 @@ type Sizes interface {
 	Weights() []float64
 	// Loads returns the load of every stripe, measured with Weights. While it returns nil, nothing is striped.
 	Loads() *plan.Loads
-	// Room returns the members' memory. While it returns nil, memory limits no move.
-	Room() *plan.Room
+	// Headroom returns the members' memory. While it returns nil, memory limits no move.
+	Headroom() *plan.Headroom
 }
 
 // Deps holds the dependencies of a Control. Log, Gossip and Calls are required.
@@ -199,5 +199,5 @@ type Deps struct {
 	Cause     func(member string) string
 	Weights   func() []float64
 	Loads     func() *plan.Loads
-	Room      func() *plan.Room
+	Headroom  func() *plan.Headroom
 }

@@ -206,7 +206,7 @@ func TestBoundSource(t *testing.T) {
 		w.kill("n2")
 		w.settle() // after the grace period its replicas are rebuilt, although it still has a stream
 		for _, s := range w.leader().p().log.View().Catalog.Sources() {
-			if a := w.leader().p().log.View().Assignments[s.ID]; s.Instance == "1" && a.Node != "n2" {
+			if a := w.leader().p().log.View().Assignments[s.ID]; s.Worker == "1" && a.Node != "n2" {
 				t.Errorf("read by %q", a.Node)
 			}
 		}

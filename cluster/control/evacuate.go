@@ -37,7 +37,7 @@ func (e evacuation) isEvacuated(source uint64) bool {
 func (e evacuation) isOverdue(source uint64) bool {
 	a := e.view.Assignment(source)
 	epoch, waits := e.rates.waiting[source]
-	return waits && epoch == a.Tenure && e.isSlow(a.Node) && e.hasReplay(source)
+	return waits && epoch == a.AssignmentEpoch && e.isSlow(a.Node) && e.hasReplay(source)
 }
 
 func (e evacuation) isSlow(member string) bool {
@@ -116,7 +116,7 @@ func (e evacuation) split(cmds []state.Command) (failovers, rest []state.Command
 // catchesUp reports whether a source has yet to catch up after its reassignment.
 func catchesUp(v *state.View, source uint64) bool {
 	s, _ := v.Catalog.Source(source)
-	return slices.ContainsFunc(s.Ranks, func(r catalog.Rank) bool { return r.Filling })
+	return slices.ContainsFunc(s.Ranks, func(r catalog.Rank) bool { return r.CatchingUp })
 }
 
 // budgets returns how many more streams each member may replay.

@@ -89,10 +89,10 @@ func offerInstead(v *state.View, health map[string]plan.Health, limit int, cmds 
 		case available > 0:
 			available--
 			offer := state.AdvanceHandover{
-				Source: cmd.Assign.Source,
-				Tenure: a.Tenure,
-				Step:   state.HandoverOffer,
-				To:     cmd.Assign.Node,
+				Source:          cmd.Assign.Source,
+				AssignmentEpoch: a.AssignmentEpoch,
+				Step:            state.HandoverOffer,
+				To:              cmd.Assign.Node,
 			}
 			out = append(out, state.Command{Handover: &offer})
 		}
@@ -134,7 +134,7 @@ func (deadlines handoverDeadlines) served(v *state.View) map[handoverQueue]uint6
 	out := map[handoverQueue]uint64{}
 	for source, p := range deadlines {
 		a := v.Assignment(source)
-		finished := p.Released() && a.Tenure == p.epoch && a.Handover.ID != p.ID
+		finished := p.Released() && a.AssignmentEpoch == p.epoch && a.Handover.ID != p.ID
 		released := p.Offered() && a.Handover.ID == p.ID && a.Handover.Released()
 		if finished || released {
 			q, entered := p.queue()
@@ -172,7 +172,7 @@ func (deadlines *handoverDeadlines) overdue(
 		q, entered := last.queue()
 		ahead, anyServed := served[q]
 		queueAdvanced := anyServed && ahead <= entered
-		newStep := last.ID != h.ID || last.epoch != a.Tenure
+		newStep := last.ID != h.ID || last.epoch != a.AssignmentEpoch
 		if newStep || queueAdvanced {
 			due = admission.NewDeadline(now, handoverTimeout)
 		}
@@ -181,7 +181,7 @@ func (deadlines *handoverDeadlines) overdue(
 		// A failover would repeat the work and may lose the blocks. A successor whose adoption fails still forces one.
 		extend := !optional && (slow(h.From) || slow(h.To))
 		late := due.Expired(now, extend)
-		seen[source] = handoverProgress{h, a.Tenure, due}
+		seen[source] = handoverProgress{h, a.AssignmentEpoch, due}
 		switch {
 		case !isAlive(health, h.To), late && optional:
 			out = append(out, advanceHandover(v, source, state.HandoverCancel))
@@ -208,5 +208,5 @@ func streamsToHandOver(v *state.View, name string) (n int) {
 // advanceHandover returns the command that applies a step to a source's current handover.
 func advanceHandover(v *state.View, source uint64, step state.HandoverStep) state.Command {
 	a := v.Assignment(source)
-	return state.Command{Handover: &state.AdvanceHandover{Source: source, Tenure: a.Tenure, ID: a.Handover.ID, Step: step}}
+	return state.Command{Handover: &state.AdvanceHandover{Source: source, AssignmentEpoch: a.AssignmentEpoch, ID: a.Handover.ID, Step: step}}
 }

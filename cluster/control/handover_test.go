@@ -46,15 +46,15 @@ func TestOverdueHandovers(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	apply(state.Command{Found: &state.Founding{ClusterID: "c", Partitions: 1, Replicas: 1}, Protocol: state.Protocol8})
+	apply(state.Command{Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 1, Replicas: 1}, Protocol: state.Protocol8})
 	for name := range health {
 		apply(state.Command{Introduce: &state.Member{Name: name, ServerID: name, Boot: 1}})
 	}
 	offer := func(to string) *state.View {
 		apply(state.Command{Register: &state.Registration{Node: "a", Registration: catalog.Registration{
-			Instance: to, Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://w:1",
+			Worker: to, Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://w:1",
 		}}})
-		apply(state.Command{Handover: &state.AdvanceHandover{Source: s.Index(), Tenure: s.Index(), Step: state.HandoverOffer, To: to}})
+		apply(state.Command{Handover: &state.AdvanceHandover{Source: s.Index(), AssignmentEpoch: s.Index(), Step: state.HandoverOffer, To: to}})
 		return s.View()
 	}
 	var clock handoverDeadlines

@@ -80,7 +80,7 @@ func (c *Control) checkMembers(ctx context.Context, peers map[string]gossip.Peer
 	c.testBandwidth(ctx, v, rights)
 	for range v.Members { // the next plan should know of all members that failed together
 		changes := c.roster.Decide(func(member string) bool {
-			return plan.StreamsFit(plan.Input{View: v, Rights: rights, Room: c.room(v)}, member)
+			return plan.StreamsFit(plan.Input{View: v, Rights: rights, Headroom: c.headroom(v)}, member)
 		})
 		if len(changes) == 0 {
 			break

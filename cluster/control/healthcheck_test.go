@@ -28,7 +28,7 @@ type rounds struct {
 func newRounds(t *testing.T, members ...string) *rounds {
 	r := &rounds{t: t, s: state.New(), now: time.Unix(1e9, 0), gossip: map[string]roster.Sighting{}}
 	r.roster = roster.New(roster.Config{Period: 5 * time.Second, Grace: time.Hour}, r.now)
-	r.do(state.Command{Found: &state.Founding{ClusterID: "c", Partitions: 1, Replicas: 1}})
+	r.do(state.Command{Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 1, Replicas: 1}})
 	for _, m := range members {
 		r.do(state.Command{Introduce: &state.Member{Name: m, ServerID: "id-" + m, Boot: 1, Link: m + ":7948"}})
 	}

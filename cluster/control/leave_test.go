@@ -42,7 +42,7 @@ func TestLeaveDrainsAndGoes(t *testing.T) {
 		}
 		for _, m := range w.leader().p().ctl.Members() {
 			if m.Name == leader.name {
-				t.Errorf("it has left, and is listed as %s", m.Standing)
+				t.Errorf("it has left, and is listed as %s", m.Condition)
 			}
 		}
 		w.await("the process that left ends", 10*time.Second, func() bool { return errors.Is(leader.p().err, ErrRemoved) })

@@ -9,18 +9,18 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// Standing is a node's current membership and health state.
-type Standing string
+// Condition is a node's current membership and health state.
+type Condition string
 
-// Values of Standing.
+// Values of Condition.
 const (
-	StandingAlive   Standing = "alive"
-	StandingStuck   Standing = "stuck"   // alive in gossip, but fails health checks; see Reason
-	StandingDead    Standing = "dead"    // may return; its replicas are not rebuilt yet
-	StandingGone    Standing = "gone"    // dead for longer than the grace period
-	StandingLeaving Standing = "leaving" // transferring its partitions and streams
-	StandingJoining Standing = "joining" // seen in gossip, not admitted yet
-	StandingRefused Standing = "refused" // not admitted; see Reason
+	ConditionAlive   Condition = "alive"
+	ConditionStuck   Condition = "stuck"   // alive in gossip, but fails health checks; see Reason
+	ConditionDead    Condition = "dead"    // may return; its replicas are not rebuilt yet
+	ConditionGone    Condition = "gone"    // dead for longer than the grace period
+	ConditionLeaving Condition = "leaving" // transferring its partitions and streams
+	ConditionJoining Condition = "joining" // seen in gossip, not admitted yet
+	ConditionRefused Condition = "refused" // not admitted; see Reason
 )
 
 // Role is a node's role in Raft.
@@ -37,16 +37,16 @@ const (
 // MemberInfo is one line of `kvcluster members`. It combines the log, gossip and Raft's configuration.
 type MemberInfo struct {
 	state.Member
-	Standing Standing
-	Reason   string    // why it is stuck or refused, if this node knows
-	Since    time.Time // when gossip last saw it join or fail; zero if unknown
-	Address  string    // its gossip address
-	Role     Role
-	Self     bool
-	Owned    int // partitions that it owns
-	Ready    int // owned partitions that are readable there
-	Filling  int // moves in progress that resync a replica to it
-	Sources  int // streams that it ingests
+	Condition Condition
+	Reason    string    // why it is stuck or refused, if this node knows
+	Since     time.Time // when gossip last saw it join or fail; zero if unknown
+	Address   string    // its gossip address
+	Role      Role
+	Self      bool
+	Owned     int // partitions that it owns
+	Ready     int // owned partitions that are readable there
+	Resyncing int // moves in progress that resync a replica to it
+	Sources   int // streams that it ingests
 }
 
 // Members returns the members and the joining nodes as this node sees them, sorted by name. Only the
@@ -61,10 +61,10 @@ func (c *Control) Members() []MemberInfo {
 	var out []MemberInfo
 	for _, m := range v.Members {
 		info := MemberInfo{
-			Member:   m,
-			Standing: standing(m, health[m.Name]),
-			Role:     cmp.Or(roles[m.ServerID], RoleNone),
-			Self:     m.Name == c.cfg.Self.Name,
+			Member:    m,
+			Condition: condition(m, health[m.Name]),
+			Role:      cmp.Or(roles[m.ServerID], RoleNone),
+			Self:      m.Name == c.cfg.Self.Name,
 		}
 		p, ok := peers[m.ServerID]
 		if ok {
@@ -72,7 +72,7 @@ func (c *Control) Members() []MemberInfo {
 			info.Since = p.Since
 		}
 		if m.Stuck != "" && (p.Alive || info.Self) {
-			info.Standing = StandingStuck
+			info.Condition = ConditionStuck
 			info.Reason = m.Stuck
 		}
 		info.countWork(v)
@@ -85,15 +85,15 @@ func (c *Control) Members() []MemberInfo {
 			continue // already listed, dead, or removed and about to exit
 		}
 		info := MemberInfo{
-			Member:   memberOf(p),
-			Standing: StandingJoining,
-			Since:    p.Since,
-			Address:  p.Address,
-			Role:     cmp.Or(roles[p.ServerID], RoleNone),
+			Member:    memberOf(p),
+			Condition: ConditionJoining,
+			Since:     p.Since,
+			Address:   p.Address,
+			Role:      cmp.Or(roles[p.ServerID], RoleNone),
 		}
 		info.Reason = c.mu.refused[identity{p.ServerID, p.Boot}]
 		if info.Reason != "" {
-			info.Standing = StandingRefused
+			info.Condition = ConditionRefused
 		}
 		out = append(out, info)
 	}
@@ -103,16 +103,16 @@ func (c *Control) Members() []MemberInfo {
 	return out
 }
 
-func standing(m state.Member, h plan.Health) Standing {
+func condition(m state.Member, h plan.Health) Condition {
 	switch {
 	case h == plan.Dead:
-		return StandingDead
+		return ConditionDead
 	case h == plan.Gone:
-		return StandingGone
+		return ConditionGone
 	case m.Phase == state.Leaving:
-		return StandingLeaving
+		return ConditionLeaving
 	}
-	return StandingAlive
+	return ConditionAlive
 }
 
 // roles returns the Raft roles by server ID. The map is empty if the configuration is unavailable.
@@ -148,7 +148,7 @@ func (info *MemberInfo) countWork(v *state.View) {
 	for _, j := range v.Jobs {
 		for _, m := range j.Moves {
 			if m.To == info.Name {
-				info.Filling++
+				info.Resyncing++
 			}
 		}
 	}

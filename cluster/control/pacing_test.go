@@ -23,7 +23,7 @@ type reliefRounds struct {
 func newReliefRounds() *reliefRounds {
 	r := &reliefRounds{now: time.Unix(1e9, 0), view: &state.View{
 		Protocol: state.Protocol8, Members: []state.Member{{Name: "a", ServerID: "a", Phase: state.Active}, {Name: "b", ServerID: "b", Phase: state.Active}},
-		Assignments: map[uint64]state.Assignment{1: {Node: "a", Tenure: 1}},
+		Assignments: map[uint64]state.Assignment{1: {Node: "a", AssignmentEpoch: 1}},
 	}}
 	r.roster = roster.New(roster.Config{Period: 5 * time.Second}, r.now)
 	r.after(0)
@@ -74,7 +74,7 @@ func TestRatesSurvivePausesAndMoves(t *testing.T) {
 	}
 	want("paused", r.run(19*time.Second, report(1000, true), Intake{}), false)
 	want("caught up", r.run(time.Second, report(3000, false), Intake{}), true)
-	r.view.Assignments[1] = state.Assignment{Node: "b", Tenure: 2}
+	r.view.Assignments[1] = state.Assignment{Node: "b", AssignmentEpoch: 2}
 	want("moved", r.run(time.Second, Intake{}, report(9000, false)), true)
 	delete(r.view.Assignments, 1)
 	if s := r.run(time.Second, Intake{}, Intake{}); len(s.Rates)+len(s.Movable) > 0 {
@@ -161,12 +161,12 @@ func TestAdvancingHandoversAreNotForced(t *testing.T) {
 	health := map[string]plan.Health{"a": plan.Alive, "b": plan.Alive}
 	step := func(source uint64, step state.HandoverStep) {
 		a := r.s.View().Assignments[source]
-		r.do(state.Command{Handover: &state.AdvanceHandover{Source: source, Tenure: a.Tenure, ID: a.Handover.ID, Step: step, To: "b"}})
+		r.do(state.Command{Handover: &state.AdvanceHandover{Source: source, AssignmentEpoch: a.AssignmentEpoch, ID: a.Handover.ID, Step: step, To: "b"}})
 	}
 	var sources []uint64
 	for _, name := range []string{"x", "y"} {
 		r.do(state.Command{Register: &state.Registration{Node: "a", Registration: catalog.Registration{
-			Instance: name, Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://w:1",
+			Worker: name, Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://w:1",
 		}}})
 		source := r.s.Index()
 		step(source, state.HandoverOffer)

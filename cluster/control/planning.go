@@ -97,10 +97,10 @@ func (c *Control) plannerInput(now time.Time, view *state.View, rights map[strin
 		View:     view,
 		Rights:   rights,
 		MaxMoves: c.cfg.MaxMoves,
-		Room:     c.room(view),
+		Headroom: c.headroom(view),
 		Hold:     now.Sub(c.leader.lastAdmission) < c.cfg.Settle,
 	}
-	if input.Room != nil && input.Room.Fill() > budget.TightFill {
+	if input.Headroom != nil && input.Headroom.Utilization() > budget.TightUtilization {
 		c.leader.pacing.delay = 0 // streams must leave that member before it drops blocks
 	}
 	weights := &c.leader.weights
@@ -135,7 +135,7 @@ type planScalars struct {
 	balancing bool
 	relieving bool
 	loads     *plan.Loads
-	room      *plan.Room
+	headroom  *plan.Headroom
 }
 
 func fingerprintOf(in plan.Input) *planFingerprint {
@@ -145,7 +145,7 @@ func fingerprintOf(in plan.Input) *planFingerprint {
 		balancing: in.Streams.Balancing,
 		relieving: in.Streams.Relieving,
 		loads:     in.Loads,
-		room:      in.Room,
+		headroom:  in.Headroom,
 	}
 	return &planFingerprint{scalars: scalars, rights: in.Rights, weights: in.Weights}
 }

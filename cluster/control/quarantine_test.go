@@ -189,7 +189,7 @@ func TestEvacuation(t *testing.T) {
 	var plan []state.Command
 	add := func(name, replay string, current bool) uint64 {
 		r.do(state.Command{Register: &state.Registration{Node: "c", Registration: catalog.Registration{
-			Instance: name, Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://w:1", ReplayEndpoint: replay,
+			Worker: name, Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://w:1", ReplayEndpoint: replay,
 		}}})
 		rates.movable[r.s.Index()] = current
 		plan = append(plan, state.Command{Assign: &state.Assign{Source: r.s.Index(), Node: "a"}})
@@ -222,7 +222,7 @@ func TestEvacuation(t *testing.T) {
 	want("when the others have left", plan[4:5], nil, []uint64{late})
 
 	for _, source := range []uint64{third, current} {
-		r.do(state.Command{Handover: &state.AdvanceHandover{Source: source, Tenure: source, Step: state.HandoverOffer, To: "b"}})
+		r.do(state.Command{Handover: &state.AdvanceHandover{Source: source, AssignmentEpoch: source, Step: state.HandoverOffer, To: "b"}})
 	}
 	if got := e().withdrawOffers(); len(got) != 1 || got[0].Handover.Source != third {
 		t.Errorf("withdrawn offers: %+v", got)
@@ -235,7 +235,7 @@ func TestBacklogsOfASlowMemberFailOver(t *testing.T) {
 	var intake Intake
 	add := func(name, replay string, s SourceIntake) uint64 {
 		r.do(state.Command{Register: &state.Registration{Node: "c", Registration: catalog.Registration{
-			Instance: name, Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://w:1", ReplayEndpoint: replay,
+			Worker: name, Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://w:1", ReplayEndpoint: replay,
 		}}})
 		s.ID = r.s.Index()
 		intake.Sources = append(intake.Sources, s)
@@ -269,7 +269,7 @@ func TestBacklogsOfASlowMemberFailOver(t *testing.T) {
 	}
 	const slow = roster.Backlogged | roster.Slow
 	wantMovable("while a stream can be handed over", slow, current)
-	r.do(state.Command{Handover: &state.AdvanceHandover{Source: current, Tenure: current, Step: state.HandoverOffer, To: "b"}})
+	r.do(state.Command{Handover: &state.AdvanceHandover{Source: current, AssignmentEpoch: current, Step: state.HandoverOffer, To: "b"}})
 	wantMovable("during a passing backlog", roster.Backlogged, current)
 	wantMovable("when the backlog stays", slow, append(late, current)...)
 

@@ -75,7 +75,7 @@ func (s *schedule) step() {
 				endpoint = fmt.Sprintf("tcp://*:%d", s.sources)
 			}
 			s.propose(n, state.Command{Register: &state.Registration{Node: home, Registration: catalog.Registration{
-				Instance: fmt.Sprint(s.sources), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: endpoint}}})
+				Worker: fmt.Sprint(s.sources), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: endpoint}}})
 		}
 		s.note("workers up to %d at %s", s.sources, n.name)
 	case 4, 5:

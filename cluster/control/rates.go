@@ -90,10 +90,10 @@ func (r *streamRates) observe(now time.Time, v *state.View, replies []reply) {
 			r.noReplay[s.ID] = s.NoReplay
 			delete(r.waiting, s.ID)
 			if s.Waiting && (!s.Fixed || catchesUp(v, s.ID)) { // a failover that has not ended can be repeated
-				r.waiting[s.ID] = assigned.Tenure
+				r.waiting[s.ID] = assigned.AssignmentEpoch
 			}
 			if !s.Waiting {
-				m.add(now, assigned.Tenure, s.Bytes)
+				m.add(now, assigned.AssignmentEpoch, s.Bytes)
 			}
 			if m.seconds >= minRateSpan.Seconds() {
 				r.rates[s.ID] = m.bytes / m.seconds

@@ -57,7 +57,7 @@ func (c *Control) logRecoveries() {
 	sources := c.View().Catalog
 	c.leader.recoveries = slices.DeleteFunc(c.leader.recoveries, func(r *recovery) bool {
 		for id := range r.sources {
-			if s, _ := sources.Source(id); slices.ContainsFunc(s.Ranks, func(r catalog.Rank) bool { return r.Filling }) {
+			if s, _ := sources.Source(id); slices.ContainsFunc(s.Ranks, func(r catalog.Rank) bool { return r.CatchingUp }) {
 				return false
 			}
 		}

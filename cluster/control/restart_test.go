@@ -16,7 +16,7 @@ func TestRemovalKeepsThreeVoters(t *testing.T) {
 		w.currentCluster(3)
 		w.kill("n2")
 		time.Sleep(2 * w.removeAfter)
-		if members := w.ctl("n0").Members(); len(members) != 3 || members[2].Standing != StandingGone {
+		if members := w.ctl("n0").Members(); len(members) != 3 || members[2].Condition != ConditionGone {
 			t.Errorf("the dead member is not reported: %+v", members)
 		}
 		w.kill(w.leader().name)

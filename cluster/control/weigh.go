@@ -47,15 +47,15 @@ func (w *weighing) update(now time.Time, every time.Duration, sizes Sizes, in pl
 	}
 }
 
-// room returns plan.Input.Room. It is nil while memory is ample, so that a new measurement causes no new plan.
-func (c *Control) room(v *state.View) *plan.Room {
-	if room := c.deps.Sizes.Room(); room.Binds(v) {
-		return room
+// headroom returns plan.Input.Headroom. It is nil while memory is ample, so that a new measurement causes no new plan.
+func (c *Control) headroom(v *state.View) *plan.Headroom {
+	if headroom := c.deps.Sizes.Headroom(); headroom.Binds(v) {
+		return headroom
 	}
 	return nil
 }
 
 // Shortfalls returns plan.Shortfalls as this node sees the members.
-func (c *Control) Shortfalls(room *plan.Room) (now uint64, without map[string]uint64) {
-	return plan.Shortfalls(plan.Input{View: c.View(), Rights: c.latestRights(), Room: room})
+func (c *Control) Shortfalls(headroom *plan.Headroom) (now uint64, without map[string]uint64) {
+	return plan.Shortfalls(plan.Input{View: c.View(), Rights: c.latestRights(), Headroom: headroom})
 }

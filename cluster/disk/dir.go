@@ -27,8 +27,8 @@ const (
 	probeFile    = "probe.tmp"
 )
 
-// Folder is a data directory that this process has locked. Its methods are safe for concurrent use.
-type Folder struct {
+// Dir is a data directory that this process has locked. Its methods are safe for concurrent use.
+type Dir struct {
 	cfg  Config       // immutable, with defaults applied and an absolute Dir
 	log  *slog.Logger // immutable
 	lock *os.File     // holds the flock; set by open and closed by Close
@@ -48,14 +48,14 @@ type Folder struct {
 }
 
 // Open opens a data directory with the default Config.
-func Open(dir string, logger *slog.Logger) (*Folder, error) {
+func Open(dir string, logger *slog.Logger) (*Dir, error) {
 	return OpenConfig(Config{Dir: dir, Logger: logger})
 }
 
 // OpenConfig creates the directory if necessary, locks it, and reads or creates its identity. Errors wrap
 // ErrInUse, ErrReadOnly, ErrNoSpace, ErrCorrupt, ErrFormat or ErrPath where one applies. The caller must call
 // Close.
-func OpenConfig(cfg Config) (*Folder, error) {
+func OpenConfig(cfg Config) (*Dir, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
@@ -65,7 +65,7 @@ func OpenConfig(cfg Config) (*Folder, error) {
 		return nil, fmt.Errorf("data directory %s: %w", cfg.Dir, err)
 	}
 	cfg.Dir = dir
-	f := &Folder{cfg: cfg, log: cfg.Logger.With("component", "disk", "dir", dir)}
+	f := &Dir{cfg: cfg, log: cfg.Logger.With("component", "disk", "dir", dir)}
 	if err := f.open(); err != nil {
 		f.Close()
 		return nil, err
@@ -73,7 +73,7 @@ func OpenConfig(cfg Config) (*Folder, error) {
 	return f, nil
 }
 
-func (f *Folder) open() error {
+func (f *Dir) open() error {
 	// Taking the lock writes to the directory, so a newer format is refused first.
 	// readIdentity repeats the check under the lock and reports read errors.
 	if raw, err := os.ReadFile(f.path(identityFile)); err == nil {
@@ -100,7 +100,7 @@ func (f *Folder) open() error {
 }
 
 // takeLock locks the directory until Close or the end of the process.
-func (f *Folder) takeLock() error {
+func (f *Dir) takeLock() error {
 	lock, err := os.OpenFile(f.path(lockFile), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return f.explain(err, "be locked")
@@ -131,7 +131,7 @@ func lockHolder(lock *os.File) string {
 }
 
 // probe checks that the directory is writable by writing, syncing and removing a small file.
-func (f *Folder) probe() error {
+func (f *Dir) probe() error {
 	p, err := os.OpenFile(f.path(probeFile), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return f.explain(err, "be written")
@@ -148,7 +148,7 @@ func (f *Folder) probe() error {
 }
 
 // explain converts an operating system error into an operator error. what completes "the directory cannot".
-func (f *Folder) explain(err error, what string) error {
+func (f *Dir) explain(err error, what string) error {
 	switch {
 	case noSpace(err):
 		return newOperatorError(ErrNoSpace, err, "No space is left on the disk of the data directory %s. Free disk space and restart the node.", f.cfg.Dir)
@@ -162,13 +162,13 @@ func (f *Folder) explain(err error, what string) error {
 }
 
 // damaged returns an ErrCorrupt error for a file. The format string how describes the damage.
-func (f *Folder) damaged(file string, cause error, how string, args ...any) error {
+func (f *Dir) damaged(file string, cause error, how string, args ...any) error {
 	return newOperatorError(ErrCorrupt, cause, "%s %s. Move the directory %s away and rejoin with an empty directory; under another name, also run kvcluster remove %s on another node.",
 		f.path(file), fmt.Sprintf(how, args...), f.cfg.Dir, f.nameOr("NAME"))
 }
 
 // nameOr returns the node's name, or other if it has none yet.
-func (f *Folder) nameOr(other string) string {
+func (f *Dir) nameOr(other string) string {
 	if name, _ := f.name.Load().(string); name != "" {
 		return name
 	}
@@ -188,13 +188,13 @@ func reason(err error) error {
 	return err
 }
 
-func (f *Folder) path(name string) string { return filepath.Join(f.cfg.Dir, name) }
+func (f *Dir) path(name string) string { return filepath.Join(f.cfg.Dir, name) }
 
 // Dir returns the absolute path of the directory.
-func (f *Folder) Dir() string { return f.cfg.Dir }
+func (f *Dir) Dir() string { return f.cfg.Dir }
 
 // Close closes the stores and unlocks the directory. Raft must have stopped using the stores.
-func (f *Folder) Close() error {
+func (f *Dir) Close() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.mu.closed {

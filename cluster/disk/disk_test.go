@@ -23,7 +23,7 @@ func smallConfig(dir string) Config {
 	return Config{Dir: dir, Ballast: 64 << 10, Reserve: -1, LowBelow: -1}
 }
 
-func mustOpen(t *testing.T, cfg Config) *Folder {
+func mustOpen(t *testing.T, cfg Config) *Dir {
 	t.Helper()
 	f, err := OpenConfig(cfg)
 	if err != nil {
@@ -33,7 +33,7 @@ func mustOpen(t *testing.T, cfg Config) *Folder {
 	return f
 }
 
-func mustStores(t *testing.T, f *Folder) raftlog.Stores {
+func mustStores(t *testing.T, f *Dir) raftlog.Stores {
 	t.Helper()
 	s, err := f.Stores()
 	if err != nil {
@@ -42,7 +42,7 @@ func mustStores(t *testing.T, f *Folder) raftlog.Stores {
 	return s
 }
 
-func mustClose(t *testing.T, f *Folder) {
+func mustClose(t *testing.T, f *Dir) {
 	t.Helper()
 	if err := f.Close(); err != nil {
 		t.Fatal(err)
@@ -188,8 +188,8 @@ func TestRaftOnDataDir(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		first := state.Command{ID: [16]byte{1}, Found: &state.Founding{ClusterID: "c", Partitions: 4, Replicas: 1}}
-		if err := log.Found(t.Context(), "a", first); (run == 0) != (err == nil) {
+		first := state.Command{ID: [16]byte{1}, Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 4, Replicas: 1}}
+		if err := log.Bootstrap(t.Context(), "a", first); (run == 0) != (err == nil) {
 			t.Fatalf("run %d: found: %v", run, err)
 		} else if run == 1 && !errors.Is(err, raftlog.ErrFounded) {
 			t.Fatalf("founding again: %v", err)

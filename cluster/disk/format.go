@@ -13,7 +13,7 @@ const currentFormat = 2
 
 // refuseNewer returns ErrFormat if identity.json declares a newer format. It decodes
 // only the number, because a newer format may change every other field.
-func (f *Folder) refuseNewer(identity []byte) error {
+func (f *Dir) refuseNewer(identity []byte) error {
 	var header struct {
 		Format int `json:"format"`
 	}
@@ -25,7 +25,7 @@ func (f *Folder) refuseNewer(identity []byte) error {
 }
 
 // migrate raises the format on disk to currentFormat.
-func (f *Folder) migrate() error {
+func (f *Dir) migrate() error {
 	if f.format.Load() == currentFormat {
 		return nil
 	}

@@ -18,7 +18,7 @@ type store interface {
 // guard wraps the store in raft.db. It adds checksums, refuses entries when only the reserve is left, and
 // releases ballast for writes that must succeed. Its fields are immutable.
 type guard struct {
-	dir  *Folder
+	dir  *Dir
 	bolt store
 }
 

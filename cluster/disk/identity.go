@@ -33,7 +33,7 @@ type identityOnDisk struct {
 }
 
 // Identity returns the identity that is stored in the directory.
-func (f *Folder) Identity() Identity {
+func (f *Dir) Identity() Identity {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.mu.id
@@ -41,7 +41,7 @@ func (f *Folder) Identity() Identity {
 
 // SetName stores the node's name. If a different name is already stored, it fails with ErrOtherNode: members
 // are identified by name, so a renamed directory would appear as a second node.
-func (f *Folder) SetName(name string) error {
+func (f *Dir) SetName(name string) error {
 	return f.updateIdentity(func(id *Identity) error {
 		if id.Name != "" && id.Name != name {
 			return newOperatorError(ErrOtherNode, nil, "The data directory %s belongs to the node %q, but this node is named %q. Use the original --name, or give %q its own directory.",
@@ -54,7 +54,7 @@ func (f *Folder) SetName(name string) error {
 
 // SetClusterID stores the ID of the node's cluster. If a different ID is already stored, it fails with
 // ErrOtherNode.
-func (f *Folder) SetClusterID(cluster string) error {
+func (f *Dir) SetClusterID(cluster string) error {
 	return f.updateIdentity(func(id *Identity) error {
 		if id.ClusterID != "" && id.ClusterID != cluster {
 			return newOperatorError(ErrOtherNode, nil, "The data directory %s belongs to the cluster %s, not to %s. Use an empty data directory to join another cluster.",
@@ -66,13 +66,13 @@ func (f *Folder) SetClusterID(cluster string) error {
 }
 
 // updateIdentity applies fn to the identity, and writes identity.json if that changes it.
-func (f *Folder) updateIdentity(fn func(*Identity) error) error {
+func (f *Dir) updateIdentity(fn func(*Identity) error) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.updateIdentityLocked(fn)
 }
 
-func (f *Folder) updateIdentityLocked(fn func(*Identity) error) error {
+func (f *Dir) updateIdentityLocked(fn func(*Identity) error) error {
 	if f.mu.closed {
 		return fmt.Errorf("data directory %s: %w", f.cfg.Dir, ErrClosed)
 	}
@@ -90,7 +90,7 @@ func (f *Folder) updateIdentityLocked(fn func(*Identity) error) error {
 	return nil
 }
 
-func (f *Folder) writeIdentity(id Identity, format int) error {
+func (f *Dir) writeIdentity(id Identity, format int) error {
 	node, err := json.Marshal(id)
 	if err != nil {
 		return fmt.Errorf("write identity: %w", err)
@@ -106,7 +106,7 @@ func (f *Folder) writeIdentity(id Identity, format int) error {
 	return nil
 }
 
-func (f *Folder) setIdentity(id Identity) {
+func (f *Dir) setIdentity(id Identity) {
 	f.mu.id = id
 	f.name.Store(id.Name)
 }
@@ -116,7 +116,7 @@ func checksum(node []byte) string {
 }
 
 // readIdentity loads and verifies identity.json, or creates it with a new server ID if it does not exist.
-func (f *Folder) readIdentity() error {
+func (f *Dir) readIdentity() error {
 	raw, err := os.ReadFile(f.path(identityFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return f.newIdentity()
@@ -150,7 +150,7 @@ func (f *Folder) readIdentity() error {
 	return nil
 }
 
-func (f *Folder) newIdentity() error {
+func (f *Dir) newIdentity() error {
 	// An existing log holds votes that were cast under the lost server ID, so it must not get a new ID.
 	if _, err := os.Lstat(f.path(logFile)); err == nil {
 		return f.damaged(identityFile, nil, "is missing, but there is a raft log beside it")

@@ -29,12 +29,12 @@ func metaSum(m *raft.SnapshotMeta) string {
 	return "1 " + checksum(fields) + "\n"
 }
 
-func (f *Folder) snapshotPath(name, file string) string {
+func (f *Dir) snapshotPath(name, file string) string {
 	return filepath.Join(f.cfg.Dir, snapshotsDir, name, file)
 }
 
 // openSnapshot verifies and opens the Raft snapshot in the directory of the given name.
-func (f *Folder) openSnapshot(store raft.SnapshotStore, name string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+func (f *Dir) openSnapshot(store raft.SnapshotStore, name string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	m, r, err := store.Open(name) // verifies stateFile
 	if err != nil {
 		return nil, nil, err
@@ -45,7 +45,7 @@ func (f *Folder) openSnapshot(store raft.SnapshotStore, name string) (*raft.Snap
 	return m, r, nil
 }
 
-func (f *Folder) checkMeta(name string, m *raft.SnapshotMeta) error {
+func (f *Dir) checkMeta(name string, m *raft.SnapshotMeta) error {
 	state, err := os.Stat(f.snapshotPath(name, stateFile))
 	if err != nil {
 		return err
@@ -66,7 +66,7 @@ func (f *Folder) checkMeta(name string, m *raft.SnapshotMeta) error {
 
 // setAside hides a damaged snapshot from Raft, which would use its metadata to choose the snapshots to restore,
 // to send and to delete.
-func (f *Folder) setAside(name string) error {
+func (f *Dir) setAside(name string) error {
 	err := os.Rename(f.snapshotPath(name, metaFile), f.snapshotPath(name, damagedMetaFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return f.explain(err, "be written")

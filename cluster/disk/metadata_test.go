@@ -73,7 +73,7 @@ func TestDamagedMetadataIsSetAside(t *testing.T) {
 
 // The fixture pins format 1 of the checksum file.
 func TestStoredMetadataChecksum(t *testing.T) {
-	f := &Folder{cfg: Config{Dir: "testdata/meta-sum-1"}}
+	f := &Dir{cfg: Config{Dir: "testdata/meta-sum-1"}}
 	var m raft.SnapshotMeta
 	raw, err := os.ReadFile(f.snapshotPath("2-200-1", metaFile))
 	if err := errors.Join(err, json.Unmarshal(raw, &m), f.checkMeta("2-200-1", &m)); err != nil {

@@ -12,7 +12,7 @@ const maxPeers = 64
 
 // Peers returns the gossip addresses that SavePeers last wrote, so that a restarted node can find the cluster
 // without a seed. They are only a hint: Peers returns nil if the file cannot be read.
-func (f *Folder) Peers() []string {
+func (f *Dir) Peers() []string {
 	raw, err := os.ReadFile(f.path(peersFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -30,7 +30,7 @@ func (f *Folder) Peers() []string {
 
 // SavePeers saves the first 64 of the given gossip addresses. It skips the write if this process has already
 // saved the same list.
-func (f *Folder) SavePeers(addrs []string) error {
+func (f *Dir) SavePeers(addrs []string) error {
 	raw, err := json.Marshal(addrs[:min(len(addrs), maxPeers)])
 	if err != nil {
 		return err

@@ -10,7 +10,7 @@ import (
 )
 
 // OpenExisting is Open for tools. It refuses a directory that no node has used.
-func OpenExisting(dir string, logger *slog.Logger) (*Folder, error) {
+func OpenExisting(dir string, logger *slog.Logger) (*Dir, error) {
 	if _, err := os.Stat(filepath.Join(dir, identityFile)); errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("%s is not the data directory of a node: it has no %s", dir, identityFile)
 	}
@@ -18,7 +18,7 @@ func OpenExisting(dir string, logger *slog.Logger) (*Folder, error) {
 }
 
 // ReplaceClusterID assigns the directory to a recovered cluster and discards the old cluster's peers.
-func (f *Folder) ReplaceClusterID(cluster string) error {
+func (f *Dir) ReplaceClusterID(cluster string) error {
 	if err := f.SavePeers([]string{}); err != nil {
 		return err
 	}

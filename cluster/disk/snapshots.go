@@ -40,7 +40,7 @@ func (s snapshotGuard) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error
 }
 
 // DamagedSnapshot returns the path of a Raft snapshot that Stores found damaged and skipped, or "".
-func (f *Folder) DamagedSnapshot() string {
+func (f *Dir) DamagedSnapshot() string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.mu.damaged) == 0 {

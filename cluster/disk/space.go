@@ -36,7 +36,7 @@ func freeSpace(dir string) (int64, error) {
 }
 
 // Run polls the free space and restores the ballast, until ctx is done.
-func (f *Folder) Run(ctx context.Context) error {
+func (f *Dir) Run(ctx context.Context) error {
 	t := time.NewTicker(f.cfg.Check)
 	defer t.Stop()
 	for {
@@ -51,12 +51,12 @@ func (f *Folder) Run(ctx context.Context) error {
 }
 
 // LowSpace reports whether the disk is so full that this node should not lead.
-func (f *Folder) LowSpace() bool { return f.space.low.Load() }
+func (f *Dir) LowSpace() bool { return f.space.low.Load() }
 
 // FreeSpace returns the number of free bytes at the last poll.
-func (f *Folder) FreeSpace() int64 { return f.space.free.Load() }
+func (f *Dir) FreeSpace() int64 { return f.space.free.Load() }
 
-func (f *Folder) checkSpace() {
+func (f *Dir) checkSpace() {
 	free, err := f.cfg.free(f.cfg.Dir)
 	if err != nil {
 		f.log.Warn("free space cannot be read", "err", err)
@@ -74,7 +74,7 @@ func (f *Folder) checkSpace() {
 }
 
 // onlyReserveLeft measures the free space and reports whether it is below the reserve for terms and votes.
-func (f *Folder) onlyReserveLeft() bool {
+func (f *Dir) onlyReserveLeft() bool {
 	if f.cfg.Reserve == 0 {
 		return false
 	}
@@ -84,7 +84,7 @@ func (f *Folder) onlyReserveLeft() bool {
 
 // CheckSpace returns ErrNoSpace if writing n bytes would leave less than twice the reserve. It is for files that
 // the node can do without, which must not make Raft refuse entries.
-func (f *Folder) CheckSpace(n int) error {
+func (f *Dir) CheckSpace(n int) error {
 	keep := 2 * f.cfg.Reserve
 	if free, err := f.cfg.free(f.cfg.Dir); err == nil && free-int64(n) < keep {
 		return fmt.Errorf("%w: the last %d MiB are reserved for Raft; free disk space", ErrNoSpace, keep/mib)
@@ -94,7 +94,7 @@ func (f *Folder) CheckSpace(n int) error {
 
 // ensureBallast rewrites the ballast if it does not have its full size, provided that twice that size is free
 // beyond the reserve.
-func (f *Folder) ensureBallast() {
+func (f *Dir) ensureBallast() {
 	f.space.ballast.Lock()
 	defer f.space.ballast.Unlock()
 	if st, err := os.Stat(f.path(ballastFile)); err == nil && st.Size() == f.cfg.Ballast || f.cfg.Ballast == 0 {
@@ -138,7 +138,7 @@ func writeBallast(path string, size int64) error {
 const ballastSlice = 256 << 10
 
 // shrinkBallast releases one slice of the ballast. It reports false if it could release nothing.
-func (f *Folder) shrinkBallast() bool {
+func (f *Dir) shrinkBallast() bool {
 	f.space.ballast.Lock()
 	defer f.space.ballast.Unlock()
 	st, err := os.Stat(f.path(ballastFile))

@@ -74,14 +74,14 @@ func (f *failingStore) SetUint64(k []byte, v uint64) error {
 }
 
 // guardOverFailingStore returns a guard that wraps a failingStore, in a directory that has a ballast.
-func guardOverFailingStore(t *testing.T) (*Folder, *guard, *failingStore) {
+func guardOverFailingStore(t *testing.T) (*Dir, *guard, *failingStore) {
 	t.Helper()
 	f := mustOpen(t, smallConfig(t.TempDir()))
 	s := &failingStore{store: raft.NewInmemStore()}
 	return f, &guard{dir: f, bolt: s}, s
 }
 
-func ballastSize(t *testing.T, f *Folder) int64 {
+func ballastSize(t *testing.T, f *Dir) int64 {
 	t.Helper()
 	st, err := os.Stat(f.path(ballastFile))
 	if errors.Is(err, os.ErrNotExist) {

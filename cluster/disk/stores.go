@@ -33,7 +33,7 @@ func (s *stores) close() error { return s.bolt.Close() }
 // Stores verifies and opens Raft's log and snapshots. If the directory has no Raft state, Stores clears its
 // name and cluster ID. Later calls return the same stores, and Close closes them. Errors wrap ErrCorrupt,
 // ErrNoSpace, ErrReadOnly or ErrInUse where one applies.
-func (f *Folder) Stores() (raftlog.Stores, error) {
+func (f *Dir) Stores() (raftlog.Stores, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.mu.closed {
@@ -51,7 +51,7 @@ func (f *Folder) Stores() (raftlog.Stores, error) {
 
 // HasData reports whether the directory holds Raft state: a term, an entry or a snapshot. It returns false
 // until Stores has been called.
-func (f *Folder) HasData() bool {
+func (f *Dir) HasData() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.mu.stores == nil {
@@ -61,7 +61,7 @@ func (f *Folder) HasData() bool {
 	return err == nil && has
 }
 
-func (f *Folder) openStores() (_ *stores, err error) {
+func (f *Dir) openStores() (_ *stores, err error) {
 	snaps, err := raft.NewFileSnapshotStoreWithLogger(f.cfg.Dir, keptSnapshots, raftlog.HCLog(f.log))
 	if err != nil {
 		return nil, f.explain(err, "hold snapshots")
@@ -96,7 +96,7 @@ func (f *Folder) openStores() (_ *stores, err error) {
 }
 
 // openBolt opens raft.db and converts failures into operator errors.
-func (f *Folder) openBolt(opts *bbolt.Options) (bolt *raftboltdb.BoltStore, err error) {
+func (f *Dir) openBolt(opts *bbolt.Options) (bolt *raftboltdb.BoltStore, err error) {
 	err = f.trapPanics(func() (err error) {
 		bolt, err = raftboltdb.New(raftboltdb.Options{Path: f.path(logFile), BoltOptions: opts})
 		return err
@@ -105,7 +105,7 @@ func (f *Folder) openBolt(opts *bbolt.Options) (bolt *raftboltdb.BoltStore, err 
 }
 
 // explainBolt converts a bbolt error into an operator error. Unrecognized errors count as damage.
-func (f *Folder) explainBolt(err error) error {
+func (f *Dir) explainBolt(err error) error {
 	switch {
 	case err == nil:
 		return nil

@@ -20,7 +20,7 @@ import (
 // file into errors. These are panics from bbolt's own checks, and memory faults beyond the end of a truncated
 // file, which would otherwise end the process. bbolt's locks may stay held after a panic, so this process must
 // not open the directory again.
-func (f *Folder) trapPanics(fn func() error) error {
+func (f *Dir) trapPanics(fn func() error) error {
 	done := make(chan error, 1)
 	go func() {
 		defer func() {
@@ -42,7 +42,7 @@ type logExtent struct {
 
 // checkLog reads and verifies the log and every snapshot. It opens raft.db read-only, so that a damaged file is
 // never modified. The caller holds f.mu.
-func (f *Folder) checkLog(snaps *raft.FileSnapshotStore) error {
+func (f *Dir) checkLog(snaps *raft.FileSnapshotStore) error {
 	st, err := os.Stat(f.path(logFile))
 	switch {
 	case err == nil && st.Size() > 0:
@@ -68,7 +68,7 @@ func (f *Folder) checkLog(snaps *raft.FileSnapshotStore) error {
 }
 
 // readBolt walks all keys and values that Raft will read, and returns the extent of the log.
-func (f *Folder) readBolt() (ext logExtent, err error) {
+func (f *Dir) readBolt() (ext logExtent, err error) {
 	db, err := bbolt.Open(f.path(logFile), 0o600, &bbolt.Options{Timeout: boltTimeout, ReadOnly: true})
 	if err != nil {
 		return ext, err
@@ -103,7 +103,7 @@ func (f *Folder) readBolt() (ext logExtent, err error) {
 }
 
 // readEntries decodes the entries in ext as Raft will, and verifies their checksums.
-func (f *Folder) readEntries(ext logExtent) error {
+func (f *Dir) readEntries(ext logExtent) error {
 	if ext.first == 0 {
 		return nil
 	}
@@ -160,7 +160,7 @@ func (e *logExtent) checkValue(k, v []byte) error {
 // checkSnapshots verifies that the newest readable snapshot and the log are contiguous. A newer, damaged
 // snapshot causes only a warning if the log covers everything from the readable snapshot up to the damaged
 // one. Raft then starts from the readable one.
-func (f *Folder) checkSnapshots(snaps *raft.FileSnapshotStore, ext logExtent) error {
+func (f *Dir) checkSnapshots(snaps *raft.FileSnapshotStore, ext logExtent) error {
 	names, err := f.snapshotNames()
 	if err != nil {
 		return f.explain(err, "be read")
@@ -198,7 +198,7 @@ func (f *Folder) checkSnapshots(snaps *raft.FileSnapshotStore, ext logExtent) er
 	return nil
 }
 
-func (f *Folder) snapshotNames() ([]string, error) {
+func (f *Dir) snapshotNames() ([]string, error) {
 	entries, err := os.ReadDir(f.path(snapshotsDir))
 	var names []string
 	for _, e := range entries {

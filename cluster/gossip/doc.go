@@ -30,7 +30,7 @@
 // seed reports a conflicting node, the joiner greets that node too, so that a node that has just died does not
 // block its name. Nodes of another cluster or protocol are also refused when a peer gossips about them.
 //
-// Foreign nodes, which have the same label but another cluster ID, are remembered for a while (Strangers).
+// Foreign nodes, which have the same label but another cluster ID, are remembered for a while (ForeignNodes).
 // A node without a cluster takes that of the addresses given to Join or as seeds, and accepts no node of a cluster
 // until then. If it finds two, it joins neither.
 // Survey greets nodes without joining them, for nodes that bootstrap a cluster together.

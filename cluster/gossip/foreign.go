@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// Stranger is a foreign node: it has this node's label but another cluster ID. Either an address was
+// ForeignNode is a foreign node: it has this node's label but another cluster ID. Either an address was
 // reused, or a node bootstrapped again after losing its data directory.
-type Stranger struct {
+type ForeignNode struct {
 	Meta
 	Last time.Time // time of the latest greeting to or from the node
 }
@@ -33,8 +33,8 @@ func (g *Gossip) noteForeignNode(m Meta) {
 		"label", g.cfg.Label, "its_node", m.Name, "its_http", m.HTTP, "its_cluster", m.ClusterID, "cluster", cluster)
 }
 
-// Strangers returns the foreign nodes that were seen in the last foreignNodeRounds rounds of Run, sorted by name.
-func (g *Gossip) Strangers() []Stranger {
+// ForeignNodes returns the foreign nodes that were seen in the last foreignNodeRounds rounds of Run, sorted by name.
+func (g *Gossip) ForeignNodes() []ForeignNode {
 	return g.table.foreignNodes(foreignNodeRounds * g.cfg.Rejoin)
 }
 
@@ -53,11 +53,11 @@ func (t *table) recordForeign(m Meta, ttl time.Duration) (isNew bool) {
 	if !known && len(t.mu.foreign) >= maxForeignNodes {
 		return false
 	}
-	t.mu.foreign[m.ServerID] = Stranger{m, now}
+	t.mu.foreign[m.ServerID] = ForeignNode{m, now}
 	return !known
 }
 
-func (t *table) foreignNodes(ttl time.Duration) (out []Stranger) {
+func (t *table) foreignNodes(ttl time.Duration) (out []ForeignNode) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, s := range t.mu.foreign {
@@ -65,7 +65,7 @@ func (t *table) foreignNodes(ttl time.Duration) (out []Stranger) {
 			out = append(out, s)
 		}
 	}
-	slices.SortFunc(out, func(a, b Stranger) int { return strings.Compare(a.Name+a.ServerID, b.Name+b.ServerID) })
+	slices.SortFunc(out, func(a, b ForeignNode) int { return strings.Compare(a.Name+a.ServerID, b.Name+b.ServerID) })
 	return out
 }
 

@@ -72,21 +72,21 @@ func TestTwoClustersOfOneLabel(t *testing.T) {
 		again.Meta.ServerID, again.Meta.ClusterID = "server-new", "c2"
 		w.startConfig(again, addrOf(1))
 		w.await("both know", 10*time.Second, func() bool {
-			return len(w.nodes["n1"].Strangers()) == 1 && len(w.nodes["n2"].Strangers()) == 1
+			return len(w.nodes["n1"].ForeignNodes()) == 1 && len(w.nodes["n2"].ForeignNodes()) == 1
 		})
-		if s := w.nodes["n2"].Strangers()[0]; s.Name != "n1" || s.ClusterID != "c2" {
+		if s := w.nodes["n2"].ForeignNodes()[0]; s.Name != "n1" || s.ClusterID != "c2" {
 			t.Errorf("n2 has met %+v", s)
 		}
 		time.Sleep(30 * time.Second)
-		if len(w.nodes["n2"].Strangers()) != 1 || w.nodes["n2"].alive() != 1 {
-			t.Errorf("half a minute later: %+v, %d nodes", w.nodes["n2"].Strangers(), w.nodes["n2"].alive())
+		if len(w.nodes["n2"].ForeignNodes()) != 1 || w.nodes["n2"].alive() != 1 {
+			t.Errorf("half a minute later: %+v, %d nodes", w.nodes["n2"].ForeignNodes(), w.nodes["n2"].alive())
 		}
 		fresh := w.config(3)
 		fresh.Meta.ClusterID = ""
 		n := w.startConfig(fresh, addrOf(3))
 		wantOperatorError(t, n.Join(t.Context(), []string{addrOf(1), addrOf(2)}), ErrOtherCluster, "c1", "c2", addrOf(1), addrOf(2))
 		w.kill("n1")
-		w.await("it is forgotten", time.Minute, func() bool { return len(w.nodes["n2"].Strangers()) == 0 })
+		w.await("it is forgotten", time.Minute, func() bool { return len(w.nodes["n2"].ForeignNodes()) == 0 })
 	})
 }
 
@@ -134,6 +134,6 @@ func TestAnUndecidedPeerDoesNotHideAReusedAddress(t *testing.T) {
 		meta := undecided.Meta()
 		meta.ClusterID = "c2"
 		undecided.table.setMeta(meta, "c2") // without an announcement
-		w.await("it is foreign", 10*time.Second, func() bool { return len(member.Strangers()) == 1 && member.alive() == 1 })
+		w.await("it is foreign", 10*time.Second, func() bool { return len(member.ForeignNodes()) == 1 && member.alive() == 1 })
 	})
 }

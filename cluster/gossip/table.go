@@ -32,12 +32,12 @@ type table struct {
 
 	mu struct {
 		sync.Mutex
-		meta      Meta                // this node's metadata
-		packed    []byte              // meta in wire form
-		cluster   string              // this node's cluster ID; "" = none yet
-		processes map[string]*Peer    // live and dead processes, by memberlist name
-		foreign   map[string]Stranger // foreign nodes, by server ID
-		watchers  []chan struct{}     // signaled after each batch of changes; capacity 1 each
+		meta      Meta                   // this node's metadata
+		packed    []byte                 // meta in wire form
+		cluster   string                 // this node's cluster ID; "" = none yet
+		processes map[string]*Peer       // live and dead processes, by memberlist name
+		foreign   map[string]ForeignNode // foreign nodes, by server ID
+		watchers  []chan struct{}        // signaled after each batch of changes; capacity 1 each
 	}
 	vouch   atomic.Pointer[func(name string) bool] // see Gossip.Vouch
 	changed chan struct{}                          // the watcher that Gossip.Changed returns; immutable
@@ -45,7 +45,7 @@ type table struct {
 
 func newTable(self string) *table {
 	t := &table{self: self, dirty: make(chan struct{}, 1)}
-	t.mu.processes, t.mu.foreign = map[string]*Peer{}, map[string]Stranger{}
+	t.mu.processes, t.mu.foreign = map[string]*Peer{}, map[string]ForeignNode{}
 	t.changed = t.watch()
 	return t
 }

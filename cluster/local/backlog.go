@@ -13,11 +13,11 @@ type Backlog struct {
 	Age  time.Duration `msgpack:"Age"` // upper bound on the age of the oldest event
 	// Replicas is set if the events are frames from other ingest nodes.
 	Replicas bool `msgpack:"Replicas"`
-	// Streams is the number of late streams in Group, and Instance is the worker that is furthest behind.
+	// Streams is the number of late streams in Group, and Worker is the worker that is furthest behind.
 	// If Streams is 0, any group may be affected.
-	Streams  int    `msgpack:"Streams"`
-	Group    uint32 `msgpack:"Group"`
-	Instance string `msgpack:"Instance"`
+	Streams int    `msgpack:"Streams"`
+	Group   uint32 `msgpack:"Group"`
+	Worker  string `msgpack:"Instance"`
 	// Cause and Paused are those of stream.Behind. Release 0.4 reports neither.
 	Cause  stream.Cause `msgpack:"Cause"`
 	Paused int          `msgpack:"Paused"`
@@ -29,7 +29,7 @@ type Backlog struct {
 func (n *Node) AppendBacklogs(dst []Backlog, now time.Time) []Backlog {
 	var buffer [4]stream.Behind
 	for _, b := range n.Ingest().AppendBehind(buffer[:0], now) {
-		dst = append(dst, Backlog{Node: n.cfg.Name, Age: now.Sub(b.Since), Streams: b.Streams, Group: uint32(b.Group), Instance: b.Instance, Cause: b.Cause, Paused: b.Paused, Workers: b.Workers})
+		dst = append(dst, Backlog{Node: n.cfg.Name, Age: now.Sub(b.Since), Streams: b.Streams, Group: uint32(b.Group), Worker: b.Worker, Cause: b.Cause, Paused: b.Paused, Workers: b.Workers})
 	}
 	return dst
 }

@@ -51,7 +51,7 @@ func TestRemovalOfManyWorkers(t *testing.T) {
 		defer running.Wait()
 		defer stop()
 		for i := range workers {
-			err := n.Register(t.Context(), catalog.Registration{Instance: fmt.Sprint(i), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://e%d:1", i)})
+			err := n.Register(t.Context(), catalog.Registration{Worker: fmt.Sprint(i), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://e%d:1", i)})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -60,7 +60,7 @@ func TestRemovalOfManyWorkers(t *testing.T) {
 		var removing sync.WaitGroup
 		for i := range workers + 1 { // the last worker is not registered
 			removing.Go(func() {
-				if err := n.Unregister(t.Context(), catalog.Unregistration{Instance: fmt.Sprint(i), Model: "m"}); (err != nil) != (i == workers) {
+				if err := n.Unregister(t.Context(), catalog.Unregistration{Worker: fmt.Sprint(i), Model: "m"}); (err != nil) != (i == workers) {
 					t.Errorf("worker %d: %v", i, err)
 				}
 			})

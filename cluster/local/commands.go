@@ -71,19 +71,19 @@ func (n *Node) retry(what string, attempt func(context.Context) error) {
 	})
 }
 
-// NewLife implements stream.Log.
-func (c commands) NewLife(instance string, rank uint32, incarnation, epoch uint64, done func(error)) {
-	c.propose(state.Command{NewLife: &state.NewLife{Instance: instance, Rank: rank, Life: incarnation, Tenure: epoch}}, done)
+// NewIncarnation implements stream.Log.
+func (c commands) NewIncarnation(worker string, rank uint32, incarnation, epoch uint64, done func(error)) {
+	c.propose(state.Command{NewIncarnation: &state.NewIncarnation{Worker: worker, Rank: rank, Incarnation: incarnation, AssignmentEpoch: epoch}}, done)
 }
 
-// Filled implements stream.Log.
-func (c commands) Filled(instance string, rank uint32, incarnation, epoch uint64, done func(error)) {
-	c.propose(state.Command{Filled: &state.Filled{Instance: instance, Rank: rank, Life: incarnation, Tenure: epoch}}, done)
+// CaughtUp implements stream.Log.
+func (c commands) CaughtUp(worker string, rank uint32, incarnation, epoch uint64, done func(error)) {
+	c.propose(state.Command{CaughtUp: &state.CaughtUp{Worker: worker, Rank: rank, Incarnation: incarnation, AssignmentEpoch: epoch}}, done)
 }
 
-// setStanding is stream.Deps.SetStanding.
-func (c commands) setStanding(instance string, rank uint32, incarnation, epoch uint64, s catalog.Standing, done func(error)) {
-	c.propose(state.Command{Standing: &state.SetStanding{Instance: instance, Rank: rank, Life: incarnation, Tenure: epoch, Standing: s}}, done)
+// setCondition is stream.Deps.SetCondition.
+func (c commands) setCondition(worker string, rank uint32, incarnation, epoch uint64, s catalog.Condition, done func(error)) {
+	c.propose(state.Command{Condition: &state.SetCondition{Worker: worker, Rank: rank, Incarnation: incarnation, AssignmentEpoch: epoch, Condition: s}}, done)
 }
 
 // setDoubts is stream.Deps.SetDoubts.
@@ -107,7 +107,7 @@ func (c commands) Discover(source uint64, rank uint32, done func(error)) {
 
 func (n *Node) discover(ctx context.Context, source uint64, rank uint32) error {
 	if s, ok := n.View().Catalog.Source(source); ok {
-		if err := n.admitRank(ctx, s.Instance, rank); err != nil {
+		if err := n.admitRank(ctx, s.Worker, rank); err != nil {
 			return err
 		}
 	}

@@ -41,7 +41,7 @@ func NewSoloLog(member state.Member, partitions uint32) (*SoloLog, error) {
 		moves[p] = state.Move{Partition: uint32(p), To: member.Name}
 	}
 	for _, c := range []state.Command{
-		{Found: &state.Founding{ClusterID: rand.Text(), Partitions: partitions, Replicas: 1}, Protocol: state.LatestProtocol},
+		{Bootstrap: &state.BootstrapConfig{ClusterID: rand.Text(), Partitions: partitions, Replicas: 1}, Protocol: state.LatestProtocol},
 		{Introduce: &member},
 		{Begin: &state.Begin{Moves: moves}},
 	} {

@@ -46,7 +46,7 @@ type Deps struct {
 type Spread struct {
 	Fanout   Fanout
 	Owner    Owner
-	Takeover stream.Takeover     // adopts slots from other ingest nodes; if nil, they start over
+	Failover stream.Failover     // adopts slots from other ingest nodes; if nil, they start over
 	Cursor   func(stream.Cursor) // sends a slot's cursor to its owners
 	Ready    func() bool         // see stream.Deps.Ready
 	// AwaitsOwners is stream.Deps.AwaitsOwners.
@@ -92,13 +92,13 @@ type Node struct {
 	ingest *stream.Manager
 	view   atomic.Pointer[state.View] // latest applied view
 	// following serializes follow. It guards followed, purging and, while New runs, ingest.
-	following sync.Mutex
-	followed  *state.View              // the last view passed to follow
-	changed   watch.Watch              // notified after each view
-	batcher   batcher                  // batches proposals; has its own mutex
-	purged    purges                   // has its own mutex
-	rankRoom  budget.RankRoom          // has its own mutex
-	purging   map[catalog.Retired]bool // slots in followed for which purgeRetired has started a purge
+	following    sync.Mutex
+	followed     *state.View              // the last view passed to follow
+	changed      watch.Watch              // notified after each view
+	batcher      batcher                  // batches proposals; has its own mutex
+	purged       purges                   // has its own mutex
+	rankHeadroom budget.RankHeadroom      // has its own mutex
+	purging      map[catalog.Retired]bool // slots in followed for which purgeRetired has started a purge
 	// pending tracks the background goroutines that propose commands. When Run returns, it cancels
 	// runCtx by calling end, and waits for them.
 	pending sync.WaitGroup
@@ -150,11 +150,11 @@ func New(cfg Config, deps Deps) (*Node, error) {
 		newWriter = deps.Spread.Fanout.NewWriter
 	}
 	in := stream.Deps{Network: deps.Network, Log: commands{n}, NewWriter: newWriter, Bigram: n.recordBigram, Traits: n.recordTraits, Logger: deps.Logger}
-	in.SetStanding, in.Handover = commands{n}.setStanding, commands{n}.advanceHandover
+	in.SetCondition, in.Handover = commands{n}.setCondition, commands{n}.advanceHandover
 	in.SetDoubts = commands{n}.setDoubts
 	in.Supports = func(protocol int) bool { return n.View().Supports(protocol) }
 	if deps.Spread != nil {
-		in.Takeover, in.Cursor, in.Ready = deps.Spread.Takeover, deps.Spread.Cursor, deps.Spread.Ready
+		in.Failover, in.Cursor, in.Ready = deps.Spread.Failover, deps.Spread.Cursor, deps.Spread.Ready
 		in.AwaitsOwners = deps.Spread.AwaitsOwners
 		in.Urgent = deps.Spread.Urgent
 		in.OwnersUsage = deps.Spread.OwnersUsage
@@ -173,7 +173,7 @@ func New(cfg Config, deps Deps) (*Node, error) {
 
 // onView is called by the log with every new view.
 func (n *Node) onView(v *state.View) {
-	n.rankRoom.Note(v.Catalog.NumRanks())
+	n.rankHeadroom.Note(v.Catalog.NumRanks())
 	n.view.Store(v)
 	n.following.Lock()
 	if n.ingest != nil {
@@ -328,7 +328,7 @@ func (n *Node) Register(ctx context.Context, r catalog.Registration) error {
 			return fmt.Errorf("%w: %w", catalog.ErrConflict, err)
 		}
 	}
-	if err := n.admitRank(ctx, r.Instance, r.Rank); err != nil {
+	if err := n.admitRank(ctx, r.Worker, r.Rank); err != nil {
 		return err
 	}
 	return n.proposeRank(ctx, r, 0)
@@ -366,7 +366,7 @@ func (n *Node) Unregister(ctx context.Context, u catalog.Unregistration) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("unregister %s: its blocks are no longer credited; freeing them goes on: %w", u.Instance, ctx.Err())
+			return fmt.Errorf("unregister %s: its blocks are no longer credited; freeing them goes on: %w", u.Worker, ctx.Err())
 		case <-changed:
 		}
 	}

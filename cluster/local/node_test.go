@@ -49,7 +49,7 @@ func TestSlotIsPurgedOnce(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	slot := catalog.Retired{Group: 1, Slot: 0, Life: 9}
+	slot := catalog.Retired{Group: 1, Slot: 0, Incarnation: 9}
 	if err := n.purgeSlot(t.Context(), slot); err == nil {
 		t.Fatal("an unknown outcome was taken for a success")
 	}
@@ -86,7 +86,7 @@ func TestOwnerRetiresEverySlot(t *testing.T) {
 	}
 	o := &recordingOwner{}
 	n.deps.Spread = &Spread{Owner: o}
-	slot := catalog.Retired{Group: 1, Slot: 0, Life: 9}
+	slot := catalog.Retired{Group: 1, Slot: 0, Incarnation: 9}
 	if err := n.endSlot(t.Context(), slot); err != nil {
 		t.Fatal(err)
 	}

@@ -32,14 +32,14 @@ func (n *Node) changedRankLimit() (_ state.RankLimit, outdated bool) {
 	if !isMember || u.Budget == 0 || !v.Supports(state.Protocol15) {
 		return state.RankLimit{}, false
 	}
-	return n.rankLimit(v, u), n.rankRoom.Outdated(self.MaxRanks, u, v.Catalog.NumRanks())
+	return n.rankLimit(v, u), n.rankHeadroom.Outdated(self.MaxRanks, u, v.Catalog.NumRanks())
 }
 
 func (n *Node) rankLimit(v *state.View, u budget.Usage) state.RankLimit {
 	limit := state.RankLimit{Member: n.cfg.Name}
 	if u.Budget > 0 {
 		self, _ := v.Member(n.cfg.Name)
-		limit.Ranks = n.rankRoom.Limit(self.MaxRanks, u, v.Catalog.NumRanks())
+		limit.Ranks = n.rankHeadroom.Limit(self.MaxRanks, u, v.Catalog.NumRanks())
 	}
 	return limit
 }
@@ -55,20 +55,20 @@ func (n *Node) usage() budget.Usage {
 
 // admitRank refuses a rank that does not fit, without a log entry. It also applies this node's limit before that is
 // committed. The log decides among concurrent registrations.
-func (n *Node) admitRank(ctx context.Context, instance string, rank uint32) error {
-	err := n.checkRankLimit(instance, rank)
+func (n *Node) admitRank(ctx context.Context, worker string, rank uint32) error {
+	err := n.checkRankLimit(worker, rank)
 	if err == nil || n.deps.Spread == nil || n.deps.Spread.Sync == nil {
 		return err
 	}
 	if n.deps.Spread.Sync(ctx) != nil { // another node may just have removed a rank
 		return err
 	}
-	return n.checkRankLimit(instance, rank)
+	return n.checkRankLimit(worker, rank)
 }
 
-func (n *Node) checkRankLimit(instance string, rank uint32) error {
+func (n *Node) checkRankLimit(worker string, rank uint32) error {
 	v := n.View()
-	w, _ := v.Catalog.Worker(instance)
+	w, _ := v.Catalog.Worker(worker)
 	if slices.ContainsFunc(w.Ranks, func(r catalog.Rank) bool { return r.Rank == rank }) {
 		return nil
 	}

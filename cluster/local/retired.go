@@ -39,10 +39,10 @@ func (n *Node) Renew(ctx context.Context, group, slot uint32, incarnation uint64
 	src, _ := v.Catalog.SlotSource(group, slot)
 	a := v.Assignment(src.ID)
 	for _, r := range src.Ranks {
-		if a.Node == n.cfg.Name && r.Slot == slot && r.Life == incarnation {
-			n.log.Warn("a slot starts over: no complete replica of its blocks is left", "instance", src.Instance, "rank", r.Rank, "slot", slot, "life", incarnation)
-			lost := catalog.Retired{Group: group, Slot: slot, Life: incarnation}
-			_, err := n.propose(ctx, state.Command{Assign: &state.Assign{Source: src.ID, Node: n.cfg.Name, Over: a.Tenure, Lost: lost}})
+		if a.Node == n.cfg.Name && r.Slot == slot && r.Incarnation == incarnation {
+			n.log.Warn("a slot starts over: no complete replica of its blocks is left", "instance", src.Worker, "rank", r.Rank, "slot", slot, "life", incarnation)
+			lost := catalog.Retired{Group: group, Slot: slot, Incarnation: incarnation}
+			_, err := n.propose(ctx, state.Command{Assign: &state.Assign{Source: src.ID, Node: n.cfg.Name, Over: a.AssignmentEpoch, Lost: lost}})
 			return err
 		}
 	}

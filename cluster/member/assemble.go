@@ -136,7 +136,7 @@ func (m *Member) newFanout() (*send.Fanout, error) {
 		Links:     m.hub,
 		Alive:     m.peers.Available,
 		Admission: &m.admission,
-		Throttle:  m.cfg.CopyRate,
+		Throttle:  m.cfg.ResyncRate,
 		Renew:     m.renew,
 		Logger:    m.cfg.Logger,
 		Report: func(ctx context.Context, r state.Report) error {
@@ -191,7 +191,7 @@ func (m *Member) startLinks(g *tasks.Group) error {
 		m.peers.Handle(method, m.snapshots.AfterRestore(handler))
 	}
 	m.peers.Handle(adoption.MethodHandover, m.snapshots.AfterRestore(m.fences.ServeHandover))
-	m.peers.Handle(wire.MethodRefill, m.fanout.ServeRefill)
+	m.peers.Handle(wire.MethodResyncRequest, m.fanout.ServeResyncRequest)
 
 	address, err := m.hub.Listen()
 	if err != nil {
@@ -356,7 +356,7 @@ func (m *Member) startIngest(g *tasks.Group, index indexer.Index) (err error) {
 		Spread: &local.Spread{
 			Fanout:       m.fanout,
 			Owner:        m.owner,
-			Takeover:     m.adopter,
+			Failover:     m.adopter,
 			Succession:   memory.NewSuccession(m.peers, &m.orders),
 			Ready:        m.adopter.Ready,
 			AwaitsOwners: m.adopter.AwaitsOwners,
@@ -387,10 +387,10 @@ func (m *Member) startIngest(g *tasks.Group, index indexer.Index) (err error) {
 
 func wireCursor(c stream.Cursor) wire.Cursor {
 	return wire.Cursor{
-		SlotLife: wire.SlotLife{Group: c.Group, Slot: c.Slot, Life: c.Life},
-		Tenure:   c.Tenure,
-		Sequence: c.Sequence,
-		Digest:   c.Digest,
+		SlotIncarnation: wire.SlotIncarnation{Group: c.Group, Slot: c.Slot, Incarnation: c.Incarnation},
+		AssignmentEpoch: c.AssignmentEpoch,
+		Sequence:        c.Sequence,
+		Digest:          c.Digest,
 	}
 }
 

@@ -24,15 +24,15 @@ type Config struct {
 	// listen address, whose port may be 0.
 	Self      state.Member
 	ClusterID string
-	// Found makes this node bootstrap a cluster with the given Partitions and Replicas, unless its log
+	// Bootstrap makes this node bootstrap a cluster with the given Partitions and Replicas, unless its log
 	// already belongs to a cluster.
-	Found      bool
+	Bootstrap  bool
 	Partitions uint32
 	Replicas   int
 	// MaxProtocol is the highest protocol version that this node announces; 0 = the constant MaxProtocol.
 	MaxProtocol int
 
-	Ingest      stream.Config // Layout and Tenure are taken from the log
+	Ingest      stream.Config // Layout and AssignmentEpoch are taken from the log
 	StaleReads  search.StaleReads
 	Deadline    time.Duration // timeout of a query
 	TServe      time.Duration // lease duration; see search.Config.TServe
@@ -48,8 +48,8 @@ type Config struct {
 	DrainTimeout, DrainDelay time.Duration
 	// StripeFrom is the load, in blocks, below which a partition is never striped; 0 = plan.DefaultStripeFrom.
 	StripeFrom uint64
-	// CopyRate limits this node's outgoing resync traffic, in bytes per second. 0 means unlimited.
-	CopyRate int64
+	// ResyncRate limits this node's outgoing resync traffic, in bytes per second. 0 means unlimited.
+	ResyncRate int64
 	// SnapshotEvery is the interval between index snapshots in Deps.Snapshots. If it is 0, snapshots are
 	// written only at shutdown and on request.
 	SnapshotEvery time.Duration
@@ -106,7 +106,7 @@ type Deps struct {
 	// OpenIndex opens the index with the member's fault handler. Run closes the index before it returns.
 	OpenIndex func(onFault indexer.FaultHandler) (indexer.Index, error)
 	// Snapshots is the directory for index snapshots. nil disables them.
-	Snapshots snapshot.Folder
+	Snapshots snapshot.Dir
 	// LowSpace reports that the disk of the log is nearly full; nil = never.
 	LowSpace func() bool
 }

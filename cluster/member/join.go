@@ -38,9 +38,9 @@ func (m *Member) join(g *tasks.Group) error {
 	if err := announce(m.gossip, &m.cfg); err != nil {
 		return err
 	}
-	if m.cfg.Found {
+	if m.cfg.Bootstrap {
 		m.waiting.Store(&Waiting{Reason: "founding", For: "the Raft log to start"})
-		_, err := control.Found(g.Context(), m.raft, controlGossip{Gossip: m.gossip}, control.Founding{
+		_, err := control.Bootstrap(g.Context(), m.raft, controlGossip{Gossip: m.gossip}, control.BootstrapConfig{
 			First:      m.cfg.Self,
 			ClusterID:  m.cfg.ClusterID,
 			Partitions: m.cfg.Partitions,

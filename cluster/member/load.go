@@ -27,8 +27,8 @@ func (m *Member) AppendCleared(dst []stream.Cleared) []stream.Cleared {
 func (m *Member) UncommittedDoubts() *catalog.Uncommitted { return m.pressure.UncommittedDoubts() }
 
 // Delays reports whether a backlog of streams can include the events of one of the workers.
-func (m *Member) Delays(b local.Backlog, instances []string) bool {
-	return m.pressure.Delays(b, instances)
+func (m *Member) Delays(b local.Backlog, workers []string) bool {
+	return m.pressure.Delays(b, workers)
 }
 
 // SetUtilization sets the function that returns how busy this node's NIC or CPU is, from 0 to 1. The leader

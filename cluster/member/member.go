@@ -125,7 +125,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	if err := m.makeControl(); err != nil {
 		return err
 	}
-	if !m.phase.begin(!m.cfg.Found && !m.raft.Used()) {
+	if !m.phase.begin(!m.cfg.Bootstrap && !m.raft.Used()) {
 		return nil
 	}
 	if err := m.join(g); err != nil {

@@ -56,14 +56,14 @@ func (m *Member) LogLag() uint64 { return m.raft.Lag() }
 
 // Errors of Snapshot.
 var (
-	// ErrNoFolder means that the node has no data directory.
-	ErrNoFolder = snapshots.ErrNoDirectory
+	// ErrNoDir means that the node has no data directory.
+	ErrNoDir = snapshots.ErrNoDirectory
 	// ErrSaving means that another snapshot is being written.
 	ErrSaving = snapshots.ErrSaving
 )
 
 // Snapshot writes this node's replicas to its data directory, while reads and writes continue. It fails
-// with ErrNoFolder, ErrSaving or a disk error.
+// with ErrNoDir, ErrSaving or a disk error.
 func (m *Member) Snapshot(ctx context.Context) (snapshot.Result, error) { return m.snapshots.Save(ctx) }
 
 // SnapshotFailure returns the error of the latest index snapshot, or nil.

@@ -122,7 +122,7 @@ func newAddressPlan(cfg *ClusterConfig, member bool, network hostNetwork) (*addr
 	}
 	return &addressPlan{
 		cfg:    cfg,
-		rule:   &hostRule{network: network, seeds: cfg.Seeds, bootstraps: cfg.Founders, member: member, known: known, resolved: map[string]resolution{}},
+		rule:   &hostRule{network: network, seeds: cfg.Seeds, bootstraps: cfg.InitialMembers, member: member, known: known, resolved: map[string]resolution{}},
 		gossip: configured("gossip", cfg.Gossip, last.Gossip, last.Picked.Gossip, DefaultGossipPort),
 		raft:   configured("raft", cfg.Raft, last.Raft, last.Picked.Raft, DefaultRaftPort),
 		link:   configured("link", cfg.Link, last.Link, last.Picked.Link, DefaultLinkPort),
@@ -254,7 +254,7 @@ func (p *addressPlan) httpHost(name string, ips []netip.Addr) string {
 func (p *addressPlan) choosePorts() error {
 	var probes portProbes
 	defer probes.close()
-	joining := len(p.cfg.Seeds) > 0 && !p.cfg.Founders
+	joining := len(p.cfg.Seeds) > 0 && !p.cfg.InitialMembers
 	for _, e := range p.endpoints() {
 		anyPort := joining && e.origin == fromDefault
 		if anyPort && p.cfg.portOffset == 0 && seedOwnsDefaults(p.cfg.Seeds, cmp.Or(e.name, e.bind.String())) {

@@ -46,7 +46,7 @@ func TestNoPortIsChosenTwice(t *testing.T) {
 func TestAddressesOfAMember(t *testing.T) {
 	was := addresses{Gossip: free(t), Raft: free(t), Link: free(t), Label: "kvcluster"}
 	for name, cfg := range map[string]ClusterConfig{
-		"serve": {Seeds: []string{unresolvable}, Founders: true},
+		"serve": {Seeds: []string{unresolvable}, InitialMembers: true},
 		"join":  {Seeds: []string{unresolvable}},
 	} {
 		t.Run(name, func(t *testing.T) {

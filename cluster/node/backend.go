@@ -56,20 +56,20 @@ func (b *backend) Unregister(ctx context.Context, u catalog.Unregistration) erro
 	return b.node.Unregister(ctx, u)
 }
 
-func (b *backend) PauseStream(ctx context.Context, instance string, rank uint32) error {
-	return b.node.Ingest().Pause(ctx, instance, rank)
+func (b *backend) PauseStream(ctx context.Context, worker string, rank uint32) error {
+	return b.node.Ingest().Pause(ctx, worker, rank)
 }
 
-func (b *backend) ResumeStream(ctx context.Context, instance string, rank uint32) error {
-	return b.node.Ingest().Resume(ctx, instance, rank)
+func (b *backend) ResumeStream(ctx context.Context, worker string, rank uint32) error {
+	return b.node.Ingest().Resume(ctx, worker, rank)
 }
 
-func (b *backend) DumpSlot(ctx context.Context, g indexer.GroupID, s indexer.Slot, incarnation uint64, visit func(indexer.Stretch) error) error {
+func (b *backend) DumpSlot(ctx context.Context, g indexer.GroupID, s indexer.Slot, incarnation uint64, visit func(indexer.Extent) error) error {
 	// The index copies a stretch before the callback runs. If the incarnation still holds the slot at that
 	// point, the stretch belongs to it and not to a later user of the slot ID.
-	own := func(x indexer.Stretch) error {
+	own := func(x indexer.Extent) error {
 		if group, ok := b.View().GroupByID(uint32(g)); ok {
-			if h, _ := group.Holder(uint32(s)); h.Life == incarnation {
+			if h, _ := group.Holder(uint32(s)); h.Incarnation == incarnation {
 				return visit(x)
 			}
 		}
@@ -178,9 +178,9 @@ func (b *backend) Streams() []server.StreamStatus {
 
 func streamStatus(now time.Time, s *stream.SourceStatus, r *stream.RankStatus) server.StreamStatus {
 	out := server.StreamStatus{
-		Instance: s.Instance, Rank: r.Rank, Group: uint32(s.Group), State: server.StreamState(r.State.String()), LastError: r.LastError,
-		Registered: now.Sub(s.Opened), LastEvent: -1, Life: r.Life, Sequence: -1, Acknowledged: -1, Batches: r.Counters.Batches, Gaps: s.Counters.Gaps, Replays: s.Counters.Replays,
-		Lives: 1 + r.Counters.Lives, Inherited: r.Counters.Inherited, Loose: r.Counters.InheritedLoose, Orphans: r.Translator.Orphans, OrphanBytes: r.Translator.OrphanBytes, OrphansLost: r.Counters.OrphansLost, Held: r.Translator.Held,
+		Instance: s.Worker, Rank: r.Rank, Group: uint32(s.Group), State: server.StreamState(r.State.String()), LastError: r.LastError,
+		Registered: now.Sub(s.Opened), LastEvent: -1, Incarnation: r.Incarnation, Sequence: -1, Acknowledged: -1, Batches: r.Counters.Batches, Gaps: s.Counters.Gaps, Replays: s.Counters.Replays,
+		Incarnations: 1 + r.Counters.Incarnations, Inherited: r.Counters.Inherited, Loose: r.Counters.InheritedLoose, Orphans: r.Translator.Orphans, OrphanBytes: r.Translator.OrphanBytes, OrphansLost: r.Counters.OrphansLost, Held: r.Translator.Held,
 		Degraded: r.Degraded, Refused: r.Translator.Refused, Lag: r.Lag, Warnings: r.Warnings, Notes: r.Notes, Losses: s.Counters.Losses,
 		Rejected: map[string]uint64{}, RejectedBlocks: map[string]uint64{},
 		Healed: r.Counters.Healed, Unresolved: r.Unresolved, Unhealed: r.Unhealed, CanReplay: r.CanReplay, ReplayDepth: r.ReplayDepth,

@@ -23,7 +23,7 @@ func (b *clusterBackend) AppendBacklogs(dst []server.Backlog) []server.Backlog {
 func appendBacklogs(dst []server.Backlog, all []local.Backlog, scope func(local.Backlog) server.BacklogScope) []server.Backlog {
 	for _, b := range all {
 		dst = append(dst, server.Backlog{Group: b.Group, Scope: scope(b), Backlog: api.Backlog{
-			Node: b.Node, AgeMs: uint64(max(0, b.Age.Milliseconds())), Replicas: b.Replicas, Streams: b.Streams, Instance: b.Instance,
+			Node: b.Node, AgeMs: uint64(max(0, b.Age.Milliseconds())), Replicas: b.Replicas, Streams: b.Streams, Instance: b.Worker,
 			Cause: string(b.Cause), Paused: b.Paused,
 		}})
 	}
@@ -36,13 +36,13 @@ type memberScope struct {
 	backlog local.Backlog
 }
 
-func (s memberScope) Delays(instances []string) bool { return s.m.Delays(s.backlog, instances) }
+func (s memberScope) Delays(workers []string) bool { return s.m.Delays(s.backlog, workers) }
 
 // standaloneScope is that of a node that ingests every worker.
 type standaloneScope local.Backlog
 
 func ownScope(b local.Backlog) server.BacklogScope { return standaloneScope(b) }
 
-func (s standaloneScope) Delays(instances []string) bool {
-	return slices.ContainsFunc(instances, s.Workers.MayHold)
+func (s standaloneScope) Delays(workers []string) bool {
+	return slices.ContainsFunc(workers, s.Workers.MayHold)
 }

@@ -13,7 +13,7 @@ func cannotLose(q control.Quorum, members []control.MemberInfo, replicas int) st
 	var votes string
 	nodes := 0
 	for _, m := range members {
-		if m.Standing == control.StandingJoining || m.Standing == control.StandingRefused {
+		if m.Condition == control.ConditionJoining || m.Condition == control.ConditionRefused {
 			continue
 		}
 		nodes++

@@ -11,11 +11,11 @@ import (
 func TestCannotLose(t *testing.T) {
 	nodes := func(roles ...control.Role) (out []control.MemberInfo) {
 		for i, r := range roles {
-			out = append(out, control.MemberInfo{Member: state.Member{Name: "n" + string(rune('1'+i))}, Standing: control.StandingAlive, Role: r})
+			out = append(out, control.MemberInfo{Member: state.Member{Name: "n" + string(rune('1'+i))}, Condition: control.ConditionAlive, Role: r})
 		}
 		return out
 	}
-	joining := control.MemberInfo{Member: state.Member{Name: "new"}, Standing: control.StandingJoining, Role: control.RoleNone}
+	joining := control.MemberInfo{Member: state.Member{Name: "new"}, Condition: control.ConditionJoining, Role: control.RoleNone}
 	three := nodes(control.RoleVoter, control.RoleLeader, control.RoleVoter)
 	for _, c := range []struct {
 		name     string

@@ -32,7 +32,7 @@ var (
 type clusterBackend struct {
 	backend
 	m        *member.Member
-	disk     *disk.Folder // the data directory
+	disk     *disk.Dir // the data directory
 	gossip   *gossip.Gossip
 	streams  *streams                         // the stream status of the whole cluster
 	began    time.Time                        // when the node began to serve
@@ -42,7 +42,7 @@ type clusterBackend struct {
 	deficits  deficitCache
 }
 
-func newClusterBackend(cfg Config, m *member.Member, dataDir *disk.Folder, g *gossip.Gossip) *clusterBackend {
+func newClusterBackend(cfg Config, m *member.Member, dataDir *disk.Dir, g *gossip.Gossip) *clusterBackend {
 	b := &clusterBackend{backend: backend{node: m.Node(), cfg: cfg}, m: m, disk: dataDir, gossip: g, began: time.Now()}
 	b.streams = newStreams(cfg.Name, m, b.backend.Streams)
 	b.exchangeLoads()
@@ -73,7 +73,7 @@ func (s clusterSearcher) Completeness() (server.Completeness, error) {
 }
 
 // DumpSlot implements server.Cluster.
-func (b *clusterBackend) DumpSlot(ctx context.Context, g indexer.GroupID, s indexer.Slot, incarnation uint64, visit func(indexer.Stretch) error) error {
+func (b *clusterBackend) DumpSlot(ctx context.Context, g indexer.GroupID, s indexer.Slot, incarnation uint64, visit func(indexer.Extent) error) error {
 	return b.m.Search().DumpSlot(ctx, g, s, incarnation, visit)
 }
 
@@ -96,13 +96,13 @@ func (b *clusterBackend) Ready() (bool, server.Wait) {
 func (b *clusterBackend) Streams() []server.StreamStatus { return b.streams.all() }
 
 // PauseStream implements server.Cluster.
-func (b *clusterBackend) PauseStream(ctx context.Context, instance string, rank uint32) error {
-	return b.streams.control(ctx, instance, rank, true)
+func (b *clusterBackend) PauseStream(ctx context.Context, worker string, rank uint32) error {
+	return b.streams.control(ctx, worker, rank, true)
 }
 
 // ResumeStream implements server.Cluster.
-func (b *clusterBackend) ResumeStream(ctx context.Context, instance string, rank uint32) error {
-	return b.streams.control(ctx, instance, rank, false)
+func (b *clusterBackend) ResumeStream(ctx context.Context, worker string, rank uint32) error {
+	return b.streams.control(ctx, worker, rank, false)
 }
 
 // Register implements server.Cluster.
@@ -128,7 +128,7 @@ func unavailable(err error) error {
 func aliveMembers(members []control.MemberInfo) map[string]bool {
 	out := map[string]bool{}
 	for _, m := range members {
-		out[m.Name] = out[m.Name] || m.Standing == control.StandingAlive || m.Standing == control.StandingLeaving
+		out[m.Name] = out[m.Name] || m.Condition == control.ConditionAlive || m.Condition == control.ConditionLeaving
 	}
 	return out
 }
@@ -155,13 +155,13 @@ func (b *clusterBackend) Members() []server.MemberStatus {
 		}
 		if q := m.Quarantine; !q.IsZero() {
 			x.Quarantine = api.Quarantine{Cause: q.Cause, Share: q.Share()}
-			if m.Standing == control.StandingAlive {
+			if m.Condition == control.ConditionAlive {
 				x.Phase, x.Reason = x.Quarantine.Describe(q.Isolated())
 			}
 		}
-		switch m.Standing {
-		case control.StandingJoining, control.StandingRefused, control.StandingStuck:
-			x.Phase, x.Alive = string(m.Standing), true
+		switch m.Condition {
+		case control.ConditionJoining, control.ConditionRefused, control.ConditionStuck:
+			x.Phase, x.Alive = string(m.Condition), true
 		}
 		if !m.Since.IsZero() {
 			x.Since = time.Since(m.Since)
@@ -222,7 +222,7 @@ func (b *clusterBackend) Shards(ctx context.Context) server.ShardsStatus {
 		}
 		for _, p := range b.m.Fanout().Progress() {
 			if p.Job == j.ID {
-				c.Done, c.Total, c.Bytes, c.Rate = p.Open, p.Copies, p.Bytes, float64(p.Rate)
+				c.Done, c.Total, c.Bytes, c.Rate = p.Open, p.Replicas, p.Bytes, float64(p.Rate)
 			}
 		}
 		out.Changes = append(out.Changes, c)
@@ -243,10 +243,10 @@ func (b *clusterBackend) Remove(ctx context.Context, name string, force bool) er
 // Snapshot implements server.Cluster.
 func (b *clusterBackend) Snapshot(ctx context.Context) (server.SnapshotResult, error) {
 	r, err := b.m.Snapshot(ctx)
-	if errors.Is(err, member.ErrSaving) || errors.Is(err, member.ErrNoFolder) {
+	if errors.Is(err, member.ErrSaving) || errors.Is(err, member.ErrNoDir) {
 		err = fmt.Errorf("%w: %w", catalog.ErrConflict, err)
 	}
-	return server.SnapshotResult{Path: r.Path, Bytes: r.Bytes, Slots: r.Slots, Copies: r.Copies, Blocks: r.Blocks, Took: r.Took}, err
+	return server.SnapshotResult{Path: r.Path, Bytes: r.Bytes, Slots: r.Slots, Replicas: r.Replicas, Blocks: r.Blocks, Took: r.Took}, err
 }
 
 // kindError adds a sentinel that the router recognizes to an error, without changing the error's text.
@@ -288,10 +288,10 @@ func (b *clusterBackend) Status() server.NodeStatus {
 	}
 	members := b.m.Control().Members()
 	alive := aliveMembers(members)
-	for _, s := range b.gossip.Strangers() {
+	for _, s := range b.gossip.ForeignNodes() {
 		// Only the namesake of a dead member may have bootstrapped again. Any other node just reuses an address.
 		if _, member := v.Member(s.Name); member && !alive[s.Name] {
-			c.Strangers = append(c.Strangers, fmt.Sprintf("%s (%s) of cluster %s", s.Name, s.HTTP, s.ClusterID))
+			c.ForeignNodes = append(c.ForeignNodes, fmt.Sprintf("%s (%s) of cluster %s", s.Name, s.HTTP, s.ClusterID))
 		}
 	}
 	for _, m := range members {
@@ -331,7 +331,7 @@ func (b *clusterBackend) peers() (out []server.PeerTraffic) {
 		f := sent[name]
 		out = append(out, server.PeerTraffic{
 			Peer: name, Up: l.Up, BytesOut: l.BytesOut, BytesIn: l.BytesIn, WireOut: l.WireOut, CallsOut: l.CallsOut,
-			Frames: f.Frames, Blocks: f.Blocks, Known: f.Known, Bytes: f.Bytes, FillBytes: f.FillBytes,
+			Frames: f.Frames, Blocks: f.Blocks, Known: f.Known, Bytes: f.Bytes, ResyncBytes: f.ResyncBytes,
 		})
 	}
 	slices.SortFunc(out, func(x, y server.PeerTraffic) int { return cmp.Compare(x.Peer, y.Peer) })

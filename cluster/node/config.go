@@ -85,7 +85,7 @@ type ClusterConfig struct {
 	Advertise                string // host that other nodes connect to; "" = the one listened on
 	Gossip, Raft, Link       string
 	Seeds                    []string // gossip addresses of members; empty = bootstrap, or resume from Data
-	Founders                 bool     // Seeds are the cluster's initial members: see joinOrBootstrap
+	InitialMembers           bool     // Seeds are the cluster's initial members: see joinOrBootstrap
 	Machine                  string   // "" = detect it
 	Zone                     string
 	Weight                   float64
@@ -94,7 +94,7 @@ type ClusterConfig struct {
 	QueryDeadline            time.Duration // for RPCs to other nodes; 0 = the default of package search
 	Grace                    time.Duration // how long a dead node keeps its replicas
 	StripeFrom               uint64        // blocks; see member.Config
-	CopyRate                 int64         // limit on outgoing resync traffic, in bytes per second; 0 = unlimited
+	ResyncRate               int64         // limit on outgoing resync traffic, in bytes per second; 0 = unlimited
 	SnapshotEvery            time.Duration // 0 = only at shutdown and on request
 	Detection                time.Duration // typical time to detect a dead node; 0 = the default of package gossip
 	DrainTimeout, DrainDelay time.Duration // see member.Config
@@ -239,10 +239,10 @@ func (c Config) Validate() error {
 	}
 	seen := map[string]bool{}
 	for _, r := range c.Workers {
-		if r.Instance == "" || r.Group.Model == "" || r.BlockSize == 0 || r.Endpoint == "" {
-			errs = append(errs, fmt.Errorf("worker %q needs an id, a model name, a block size above 0 and an address", r.Instance))
+		if r.Worker == "" || r.Group.Model == "" || r.BlockSize == 0 || r.Endpoint == "" {
+			errs = append(errs, fmt.Errorf("worker %q needs an id, a model name, a block size above 0 and an address", r.Worker))
 		}
-		key := fmt.Sprintf("%s rank %d", r.Instance, r.Rank)
+		key := fmt.Sprintf("%s rank %d", r.Worker, r.Rank)
 		if seen[key] {
 			errs = append(errs, fmt.Errorf("worker %s is given twice", key))
 		}

@@ -89,14 +89,14 @@ func (f *portFollower) poll(ctx context.Context) {
 		if !ok || w.Ranks[0].Rank != s.Rank || !isFollowed(w) {
 			continue
 		}
-		c := previous[w.Instance]
+		c := previous[w.Name]
 		if c == nil {
 			c = &portCheck{}
 		}
-		f.checks[w.Instance] = c
+		f.checks[w.Name] = c
 		fails := s.State == server.StreamPending || s.State == server.StreamFailed
 		switch {
-		case !fails && c.confirmed == w.Ranks[0].Life:
+		case !fails && c.confirmed == w.Ranks[0].Incarnation:
 			c.delay = 0
 		case time.Now().After(c.due):
 			c.delay = min(max(2*c.delay, portPoll), maxPortDelay)
@@ -117,10 +117,10 @@ func (f *portFollower) check(ctx context.Context, w catalog.Worker, c *portCheck
 		return
 	}
 	if engineapi.StatusOf(err) < http.StatusInternalServerError {
-		c.confirmed = w.Ranks[0].Life
+		c.confirmed = w.Ranks[0].Incarnation
 	}
 	if err != nil { // as from an engine that loads, stops, needs a key or reports no publishers
-		f.log.Debug("cannot ask an engine for its event ports", "worker", w.Instance, "error", err)
+		f.log.Debug("cannot ask an engine for its event ports", "worker", w.Name, "error", err)
 		return
 	}
 	if !hasMoved(w, d.Sources) {
@@ -133,7 +133,7 @@ func (f *portFollower) check(ctx context.Context, w catalog.Worker, c *portCheck
 	c.confirmed = 0
 	if err.Error() != c.warned {
 		c.warned = err.Error()
-		f.log.Warn("cannot follow an engine to its new event ports; if this lasts, unregister it and register it again", "worker", w.Instance, "error", err)
+		f.log.Warn("cannot follow an engine to its new event ports; if this lasts, unregister it and register it again", "worker", w.Name, "error", err)
 	}
 }
 
@@ -184,22 +184,22 @@ func (f *portFollower) follow(ctx context.Context, w catalog.Worker, d engineapi
 		}
 		ranks = append(ranks, r)
 	}
-	now, ok := f.cluster.View().Worker(w.Instance)
+	now, ok := f.cluster.View().Worker(w.Name)
 	if !ok || now.Ranks[0].Registration != base { // an operator or a router was faster
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, portTimeout)
 	defer cancel()
-	if err := changeRanks(ctx, f.cluster, w.Instance, ranks); err != nil {
+	if err := changeRanks(ctx, f.cluster, w.Name, ranks); err != nil {
 		return err
 	}
-	f.log.Info("an engine has new event ports; registered it again", "worker", w.Instance, "endpoint", ranks[0].Endpoint, "ranks", len(ranks))
+	f.log.Info("an engine has new event ports; registered it again", "worker", w.Name, "endpoint", ranks[0].Endpoint, "ranks", len(ranks))
 	return nil
 }
 
 // changeRanks gives a worker the wanted ranks. No step removes a rank that is wanted, so a crash or a refusal loses
 // none, and the next check continues from there.
-func changeRanks(ctx context.Context, cluster rankEditor, instance string, wanted []catalog.Registration) error {
+func changeRanks(ctx context.Context, cluster rankEditor, worker string, wanted []catalog.Registration) error {
 	var errs []error
 	// A rank can take another's port only after that one has moved, so a pass may complete only one of them.
 	for range len(wanted) + 1 {
@@ -209,14 +209,14 @@ func changeRanks(ctx context.Context, cluster rankEditor, instance string, wante
 			errs = append(errs, err)
 			changed = changed || err == nil
 		}
-		now, exists := cluster.View().Worker(instance)
+		now, exists := cluster.View().Worker(worker)
 		if !exists || !isFollowed(now) { // an operator has removed it
 			return nil
 		}
 		for _, r := range wanted {
 			switch old, exists := findRank(now, r.Rank); {
 			case exists && sourceOf(old.Registration) != sourceOf(r):
-				record(cluster.Replace(ctx, r, old.Life))
+				record(cluster.Replace(ctx, r, old.Incarnation))
 			case !exists && usesEndpoint(now, r.Endpoint):
 				errs = append(errs, fmt.Errorf("rank %d has the endpoint %s of another rank", r.Rank, r.Endpoint))
 			case !exists:
@@ -225,7 +225,7 @@ func changeRanks(ctx context.Context, cluster rankEditor, instance string, wante
 		}
 		for _, old := range registeredRanks(now) {
 			isWanted := slices.ContainsFunc(wanted, func(r catalog.Registration) bool { return r.Rank == old.Rank })
-			if now, _ := cluster.View().Worker(instance); !isWanted && len(registeredRanks(now)) > 1 {
+			if now, _ := cluster.View().Worker(worker); !isWanted && len(registeredRanks(now)) > 1 {
 				record(unregisterRank(ctx, cluster, old))
 			}
 		}

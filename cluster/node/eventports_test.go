@@ -47,7 +47,7 @@ func TestCrashWhileFollowingPortsLosesNoRank(t *testing.T) {
 	ranksAt := func(ports []int) (ranks []catalog.Registration) {
 		for rank, port := range ports {
 			ranks = append(ranks, catalog.Registration{
-				Instance:    "e",
+				Worker:      "e",
 				Group:       catalog.GroupKey{Model: "m"},
 				BlockSize:   4,
 				Rank:        uint32(rank),

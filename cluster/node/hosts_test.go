@@ -64,7 +64,7 @@ func configOf(t *testing.T, line string) *ClusterConfig {
 	words := strings.Fields(line)
 	cfg := &ClusterConfig{Data: t.TempDir(), Insecure: true}
 	if words[1] != "-" {
-		cfg.Founders = words[0] == "serve"
+		cfg.InitialMembers = words[0] == "serve"
 		for seed := range strings.SplitSeq(words[1], ",") {
 			cfg.Seeds = append(cfg.Seeds, net.JoinHostPort(seed, DefaultGossipPort))
 		}

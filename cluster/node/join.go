@@ -17,14 +17,14 @@ import (
 // unless this has already happened. A node with data stays in its cluster regardless of which seeds respond.
 // A node without data waits for its seeds, and bootstraps only if that cannot create a second cluster.
 // reportWait receives a description of what the call is waiting for.
-func findCluster(ctx context.Context, c *ClusterConfig, dataDir *disk.Folder, g *gossip.Gossip, reportWait func(string), logger *slog.Logger) (id string, bootstrap bool, err error) {
-	mayBootstrap := c.Founders || len(c.Seeds) == 0
+func findCluster(ctx context.Context, c *ClusterConfig, dataDir *disk.Dir, g *gossip.Gossip, reportWait func(string), logger *slog.Logger) (id string, bootstrap bool, err error) {
+	mayBootstrap := c.InitialMembers || len(c.Seeds) == 0
 	switch id = dataDir.Identity().ClusterID; {
 	case id != "" && dataDir.HasData():
 		return id, mayBootstrap, rejoin(ctx, c.Seeds, dataDir, g, logger) // completes an interrupted bootstrap
 	case len(c.Seeds) == 0:
 		id, bootstrap = rand.Text(), true
-	case c.Founders:
+	case c.InitialMembers:
 		id, bootstrap, err = joinOrBootstrap(ctx, c.Seeds, g, reportWait, logger)
 	default:
 		id, err = join(ctx, c.Seeds, g, logger)
@@ -38,7 +38,7 @@ func findCluster(ctx context.Context, c *ClusterConfig, dataDir *disk.Folder, g 
 // rejoin contacts the seeds of a node that already belongs to a cluster. The cluster may need this node, so
 // it starts even if a seed is unreachable, or another service or cluster has its address. Gossip also tries
 // the peers that are saved in the data directory.
-func rejoin(ctx context.Context, seeds []string, dataDir *disk.Folder, g *gossip.Gossip, logger *slog.Logger) error {
+func rejoin(ctx context.Context, seeds []string, dataDir *disk.Dir, g *gossip.Gossip, logger *slog.Logger) error {
 	if len(seeds) == 0 {
 		return nil
 	}
@@ -121,7 +121,7 @@ func awaitClusterID(ctx context.Context, seeds []string, g *gossip.Gossip) (stri
 
 // rememberPeers saves the gossip addresses of live peers whenever the membership changes, so that this node
 // finds them after a restart without a seed.
-func rememberPeers(ctx context.Context, dataDir *disk.Folder, g *gossip.Gossip) {
+func rememberPeers(ctx context.Context, dataDir *disk.Dir, g *gossip.Gossip) {
 	changed := g.Watch()
 	for {
 		var addrs []string

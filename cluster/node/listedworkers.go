@@ -37,9 +37,9 @@ func registerWorkers(ctx context.Context, cluster rankEditor, cfg Config, logger
 			if err := release(ctx, cluster, r, rest); ctx.Err() != nil {
 				return nil, ctx.Err()
 			} else if err != nil {
-				logger.Error("cannot release a rank that has left --workers; run kvcluster unregister", "worker", r.Instance, "rank", r.Rank, "error", err)
+				logger.Error("cannot release a rank that has left --workers; run kvcluster unregister", "worker", r.Worker, "rank", r.Rank, "error", err)
 			} else if rest == "" {
-				logger.Info("unregistered a rank that has left --workers", "worker", r.Instance, "rank", r.Rank, "endpoint", r.Endpoint)
+				logger.Info("unregistered a rank that has left --workers", "worker", r.Worker, "rank", r.Rank, "endpoint", r.Endpoint)
 			}
 		}
 	}
@@ -49,7 +49,7 @@ func registerWorkers(ctx context.Context, cluster rankEditor, cfg Config, logger
 			return nil, ctx.Err()
 		}
 		if err != nil && !isRegistered(cluster.View(), r) {
-			logger.Error("a worker of --workers is not registered; the cluster refuses it", "worker", r.Instance, "rank", r.Rank, "endpoint", r.Endpoint, "error", err)
+			logger.Error("a worker of --workers is not registered; the cluster refuses it", "worker", r.Worker, "rank", r.Rank, "endpoint", r.Endpoint, "error", err)
 			refusals = append(refusals, refusal{r, err})
 		}
 	}
@@ -74,8 +74,8 @@ func release(ctx context.Context, cluster rankEditor, r catalog.Registration, ot
 
 // unregisterRank removes a rank, and those that only its stream has shown. The worker's other ranks stay.
 func unregisterRank(ctx context.Context, cluster rankEditor, r catalog.Registration) error {
-	w, _ := cluster.View().Worker(r.Instance)
-	u := catalog.Unregistration{Instance: r.Instance, Model: r.Group.Model, Group: &r.Group.RoutingGroup}
+	w, _ := cluster.View().Worker(r.Worker)
+	u := catalog.Unregistration{Worker: r.Worker, Model: r.Group.Model, Group: &r.Group.RoutingGroup}
 	if registered := registeredRanks(w); len(registered) == 1 && registered[0].Rank == r.Rank {
 		return cluster.Unregister(ctx, u) // in one step, so that no rank is discovered meanwhile
 	}
@@ -97,7 +97,7 @@ func unregisterRank(ctx context.Context, cluster rankEditor, r catalog.Registrat
 // registerListed retries until the rank is registered or refused, or ctx has ended.
 func registerListed(ctx context.Context, cluster rankEditor, r catalog.Registration, name string, logger *slog.Logger) error {
 	for {
-		w, _ := cluster.View().Worker(r.Instance)
+		w, _ := cluster.View().Worker(r.Worker)
 		existing := registeredRanks(w)
 		r.Maintainers = name
 		if i := slices.IndexFunc(existing, func(e catalog.Registration) bool { return e.Rank == r.Rank }); i >= 0 {
@@ -110,13 +110,13 @@ func registerListed(ctx context.Context, cluster rankEditor, r catalog.Registrat
 		if ctx.Err() != nil || !errors.Is(err, server.ErrUnavailable) {
 			return err
 		}
-		logger.Warn("workers are not registered yet; trying again", "worker", r.Instance, "rank", r.Rank, "error", err)
+		logger.Warn("workers are not registered yet; trying again", "worker", r.Worker, "rank", r.Rank, "error", err)
 	}
 }
 
 // isRegistered reports whether a rank is registered with the settings that --workers can give it.
 func isRegistered(v *catalog.View, r catalog.Registration) bool {
-	w, _ := v.Worker(r.Instance)
+	w, _ := v.Worker(r.Worker)
 	return slices.ContainsFunc(w.Ranks, func(have catalog.Rank) bool {
 		sameIndex := have.Group == r.Group && have.BlockSize == r.BlockSize
 		sameStream := have.Endpoint == r.Endpoint && (r.ReplayEndpoint == "" || have.ReplayEndpoint == r.ReplayEndpoint)
@@ -136,7 +136,7 @@ func (b *backend) refusedWorkers() string {
 		return ""
 	}
 	first := left[0].entry
-	text := fmt.Sprintf("worker %s rank %d at %s: %v", first.Instance, first.Rank, first.Endpoint, left[0].cause)
+	text := fmt.Sprintf("worker %s rank %d at %s: %v", first.Worker, first.Rank, first.Endpoint, left[0].cause)
 	if len(left) > 1 {
 		text += fmt.Sprintf(" (and %d more)", len(left)-1)
 	}

@@ -87,7 +87,7 @@ func (b *backend) ownLoad() (load api.NodeLoad, ok bool) {
 }
 
 func withMemory(load api.NodeLoad, u member.Memory) api.NodeLoad {
-	load.MemoryFill = math.Round(u.Fill()*1000) / 1000
+	load.MemoryFill = math.Round(u.Utilization()*1000) / 1000
 	load.MemoryNeeded = u.Needed
 	load.MemoryBudget = u.Budget
 	if u.IndexLimitIsNearer() {

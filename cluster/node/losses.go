@@ -22,9 +22,9 @@ func eventsLost(all []stream.Cleared, group uint32) (lost api.EventsLost) {
 			continue
 		}
 		lost.Ranks += c.Ranks
-		for _, instance := range c.Instances {
-			if len(lost.Instances) < stream.MaxClearedNames && !slices.Contains(lost.Instances, instance) {
-				lost.Instances = append(lost.Instances, instance)
+		for _, worker := range c.Workers {
+			if len(lost.Instances) < stream.MaxClearedNames && !slices.Contains(lost.Instances, worker) {
+				lost.Instances = append(lost.Instances, worker)
 			}
 		}
 	}

@@ -34,7 +34,7 @@ func TestMockEngineCaches(t *testing.T) {
 				at := fleet.Endpoints()[0]
 				ctx, stop := context.WithCancel(r.t.Context())
 				err = r.node.Register(ctx, catalog.Registration{
-					Instance: "mock", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: 16, Endpoint: at.Publish, ReplayEndpoint: at.Replay,
+					Worker: "mock", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: 16, Endpoint: at.Publish, ReplayEndpoint: at.Replay,
 				})
 				if err != nil {
 					r.t.Fatal(err)
@@ -48,10 +48,10 @@ func TestMockEngineCaches(t *testing.T) {
 				hits := 0
 				for i := range traffic.Requests {
 					var response struct {
-						Instances map[string]struct{ GPU, CPU uint32 }
+						Workers map[string]struct{ GPU, CPU uint32 }
 					}
 					r.post("/query", map[string]any{"model_name": "m", "token_ids": fleet.Plan().Prompt(i).Tokens}, &response)
-					got, want := response.Instances["mock"], fleet.Depths(fleet.Plan().AppendLocals(nil, i, 16))[0]
+					got, want := response.Workers["mock"], fleet.Depths(fleet.Plan().AppendLocals(nil, i, 16))[0]
 					if got.GPU != 16*want.Device || got.CPU != 16*want.Host {
 						r.t.Errorf("prompt %d: %+v tokens, want %+v blocks", i, got, want)
 					}

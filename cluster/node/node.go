@@ -76,14 +76,14 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	for i, r := range cfg.Workers {
 		err := n.Register(ctx, r)
 		if errors.Is(err, catalog.ErrExhausted) { // the node must start, also with less memory than last time
-			logger.Error("the last workers of --workers are not registered", "ranks", len(cfg.Workers)-i, "first", r.Instance, "error", err)
+			logger.Error("the last workers of --workers are not registered", "ranks", len(cfg.Workers)-i, "first", r.Worker, "error", err)
 			for _, rest := range cfg.Workers[i:] {
 				refusals = append(refusals, refusal{rest, err})
 			}
 			break
 		}
 		if err != nil {
-			return fmt.Errorf("register worker %s rank %d: %w", r.Instance, r.Rank, err)
+			return fmt.Errorf("register worker %s rank %d: %w", r.Worker, r.Rank, err)
 		}
 	}
 	b := &backend{node: n, cfg: cfg}

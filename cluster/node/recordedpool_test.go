@@ -40,10 +40,10 @@ func replayPool(t *testing.T, registerNames bool) {
 		for _, m := range pool.Models {
 			group := catalog.GroupKey{Model: m.Name, RoutingGroup: "default"}
 			must(r.node.Register(t.Context(), catalog.Registration{
-				Instance: m.Name, Group: group, BlockSize: recorded.BlockSize, Endpoint: endpoint(m.Name), Pool: m.Name + "-pool",
+				Worker: m.Name, Group: group, BlockSize: recorded.BlockSize, Endpoint: endpoint(m.Name), Pool: m.Name + "-pool",
 			}))
 			master := catalog.Registration{
-				Instance: m.Name + "-pool", Group: group, BlockSize: recorded.BlockSize, Endpoint: endpoint(recorded.MasterStream),
+				Worker: m.Name + "-pool", Group: group, BlockSize: recorded.BlockSize, Endpoint: endpoint(recorded.MasterStream),
 				EngineType: catalog.PoolType,
 			}
 			if registerNames {
@@ -64,9 +64,9 @@ func replayPool(t *testing.T, registerNames bool) {
 			}
 			time.Sleep(time.Second) // until the next turn, while the pool's hashes are resolved
 			for model, truth := range step.Truths {
-				var response struct{ Instances map[string]struct{ CPU int } }
+				var response struct{ Workers map[string]struct{ CPU int } }
 				r.post("/query", map[string]any{"model_name": model, "token_ids": step.Tokens}, &response)
-				if got := response.Instances[model+"-pool"].CPU; got > truth {
+				if got := response.Workers[model+"-pool"].CPU; got > truth {
 					t.Errorf("request %d, %s: score %d, the engine can load %d", i, model, got, truth)
 				} else if got < truth {
 					low = append(low, fmt.Sprintf("request %d, %s: %d of %d", i, model, got, truth))

@@ -90,9 +90,9 @@ func (r *engineRig) want(prompt recorded.Step, gpu, cpu, disk int) {
 	r.t.Helper()
 	request := map[string]any{"model_name": "m", "token_ids": prompt.Tokens, "cache_salt": prompt.Salt, "lora_name": prompt.Lora, "multimodal": prompt.Multimodal}
 	type score struct{ GPU, CPU, Disk int }
-	var query struct{ Instances map[string]score }
+	var query struct{ Workers map[string]score }
 	r.post("/query", request, &query)
-	if got := query.Instances["w"]; got != (score{gpu, cpu, disk}) {
+	if got := query.Workers["w"]; got != (score{gpu, cpu, disk}) {
 		r.t.Errorf("/query: %+v, want %+v", got, score{gpu, cpu, disk})
 	}
 	request["instance_id"] = "w"
@@ -339,9 +339,9 @@ func TestWrongTopicWithoutReplay(t *testing.T) {
 	runEngineRig(t, func(r *engineRig) {
 		ctx := r.t.Context()
 		err := errors.Join(
-			r.node.Unregister(ctx, catalog.Unregistration{Instance: "w", Model: "m"}),
+			r.node.Unregister(ctx, catalog.Unregistration{Worker: "w", Model: "m"}),
 			r.node.Register(ctx, catalog.Registration{
-				Instance: "w", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: 16, Endpoint: rigEndpoint, Topic: "kv@",
+				Worker: "w", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: 16, Endpoint: rigEndpoint, Topic: "kv@",
 			}))
 		if err != nil {
 			r.t.Fatal(err)

@@ -7,13 +7,13 @@ import (
 
 // snapshotDir stores index snapshots in the data directory, without using the disk space that Raft needs.
 type snapshotDir struct {
-	snapshot.Dir
-	data *disk.Folder
+	snapshot.OSDir
+	data *disk.Dir
 }
 
-// Create implements snapshot.Folder.
+// Create implements snapshot.Dir.
 func (d snapshotDir) Create(name string) (snapshot.File, error) {
-	f, err := d.Dir.Create(name)
+	f, err := d.OSDir.Create(name)
 	if err != nil {
 		return nil, err
 	}
@@ -22,7 +22,7 @@ func (d snapshotDir) Create(name string) (snapshot.File, error) {
 
 type snapshotFile struct {
 	snapshot.File
-	data *disk.Folder
+	data *disk.Dir
 }
 
 func (f snapshotFile) Write(p []byte) (int, error) {

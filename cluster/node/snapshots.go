@@ -33,7 +33,7 @@ type snapshotPacer struct {
 
 // streamIncarnation identifies one incarnation of a rank.
 type streamIncarnation struct {
-	instance    string
+	worker      string
 	rank        uint32
 	incarnation uint64
 }
@@ -50,7 +50,7 @@ func (p *snapshotPacer) due(streams []server.StreamStatus, elapsed time.Duration
 		if !s.CanReplay || s.Sequence < 0 {
 			continue
 		}
-		key, depth := streamIncarnation{s.Instance, s.Rank, s.Life}, int64(cmp.Or(s.ReplayDepth, defaultReplayDepth))
+		key, depth := streamIncarnation{s.Instance, s.Rank, s.Incarnation}, int64(cmp.Or(s.ReplayDepth, defaultReplayDepth))
 		was, known := p.streams[key]
 		if !known { // no snapshot has this incarnation, so it needs the engine's whole history
 			was.seen = s.Sequence

@@ -24,7 +24,7 @@ func TestSnapshotsKeepPaceWithReplayBuffers(t *testing.T) {
 		var pacer snapshotPacer
 		snapshots := 0
 		for poll := range int64(100) {
-			if pacer.due([]server.StreamStatus{{Instance: "w", Life: 1, Sequence: poll * c.perPoll, CanReplay: c.canReplay, ReplayDepth: c.depth}}, snapshotPoll) {
+			if pacer.due([]server.StreamStatus{{Instance: "w", Incarnation: 1, Sequence: poll * c.perPoll, CanReplay: c.canReplay, ReplayDepth: c.depth}}, snapshotPoll) {
 				pacer.saved()
 				snapshots++
 			}
@@ -38,8 +38,8 @@ func TestSnapshotsKeepPaceWithReplayBuffers(t *testing.T) {
 func TestLoadingDynamoWorkersCausesNoSnapshot(t *testing.T) {
 	for publisher, want := range []bool{true, false} {
 		c := catalog.New()
-		err := c.Register(1, catalog.Registration{Instance: "7", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://a:1", DynamoPublisher: uint64(publisher)})
-		streams := withoutDynamo(c.View(), []server.StreamStatus{{Instance: "7", Life: 1, Sequence: 1e6, CanReplay: true}})
+		err := c.Register(1, catalog.Registration{Worker: "7", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://a:1", DynamoPublisher: uint64(publisher)})
+		streams := withoutDynamo(c.View(), []server.StreamStatus{{Instance: "7", Incarnation: 1, Sequence: 1e6, CanReplay: true}})
 		if due := new(snapshotPacer).due(streams, snapshotPoll); err != nil || due != want {
 			t.Errorf("Dynamo's publisher %d: due %t, %v", publisher, due, err)
 		}

@@ -37,9 +37,9 @@ const (
 )
 
 type streamControl struct {
-	Instance string `msgpack:"Instance"`
-	Rank     uint32 `msgpack:"Rank"`
-	Pause    bool   `msgpack:"Pause"`
+	Worker string `msgpack:"Instance"`
+	Rank   uint32 `msgpack:"Rank"`
+	Pause  bool   `msgpack:"Pause"`
 }
 
 const (
@@ -70,24 +70,24 @@ func newStreams(name string, m *member.Member, own func() []server.StreamStatus)
 func (s *streams) local() []server.StreamStatus {
 	own := s.own()
 	for i := range own {
-		own[i].Reader = s.name
+		own[i].IngestNode = s.name
 	}
 	return own
 }
 
 func (s *streams) controlLocal(ctx context.Context, c streamControl) error {
 	if c.Pause {
-		return s.m.Node().Ingest().Pause(ctx, c.Instance, c.Rank)
+		return s.m.Node().Ingest().Pause(ctx, c.Worker, c.Rank)
 	}
-	return s.m.Node().Ingest().Resume(ctx, c.Instance, c.Rank)
+	return s.m.Node().Ingest().Resume(ctx, c.Worker, c.Rank)
 }
 
 // control pauses or resumes a stream at its ingest node.
-func (s *streams) control(ctx context.Context, instance string, rank uint32, pause bool) error {
-	c := streamControl{instance, rank, pause}
+func (s *streams) control(ctx context.Context, worker string, rank uint32, pause bool) error {
+	c := streamControl{worker, rank, pause}
 	ingestNode := s.name
 	v := s.m.Node().View()
-	w, _ := v.Catalog.Worker(instance)
+	w, _ := v.Catalog.Worker(worker)
 	for _, r := range w.Ranks {
 		if src, ok := v.Catalog.SlotSource(w.Group.ID, r.Slot); ok && r.Rank == rank {
 			ingestNode = v.Assignment(src.ID).Node
@@ -161,9 +161,9 @@ func (s *streams) ingestPeers() (names []string) {
 // streamPosition is how far a rank with a replay endpoint has been read.
 type streamPosition struct {
 	_msgpack    struct{} `msgpack:",as_array"` //lint:ignore U1000 read by reflection
-	Instance    string   `msgpack:"Instance"`
+	Worker      string   `msgpack:"Instance"`
 	Rank        uint32   `msgpack:"Rank"`
-	Life        uint64   `msgpack:"Life"`
+	Incarnation uint64   `msgpack:"Life"`
 	Sequence    uint64   `msgpack:"Sequence"`
 	ReplayDepth uint64   `msgpack:"ReplayDepth"`
 }
@@ -172,7 +172,7 @@ func (s *streams) ownPositions() (out []streamPosition) {
 	for _, source := range s.m.Node().Ingest().Status() {
 		for i := range source.Ranks {
 			if r := &source.Ranks[i]; r.CanReplay && r.HasSequence {
-				out = append(out, streamPosition{Instance: source.Instance, Rank: r.Rank, Life: r.Life, Sequence: r.Sequence, ReplayDepth: r.ReplayDepth})
+				out = append(out, streamPosition{Worker: source.Worker, Rank: r.Rank, Incarnation: r.Incarnation, Sequence: r.Sequence, ReplayDepth: r.ReplayDepth})
 			}
 		}
 	}
@@ -193,7 +193,7 @@ func (s *streams) positions(ctx context.Context) []server.StreamStatus {
 	out := make([]server.StreamStatus, len(all))
 	for i, p := range all {
 		out[i] = server.StreamStatus{
-			Instance: p.Instance, Rank: p.Rank, Life: p.Life, CanReplay: true,
+			Instance: p.Worker, Rank: p.Rank, Incarnation: p.Incarnation, CanReplay: true,
 			Sequence: int64(min(p.Sequence, math.MaxInt64)), ReplayDepth: p.ReplayDepth,
 		}
 	}

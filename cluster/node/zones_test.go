@@ -23,10 +23,10 @@ func TestDescribeZones(t *testing.T) {
 		v := &state.View{Owners: [][]state.Owner{{{Name: "0"}, {Name: "1"}}}}
 		var members []control.MemberInfo
 		for i, letter := range strings.Split(zones, "") {
-			m := control.MemberInfo{Role: control.RoleVoter, Standing: control.StandingAlive}
+			m := control.MemberInfo{Role: control.RoleVoter, Condition: control.ConditionAlive}
 			m.Name, m.Zone = fmt.Sprint(i), strings.Trim(strings.ToLower(letter), "-")
 			if letter != strings.ToLower(letter) {
-				m.Standing = control.StandingDead
+				m.Condition = control.ConditionDead
 			}
 			v.Members, members = append(v.Members, m.Member), append(members, m)
 		}

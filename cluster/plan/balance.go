@@ -91,7 +91,7 @@ func (b *balance) place(s stream, rights map[string]roster.Rights, slack float64
 	rank := func(r shard.Member) []float64 { // the lowest wins
 		load, share := b.load[r.Name], b.share[r.Name]
 		over := max(0, load+s.load-math.Ceil(slack*share))
-		overfull := b.memory.excess(r.Name, b.memory.stream(s.stripe), balanceFill)
+		overfull := b.memory.excess(r.Name, b.memory.stream(s.stripe), balanceUtilization)
 		return []float64{
 			b.reachRisk(r.Name, s.id),
 			float64(rights[r.Name].Unready),

@@ -51,7 +51,7 @@ func BenchmarkNext(b *testing.B) {
 				const members = 8
 				v := &state.View{
 					Catalog: catalog.New().View(), Owners: make([][]state.Owner, partitions),
-					Cluster: state.Founding{ClusterID: "c", Partitions: uint32(partitions), Replicas: 2},
+					Cluster: state.BootstrapConfig{ClusterID: "c", Partitions: uint32(partitions), Replicas: 2},
 				}
 				health := map[string]Health{}
 				for n := range members + c.joined {

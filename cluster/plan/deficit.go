@@ -90,7 +90,7 @@ func (p *planner) explainStreams(b *balance, name string) Deficit {
 		return passing("not_ready", "it is starting, or has no link to some member yet")
 	case p.awaitsSnapshots():
 		return lasting("owners_stopped", "all owners of a partition have shut down, so a move would clear workers: start them again")
-	case !p.hasRoomForStream(name):
+	case !p.hasHeadroomForStream(name):
 		return noMemory()
 	}
 	if d := p.explainSources(b, name); d.Cause != "" {
@@ -117,7 +117,7 @@ func (p *planner) explainSources(b *balance, name string) Deficit {
 		case b.load[a.Node] <= b.share[a.Node]: // its node has nothing to give
 		case catalog.Binds(src.Endpoint) || !p.Streams.movable(src) || p.Rights[a.Node].Unready > 0:
 			fixed++
-		case !p.memory.fits(name, p.memory.stream(s.stripe), balanceFill):
+		case !p.memory.fits(name, p.memory.stream(s.stripe), balanceUtilization):
 			tooLarge++
 		case b.evensOut(s, a.Node, name):
 			return Deficit{}
@@ -145,16 +145,16 @@ func (p *planner) explainReplicas(name string) Deficit {
 		return passing("resyncs", "it has no replicas until their resyncs have finished")
 	case p.Streams.Balancing || p.Streams.Relieving:
 		return passing("streams_first", "replicas move once the streams have moved and the members have caught up")
-	case p.memory.room != nil && !p.Room.Knows(name):
+	case p.memory.headroom != nil && !p.Headroom.Knows(name):
 		return passing("not_ready", "it has not reported its memory yet")
-	case p.memory.room != nil && p.memory.free(name, balanceFill) == 0:
+	case p.memory.headroom != nil && p.memory.free(name, balanceUtilization) == 0:
 		return noMemory()
 	}
 	return Deficit{}
 }
 
 func noMemory() Deficit {
-	return lasting("no_memory", "more work would fill over %.0f %% of its memory budget: give it more memory", 100*balanceFill)
+	return lasting("no_memory", "more work would fill over %.0f %% of its memory budget: give it more memory", 100*balanceUtilization)
 }
 
 // preventsDrops reports whether no replica may be dropped because of a member.

@@ -26,9 +26,9 @@ func (p *planner) drains(m state.Member) bool {
 	return p.is(m.Name, roster.Draining) && p.alive(m.Name)
 }
 
-// copyFromDraining adds a replica to each unit that only draining members serve. They may return, so they keep
+// resyncFromDraining adds a replica to each unit that only draining members serve. They may return, so they keep
 // theirs.
-func (p *planner) copyFromDraining(l *moveList) {
+func (p *planner) resyncFromDraining(l *moveList) {
 	running := p.candidates()
 	if !slices.ContainsFunc(p.View.Members, p.drains) || !OutlastsDrain(p.View, len(running)) {
 		return
@@ -52,20 +52,20 @@ func (p *planner) heir(u unit, running []shard.Member) string {
 	to := slices.MaxFunc(running, func(a, b shard.Member) int {
 		return cmp.Compare(score(a, uint64(u.partition)), score(b, uint64(u.partition)))
 	})
-	if p.memory.fits(to.Name, p.size(u), repairFill) {
+	if p.memory.fits(to.Name, p.size(u), repairUtilization) {
 		return to.Name
 	}
-	return p.memory.emptiest(running, p.size(u), repairFill, nil)
+	return p.memory.emptiest(running, p.size(u), repairUtilization, nil)
 }
 
 // heirOfUnknownSize returns the member with the most room, because the unit may be larger than reported. The copy
 // cannot wait for the draining owner to get in sync, but it does wait for that owner's first report.
 func (p *planner) heirOfUnknownSize(u unit, running []shard.Member) string {
-	reported := func(name string) bool { return p.serves(u.partition, name) && p.memory.room.Knows(name) }
+	reported := func(name string) bool { return p.serves(u.partition, name) && p.memory.headroom.Knows(name) }
 	to := slices.MaxFunc(running, func(a, b shard.Member) int {
-		return cmp.Compare(p.memory.free(a.Name, repairFill), p.memory.free(b.Name, repairFill))
+		return cmp.Compare(p.memory.free(a.Name, repairUtilization), p.memory.free(b.Name, repairUtilization))
 	})
-	if !slices.ContainsFunc(u.owners, reported) || !p.memory.fits(to.Name, p.size(u), repairFill) {
+	if !slices.ContainsFunc(u.owners, reported) || !p.memory.fits(to.Name, p.size(u), repairUtilization) {
 		return ""
 	}
 	return to.Name

@@ -79,9 +79,9 @@ func (p *planner) moves() (out []state.Command) {
 		}
 	}
 	p.resyncRestarted(&m)
-	p.copyFromDraining(&m)
+	p.resyncFromDraining(&m)
 	evacuating := p.lightenSidelined(&m)
-	if p.memory.room != nil && !p.noDrops {
+	if p.memory.headroom != nil && !p.noDrops {
 		p.vacateReplicas(&m)
 	}
 	// Moves that only improve the balance wait until nothing else is in progress, and all moves of a step begin
@@ -159,7 +159,7 @@ func (p *planner) mayOwn(u unit, name string) bool {
 // awaitsSize reports whether no ready owner has shown a unit's whole size, although one still may be measured. The unit
 // looks too small until then, so it could overfill its target (rule R4).
 func (p *planner) awaitsSize(u unit) bool {
-	if p.memory.room == nil {
+	if p.memory.headroom == nil {
 		return false
 	}
 	awaited := false
@@ -167,10 +167,10 @@ func (p *planner) awaitsSize(u unit) bool {
 		if !p.View.Ready(u.partition, name) {
 			continue
 		}
-		if p.memory.room.showsSizes(name) {
+		if p.memory.headroom.showsSizes(name) {
 			return false
 		}
-		awaited = awaited || !p.memory.room.Knows(name) && !p.is(name, roster.Gone)
+		awaited = awaited || !p.memory.headroom.Knows(name) && !p.is(name, roster.Gone)
 	}
 	return awaited
 }
@@ -240,10 +240,10 @@ func (p *planner) placement(fixed bool, maxMoves int) (shard.Placement, error) {
 		Partitions: uint32(len(p.units)), Replicas: p.View.Cluster.Replicas, Weights: p.unitWeights(), Pinned: p.pinned(),
 		Light: p.light(), Fixed: fixed, MaxMoves: maxMoves,
 	}
-	if p.memory.room != nil {
-		cfg.Room = map[string]shard.Room{}
+	if p.memory.headroom != nil {
+		cfg.Headroom = map[string]shard.Headroom{}
 		for _, m := range members {
-			cfg.Room[m.Name] = shard.Room{Repair: p.memory.free(m.Name, repairFill), Balance: p.memory.free(m.Name, balanceFill)}
+			cfg.Headroom[m.Name] = shard.Headroom{Repair: p.memory.free(m.Name, repairUtilization), Balance: p.memory.free(m.Name, balanceUtilization)}
 		}
 		for _, u := range p.units {
 			cfg.Sizes = append(cfg.Sizes, p.size(u).replicas)
@@ -296,7 +296,7 @@ func (p *planner) approach(u unit, wanted []string, replicas int, l *moveList) {
 		p.addMove(l, u, drop, w)
 		return
 	}
-	if len(wanted) < replicas && p.memory.room != nil {
+	if len(wanted) < replicas && p.memory.headroom != nil {
 		// An owner that returns may be the only one with room. One that leaves waits only for a measurement.
 		surplus = slices.DeleteFunc(surplus, func(name string) bool { return !p.is(name, roster.Leaving) || p.anyReceiver(p.awaitsMeasurement) })
 	}
@@ -309,7 +309,7 @@ func (p *planner) anyReceiver(is func(member string) bool) bool {
 	return slices.ContainsFunc(p.View.Members, func(m state.Member) bool { return p.getsReplicas(m.Name) && is(m.Name) })
 }
 
-func (p *planner) awaitsMeasurement(member string) bool { return p.Room.Awaits(member, p.View) }
+func (p *planner) awaitsMeasurement(member string) bool { return p.Headroom.Awaits(member, p.View) }
 
 // keepPriority ranks surplus owners, and the lowest is dropped first: Gone owners, then other unreadable ones.
 func (p *planner) keepPriority(part uint32, name string) int {

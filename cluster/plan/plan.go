@@ -57,8 +57,8 @@ type Input struct {
 	FreeHandovers *int
 	// Streams is the measured event load.
 	Streams Streams
-	// Room is the members' measured memory; nil = no limits.
-	Room *Room
+	// Headroom is the members' measured memory; nil = no limits.
+	Headroom *Headroom
 }
 
 // DefaultMaxMoves is the default number of concurrent replica moves. It is enough to keep all ingest nodes busy,
@@ -102,14 +102,14 @@ func newPlanner(in Input) *planner {
 		in.Rights = in.deriveRights()
 	}
 	p := &planner{Input: in}
-	if in.Room.Binds(in.View) {
-		p.memory = newTally(in.View, in.Room)
+	if in.Headroom.Binds(in.View) {
+		p.memory = newTally(in.View, in.Headroom)
 	}
 	// A hot partition may fit on no member as a whole. Input.Loads may be too old to show that.
-	scarce := p.memory.room != nil && in.Room.scarce()
+	scarce := p.memory.headroom != nil && in.Headroom.scarce()
 	for part := range uint32(len(in.View.Owners)) {
-		if scarce && in.Room.held.hot(in.View, part) && !p.hot(part) {
-			p.Loads = in.Room.held
+		if scarce && in.Headroom.held.hot(in.View, part) && !p.hot(part) {
+			p.Loads = in.Headroom.held
 		}
 	}
 	p.units = unitsOf(in.View, func(part uint32) bool { return in.View.Striped(part) || scarce && p.hot(part) })

@@ -31,7 +31,7 @@ type world struct {
 
 func newWorld(t reporter, partitions uint32, replicas int) *world {
 	w := &world{t: t, s: state.New(), health: map[string]Health{}, boots: map[string]uint64{}}
-	w.must(state.Command{Found: &state.Founding{ClusterID: "c", Partitions: partitions, Replicas: replicas}})
+	w.must(state.Command{Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: partitions, Replicas: replicas}})
 	return w
 }
 
@@ -61,14 +61,14 @@ func (w *world) joinAs(m state.Member) {
 
 func (w *world) register(n int) {
 	w.do(state.Command{Register: &state.Registration{Registration: catalog.Registration{
-		Instance: fmt.Sprint(n), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://127.0.0.1:%d", n),
+		Worker: fmt.Sprint(n), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://127.0.0.1:%d", n),
 		ReplayEndpoint: fmt.Sprintf("tcp://127.0.0.1:%d", n+1)}}})
 }
 
 // bind registers a worker that connects to a member.
 func (w *world) bind(n int, node string) {
 	w.do(state.Command{Register: &state.Registration{Node: node, Registration: catalog.Registration{
-		Instance: fmt.Sprint(n), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://*:%d", n)}}})
+		Worker: fmt.Sprint(n), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://*:%d", n)}}})
 }
 
 // served returns the partitions that have a live, ready owner.

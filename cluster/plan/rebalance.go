@@ -99,7 +99,7 @@ func (p *planner) nextMove(b *balance, donors donors) (s stream, from, to string
 		if b.fullness(to) >= 1 {
 			break
 		}
-		if !p.getsStreams(to) || !p.hasRoomForStream(to) {
+		if !p.getsStreams(to) || !p.hasHeadroomForStream(to) {
 			continue
 		}
 		for _, m := range slices.Backward(members[i+1:]) {
@@ -114,9 +114,9 @@ func (p *planner) nextMove(b *balance, donors donors) (s stream, from, to string
 	return stream{}, "", ""
 }
 
-// hasRoomForStream reports whether a member has the memory to take an average source for balance.
-func (p *planner) hasRoomForStream(name string) bool {
-	return p.memory.fits(name, p.memory.meanStream(p.View.Catalog.NumSources()), balanceFill)
+// hasHeadroomForStream reports whether a member has the memory to take an average source for balance.
+func (p *planner) hasHeadroomForStream(name string) bool {
+	return p.memory.fits(name, p.memory.meanStream(p.View.Catalog.NumSources()), balanceUtilization)
 }
 
 // donor has a member's movable sources by stripe, the largest first.
@@ -149,7 +149,7 @@ func (b *balance) choose(d *donor, from, to string) (best stream, ok bool) {
 	bestIndex := 0
 	for stripe := range shard.AllStripes.All() {
 		i := b.bestOfStripe(d[stripe], from, to)
-		if i < 0 || !b.memory.fits(to, b.memory.stream(stripe), balanceFill) {
+		if i < 0 || !b.memory.fits(to, b.memory.stream(stripe), balanceUtilization) {
 			continue
 		}
 		s := d[stripe][i]

@@ -31,7 +31,7 @@ func measuredFleet(t *testing.T, workers int) (*world, Streams) {
 	w.join("a")
 	for i := range workers {
 		w.must(state.Command{Register: &state.Registration{Registration: catalog.Registration{
-			Instance: fmt.Sprint(i), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://w%d:1", i),
+			Worker: fmt.Sprint(i), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://w%d:1", i),
 		}}})
 		if s.Rates[w.index], s.Movable[w.index] = 1e5, true; i < workers/10 {
 			s.Rates[w.index] = 9e5
@@ -140,7 +140,7 @@ func TestReroutedStreamsAreRebalanced(t *testing.T) {
 	w, s := measuredFleet(t, 64)
 	s.Rates = nil
 	for id, a := range w.s.View().Assignments {
-		w.must(state.Command{Reroute: &state.Reroute{Source: id, Tenure: a.Tenure, Node: "b"}})
+		w.must(state.Command{Reroute: &state.Reroute{Source: id, AssignmentEpoch: a.AssignmentEpoch, Node: "b"}})
 	}
 	w.balanceStreams(s)
 	if n := w.streamsAt("a"); n != 16 {

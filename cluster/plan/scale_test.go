@@ -25,7 +25,7 @@ func TestPlanThatMovesNoStreamListsNoSources(t *testing.T) {
 			w.must(c)
 		}
 		w.join("d")
-		w.must(state.Command{Handover: &state.AdvanceHandover{Source: source, Tenure: source, Step: state.HandoverOffer, To: "d"}})
+		w.must(state.Command{Handover: &state.AdvanceHandover{Source: source, AssignmentEpoch: source, Step: state.HandoverOffer, To: "d"}})
 		w.bind(workers, "a")
 
 		in := Input{View: w.s.View(), Health: w.health}

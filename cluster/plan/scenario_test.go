@@ -260,7 +260,7 @@ func TestSourcesAreRebalanced(t *testing.T) {
 	w.settle()
 	w.bind(5000, "n0")
 	w.do(state.Command{Register: &state.Registration{Registration: catalog.Registration{ // a worker without replay
-		Instance: "6000", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://127.0.0.1:1"}}})
+		Worker: "6000", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://127.0.0.1:1"}}})
 	for n := range 79 {
 		w.register(10 * (n + 1))
 	}

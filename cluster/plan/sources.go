@@ -127,7 +127,7 @@ func (p *planner) placeAll(b *balance, unplaced []stream) (out []state.Command) 
 		}
 		to := b.place(s, rights, slack)
 		from, size := p.View.Assignment(s.id).Node, p.memory.stream(s.stripe)
-		if !p.memory.fits(to, size, streamFill) && p.canWaitForRoom(from) {
+		if !p.memory.fits(to, size, streamUtilization) && p.canWaitForHeadroom(from) {
 			continue
 		}
 		p.memory.move(size, from, to)
@@ -140,12 +140,12 @@ func (p *planner) placeAll(b *balance, unplaced []stream) (out []state.Command) 
 // handoversLimit reports whether Input.FreeHandovers applies to a member's streams. A slow member's may fail over
 // instead. Where memory is scarce, those that wait must still reserve their room.
 func (p *planner) handoversLimit(name string) bool {
-	return p.FreeHandovers != nil && p.memory.room == nil && p.alive(name) && !p.Rights[name].Evacuated()
+	return p.FreeHandovers != nil && p.memory.headroom == nil && p.alive(name) && !p.Rights[name].Evacuated()
 }
 
-// canWaitForRoom reports whether a stream should stay on a member rather than make its target drop blocks. That is so
+// canWaitForHeadroom reports whether a stream should stay on a member rather than make its target drop blocks. That is so
 // if the member keeps running, or if it stops with last replicas, as when the whole cluster is shut down.
-func (p *planner) canWaitForRoom(name string) bool {
+func (p *planner) canWaitForHeadroom(name string) bool {
 	return p.alive(name) && (!p.stopping(name) || slices.ContainsFunc(p.units, p.onlyOnStopping))
 }
 

@@ -122,7 +122,7 @@ func (p *planner) appendJob(out []state.Command, partition uint32, wanted shard.
 	for s, now := range p.stripeOwners(partition) {
 		drops := without(now, wanted[s]) // as many as there are new owners: the unit is complete
 		adds, size := without(wanted[s], now), p.memory.replica(partition, shard.Stripe(s).Set())
-		if slices.ContainsFunc(adds, func(to string) bool { return !p.memory.fits(to, size, balanceFill) }) {
+		if slices.ContainsFunc(adds, func(to string) bool { return !p.memory.fits(to, size, balanceUtilization) }) {
 			continue
 		}
 		for i, to := range adds {

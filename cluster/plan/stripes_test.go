@@ -20,7 +20,7 @@ func stripedWorld(t *testing.T, nodes int) *world {
 	w.settle()
 	for n := range 2 * shard.Stripes {
 		w.must(state.Command{Register: &state.Registration{EvenStripes: true, Registration: catalog.Registration{
-			Instance: fmt.Sprint(n), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprint("tcp://w:", n), ReplayEndpoint: "tcp://r:1",
+			Worker: fmt.Sprint(n), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprint("tcp://w:", n), ReplayEndpoint: "tcp://r:1",
 		}}})
 	}
 	w.settle()

@@ -9,7 +9,7 @@ import (
 // stuckWorld has a stuck member n1. Each of its measurements builds on the previous one, as the leader's do.
 type stuckWorld struct {
 	*memoryWorld
-	room *Room
+	headroom *Headroom
 }
 
 func newStuckWorld(t *testing.T) *stuckWorld {
@@ -19,7 +19,7 @@ func newStuckWorld(t *testing.T) *stuckWorld {
 		w.budgets[name] *= 4
 	}
 	w.budgets["n1"] = w.budgets["n1"] * 3 / 8 // room for all partitions, but not beside its former ones
-	w.room = w.input().Room
+	w.headroom = w.input().Headroom
 	w.setStuck("its link port")
 	w.measureOthers()
 	return w
@@ -45,7 +45,7 @@ func (w *stuckWorld) measure(report *Memory) {
 			reports[m.Name] = w.memory(m.Name)
 		}
 	}
-	w.room = NewRoom(w.s.View(), w.held, 0, reports, w.room)
+	w.headroom = NewHeadroom(w.s.View(), w.held, 0, reports, w.headroom)
 }
 
 // loseReplicas lets the planner rebuild n1's replicas elsewhere.
@@ -59,7 +59,7 @@ func (w *stuckWorld) restart() { w.join("n1") }
 
 func (w *stuckWorld) measuredInput() Input {
 	in := w.input()
-	in.Room = w.room
+	in.Headroom = w.headroom
 	return in
 }
 
@@ -94,11 +94,11 @@ func TestOnlyTheSameProcessHasUnfreedReplicas(t *testing.T) {
 			step(w)
 		}
 		w.setStuck("")
-		want := newPlanner(w.input()).memory.free("n1", repairFill)
+		want := newPlanner(w.input()).memory.free("n1", repairUtilization)
 		if !c.freed {
 			want -= lost
 		}
-		if got := newPlanner(w.measuredInput()).memory.free("n1", repairFill); got < 0.99*want || got > 1.01*want {
+		if got := newPlanner(w.measuredInput()).memory.free("n1", repairUtilization); got < 0.99*want || got > 1.01*want {
 			t.Errorf("%s: room for %.0f blocks, want %.0f", name, got, want)
 		}
 	}
@@ -151,7 +151,7 @@ func TestLeaveAfterAShortAbsenceKeepsReplicas(t *testing.T) {
 		},
 		"no measurement saw its absence": func(w *stuckWorld, unfreed Memory) { w.measure(&unfreed) },
 		"under a new leader": func(w *stuckWorld, unfreed Memory) {
-			w.room = nil
+			w.headroom = nil
 			w.measure(&unfreed)
 		},
 	} {
@@ -185,7 +185,7 @@ func TestFormerReplicasOfAPresentMemberAreNotAwaited(t *testing.T) {
 	report := w.memory("n1")
 	report.Former = 1
 	w.measure(&report)
-	if w.room.Awaits("n1", w.s.View()) {
+	if w.headroom.Awaits("n1", w.s.View()) {
 		t.Error("every move would cause frequent measurements")
 	}
 }
@@ -193,11 +193,11 @@ func TestFormerReplicasOfAPresentMemberAreNotAwaited(t *testing.T) {
 func TestShortfallsDoNotWaitForAReturnedMembersMeasurement(t *testing.T) {
 	w := newStuckWorld(t)
 	w.budgets["n1"] /= 3
-	w.room = w.input().Room
+	w.headroom = w.input().Headroom
 	w.loseReplicas()
 	w.measureOthers()
 	w.setStuck("")
-	if !w.room.Awaits("n1", w.s.View()) {
+	if !w.headroom.Awaits("n1", w.s.View()) {
 		t.Fatal("n1 has no unfreed replicas")
 	}
 	_, got := Shortfalls(w.measuredInput())

@@ -52,7 +52,7 @@ func (p *planner) owners() shard.Placement {
 
 // size returns what a new replica of a unit would hold. That is nothing if no owner serves it.
 func (p *planner) size(u unit) work {
-	if p.memory.room == nil || !p.served(u) {
+	if p.memory.headroom == nil || !p.served(u) {
 		return work{}
 	}
 	return p.memory.replica(u.partition, u.stripes)

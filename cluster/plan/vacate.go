@@ -12,13 +12,13 @@ import (
 
 // tight reports whether work should leave a member before it has to drop blocks.
 func (p *planner) tight(m shard.Member) bool {
-	return !m.Away && p.memory.fillWithout(m.Name, work{}) > budget.TightFill
+	return !m.Away && p.memory.utilizationWithout(m.Name, work{}) > budget.TightUtilization
 }
 
 // relieves reports whether a tight member should still lose some work.
 func (p *planner) relieves(name string, w work) bool {
-	fill := p.memory.fillWithout(name, work{})
-	return fill > balanceFill && p.memory.fillWithout(name, w) < fill
+	utilization := p.memory.utilizationWithout(name, work{})
+	return utilization > balanceUtilization && p.memory.utilizationWithout(name, w) < utilization
 }
 
 // vacateStreams moves streams from tight members to those with room. movable lists them by ingest node.
@@ -33,7 +33,7 @@ func (p *planner) vacateStreams(candidates []shard.Member, movable map[string][]
 				continue
 			}
 			eligible := func(m shard.Member) bool { return p.getsStreams(m.Name) && !p.Streams.Unreachable[m.Name][s.id] }
-			if to := p.memory.emptiest(candidates, w, balanceFill, eligible); to != "" {
+			if to := p.memory.emptiest(candidates, w, balanceUtilization, eligible); to != "" {
 				p.memory.move(w, from.Name, to)
 				out = append(out, state.Command{Assign: &state.Assign{Source: s.id, Node: to}})
 			}
@@ -60,7 +60,7 @@ func (p *planner) vacateReplicas(l *moveList) {
 			eligible := func(m shard.Member) bool {
 				return p.mayReceive(u, m.Name) && overlap(m, others) <= overlap(from, others)
 			}
-			if to := p.memory.emptiest(members, p.size(u), balanceFill, eligible); to != "" {
+			if to := p.memory.emptiest(members, p.size(u), balanceUtilization, eligible); to != "" {
 				p.addMove(l, u, from.Name, to)
 			}
 		}

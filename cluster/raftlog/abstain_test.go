@@ -69,7 +69,7 @@ func TestSoleVoterWaitsForItsDisk(t *testing.T) {
 			r := testClusterWith(t, store, "a")
 			defer r.close()
 			a := r.logs["a"]
-			if err := a.Found(t.Context(), "a", state.Command{ID: id(1), Found: &state.Founding{ClusterID: "c", Partitions: 4, Replicas: 1}}); err != nil {
+			if err := a.Bootstrap(t.Context(), "a", state.Command{ID: id(1), Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 4, Replicas: 1}}); err != nil {
 				t.Fatal(err)
 			}
 			pace := func(d time.Duration) {

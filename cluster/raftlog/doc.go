@@ -16,7 +16,7 @@
 //
 // # Rules
 //
-//   - One node bootstraps a cluster (Log.Found), once, on an empty data directory. The leader adds all other
+//   - One node bootstraps a cluster (Log.Bootstrap), once, on an empty data directory. The leader adds all other
 //     servers. A node with data never bootstraps.
 //   - At most MaxVoters servers vote; the rest are non-voters. A new server is added as a non-voter and
 //     promoted when it has caught up.

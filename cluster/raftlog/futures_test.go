@@ -18,7 +18,7 @@ func TestCloseResolvesPendingFutures(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			r := newTestCluster(t, "a")
 			a := r.logs["a"]
-			if err := a.Found(t.Context(), "a", state.Command{ID: id(1), Found: &state.Founding{ClusterID: "c", Partitions: 4, Replicas: 1}}); err != nil {
+			if err := a.Bootstrap(t.Context(), "a", state.Command{ID: id(1), Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 4, Replicas: 1}}); err != nil {
 				t.Fatal(err)
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)

@@ -110,10 +110,10 @@ func (l *Log) Close() error {
 	return nil
 }
 
-// Found bootstraps a new cluster with this server as its only voter, and applies the commands in first.
+// Bootstrap bootstraps a new cluster with this server as its only voter, and applies the commands in first.
 // It returns ErrFounded if the data directory has been used, unless it only holds an interrupted bootstrap
 // that never committed its first command.
-func (l *Log) Found(ctx context.Context, addr raft.ServerAddress, first ...state.Command) error {
+func (l *Log) Bootstrap(ctx context.Context, addr raft.ServerAddress, first ...state.Command) error {
 	// Raft bootstraps in two writes, the term and then the configuration, and refuses to repeat it
 	// after the first. No leader has term 1, so this server has not heard from one.
 	if l.raft.LastIndex() == 0 && l.raft.CurrentTerm() == 1 {
@@ -143,7 +143,7 @@ func (l *Log) Found(ctx context.Context, addr raft.ServerAddress, first ...state
 // Used reports whether this server's stores hold any entry or term.
 func (l *Log) Used() bool { return l.raft.LastIndex() > 0 || l.raft.CurrentTerm() > 0 }
 
-// checkInterruptedBootstrap returns nil if the process died between the two steps of Found: this server is the
+// checkInterruptedBootstrap returns nil if the process died between the two steps of Bootstrap: this server is the
 // only one and the leader, and the state has no cluster ID. It waits for the election. In any other
 // state it returns ErrFounded.
 func (l *Log) checkInterruptedBootstrap(ctx context.Context) error {

@@ -90,8 +90,8 @@ func (r *testCluster) close() {
 
 func (r *testCluster) bootstrap() {
 	r.t.Helper()
-	first := []state.Command{{ID: id(1), Found: &state.Founding{ClusterID: "c", Partitions: 4, Replicas: 1}}}
-	if err := r.logs["a"].Found(r.t.Context(), "a", first...); err != nil {
+	first := []state.Command{{ID: id(1), Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 4, Replicas: 1}}}
+	if err := r.logs["a"].Bootstrap(r.t.Context(), "a", first...); err != nil {
 		r.t.Fatal(err)
 	}
 	for _, other := range []raft.ServerID{"b", "c"} {
@@ -112,7 +112,7 @@ func id(n int) [16]byte { return [16]byte{byte(n), byte(n >> 8), 7} }
 
 func register(n int) state.Command {
 	return state.Command{ID: id(n), Register: &state.Registration{Registration: catalog.Registration{
-		Instance: fmt.Sprint(n), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://127.0.0.1:%d", n)}}}
+		Worker: fmt.Sprint(n), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://127.0.0.1:%d", n)}}}
 }
 
 // propose retries a command until its outcome is known, as every proposer must.
@@ -209,7 +209,7 @@ func TestRestartFromSnapshot(t *testing.T) {
 		if got := r.workers("b"); got != 60 {
 			t.Errorf("after a restart b sees %d workers, want 60", got)
 		}
-		if err := r.logs["b"].Found(t.Context(), "b"); !errors.Is(err, ErrFounded) {
+		if err := r.logs["b"].Bootstrap(t.Context(), "b"); !errors.Is(err, ErrFounded) {
 			t.Errorf("founding on used stores: %v", err)
 		}
 	})
@@ -254,7 +254,7 @@ func TestFoundCompletesAnInterruptedBootstrap(t *testing.T) {
 			}
 			r.store["a"] = Stores{Log: raft.NewInmemStore(), Stable: stable, Snapshots: raft.NewInmemSnapshotStore()}
 			r.start("a")
-			err := r.logs["a"].Found(t.Context(), "a", state.Command{ID: id(1), Found: &state.Founding{ClusterID: "c", Partitions: 4, Replicas: 1}})
+			err := r.logs["a"].Bootstrap(t.Context(), "a", state.Command{ID: id(1), Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 4, Replicas: 1}})
 			if bootstrapped := r.logs["a"].View().Cluster.ClusterID == "c"; !errors.Is(err, want) || bootstrapped != (want == nil) {
 				t.Errorf("term %d: error %v, founded %t; want error %v", term, err, bootstrapped, want)
 			}

@@ -31,7 +31,7 @@ func TestRejectionsDoNotStallReplication(t *testing.T) {
 	l, err := Open(Config{ServerID: "a"}, stores, leader, nil)
 	must(err)
 	defer func() { must(l.Close()) }()
-	must(l.Found(t.Context(), leader.LocalAddr(), state.Command{ID: id(1), Found: &state.Founding{ClusterID: "c", Partitions: 4, Replicas: 1}}))
+	must(l.Bootstrap(t.Context(), leader.LocalAddr(), state.Command{ID: id(1), Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 4, Replicas: 1}}))
 	must(l.AddServer("b", follower.LocalAddr()))
 
 	proposed := 1

@@ -45,7 +45,7 @@ func pair(t testing.TB, workers, blocks int, faults ...func(*state.View) []state
 			t.Fatal(err)
 		}
 	}
-	apply(state.Command{Found: &state.Founding{ClusterID: "test", Partitions: testParts, Replicas: 1}})
+	apply(state.Command{Bootstrap: &state.BootstrapConfig{ClusterID: "test", Partitions: testParts, Replicas: 1}})
 	apply(state.Command{Introduce: &state.Member{Name: "a", ServerID: "a", Boot: 1}})
 	apply(state.Command{Introduce: &state.Member{Name: "b", ServerID: "b", Boot: 2}})
 	for p := range uint32(testParts) {
@@ -63,13 +63,13 @@ func pair(t testing.TB, workers, blocks int, faults ...func(*state.View) []state
 	var f indexer.FrameBuilder
 	for i := range workers {
 		apply(state.Command{Register: &state.Registration{Node: "a", Registration: catalog.Registration{
-			Instance: fmt.Sprint(i), Group: testGroup, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://w%d:1", i),
+			Worker: fmt.Sprint(i), Group: testGroup, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://w%d:1", i),
 		}}})
 		depth := blocks // every eighth worker holds a shorter prefix
 		if i%8 == 0 {
 			depth = 1 + i%blocks
 		}
-		f.Reset(indexer.Header{Group: 1, Partition: 2, Slot: indexer.Slot(i), Life: 1, Tenure: 1, Sequence: 1})
+		f.Reset(indexer.Header{Group: 1, Partition: 2, Slot: indexer.Slot(i), Incarnation: 1, AssignmentEpoch: 1, Sequence: 1})
 		locals, engines := f.Store(indexer.Device, 0, 0, indexer.Parent{}, depth)
 		copy(locals, q.Locals)
 		copy(engines, q.Locals)
@@ -99,7 +99,7 @@ func pair(t testing.TB, workers, blocks int, faults ...func(*state.View) []state
 			Alive:       func(string) bool { return true },
 			ReadIndex:   func(context.Context) (uint64, error) { return index, nil },
 			WaitApplied: func(context.Context, uint64) error { return nil },
-			Peek: func(context.Context, string, indexer.GroupID, indexer.Slot, uint64, []indexer.PartitionID, func(indexer.PartitionID, indexer.Stretch) error) error {
+			Peek: func(context.Context, string, indexer.GroupID, indexer.Slot, uint64, []indexer.PartitionID, func(indexer.PartitionID, indexer.Extent) error) error {
 				return nil
 			},
 		})
@@ -165,7 +165,7 @@ func (x *Searcher) withReplicas(t testing.TB, p indexer.PartitionID, workers int
 	g, _ := x.s.deps.View().Catalog.GroupByID(1)
 	for slot := range uint32(workers) {
 		h, _ := g.Holder(slot)
-		o.OpenLocal(wire.SlotLife{Group: 1, Slot: indexer.Slot(slot), Life: h.Life}, 1, []indexer.PartitionID{p})
+		o.OpenLocal(wire.SlotIncarnation{Group: 1, Slot: indexer.Slot(slot), Incarnation: h.Incarnation}, 1, []indexer.PartitionID{p})
 	}
 	deps := x.s.deps
 	deps.Owner = o

@@ -11,22 +11,22 @@ import (
 )
 
 // failOver starts a new assignment epoch for an instance's stream, and optionally a new incarnation.
-func (r *rig) failOver(instance string, newIncarnation bool) (incarnation uint64) {
+func (r *rig) failOver(worker string, newIncarnation bool) (incarnation uint64) {
 	v := r.state.View()
 	for _, s := range v.Catalog.Sources() {
-		if a := v.Assignments[s.ID]; s.Instance == instance {
-			r.apply(state.Command{Assign: &state.Assign{Source: s.ID, Node: a.Node, Over: a.Tenure}})
-			incarnation = s.Ranks[0].Life
+		if a := v.Assignments[s.ID]; s.Worker == worker {
+			r.apply(state.Command{Assign: &state.Assign{Source: s.ID, Node: a.Node, Over: a.AssignmentEpoch}})
+			incarnation = s.Ranks[0].Incarnation
 		}
 	}
 	if newIncarnation {
-		incarnation = r.apply(state.Command{NewLife: &state.NewLife{Instance: instance, Life: incarnation}}).Index
+		incarnation = r.apply(state.Command{NewIncarnation: &state.NewIncarnation{Worker: worker, Incarnation: incarnation}}).Index
 	}
 	return incarnation
 }
 
-func (r *rig) markCaughtUp(instance string, incarnation uint64) {
-	r.apply(state.Command{Filled: &state.Filled{Instance: instance, Life: incarnation}})
+func (r *rig) markCaughtUp(worker string, incarnation uint64) {
+	r.apply(state.Command{CaughtUp: &state.CaughtUp{Worker: worker, Incarnation: incarnation}})
 }
 
 // A read that overlaps a rank's catch-up after reassignment is marked partial and does not credit the
@@ -103,7 +103,7 @@ func TestJoiningSlotNeedsNoReplica(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
 		r := newThreeNodeRig(t, nil, mutant{})
 		r.apply(state.Command{Register: &state.Registration{Node: "a", Registration: catalog.Registration{
-			Instance: "new", Group: testGroup, BlockSize: 16, Endpoint: "tcp://new:1", ReplayEndpoint: "tcp://new:2",
+			Worker: "new", Group: testGroup, BlockSize: 16, Endpoint: "tcp://new:1", ReplayEndpoint: "tcp://new:2",
 		}}})
 		r.setOutOfSync(true, "new", 1, "a", "b")
 		r.handOver("new", state.HandoverOffer, state.HandoverSubscribed)
@@ -111,7 +111,7 @@ func TestJoiningSlotNeedsNoReplica(t *testing.T) {
 		for _, node := range []string{"a", "b", "c"} {
 			r.check("joining, at "+node, 1, r.query(node, 1))
 		}
-		r.apply(state.Command{Standing: &state.SetStanding{Instance: "new", Life: r.incarnation("new"), Standing: catalog.Current}})
+		r.apply(state.Command{Condition: &state.SetCondition{Worker: "new", Incarnation: r.incarnation("new"), Condition: catalog.Current}})
 		if got := r.query("c", 1); len(got.Missing) != 2 {
 			r.fail("current: missing %q, want the handover and the replica", got.Missing)
 		}

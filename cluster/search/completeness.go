@@ -48,7 +48,7 @@ type missingRank struct {
 	cause     cause
 	rank      uint32
 	partition indexer.PartitionID // only for outOfSync
-	instance  string
+	worker    string
 }
 
 type cause uint8
@@ -107,11 +107,11 @@ func (l *shortfall) addSlots(x *Searcher, v *state.View) {
 	}
 	for slot := range x.unread.All {
 		h, live := g.Holder(uint32(slot))
-		if !live || h.Life > x.pin || h.Whole > x.pin {
+		if !live || h.Incarnation > x.pin || h.Whole > x.pin {
 			continue // the slot is retired or reused, or addCatchingUp records it
 		}
 		if !g.Joining(uint32(slot)) { // otherwise it is not credited yet
-			l.add(missingRank{cause: outOfSync, instance: h.Instance, rank: h.Rank, partition: x.req.query.Partition})
+			l.add(missingRank{cause: outOfSync, worker: h.Worker, rank: h.Rank, partition: x.req.query.Partition})
 		}
 	}
 }
@@ -132,7 +132,7 @@ func (l *shortfall) addCatchingUp(x *Searcher, v *state.View, out *indexer.SlotS
 		if l.full() {
 			l.moreRanks++
 		} else {
-			l.add(missingRank{cause: catchingUp, instance: h.Instance, rank: h.Rank})
+			l.add(missingRank{cause: catchingUp, worker: h.Worker, rank: h.Rank})
 		}
 	}
 }

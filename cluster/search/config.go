@@ -92,7 +92,7 @@ type Deps struct {
 	// Peek visits a peer's blocks for one slot incarnation in the given partitions. It fails if one of
 	// the peer's replicas is unreadable.
 	Peek func(ctx context.Context, peer string, group indexer.GroupID, slot indexer.Slot, incarnation uint64,
-		partitions []indexer.PartitionID, visit func(indexer.PartitionID, indexer.Stretch) error) error
+		partitions []indexer.PartitionID, visit func(indexer.PartitionID, indexer.Extent) error) error
 }
 
 // Owner reports which of this node's replicas are readable.

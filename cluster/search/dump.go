@@ -25,9 +25,9 @@ const (
 )
 
 // DumpSlot calls visit for all blocks of one incarnation of a slot, reading each partition from any
-// owner that can serve it. The stretches of one partition form a consistent state. An error may follow
+// owner that can serve it. The extents of one partition form a consistent state. An error may follow
 // some calls of visit. The dump ends without an error once the slot has another incarnation.
-func (s *Search) DumpSlot(ctx context.Context, g indexer.GroupID, slot indexer.Slot, incarnation uint64, visit func(indexer.Stretch) error) error {
+func (s *Search) DumpSlot(ctx context.Context, g indexer.GroupID, slot indexer.Slot, incarnation uint64, visit func(indexer.Extent) error) error {
 	plan := s.plan()
 	d := slotDump{s: s, ctx: ctx, group: g, slot: slot, incarnation: incarnation, visit: visit}
 	// A slot that is not live has no stripe, so nothing is visited.
@@ -67,10 +67,10 @@ type slotDump struct {
 	slot        indexer.Slot
 	incarnation uint64
 	stripe      shard.StripeSet // the slot's stripe
-	visit       func(indexer.Stretch) error
+	visit       func(indexer.Extent) error
 	only        iter.Seq2[indexer.Slot, uint64] // yields only slot and incarnation, for Owner.Unreadable
 	remaining   []remotePartition               // partitions to fetch from other owners
-	buffered    []indexer.Stretch               // stretches that have been read but not yet validated
+	buffered    []indexer.Extent                // extents that have been read but not yet validated
 }
 
 // remotePartition is a partition that must be fetched from another owner.
@@ -118,7 +118,7 @@ func (d *slotDump) fetchBatch() error {
 	parts := d.batchFor(plan, owner)
 	d.buffered = d.buffered[:0]
 	ctx, cancel := context.WithTimeout(d.ctx, dumpTimeout)
-	err := d.s.deps.Peek(ctx, owner.name, d.group, d.slot, d.incarnation, parts, func(_ indexer.PartitionID, x indexer.Stretch) error {
+	err := d.s.deps.Peek(ctx, owner.name, d.group, d.slot, d.incarnation, parts, func(_ indexer.PartitionID, x indexer.Extent) error {
 		return d.buffer(x)
 	})
 	cancel()
@@ -180,8 +180,8 @@ func (d *slotDump) choose(plan *plan, w *remotePartition) (best *peer) {
 	return best
 }
 
-// buffer saves a stretch. It clones the slices, which the producer reuses, and drops the unneeded path.
-func (d *slotDump) buffer(x indexer.Stretch) error {
+// buffer saves an extent. It clones the slices, which the producer reuses, and drops the unneeded path.
+func (d *slotDump) buffer(x indexer.Extent) error {
 	x.Path = nil
 	x.Locals = slices.Clone(x.Locals)
 	x.Engines = slices.Clone(x.Engines)
@@ -196,10 +196,10 @@ func (d *slotDump) isCurrent() bool {
 		return false
 	}
 	h, _ := group.Holder(uint32(d.slot))
-	return h.Life == d.incarnation
+	return h.Incarnation == d.incarnation
 }
 
-// flush visits the buffered stretches, unless the slot's incarnation has changed during the read.
+// flush visits the buffered extents, unless the slot's incarnation has changed during the read.
 func (d *slotDump) flush() error {
 	if len(d.buffered) == 0 || !d.isCurrent() {
 		return nil

@@ -222,7 +222,7 @@ func unreadableAtOne(t *testing.T, m mutant) *rig {
 	// The out-of-sync replica misses this removal, so it shows more blocks than the worker holds.
 	drop := func(node string) {
 		var b indexer.FrameBuilder
-		b.Reset(indexer.Header{Group: 1, Partition: p, Slot: slot, Life: 1, Tenure: 1, Sequence: 2})
+		b.Reset(indexer.Header{Group: 1, Partition: p, Slot: slot, Incarnation: 1, AssignmentEpoch: 1, Sequence: 2})
 		b.Drop(indexer.Device, indexer.MakeRange(indexer.Run(n), 2, testBlocks-2))
 		w := r.nodes[node].index.NewWriter()
 		defer w.Close()
@@ -402,7 +402,7 @@ func slotReused(t *testing.T, m mutant) *rig {
 	r.nodes["b"].index.pause.Store(int64(50 * time.Millisecond))
 	_, slot := r.slot("0")
 	time.AfterFunc(10*time.Millisecond, func() {
-		res := r.apply(state.Command{Unregister: &state.Unregister{Unregistration: catalog.Unregistration{Instance: "0", Model: "m"}}})
+		res := r.apply(state.Command{Unregister: &state.Unregister{Unregistration: catalog.Unregistration{Worker: "0", Model: "m"}}})
 		for name, n := range r.nodes {
 			if err := n.index.Purge(t.Context(), 1, slot); err != nil {
 				t.Error(err)

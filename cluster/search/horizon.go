@@ -21,9 +21,9 @@ func (h horizon) next(v *state.View) horizon {
 	}
 	for _, id := range v.ChangedSources(last) {
 		if a := v.Assignment(id); a.Handover.Released() {
-			h.slots = max(h.slots, a.Handover.FromTenure)
+			h.slots = max(h.slots, a.Handover.FromEpoch)
 		} else {
-			h.slots = max(h.slots, a.Tenure)
+			h.slots = max(h.slots, a.AssignmentEpoch)
 		}
 	}
 	if !sameOwners(v, last) {

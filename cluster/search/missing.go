@@ -49,7 +49,7 @@ func (r missingRank) String() string {
 	case catchingUp:
 		why = ": catching up after reassignment to another node"
 	}
-	return "instance " + r.instance + " rank " + strconv.Itoa(int(r.rank)) + why
+	return "instance " + r.worker + " rank " + strconv.Itoa(int(r.rank)) + why
 }
 
 // appendText appends one entry for a whole partition, or else one for each stripe with its workers.
@@ -144,17 +144,17 @@ func (r rejection) Error() string {
 // listWorkers implements slotTable.workers.
 func listWorkers(g *catalog.Group, stripeBySlot []shard.StripeSet) *[shard.Stripes]string {
 	type entry struct {
-		instance string
-		stripe   int
+		worker string
+		stripe int
 	}
 	listed := map[entry]bool{}
 	var names [shard.Stripes][]string
 	for slot, set := range stripeBySlot {
 		h, _ := g.Holder(uint32(slot))
-		e := entry{h.Instance, bits.TrailingZeros64(uint64(set))}
+		e := entry{h.Worker, bits.TrailingZeros64(uint64(set))}
 		if set != 0 && !listed[e] {
 			listed[e] = true
-			names[e.stripe] = append(names[e.stripe], e.instance)
+			names[e.stripe] = append(names[e.stripe], e.worker)
 		}
 	}
 	var out [shard.Stripes]string

@@ -126,7 +126,7 @@ func (n *rigNode) Unreadable(dst []indexer.Slot, since, _ uint64, _ indexer.Grou
 	return dst
 }
 
-func (n *rigNode) peek(ctx context.Context, peer string, g indexer.GroupID, slot indexer.Slot, _ uint64, parts []indexer.PartitionID, visit func(indexer.PartitionID, indexer.Stretch) error) error {
+func (n *rigNode) peek(ctx context.Context, peer string, g indexer.GroupID, slot indexer.Slot, _ uint64, parts []indexer.PartitionID, visit func(indexer.PartitionID, indexer.Extent) error) error {
 	n.r.mu.Lock()
 	o := n.r.nodes[peer]
 	n.r.mu.Unlock()
@@ -140,7 +140,7 @@ func (n *rigNode) peek(ctx context.Context, peer string, g indexer.GroupID, slot
 		if outOfSync {
 			return errors.New("copy is closed")
 		}
-		if err := o.index.Dump(ctx, g, p, slot, func(s indexer.Stretch) error { return visit(p, s) }); err != nil {
+		if err := o.index.Dump(ctx, g, p, slot, func(s indexer.Extent) error { return visit(p, s) }); err != nil {
 			return err
 		}
 	}
@@ -161,7 +161,7 @@ func (n *rigNode) write(g indexer.GroupID, p indexer.PartitionID, slot indexer.S
 		tiers = []indexer.Tier{indexer.Device}
 	}
 	var b indexer.FrameBuilder
-	b.Reset(indexer.Header{Group: g, Partition: p, Slot: slot, Life: 1, Tenure: 1, Sequence: 1})
+	b.Reset(indexer.Header{Group: g, Partition: p, Slot: slot, Incarnation: 1, AssignmentEpoch: 1, Sequence: 1})
 	run := indexer.Run(nth)
 	locals, engines := b.Store(tiers[0], run, 0, indexer.Parent{}, depth)
 	copy(locals, path(nth))

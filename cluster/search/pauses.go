@@ -108,7 +108,7 @@ func (l *shortfall) addPaused(x *Searcher) {
 		for _, r := range p.source.Ranks {
 			if x.s.credits(&x.req, r) {
 				x.paused = true
-				l.add(missingRank{cause: paused, instance: r.Instance, rank: r.Rank})
+				l.add(missingRank{cause: paused, worker: r.Worker, rank: r.Rank})
 			}
 		}
 	}
@@ -119,7 +119,7 @@ func (l *shortfall) addPaused(x *Searcher) {
 
 // credits reports whether a read can credit a rank of its group.
 func (s *Search) credits(q *readRequest, r catalog.Rank) bool {
-	return r.Standing != catalog.Dead && q.concerns(indexer.Slot(r.Slot)) && !s.deps.View().Catalog.Joining(uint32(q.query.Group), r.Slot)
+	return r.Condition != catalog.Dead && q.concerns(indexer.Slot(r.Slot)) && !s.deps.View().Catalog.Joining(uint32(q.query.Group), r.Slot)
 }
 
 // anyPaused is addPaused at an owner, whose requester may not have seen the handover.

@@ -12,13 +12,13 @@ import (
 )
 
 // handOver applies steps of the handover of an instance's source to the other of nodes a and b.
-func (r *rig) handOver(instance string, steps ...state.HandoverStep) {
+func (r *rig) handOver(worker string, steps ...state.HandoverStep) {
 	for _, step := range steps {
 		v := r.state.View()
 		for _, s := range v.Catalog.Sources() {
-			if a := v.Assignments[s.ID]; s.Instance == instance {
+			if a := v.Assignments[s.ID]; s.Worker == worker {
 				to := map[string]string{"a": "b", "b": "a"}[a.Node]
-				r.apply(state.Command{Handover: &state.AdvanceHandover{Source: s.ID, Tenure: a.Tenure, ID: a.Handover.ID, Step: step, To: to}})
+				r.apply(state.Command{Handover: &state.AdvanceHandover{Source: s.ID, AssignmentEpoch: a.AssignmentEpoch, ID: a.Handover.ID, Step: step, To: to}})
 			}
 		}
 	}
@@ -53,16 +53,16 @@ func TestSlowHandoverIsMarked(t *testing.T) {
 		{"quick, withdrawn", steps{cancel}, 100 * ms, false},
 	}
 	// Worker 0 holds the prompt and worker 2 does not.
-	for _, instance := range []string{"0", "2"} {
+	for _, worker := range []string{"0", "2"} {
 		inBubble(t, func(t *testing.T) *rig {
 			r := newThreeNodeRig(t, nil, mutant{})
 			for _, line := range script {
-				r.handOver(instance, line.steps...)
+				r.handOver(worker, line.steps...)
 				time.Sleep(line.wait)
 				for _, node := range []string{"a", "b", "c"} {
 					got := r.query(node, 1)
 					if line.marked {
-						if want := []string{"instance " + instance + " rank 0: " + SlowHandover}; !got.Partial || !slices.Equal(got.Missing, want) {
+						if want := []string{"instance " + worker + " rank 0: " + SlowHandover}; !got.Partial || !slices.Equal(got.Missing, want) {
 							r.fail("%s, at %s: %+v, want %q", line.name, node, got.Completeness, want)
 						}
 						got.Partial = false
@@ -124,7 +124,7 @@ func TestSlowHandoverMarksOnlyWhatItAffects(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
 		r := newThreeNodeRig(t, nil, mutant{})
 		r.apply(state.Command{Register: &state.Registration{Node: "a", Registration: catalog.Registration{
-			Instance: "other", Group: catalog.GroupKey{Model: "other", RoutingGroup: "default"}, BlockSize: 16, Endpoint: "tcp://other:1",
+			Worker: "other", Group: catalog.GroupKey{Model: "other", RoutingGroup: "default"}, BlockSize: 16, Endpoint: "tcp://other:1",
 		}}})
 		r.handOver("other", state.HandoverOffer, state.HandoverSubscribed)
 		time.Sleep(time.Second)
@@ -134,12 +134,12 @@ func TestSlowHandoverMarksOnlyWhatItAffects(t *testing.T) {
 		time.Sleep(time.Second)
 		x := r.nodes["a"].s.NewSearcher()
 		defer x.Close()
-		for instance, want := range map[string]bool{"0": true, "1": false} {
-			_, slot := r.slot(instance)
+		for worker, want := range map[string]bool{"0": true, "1": false} {
+			_, slot := r.slot(worker)
 			x.Begin(t.Context())
 			x.Explain(r.pathQuery(1), slot, nil)
 			if c, err := x.Completeness(); c.Partial != want || err != nil {
-				r.fail("explain worker %s: %+v, %v", instance, c, err)
+				r.fail("explain worker %s: %+v, %v", worker, c, err)
 			}
 		}
 
@@ -157,11 +157,11 @@ func TestHandoversOfOneRaftEntryAreTimedSeparately(t *testing.T) {
 		r := newThreeNodeRig(t, nil, mutant{})
 		var offers []state.Command
 		for id, a := range r.state.View().Assignments {
-			offers = append(offers, state.Command{Handover: &state.AdvanceHandover{Source: id, Tenure: a.Tenure, Step: state.HandoverOffer, To: "b"}})
+			offers = append(offers, state.Command{Handover: &state.AdvanceHandover{Source: id, AssignmentEpoch: a.AssignmentEpoch, Step: state.HandoverOffer, To: "b"}})
 		}
 		r.apply(state.Command{Batch: offers})
-		for _, instance := range []string{"0", "1", "2"} {
-			r.handOver(instance, state.HandoverSubscribed)
+		for _, worker := range []string{"0", "1", "2"} {
+			r.handOver(worker, state.HandoverSubscribed)
 			time.Sleep(110 * time.Millisecond)
 		}
 		got := r.query("c", 1).Missing

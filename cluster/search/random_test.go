@@ -114,7 +114,7 @@ func (s *faultRig) run(steps int) {
 
 func (s *faultRig) node() string { return []string{"a", "b", "c", "d"}[s.rng.IntN(4)] }
 
-func (s *faultRig) randomInstance() string {
+func (s *faultRig) randomWorker() string {
 	names := slices.Sorted(maps.Keys(s.startedAt))
 	return names[s.rng.IntN(len(names))]
 }
@@ -136,14 +136,14 @@ func (s *faultRig) step() {
 		}
 	case 1:
 		if len(s.startedAt) > 1 { // removing the last instance would delete the group
-			s.remove(s.randomInstance())
+			s.remove(s.randomWorker())
 		}
 	case 2, 3, 4, 5:
-		s.hold(s.randomInstance(), s.rng.IntN(6), uint32(1+s.rng.IntN(testBlocks)))
+		s.hold(s.randomWorker(), s.rng.IntN(6), uint32(1+s.rng.IntN(testBlocks)))
 	case 6:
-		s.hold(s.randomInstance(), s.rng.IntN(6), 0)
+		s.hold(s.randomWorker(), s.rng.IntN(6), 0)
 	case 7:
-		s.restartEngine(s.randomInstance())
+		s.restartEngine(s.randomWorker())
 	case 8:
 		if !s.down[node] {
 			s.lag(s.rng.IntN(2) == 0, node)
@@ -160,7 +160,7 @@ func (s *faultRig) step() {
 			s.net.HealMesh(other, node)
 		}
 	case 11, 12:
-		s.toggle(s.randomInstance(), indexer.PartitionID(s.rng.IntN(testParts)), node)
+		s.toggle(s.randomWorker(), indexer.PartitionID(s.rng.IntN(testParts)), node)
 	case 13:
 		s.crash(node)
 	case 14:
@@ -190,10 +190,10 @@ func (s *faultRig) receivers(p indexer.PartitionID) []*rigNode {
 }
 
 // hold makes a slot hold the first depth blocks of a path in all its in-sync replicas.
-func (s *faultRig) hold(instance string, n int, depth uint32) {
-	g, slot := s.slot(instance)
+func (s *faultRig) hold(worker string, n int, depth uint32) {
+	g, slot := s.slot(worker)
 	p := s.partition(g, n)
-	s.held[heldKey{instance, n}] = depth
+	s.held[heldKey{worker, n}] = depth
 	for _, node := range s.receivers(p) {
 		if !node.outOfSync[replicaKey{p, slot}] {
 			s.set(node, g, p, slot, n, depth)
@@ -203,7 +203,7 @@ func (s *faultRig) hold(instance string, n int, depth uint32) {
 
 func (s *faultRig) set(node *rigNode, g indexer.GroupID, p indexer.PartitionID, slot indexer.Slot, n int, depth uint32) {
 	var b indexer.FrameBuilder
-	b.Reset(indexer.Header{Group: g, Partition: p, Slot: slot, Life: 1, Tenure: 1, Sequence: 1})
+	b.Reset(indexer.Header{Group: g, Partition: p, Slot: slot, Incarnation: 1, AssignmentEpoch: 1, Sequence: 1})
 	b.Clear(indexer.AllTiers)
 	for m := range 6 { // other paths of the partition stay
 		if d := s.held[heldKey{s.nameOf(g, slot), m}]; s.partition(g, m) == p && (d > 0 && m != n || m == n && depth > 0) {
@@ -230,16 +230,16 @@ func (s *faultRig) nameOf(g indexer.GroupID, slot indexer.Slot) string {
 		return ""
 	}
 	h, _ := group.Holder(uint32(slot))
-	return h.Instance
+	return h.Worker
 }
 
 // toggle takes a replica out of sync, so that it misses later writes, or resyncs it if it is out of sync.
-func (s *faultRig) toggle(instance string, p indexer.PartitionID, name string) {
+func (s *faultRig) toggle(worker string, p indexer.PartitionID, name string) {
 	node := s.nodes[name]
 	if node == nil {
 		return
 	}
-	g, slot := s.slot(instance)
+	g, slot := s.slot(worker)
 	k := replicaKey{p, slot}
 	s.mu.Lock()
 	outOfSync := node.outOfSync[k]
@@ -253,24 +253,24 @@ func (s *faultRig) toggle(instance string, p indexer.PartitionID, name string) {
 }
 
 // remove unregisters an instance.
-func (s *faultRig) remove(instance string) {
+func (s *faultRig) remove(worker string) {
 	held := map[int]uint32{}
 	for n := range 6 {
-		held[n] = s.held[heldKey{instance, n}]
-		delete(s.held, heldKey{instance, n})
+		held[n] = s.held[heldKey{worker, n}]
+		delete(s.held, heldKey{worker, n})
 	}
-	s.gone[instance] = gone{time.Now(), held}
-	delete(s.startedAt, instance)
-	s.apply(state.Command{Unregister: &state.Unregister{Unregistration: catalog.Unregistration{Instance: instance, Model: "m"}}})
+	s.gone[worker] = gone{time.Now(), held}
+	delete(s.startedAt, worker)
+	s.apply(state.Command{Unregister: &state.Unregister{Unregistration: catalog.Unregistration{Worker: worker, Model: "m"}}})
 }
 
 // restartEngine begins a new incarnation, and first clears the old slot in all in-sync replicas.
-func (s *faultRig) restartEngine(instance string) {
-	g, slot := s.slot(instance)
-	w, _ := s.state.View().Catalog.Worker(instance)
+func (s *faultRig) restartEngine(worker string) {
+	g, slot := s.slot(worker)
+	w, _ := s.state.View().Catalog.Worker(worker)
 	for p := range indexer.PartitionID(testParts) {
 		for n := range 6 {
-			delete(s.held, heldKey{instance, n})
+			delete(s.held, heldKey{worker, n})
 		}
 		for _, node := range s.receivers(p) {
 			if !node.outOfSync[replicaKey{p, slot}] {
@@ -278,8 +278,8 @@ func (s *faultRig) restartEngine(instance string) {
 			}
 		}
 	}
-	s.startedAt[instance] = time.Now() // nodes that lag may omit the new incarnation's blocks
-	s.apply(state.Command{NewLife: &state.NewLife{Instance: instance, Rank: 0, Life: w.Ranks[0].Life}})
+	s.startedAt[worker] = time.Now() // nodes that lag may omit the new incarnation's blocks
+	s.apply(state.Command{NewIncarnation: &state.NewIncarnation{Worker: worker, Rank: 0, Incarnation: w.Ranks[0].Incarnation}})
 }
 
 // purge makes each node purge the retired slots in its view.
@@ -340,8 +340,8 @@ func (s *faultRig) resyncNode(name string) {
 }
 
 func (s *faultRig) resyncPartition(n *rigNode, p indexer.PartitionID) {
-	for instance := range s.startedAt {
-		g, slot := s.slot(instance)
+	for worker := range s.startedAt {
+		g, slot := s.slot(worker)
 		s.set(n, g, p, slot, -1, 0)
 		s.mu.Lock()
 		delete(n.outOfSync, replicaKey{p, slot})
@@ -379,20 +379,20 @@ func (s *faultRig) checkRandomQuery() {
 	default:
 		s.counts.current++
 	}
-	for instance, depth := range got.depth {
-		held := s.held[heldKey{instance, n}]
-		if g, ok := s.gone[instance]; ok {
+	for worker, depth := range got.depth {
+		held := s.held[heldKey{worker, n}]
+		if g, ok := s.gone[worker]; ok {
 			if held = g.held[n]; start.Sub(g.at) > slack {
-				s.fail("%s credits %s, which is gone since %v", name, instance, start.Sub(g.at))
+				s.fail("%s credits %s, which is gone since %v", name, worker, start.Sub(g.at))
 			}
 		}
 		if depth > held {
-			s.fail("%s credits %s with %d blocks of path %d, it holds %d", name, instance, depth, n, held)
+			s.fail("%s credits %s with %d blocks of path %d, it holds %d", name, worker, depth, n, held)
 		}
 	}
-	for instance, born := range s.startedAt {
-		if held := s.held[heldKey{instance, n}]; !got.Partial && start.Sub(born) > slack && got.depth[instance] != held {
-			s.fail("%s credits %s with %d blocks of path %d and says that it is all, it holds %d", name, instance, got.depth[instance], n, held)
+	for worker, born := range s.startedAt {
+		if held := s.held[heldKey{worker, n}]; !got.Partial && start.Sub(born) > slack && got.depth[worker] != held {
+			s.fail("%s credits %s with %d blocks of path %d and says that it is all, it holds %d", name, worker, got.depth[worker], n, held)
 		}
 	}
 }

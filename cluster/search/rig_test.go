@@ -48,8 +48,8 @@ type rig struct {
 }
 
 type heldKey struct {
-	instance string
-	path     int
+	worker string
+	path   int
 }
 
 // newRig starts a cluster. owners lists the owners of each partition.
@@ -58,7 +58,7 @@ func newRig(t testing.TB, tune func(*Config), names []string, owners ...[]string
 		t: t, net: memory.New(memory.Config{}), layout: shard.Layout{Partitions: testParts}, tune: tune,
 		state: state.New(), nodes: map[string]*rigNode{}, held: map[heldKey]uint32{},
 	}
-	r.apply(state.Command{Found: &state.Founding{ClusterID: "test", Partitions: testParts, Replicas: 2}, Protocol: state.LatestProtocol})
+	r.apply(state.Command{Bootstrap: &state.BootstrapConfig{ClusterID: "test", Partitions: testParts, Replicas: 2}, Protocol: state.LatestProtocol})
 	for i, name := range names {
 		r.introduce(name, uint64(i+1))
 	}
@@ -78,8 +78,8 @@ func (r *rig) introduce(name string, boot uint64) {
 	r.apply(state.Command{Introduce: &state.Member{Name: name, ServerID: "id-" + name, Boot: boot}})
 	for _, w := range r.state.View().Catalog.Workers() { // in this rig, reassigned ranks catch up immediately
 		for _, k := range w.Ranks {
-			if k.Filling {
-				r.markCaughtUp(w.Instance, k.Life)
+			if k.CatchingUp {
+				r.markCaughtUp(w.Name, k.Incarnation)
 			}
 		}
 	}
@@ -236,8 +236,8 @@ func (r *rig) isolate(on bool, names ...string) {
 }
 
 // setOutOfSync sets whether an instance's replica of a path's partition is out of sync on the named nodes.
-func (r *rig) setOutOfSync(on bool, instance string, path int, names ...string) {
-	g, slot := r.slot(instance)
+func (r *rig) setOutOfSync(on bool, worker string, path int, names ...string) {
+	g, slot := r.slot(worker)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, name := range names {
@@ -247,28 +247,28 @@ func (r *rig) setOutOfSync(on bool, instance string, path int, names ...string) 
 }
 
 // register adds an instance with one rank.
-func (r *rig) register(instance string) {
+func (r *rig) register(worker string) {
 	r.apply(state.Command{Register: &state.Registration{Registration: catalog.Registration{
-		Instance: instance, Group: testGroup, BlockSize: 16, Endpoint: "tcp://" + instance + ":1",
+		Worker: worker, Group: testGroup, BlockSize: 16, Endpoint: "tcp://" + worker + ":1",
 	}, Node: "a"}})
 }
 
-func (r *rig) slot(instance string) (indexer.GroupID, indexer.Slot) {
+func (r *rig) slot(worker string) (indexer.GroupID, indexer.Slot) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	w, ok := r.state.View().Catalog.Worker(instance)
+	w, ok := r.state.View().Catalog.Worker(worker)
 	if !ok {
-		r.t.Fatalf("no instance %s", instance)
+		r.t.Fatalf("no instance %s", worker)
 	}
 	return indexer.GroupID(w.Group.ID), indexer.Slot(w.Ranks[0].Slot)
 }
 
 // incarnation returns an instance's current incarnation.
-func (r *rig) incarnation(instance string) uint64 {
+func (r *rig) incarnation(worker string) uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	w, _ := r.state.View().Catalog.Worker(instance)
-	return w.Ranks[0].Life
+	w, _ := r.state.View().Catalog.Worker(worker)
+	return w.Ranks[0].Incarnation
 }
 
 // path returns the n-th test path. Different paths share no blocks.
@@ -297,8 +297,8 @@ func (r *rig) pathIn(p indexer.PartitionID, nth int) int {
 }
 
 // store writes the first depth blocks of a path for an instance, in the given tiers, at every owner.
-func (r *rig) store(instance string, n, depth int, tiers ...indexer.Tier) {
-	g, slot := r.slot(instance)
+func (r *rig) store(worker string, n, depth int, tiers ...indexer.Tier) {
+	g, slot := r.slot(worker)
 	p := r.partition(g, n)
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -308,7 +308,7 @@ func (r *rig) store(instance string, n, depth int, tiers ...indexer.Tier) {
 		}
 	}
 	if len(tiers) == 0 || tiers[0] == indexer.Device {
-		r.held[heldKey{instance, n}] = uint32(depth)
+		r.held[heldKey{worker, n}] = uint32(depth)
 	}
 }
 
@@ -347,16 +347,16 @@ func (r *rig) queryWith(x *Searcher, at *rigNode, n int) (out queryResult) {
 		return out
 	}
 	for _, row := range scores.Rows {
-		if h, live := g.Holder(uint32(row.Slot)); live && h.Life <= pin {
-			if _, twice := out.depth[h.Instance]; twice {
-				r.t.Errorf("instance %s is there twice", h.Instance)
+		if h, live := g.Holder(uint32(row.Slot)); live && h.Incarnation <= pin {
+			if _, twice := out.depth[h.Worker]; twice {
+				r.t.Errorf("instance %s is there twice", h.Worker)
 			}
-			out.depth[h.Instance] = row.Depth
+			out.depth[h.Worker] = row.Depth
 		}
 	}
 	for _, row := range scores.Tiers {
-		if h, live := g.Holder(uint32(row.Slot)); live && h.Life <= pin {
-			out.tiers[h.Instance] = row
+		if h, live := g.Holder(uint32(row.Slot)); live && h.Incarnation <= pin {
+			out.tiers[h.Worker] = row
 		}
 	}
 	return out
@@ -371,7 +371,7 @@ func (r *rig) want(n int) map[string]uint32 {
 	out := map[string]uint32{}
 	for k, d := range r.held {
 		if k.path == n {
-			out[k.instance] = d
+			out[k.worker] = d
 		}
 	}
 	return out

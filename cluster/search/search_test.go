@@ -51,17 +51,17 @@ func TestReadKindsOverRPC(t *testing.T) {
 		defer here.Close()
 		defer there.Close()
 		q := r.pathQuery(1)
-		for _, instance := range []string{"0", "1", "2"} {
-			_, slot := r.slot(instance)
+		for _, worker := range []string{"0", "1", "2"} {
+			_, slot := r.slot(worker)
 			there.Begin(t.Context())
 			want, got := here.Explain(q, slot, nil), there.Explain(q, slot, nil)
 			if !slices.Equal(got, want) || len(got) != testBlocks {
-				t.Errorf("explain %s: %v, want %v", instance, got, want)
+				t.Errorf("explain %s: %v, want %v", worker, got, want)
 			}
 		}
 		rows := []indexer.Row{}
-		for _, instance := range []string{"2", "0", "1"} {
-			_, slot := r.slot(instance)
+		for _, worker := range []string{"2", "0", "1"} {
+			_, slot := r.slot(worker)
 			rows = append(rows, indexer.Row{Slot: slot})
 		}
 		want := []indexer.Prefix{{Length: 5, Host: 5, Lower: 5}, {Length: 8, Device: 8}, {Length: 3, Device: 3}}
@@ -279,7 +279,7 @@ func TestReady(t *testing.T) {
 		r.kill("b")
 		r.start("b", 12)
 		time.Sleep(time.Second)
-		want("b", NotReadyFilling)
+		want("b", NotReadyCatchingUp)
 		for p := range uint32(testParts) {
 			r.move(p, "b", "")
 		}
@@ -362,7 +362,7 @@ func TestDumpSlot(t *testing.T) {
 		g, slot := r.slot("0")
 		incarnation := r.incarnation("0")
 		dump := func(node string) (n int, err error) {
-			err = r.nodes[node].s.DumpSlot(t.Context(), g, slot, incarnation, func(s indexer.Stretch) error {
+			err = r.nodes[node].s.DumpSlot(t.Context(), g, slot, incarnation, func(s indexer.Extent) error {
 				n += len(s.Locals)
 				return nil
 			})
@@ -390,10 +390,10 @@ func TestDumpSlot(t *testing.T) {
 			}
 		}
 		stop := errors.New("stop")
-		if err := r.nodes["c"].s.DumpSlot(t.Context(), g, slot, incarnation, func(indexer.Stretch) error { return stop }); err == nil {
+		if err := r.nodes["c"].s.DumpSlot(t.Context(), g, slot, incarnation, func(indexer.Extent) error { return stop }); err == nil {
 			t.Error("the visitor's error is lost")
 		}
-		r.apply(state.Command{Unregister: &state.Unregister{Unregistration: catalog.Unregistration{Instance: "0", Model: "m"}}})
+		r.apply(state.Command{Unregister: &state.Unregister{Unregistration: catalog.Unregistration{Worker: "0", Model: "m"}}})
 		if n, err := dump("c"); n != 0 || err != nil {
 			t.Errorf("a slot that is retired: %d blocks, %v", n, err)
 		}

@@ -124,7 +124,7 @@ func (last *groupSlots) derive(v *state.View, g *catalog.Group) *slotTable {
 		} else {
 			t.catchingUp.Delete(indexer.Slot(slot))
 		}
-		if now.Life == before.Life && stripe == t.stripeOf(indexer.Slot(slot)) {
+		if now.Incarnation == before.Incarnation && stripe == t.stripeOf(indexer.Slot(slot)) {
 			continue
 		}
 		if !newIncarnations {
@@ -132,7 +132,7 @@ func (last *groupSlots) derive(v *state.View, g *catalog.Group) *slotTable {
 			t.stripes = resized(t.stripes, slots)
 			newIncarnations = true
 		}
-		t.setIncarnation(slot, now.Life, last.incarnations)
+		t.setIncarnation(slot, now.Incarnation, last.incarnations)
 		t.stripes[slot] = stripe
 	}
 	if newIncarnations {

@@ -23,7 +23,7 @@ func striped(t testing.TB) (*rig, int) {
 	r := newRig(t, nil, []string{"a", "b", "c", "d"}, both, both, both, both)
 	for i := range 4 {
 		r.apply(state.Command{Register: &state.Registration{Node: "a", EvenStripes: true, Registration: catalog.Registration{
-			Instance: fmt.Sprint(i), Group: testGroup, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://%d:1", i),
+			Worker: fmt.Sprint(i), Group: testGroup, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://%d:1", i),
 		}}})
 	}
 	r.moveAll(state.Move{To: "c", Drop: "a", Except: ^oddStripes}, state.Move{To: "d", Drop: "b", Except: ^oddStripes})
@@ -69,7 +69,7 @@ func TestScatterGatherServesEveryKindOfRead(t *testing.T) {
 					}
 				}
 				blocks := 0
-				err := node.s.DumpSlot(t.Context(), 1, row.Slot, r.incarnation(fmt.Sprint(row.Slot)), func(s indexer.Stretch) error {
+				err := node.s.DumpSlot(t.Context(), 1, row.Slot, r.incarnation(fmt.Sprint(row.Slot)), func(s indexer.Extent) error {
 					blocks += len(s.Locals)
 					return nil
 				})

@@ -26,7 +26,7 @@ func (thirdUnreadable) UnreadableOf(dst *indexer.SlotSet, _, _ uint64, _ indexer
 func failOverThird(v *state.View) (commands []state.Command) {
 	for _, s := range v.Catalog.Sources() {
 		if s.Ranks[0].Slot%3 == 0 {
-			commands = append(commands, state.Command{Assign: &state.Assign{Source: s.ID, Node: "a", Over: v.Assignments[s.ID].Tenure}})
+			commands = append(commands, state.Command{Assign: &state.Assign{Source: s.ID, Node: "a", Over: v.Assignments[s.ID].AssignmentEpoch}})
 		}
 	}
 	return commands

@@ -17,14 +17,14 @@ func BenchmarkSnapshot(b *testing.B) {
 	for range b.N {
 		dir := b.TempDir()
 		begin := time.Now()
-		res, err := Save(context.Background(), Dir(dir), header, each(slots))
+		res, err := Save(context.Background(), OSDir(dir), header, each(slots))
 		if err != nil {
 			b.Fatal(err)
 		}
 		saved := time.Since(begin)
 		x := openTree(b)
 		begin = time.Now()
-		l, err := Load(context.Background(), Dir(dir), header, x, quiet)
+		l, err := Load(context.Background(), OSDir(dir), header, x, quiet)
 		if err != nil || len(l.Slots) != len(slots) {
 			b.Fatal(err)
 		}
@@ -40,4 +40,4 @@ func BenchmarkSnapshot(b *testing.B) {
 	}
 }
 
-func allEnded(wire.SlotLife) (bool, func(indexer.PartitionID) bool) { return false, nil }
+func allEnded(wire.SlotIncarnation) (bool, func(indexer.PartitionID) bool) { return false, nil }

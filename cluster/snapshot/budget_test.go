@@ -8,7 +8,7 @@ import (
 )
 
 func TestLoadOmitsWhatDoesNotFit(t *testing.T) {
-	dir, slots := Dir(t.TempDir()), testSlots(1, 3, 20)
+	dir, slots := OSDir(t.TempDir()), testSlots(1, 3, 20)
 	slots[1].Dump = testSlots(2, 1, 2000)[0].Dump
 	if _, err := Save(t.Context(), dir, header, each(slots)); err != nil {
 		t.Fatal(err)

@@ -7,8 +7,8 @@ import (
 	"path/filepath"
 )
 
-// Folder is the directory that holds a node's snapshot files. Names are relative to it.
-type Folder interface {
+// Dir is the directory that holds a node's snapshot files. Names are relative to it.
+type Dir interface {
 	// Open opens a file for reading. The error wraps fs.ErrNotExist if the file does not exist.
 	Open(name string) (io.ReadSeekCloser, error)
 	// Create creates a file, replacing any existing one.
@@ -26,11 +26,11 @@ type File interface {
 	Sync() error
 }
 
-// Dir is the path of a directory in the file system. It implements Folder.
-type Dir string
+// OSDir is the path of a directory in the file system. It implements Dir.
+type OSDir string
 
-// Open implements Folder.
-func (d Dir) Open(name string) (io.ReadSeekCloser, error) {
+// Open implements Dir.
+func (d OSDir) Open(name string) (io.ReadSeekCloser, error) {
 	f, err := os.Open(d.Path(name))
 	if err != nil {
 		return nil, err // avoids a nil *os.File in a non-nil interface
@@ -38,8 +38,8 @@ func (d Dir) Open(name string) (io.ReadSeekCloser, error) {
 	return f, nil
 }
 
-// Create implements Folder.
-func (d Dir) Create(name string) (File, error) {
+// Create implements Dir.
+func (d OSDir) Create(name string) (File, error) {
 	f, err := os.OpenFile(d.Path(name), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return nil, err
@@ -47,8 +47,8 @@ func (d Dir) Create(name string) (File, error) {
 	return f, nil
 }
 
-// Rename implements Folder.
-func (d Dir) Rename(from, to string) error {
+// Rename implements Dir.
+func (d OSDir) Rename(from, to string) error {
 	if err := os.Rename(d.Path(from), d.Path(to)); err != nil {
 		return err
 	}
@@ -59,8 +59,8 @@ func (d Dir) Rename(from, to string) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// Remove implements Folder.
-func (d Dir) Remove(name string) error { return os.Remove(d.Path(name)) }
+// Remove implements Dir.
+func (d OSDir) Remove(name string) error { return os.Remove(d.Path(name)) }
 
-// Path implements Folder.
-func (d Dir) Path(name string) string { return filepath.Join(string(d), name) }
+// Path implements Dir.
+func (d OSDir) Path(name string) string { return filepath.Join(string(d), name) }

@@ -39,7 +39,7 @@
 //	         group (32) | slot (32)
 //	         incarnation
 //	         cursor: incarnation (0 = none), epoch, sequence, digest
-//	         dump (wire.Encoder): partition, applied position, runs and stretches of each replica
+//	         dump (wire.Encoder): partition, applied position, runs and extents of each replica
 //	         checksum
 //
 //	foot     2 (32) | 0 (32)
@@ -60,6 +60,6 @@
 // # Size
 //
 // A held block takes 8 bytes for its engine hash, and 8 for its local hash, which is stored once for all runs
-// that share it. A stretch adds 16 bytes, a run 32, and a replica 32 even if it is empty. BenchmarkSnapshot
+// that share it. An extent adds 16 bytes, a run 32, and a replica 32 even if it is empty. BenchmarkSnapshot
 // reports the bytes per block and the seconds per million blocks.
 package snapshot

@@ -49,10 +49,10 @@ type Header struct {
 
 // Slot is one record of the file: the replicas of one slot.
 type Slot struct {
-	wire.SlotLife
-	Cursor wire.Cursor // valid for all of the replicas; zero if no cursor is
-	Copies int         // number of replicas in Dump
-	Dump   []byte      // in the format of wire.DecodeCopies
+	wire.SlotIncarnation
+	Cursor   wire.Cursor // valid for all of the replicas; zero if no cursor is
+	Replicas int         // number of replicas in Dump
+	Dump     []byte      // in the format of wire.DecodeReplicas
 }
 
 var le = binary.LittleEndian
@@ -90,8 +90,8 @@ func decodeFields(b []byte) (h Header, err error) {
 
 func appendRecordHead(dst []byte, s Slot) []byte {
 	for _, w := range [...]uint64{
-		partRecord | uint64(s.Copies)<<32, uint64(len(s.Dump)), uint64(s.Group) | uint64(s.Slot)<<32, s.Life,
-		s.Cursor.Life, s.Cursor.Tenure, s.Cursor.Sequence, s.Cursor.Digest,
+		partRecord | uint64(s.Replicas)<<32, uint64(len(s.Dump)), uint64(s.Group) | uint64(s.Slot)<<32, s.Incarnation,
+		s.Cursor.Incarnation, s.Cursor.AssignmentEpoch, s.Cursor.Sequence, s.Cursor.Digest,
 	} {
 		dst = le.AppendUint64(dst, w)
 	}

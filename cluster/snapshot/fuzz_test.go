@@ -16,7 +16,7 @@ import (
 // and leaves nothing in the index, or each replica matches the dump unless the index rejected one of its frames.
 func FuzzLoad(f *testing.F) {
 	for _, s := range testSlots(2, 2, 6) {
-		f.Add(s.Dump, uint32(s.Copies))
+		f.Add(s.Dump, uint32(s.Replicas))
 	}
 	f.Fuzz(loadAny)
 }
@@ -41,7 +41,7 @@ func TestLoadChangedDumps(t *testing.T) {
 				break
 			}
 		}
-		loadAny(t, s.Dump, uint32(s.Copies))
+		loadAny(t, s.Dump, uint32(s.Replicas))
 	}
 }
 
@@ -51,17 +51,17 @@ func loadAny(t *testing.T, dump []byte, replicas uint32) {
 	}
 	refused := map[indexer.PartitionID]bool{}
 	x := reference.New(reference.Config{OnFault: func(h indexer.Header, _ error) { refused[h.Partition] = true }})
-	s := Slot{SlotLife: wire.SlotLife{Group: 1, Slot: 2, Life: 3}, Copies: int(replicas), Dump: dump}
+	s := Slot{SlotIncarnation: wire.SlotIncarnation{Group: 1, Slot: 2, Incarnation: 3}, Replicas: int(replicas), Dump: dump}
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, FileName), file(t, header, []Slot{s}), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	l, err := Load(context.Background(), Dir(dir), header, x, quiet)
+	l, err := Load(context.Background(), OSDir(dir), header, x, quiet)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for p := range indexer.PartitionID(header.Partitions) {
-		got := dumpOf(t, x, s.SlotLife, p)
+		got := dumpOf(t, x, s.SlotIncarnation, p)
 		switch {
 		case len(l.Slots) == 0 && got != "":
 			t.Fatalf("refused, and partition %d has %s", p, got)

@@ -39,11 +39,11 @@ type Loaded struct {
 
 // Kept describes the loaded replicas of one slot.
 type Kept struct {
-	wire.SlotLife
-	Cursor wire.Cursor
-	Labels []wire.Label                 // their applied positions
-	Empty  map[indexer.PartitionID]bool // partitions whose replica has no content
-	Blocks uint64                       // in all of them
+	wire.SlotIncarnation
+	Cursor           wire.Cursor
+	AppliedPositions []wire.AppliedPosition       // their applied positions
+	Empty            map[indexer.PartitionID]bool // partitions whose replica has no content
+	Blocks           uint64                       // in all of them
 }
 
 // Load reads the snapshot in dir, if there is one, into the index. The file must match the cluster ID, server
@@ -52,13 +52,13 @@ type Kept struct {
 // An unusable file is logged and renamed to BadName, and leaves nothing in the index. Load returns an error
 // only if ctx ends or the index fails. The caller must not serve queries from the loaded replicas until a
 // failover has put them in sync.
-func Load(ctx context.Context, dir Folder, h Header, index indexer.Index, log *slog.Logger) (*Loaded, error) {
+func Load(ctx context.Context, dir Dir, h Header, index indexer.Index, log *slog.Logger) (*Loaded, error) {
 	return LoadWithin(ctx, dir, h, index, log, func() int64 { return math.MaxInt64 })
 }
 
 // LoadWithin is Load within a memory budget, of which free returns the remaining bytes. It omits the slots that do
 // not fit, without holding them in memory, and counts them in Result.Skipped.
-func LoadWithin(ctx context.Context, dir Folder, h Header, index indexer.Index, log *slog.Logger, free func() int64) (*Loaded, error) {
+func LoadWithin(ctx context.Context, dir Dir, h Header, index indexer.Index, log *slog.Logger, free func() int64) (*Loaded, error) {
 	path := dir.Path(FileName)
 	_ = dir.Remove(tmpName) // left by a process that was killed during Save
 	l := &Loaded{index: index}
@@ -107,15 +107,15 @@ func (l *Loaded) read(ctx context.Context, file io.ReadSeeker, want Header, free
 		return err
 	}
 	l.writer = l.index.NewWriter()
-	seen := map[wire.SlotLife]bool{}
+	seen := map[wire.SlotIncarnation]bool{}
 	fits := true
 	admit := func(bytes int) bool {
 		fits = loadFactor*int64(bytes) <= free()
 		return fits
 	}
 	if err := scan(file, head, admit, func(s Slot) error {
-		at := wire.SlotLife{Group: s.Group, Slot: s.Slot}
-		if seen[at] || s.Life == 0 {
+		at := wire.SlotIncarnation{Group: s.Group, Slot: s.Slot}
+		if seen[at] || s.Incarnation == 0 {
 			return fmt.Errorf("%w: slot %d of group %d comes twice, or has no incarnation", ErrDamaged, s.Slot, s.Group)
 		}
 		seen[at] = true
@@ -136,39 +136,39 @@ func (l *Loaded) read(ctx context.Context, file io.ReadSeeker, want Header, free
 
 // slot rebuilds the replicas of one slot in the index.
 func (l *Loaded) slot(s Slot) error {
-	replicas, err := wire.DecodeCopies(s.Dump)
+	replicas, err := wire.DecodeReplicas(s.Dump)
 	if err != nil {
-		return fmt.Errorf("%w: %v: %w", ErrDamaged, s.SlotLife, err)
+		return fmt.Errorf("%w: %v: %w", ErrDamaged, s.SlotIncarnation, err)
 	}
-	k := Kept{SlotLife: s.SlotLife, Cursor: s.Cursor, Empty: map[indexer.PartitionID]bool{}}
+	k := Kept{SlotIncarnation: s.SlotIncarnation, Cursor: s.Cursor, Empty: map[indexer.PartitionID]bool{}}
 	l.Slots = append(l.Slots, k) // before the first frame, so that discard purges a partly loaded slot
 	seen := map[indexer.PartitionID]bool{}
 	for _, c := range replicas {
 		if uint32(c.Partition) >= l.Header.Partitions || seen[c.Partition] || !c.Open {
-			return fmt.Errorf("%w: partition %d of %v", ErrDamaged, c.Partition, s.SlotLife)
+			return fmt.Errorf("%w: partition %d of %v", ErrDamaged, c.Partition, s.SlotIncarnation)
 		}
 		seen[c.Partition] = true
-		k.Labels = append(k.Labels, wire.Label{Partition: c.Partition, Tenure: c.Tenure, Sequence: c.Sequence})
-		if len(c.Stretches) == 0 {
+		k.AppliedPositions = append(k.AppliedPositions, wire.AppliedPosition{Partition: c.Partition, AssignmentEpoch: c.AssignmentEpoch, Sequence: c.Sequence})
+		if len(c.Extents) == 0 {
 			k.Empty[c.Partition] = true
 			continue
 		}
-		h := indexer.Header{Group: s.Group, Partition: c.Partition, Slot: s.Slot, Life: s.Life, Tenure: c.Tenure, Sequence: c.Sequence}
-		if err := wire.Rebuild(&l.b, h, c.Stretches, rebuildFrameWords, func(_, _ bool, f indexer.Frame) error {
+		h := indexer.Header{Group: s.Group, Partition: c.Partition, Slot: s.Slot, Incarnation: s.Incarnation, AssignmentEpoch: c.AssignmentEpoch, Sequence: c.Sequence}
+		if err := wire.Rebuild(&l.b, h, c.Extents, rebuildFrameWords, func(_, _ bool, f indexer.Frame) error {
 			l.indexErr = l.writer.Write(f)
 			return l.indexErr
 		}); err != nil {
-			return fmt.Errorf("%w: partition %d of %v: %w", ErrDamaged, c.Partition, s.SlotLife, err)
+			return fmt.Errorf("%w: partition %d of %v: %w", ErrDamaged, c.Partition, s.SlotIncarnation, err)
 		}
-		k.Blocks += blocks(c.Stretches)
+		k.Blocks += blocks(c.Extents)
 	}
-	if len(replicas) != s.Copies {
-		return fmt.Errorf("%w: %d of %d copies of %v", ErrDamaged, len(replicas), s.Copies, s.SlotLife)
+	if len(replicas) != s.Replicas {
+		return fmt.Errorf("%w: %d of %d copies of %v", ErrDamaged, len(replicas), s.Replicas, s.SlotIncarnation)
 	}
 	l.Slots[len(l.Slots)-1] = k
 	l.Result.Blocks += k.Blocks
 	l.Result.Slots++
-	l.Result.Copies += len(replicas)
+	l.Result.Replicas += len(replicas)
 	return nil
 }
 
@@ -189,7 +189,7 @@ func (l *Loaded) discard(ctx context.Context) error {
 
 // Fate decides what to keep of a loaded slot. alive reports whether the incarnation is still current, and held
 // whether this node should hold a partition of it.
-type Fate func(wire.SlotLife) (alive bool, held func(indexer.PartitionID) bool)
+type Fate func(wire.SlotIncarnation) (alive bool, held func(indexer.PartitionID) bool)
 
 // Keep passes the replicas that fate selects to enter (receive.Owner.Keep), which reports whether it accepted the
 // slot. It removes all other loaded content from the index, and returns the number of replicas kept.
@@ -203,13 +203,13 @@ func (l *Loaded) Keep(ctx context.Context, fate Fate, enter func(Kept) bool) (in
 	var ended []Kept
 	n := 0
 	for _, k := range l.Slots {
-		alive, held := fate(k.SlotLife)
+		alive, held := fate(k.SlotIncarnation)
 		if !alive {
 			ended = append(ended, k)
 			continue
 		}
-		positions := k.Labels[:0]
-		for _, x := range k.Labels {
+		positions := k.AppliedPositions[:0]
+		for _, x := range k.AppliedPositions {
 			if held(x.Partition) {
 				positions = append(positions, x)
 				continue
@@ -217,13 +217,13 @@ func (l *Loaded) Keep(ctx context.Context, fate Fate, enter func(Kept) bool) (in
 			if k.Empty[x.Partition] {
 				continue
 			}
-			l.b.Reset(indexer.Header{Group: k.Group, Partition: x.Partition, Slot: k.Slot, Life: k.Life, Tenure: x.Tenure, Sequence: x.Sequence})
+			l.b.Reset(indexer.Header{Group: k.Group, Partition: x.Partition, Slot: k.Slot, Incarnation: k.Incarnation, AssignmentEpoch: x.AssignmentEpoch, Sequence: x.Sequence})
 			l.b.Clear(indexer.AllTiers)
 			if err := l.writer.Write(l.b.Frame()); err != nil {
-				return n, fmt.Errorf("drop partition %d of %v: %w", x.Partition, k.SlotLife, err)
+				return n, fmt.Errorf("drop partition %d of %v: %w", x.Partition, k.SlotIncarnation, err)
 			}
 		}
-		k.Labels = positions
+		k.AppliedPositions = positions
 		if !enter(k) {
 			ended = append(ended, k)
 			continue

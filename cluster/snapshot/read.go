@@ -59,7 +59,7 @@ func scan(in io.Reader, head func(Header) error, admit func(bytes int) bool, vis
 			return err
 		}
 		records++
-		replicas += uint64(s.Copies)
+		replicas += uint64(s.Replicas)
 		if err := visit(s); err != nil {
 			return err
 		}
@@ -158,11 +158,11 @@ func (r *reader) record(admit func(bytes int) bool) (s Slot, err error) {
 	if err != nil {
 		return s, err
 	}
-	s.Copies = int(w(0) >> 32)
-	s.Group, s.Slot, s.Life = groupOf(w(2)), slotOf(w(2)), w(3)
-	if s.Cursor.Life = w(4); s.Cursor.Life != 0 {
+	s.Replicas = int(w(0) >> 32)
+	s.Group, s.Slot, s.Incarnation = groupOf(w(2)), slotOf(w(2)), w(3)
+	if s.Cursor.Incarnation = w(4); s.Cursor.Incarnation != 0 {
 		s.Cursor.Group, s.Cursor.Slot = s.Group, s.Slot
-		s.Cursor.Tenure, s.Cursor.Sequence, s.Cursor.Digest = w(5), w(6), w(7)
+		s.Cursor.AssignmentEpoch, s.Cursor.Sequence, s.Cursor.Digest = w(5), w(6), w(7)
 	}
 	r.part = r.part[:0]
 	return s, nil

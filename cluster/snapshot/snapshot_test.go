@@ -38,15 +38,15 @@ func openTree(tb testing.TB) indexer.Index {
 	return x
 }
 
-// stretches returns n blocks in short runs that branch off a common path.
-func stretches(rng *rand.Rand, n int) (out []indexer.Stretch) {
+// extents returns n blocks in short runs that branch off a common path.
+func extents(rng *rand.Rand, n int) (out []indexer.Extent) {
 	path := make([]uint64, 4)
 	for i := range path {
 		path[i] = rng.Uint64()
 	}
 	for run := indexer.Run(1); n > 0; run++ {
 		k := min(n, 1+rng.IntN(6))
-		st := indexer.Stretch{Run: run, Tiers: 1, Locals: make([]uint64, k), Engines: make([]uint64, k)}
+		st := indexer.Extent{Run: run, Tiers: 1, Locals: make([]uint64, k), Engines: make([]uint64, k)}
 		if run > 1 {
 			st.Path = indexer.NewPath(nil, path[:rng.IntN(4)])
 		}
@@ -66,20 +66,20 @@ func stretches(rng *rand.Rand, n int) (out []indexer.Stretch) {
 func testSlots(seed uint64, slots, blocks int) (out []Slot) {
 	rng := rand.New(rand.NewPCG(seed, 1))
 	for i := range slots {
-		s := Slot{SlotLife: wire.SlotLife{Group: indexer.GroupID(1 + i%2), Slot: indexer.Slot(10 + i), Life: uint64(100 + i)}}
+		s := Slot{SlotIncarnation: wire.SlotIncarnation{Group: indexer.GroupID(1 + i%2), Slot: indexer.Slot(10 + i), Incarnation: uint64(100 + i)}}
 		if i%3 != 2 {
-			s.Cursor = wire.Cursor{SlotLife: s.SlotLife, Tenure: uint64(50 + i), Sequence: rng.Uint64N(1000), Digest: rng.Uint64()}
+			s.Cursor = wire.Cursor{SlotIncarnation: s.SlotIncarnation, AssignmentEpoch: uint64(50 + i), Sequence: rng.Uint64N(1000), Digest: rng.Uint64()}
 		}
 		for p := range header.Partitions {
-			c := wire.Copy{Partition: indexer.PartitionID(p), Open: true, Tenure: uint64(50 + i), Sequence: rng.Uint64N(1000)}
+			c := wire.Replica{Partition: indexer.PartitionID(p), Open: true, AssignmentEpoch: uint64(50 + i), Sequence: rng.Uint64N(1000)}
 			switch p % 3 {
 			case 0:
-				c.Stretches = stretches(rng, blocks)
+				c.Extents = extents(rng, blocks)
 			case 1:
 				continue
 			}
-			s.Dump = wire.AppendCopy(s.Dump, c)
-			s.Copies++
+			s.Dump = wire.AppendReplica(s.Dump, c)
+			s.Replicas++
 		}
 		out = append(out, s)
 	}
@@ -125,7 +125,7 @@ func equal(a, b []Slot) bool {
 		return false
 	}
 	for i := range a {
-		if a[i].SlotLife != b[i].SlotLife || a[i].Cursor != b[i].Cursor || a[i].Copies != b[i].Copies || !bytes.Equal(a[i].Dump, b[i].Dump) {
+		if a[i].SlotIncarnation != b[i].SlotIncarnation || a[i].Cursor != b[i].Cursor || a[i].Replicas != b[i].Replicas || !bytes.Equal(a[i].Dump, b[i].Dump) {
 			return false
 		}
 	}
@@ -198,10 +198,10 @@ func FuzzRead(f *testing.F) {
 }
 
 // dumpOf formats a replica's content in the index, one line per block.
-func dumpOf(tb testing.TB, x indexer.Index, l wire.SlotLife, p indexer.PartitionID) string {
+func dumpOf(tb testing.TB, x indexer.Index, l wire.SlotIncarnation, p indexer.PartitionID) string {
 	tb.Helper()
 	var out []string
-	if err := x.Dump(context.Background(), l.Group, p, l.Slot, func(s indexer.Stretch) error {
+	if err := x.Dump(context.Background(), l.Group, p, l.Slot, func(s indexer.Extent) error {
 		out = appendBlocks(out, &s)
 		return nil
 	}); err != nil {
@@ -211,7 +211,7 @@ func dumpOf(tb testing.TB, x indexer.Index, l wire.SlotLife, p indexer.Partition
 	return strings.Join(out, "")
 }
 
-func appendBlocks(dst []string, s *indexer.Stretch) []string {
+func appendBlocks(dst []string, s *indexer.Extent) []string {
 	for i := range s.Locals {
 		dst = append(dst, fmt.Sprintf("%d+%d %v %x %x %x\n", s.Run, int(s.Start)+i, s.Tiers, s.Anchor, slices.Concat(s.Path.All(), s.Locals[:i+1]), s.Engines[i]))
 	}
@@ -220,15 +220,15 @@ func appendBlocks(dst []string, s *indexer.Stretch) []string {
 
 func wanted(tb testing.TB, s Slot, p indexer.PartitionID) string {
 	tb.Helper()
-	replicas, err := wire.DecodeCopies(s.Dump)
+	replicas, err := wire.DecodeReplicas(s.Dump)
 	if err != nil {
 		tb.Fatal(err)
 	}
 	var out []string
 	for _, c := range replicas {
-		for i := range c.Stretches {
+		for i := range c.Extents {
 			if c.Partition == p {
-				out = appendBlocks(out, &c.Stretches[i])
+				out = appendBlocks(out, &c.Extents[i])
 			}
 		}
 	}
@@ -238,7 +238,7 @@ func wanted(tb testing.TB, s Slot, p indexer.PartitionID) string {
 
 func saveTo(t *testing.T, dir string, slots []Slot) Result {
 	t.Helper()
-	res, err := Save(context.Background(), Dir(dir), header, each(slots))
+	res, err := Save(context.Background(), OSDir(dir), header, each(slots))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -254,7 +254,7 @@ func TestLoadAndKeep(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, tmpName), []byte("half"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	l, err := Load(context.Background(), Dir(dir), header, x, quiet)
+	l, err := Load(context.Background(), OSDir(dir), header, x, quiet)
 	if err != nil || len(l.Slots) != 4 || l.Header != header {
 		t.Fatalf("%+v, %v", l, err)
 	}
@@ -263,23 +263,23 @@ func TestLoadAndKeep(t *testing.T) {
 	}
 	for _, s := range slots {
 		for p := range indexer.PartitionID(header.Partitions) {
-			if got, want := dumpOf(t, x, s.SlotLife, p), wanted(t, s, p); got != want {
-				t.Fatalf("%v, partition %d: the index has\n%s, want\n%s", s.SlotLife, p, got, want)
+			if got, want := dumpOf(t, x, s.SlotIncarnation, p), wanted(t, s, p); got != want {
+				t.Fatalf("%v, partition %d: the index has\n%s, want\n%s", s.SlotIncarnation, p, got, want)
 			}
 		}
 	}
 	// Slot 0 is live and slot 1 has ended. This node does not hold partition 3 of slot 2. The owner refuses slot 3.
 	var kept []Kept
-	n, err := l.Keep(context.Background(), func(at wire.SlotLife) (bool, func(indexer.PartitionID) bool) {
-		return at != slots[1].SlotLife, func(p indexer.PartitionID) bool { return at != slots[2].SlotLife || p != 3 }
+	n, err := l.Keep(context.Background(), func(at wire.SlotIncarnation) (bool, func(indexer.PartitionID) bool) {
+		return at != slots[1].SlotIncarnation, func(p indexer.PartitionID) bool { return at != slots[2].SlotIncarnation || p != 3 }
 	}, func(k Kept) bool {
-		if k.SlotLife == slots[3].SlotLife {
+		if k.SlotIncarnation == slots[3].SlotIncarnation {
 			return false
 		}
 		kept = append(kept, k)
 		return true
 	})
-	if err != nil || n != slots[0].Copies+slots[2].Copies-1 || len(kept) != 2 || kept[0].Cursor != slots[0].Cursor || kept[1].SlotLife != slots[2].SlotLife {
+	if err != nil || n != slots[0].Replicas+slots[2].Replicas-1 || len(kept) != 2 || kept[0].Cursor != slots[0].Cursor || kept[1].SlotIncarnation != slots[2].SlotIncarnation {
 		t.Fatalf("%d copies of %+v, %v", n, kept, err)
 	}
 	for i, s := range slots {
@@ -288,7 +288,7 @@ func TestLoadAndKeep(t *testing.T) {
 			if i == 1 || i == 3 || i == 2 && p == 3 {
 				want = ""
 			}
-			if got := dumpOf(t, x, s.SlotLife, p); got != want {
+			if got := dumpOf(t, x, s.SlotIncarnation, p); got != want {
 				t.Errorf("slot %d, partition %d: after Keep the index has\n%s, want\n%s", i, p, got, want)
 			}
 		}
@@ -314,9 +314,9 @@ func TestLoadRefuses(t *testing.T) {
 	notDump[1].Dump = bytes.Clone(notDump[1].Dump)
 	copy(notDump[1].Dump[5*word:], "\xff\xff\xff\xff\xff\xff\xff\xff")
 	outside := testSlots(5, 2, 9)
-	outside[1].Dump = wire.AppendCopy(outside[1].Dump, wire.Copy{Partition: 8, Open: true})
+	outside[1].Dump = wire.AppendReplica(outside[1].Dump, wire.Replica{Partition: 8, Open: true})
 	miscounted := testSlots(5, 2, 9)
-	miscounted[1].Copies++
+	miscounted[1].Replicas++
 	for what, raw := range map[string][]byte{
 		"changed": flipped, "of a later version": later, "cut off": good[:len(good)-9], "empty": {}, "of another node": file(t, other, nil),
 		"of another cluster": file(t, otherCluster, testSlots(5, 1, 2)), "a slot twice": file(t, header, twice), "no dump": file(t, header, notDump),
@@ -329,7 +329,7 @@ func TestLoadRefuses(t *testing.T) {
 				t.Fatal(err)
 			}
 			var logged bytes.Buffer
-			l, err := Load(context.Background(), Dir(dir), header, x, slog.New(slog.NewTextHandler(&logged, nil)))
+			l, err := Load(context.Background(), OSDir(dir), header, x, slog.New(slog.NewTextHandler(&logged, nil)))
 			if err != nil || len(l.Slots) != 0 {
 				t.Fatalf("%+v, %v", l, err)
 			}
@@ -338,7 +338,7 @@ func TestLoadRefuses(t *testing.T) {
 			}
 			for _, s := range testSlots(5, 2, 9) {
 				for p := range indexer.PartitionID(header.Partitions) {
-					if got := dumpOf(t, x, s.SlotLife, p); got != "" {
+					if got := dumpOf(t, x, s.SlotIncarnation, p); got != "" {
 						t.Fatalf("the index has %s", got)
 					}
 				}
@@ -374,7 +374,7 @@ func TestSaveFails(t *testing.T) {
 			return errors.Join(err, emit(slots[1]))
 		},
 	} {
-		if _, err := Save(ctx, Dir(dir), header, fn); !errors.Is(err, want) {
+		if _, err := Save(ctx, OSDir(dir), header, fn); !errors.Is(err, want) {
 			t.Errorf("%v, want %v", err, want)
 		}
 	}
@@ -384,7 +384,7 @@ func TestSaveFails(t *testing.T) {
 	if list, err := os.ReadDir(dir); err != nil || len(list) != 1 {
 		t.Errorf("%v, %v", list, err)
 	}
-	if _, err := Save(context.Background(), Dir(filepath.Join(dir, "none")), header, each(nil)); !errors.Is(err, os.ErrNotExist) {
+	if _, err := Save(context.Background(), OSDir(filepath.Join(dir, "none")), header, each(nil)); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("without a folder: %v", err)
 	}
 	var full Result

@@ -22,17 +22,17 @@ const (
 
 // Result describes a snapshot that was written or loaded.
 type Result struct {
-	Path          string
-	Bytes         int64
-	Slots, Copies int    // Copies is the number of replicas
-	Blocks        uint64 // held blocks, summed over all replicas
-	Skipped       int    // slots omitted because they are too large
-	Took          time.Duration
+	Path            string
+	Bytes           int64
+	Slots, Replicas int    // Copies is the number of replicas
+	Blocks          uint64 // held blocks, summed over all replicas
+	Skipped         int    // slots omitted because they are too large
+	Took            time.Duration
 }
 
 // Save writes a snapshot atomically. The function each must call emit once per slot. emit writes the record
 // before it returns, and does not retain the dump. Errors come from the disk, ctx or each.
-func Save(ctx context.Context, dir Folder, h Header, each func(emit func(Slot) error) error) (Result, error) {
+func Save(ctx context.Context, dir Dir, h Header, each func(emit func(Slot) error) error) (Result, error) {
 	start := time.Now()
 	res := Result{Path: dir.Path(FileName)}
 	if err := save(ctx, dir, h, &res, each); err != nil {
@@ -46,7 +46,7 @@ func Save(ctx context.Context, dir Folder, h Header, each func(emit func(Slot) e
 	return res, nil
 }
 
-func save(ctx context.Context, dir Folder, h Header, res *Result, each func(emit func(Slot) error) error) (err error) {
+func save(ctx context.Context, dir Dir, h Header, res *Result, each func(emit func(Slot) error) error) (err error) {
 	file, err := dir.Create(tmpName)
 	if err != nil {
 		return err
@@ -100,7 +100,7 @@ func write(ctx context.Context, w io.Writer, h Header, res *Result, each func(em
 			return err
 		}
 		if len(s.Dump)%word != 0 || len(s.Dump) > MaxSlotBytes {
-			return fmt.Errorf("dump of %v has %d bytes", s.SlotLife, len(s.Dump))
+			return fmt.Errorf("dump of %v has %d bytes", s.SlotIncarnation, len(s.Dump))
 		}
 		sum := xxh3.NewSeed(uint64(res.Bytes)) // as checksum, without joining the parts
 		for _, part := range [][]byte{appendRecordHead(nil, s), s.Dump} {
@@ -110,17 +110,17 @@ func write(ctx context.Context, w io.Writer, h Header, res *Result, each func(em
 			}
 		}
 		res.Slots++
-		res.Copies += s.Copies
+		res.Replicas += s.Replicas
 		return put(le.AppendUint64(nil, sum.Sum64()))
 	}); err != nil {
 		return err
 	}
-	foot := appendFoot(nil, uint64(res.Slots), uint64(res.Copies), res.Bytes-first)
+	foot := appendFoot(nil, uint64(res.Slots), uint64(res.Replicas), res.Bytes-first)
 	return put(le.AppendUint64(foot, checksum(foot, res.Bytes)))
 }
 
-// blocks returns the number of blocks in the stretches.
-func blocks(all []indexer.Stretch) (n uint64) {
+// blocks returns the number of blocks in the extents.
+func blocks(all []indexer.Extent) (n uint64) {
 	for i := range all {
 		n += uint64(len(all[i].Locals))
 	}

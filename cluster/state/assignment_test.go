@@ -40,7 +40,7 @@ func TestJobFollowsItsSources(t *testing.T) {
 // A job stops waiting for an ingest node when that node's last worker is unregistered.
 func TestJobForgetsUnregisteredSources(t *testing.T) {
 	l, _ := twoIngestNodes(t)
-	ok(t, l.do(Command{Unregister: &Unregister{catalog.Unregistration{Instance: "2", Model: "m"}}}))
+	ok(t, l.do(Command{Unregister: &Unregister{catalog.Unregistration{Worker: "2", Model: "m"}}}))
 	if !l.View().Ready(0, "c") {
 		t.Errorf("jobs %+v", l.View().Jobs)
 	}
@@ -66,7 +66,7 @@ func TestJobWaitsForUnassignedSources(t *testing.T) {
 func TestBoundSourceStays(t *testing.T) {
 	l, job := twoIngestNodes(t)
 	ok(t, l.do(Command{Register: &Registration{Node: "b", Registration: catalog.Registration{
-		Instance: "9", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: 16, Endpoint: "tcp://*:5557"}}}))
+		Worker: "9", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: 16, Endpoint: "tcp://*:5557"}}}))
 	bound := source(l, "9")
 	refused(t, l.do(Command{Assign: &Assign{Source: bound, Node: "a"}}), ErrRefused, "stays there until")
 	refused(t, l.do(Command{Excuse: &Excuse{Job: 999, Node: "b"}}), ErrUnknown, "change 999")
@@ -119,7 +119,7 @@ func TestRemovalsAreBounded(t *testing.T) {
 	}
 }
 
-// Filled and NewLife apply only in the proposer's assignment epoch. A partitioned ingest node may propose them
+// CaughtUp and NewIncarnation apply only in the proposer's assignment epoch. A partitioned ingest node may propose them
 // late, while another node continues the incarnation.
 func TestFormerIngestNodeChangesNothing(t *testing.T) {
 	l := newLog("a", "b")
@@ -129,19 +129,19 @@ func TestFormerIngestNodeChangesNothing(t *testing.T) {
 		w, _ := l.View().Catalog.Worker("1")
 		return w.Ranks[0]
 	}
-	incarnation, former := rank().Life, l.View().Assignments[id].Tenure
+	incarnation, former := rank().Incarnation, l.View().Assignments[id].AssignmentEpoch
 	ok(t, l.do(Command{Assign: &Assign{Source: id, Node: "b"}}))
-	present := l.View().Assignments[id].Tenure
+	present := l.View().Assignments[id].AssignmentEpoch
 	for _, c := range []struct {
 		epoch           uint64
 		caughtUp, ended bool
 	}{{former, false, false}, {present, true, true}} {
-		ok(t, l.do(Command{Filled: &Filled{Instance: "1", Life: incarnation, Tenure: c.epoch}}))
-		if got := !rank().Filling; got != c.caughtUp {
+		ok(t, l.do(Command{CaughtUp: &CaughtUp{Worker: "1", Incarnation: incarnation, AssignmentEpoch: c.epoch}}))
+		if got := !rank().CatchingUp; got != c.caughtUp {
 			t.Errorf("tenure %d of %d says that it is whole: %v, want %v", c.epoch, present, got, c.caughtUp)
 		}
-		ok(t, l.do(Command{NewLife: &NewLife{Instance: "1", Life: incarnation, Tenure: c.epoch}}))
-		if got := rank().Life != incarnation; got != c.ended {
+		ok(t, l.do(Command{NewIncarnation: &NewIncarnation{Worker: "1", Incarnation: incarnation, AssignmentEpoch: c.epoch}}))
+		if got := rank().Incarnation != incarnation; got != c.ended {
 			t.Errorf("tenure %d of %d ends the life: %v, want %v", c.epoch, present, got, c.ended)
 		}
 	}

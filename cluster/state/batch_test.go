@@ -26,7 +26,7 @@ func TestBatch(t *testing.T) {
 	before := l.Index()
 	leave := Command{Batch: make([]Command, workers+1)}
 	for i := range leave.Batch { // the last worker does not exist
-		leave.Batch[i] = part(i, Command{Unregister: &Unregister{catalog.Unregistration{Instance: fmt.Sprint(i), Model: "m"}}})
+		leave.Batch[i] = part(i, Command{Unregister: &Unregister{catalog.Unregistration{Worker: fmt.Sprint(i), Model: "m"}}})
 	}
 	var retired []catalog.Retired
 	for i, r := range ok(t, l.do(leave)).Parts {
@@ -85,7 +85,7 @@ func TestBatchRetry(t *testing.T) {
 func TestBatchRefuses(t *testing.T) {
 	l := newLog("a")
 	for name, c := range map[string]Command{
-		"register": {Register: &Registration{Node: "a", Registration: catalog.Registration{Instance: "1", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://e:1"}}},
+		"register": {Register: &Registration{Node: "a", Registration: catalog.Registration{Worker: "1", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://e:1"}}},
 		"begin":    {Begin: &Begin{Moves: []Move{{Partition: 1, To: "a"}}}},
 		"batch":    {Batch: []Command{{Purged: &Purged{Member: "a"}}}},
 	} {

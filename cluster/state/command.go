@@ -16,28 +16,28 @@ type Command struct {
 	// ID makes the command idempotent: 16 random bytes chosen by the proposer. A zero ID is not deduplicated.
 	ID [16]byte `msgpack:"ID"`
 
-	Found      *Founding     `msgpack:"Found,omitempty"`     // bootstraps the cluster
-	Introduce  *Member       `msgpack:"Introduce,omitempty"` // adds a member, or records its new process
-	Leave      *string       `msgpack:"Leave,omitempty"`     // name of a member that is to move its data away and leave
-	Remove     *string       `msgpack:"Remove,omitempty"`    // name of a member to remove immediately
-	Boots      []uint64      `msgpack:"Boots,omitempty"`     // Leave, Remove: boot IDs of the targeted processes; empty = any
-	Register   *Registration `msgpack:"Register,omitempty"`
-	Unregister *Unregister   `msgpack:"Unregister,omitempty"`
-	Discover   *Discover     `msgpack:"Discover,omitempty"`
-	Bigram     *uint32       `msgpack:"Bigram,omitempty"` // ID of a group whose engines send EAGLE pages
-	Learn      *Learn        `msgpack:"Learn,omitempty"`
-	NewLife    *NewLife      `msgpack:"NewLife,omitempty"`
-	Filled     *Filled       `msgpack:"Filled,omitempty"`
-	Purged     *Purged       `msgpack:"Purged,omitempty"`
-	Assign     *Assign       `msgpack:"Assign,omitempty"`
-	Begin      *Begin        `msgpack:"Begin,omitempty"`
-	Report     *Report       `msgpack:"Report,omitempty"`
-	Abort      *uint64       `msgpack:"Abort,omitempty"` // ID of a job to abort
-	Stuck      *Stuck        `msgpack:"Stuck,omitempty"`
-	Excuse     *Excuse       `msgpack:"Excuse,omitempty"`
-	Standing   *SetStanding  `msgpack:"Standing,omitempty"`
-	Doubts     *SetDoubts    `msgpack:"Doubts,omitempty"`
-	Reroute    *Reroute      `msgpack:"Reroute,omitempty"`
+	Bootstrap      *BootstrapConfig `msgpack:"Found,omitempty"`     // bootstraps the cluster
+	Introduce      *Member          `msgpack:"Introduce,omitempty"` // adds a member, or records its new process
+	Leave          *string          `msgpack:"Leave,omitempty"`     // name of a member that is to move its data away and leave
+	Remove         *string          `msgpack:"Remove,omitempty"`    // name of a member to remove immediately
+	Boots          []uint64         `msgpack:"Boots,omitempty"`     // Leave, Remove: boot IDs of the targeted processes; empty = any
+	Register       *Registration    `msgpack:"Register,omitempty"`
+	Unregister     *Unregister      `msgpack:"Unregister,omitempty"`
+	Discover       *Discover        `msgpack:"Discover,omitempty"`
+	Bigram         *uint32          `msgpack:"Bigram,omitempty"` // ID of a group whose engines send EAGLE pages
+	Learn          *Learn           `msgpack:"Learn,omitempty"`
+	NewIncarnation *NewIncarnation  `msgpack:"NewLife,omitempty"`
+	CaughtUp       *CaughtUp        `msgpack:"Filled,omitempty"`
+	Purged         *Purged          `msgpack:"Purged,omitempty"`
+	Assign         *Assign          `msgpack:"Assign,omitempty"`
+	Begin          *Begin           `msgpack:"Begin,omitempty"`
+	Report         *Report          `msgpack:"Report,omitempty"`
+	Abort          *uint64          `msgpack:"Abort,omitempty"` // ID of a job to abort
+	Stuck          *Stuck           `msgpack:"Stuck,omitempty"`
+	Excuse         *Excuse          `msgpack:"Excuse,omitempty"`
+	Condition      *SetCondition    `msgpack:"Standing,omitempty"`
+	Doubts         *SetDoubts       `msgpack:"Doubts,omitempty"`
+	Reroute        *Reroute         `msgpack:"Reroute,omitempty"`
 
 	// These need Protocol8.
 	Replicas *int             `msgpack:"Replicas,omitempty"` // the new replication factor
@@ -58,7 +58,7 @@ type Command struct {
 
 	// RaiseProtocol raises the cluster's protocol version. Boots lists every member's process.
 	RaiseProtocol *int `msgpack:"RaiseProtocol,omitempty"`
-	// Protocol is the highest version that the node of a Found or Introduce supports; 0 = unknown.
+	// Protocol is the highest version that the node of a Bootstrap or Introduce supports; 0 = unknown.
 	Protocol int `msgpack:"Protocol,omitempty"`
 
 	// Batch holds commands that are applied in order as one entry. Their consequences for jobs are computed
@@ -70,8 +70,8 @@ type Command struct {
 // Joins reports whether a command may be part of a batch. A command that creates something identified only
 // by its Raft index, such as a source or a job, may not.
 func (c *Command) Joins() bool {
-	return c.Unregister != nil || c.NewLife != nil || c.Filled != nil || c.Purged != nil || c.Assign != nil ||
-		c.Standing != nil || c.Doubts != nil || c.Reroute != nil || c.Handover != nil
+	return c.Unregister != nil || c.NewIncarnation != nil || c.CaughtUp != nil || c.Purged != nil || c.Assign != nil ||
+		c.Condition != nil || c.Doubts != nil || c.Reroute != nil || c.Handover != nil
 }
 
 // Excuse stops a job from waiting for a dead node. Such a node still has sources if their engines connect to
@@ -111,21 +111,21 @@ type Discover struct {
 	Rank   uint32 `msgpack:"Rank"`
 }
 
-// NewLife begins a new incarnation of a rank in a fresh slot. It does nothing if the source has a different
+// NewIncarnation begins a new incarnation of a rank in a fresh slot. It does nothing if the source has a different
 // assignment epoch, because a partitioned ingest node may have proposed it long ago.
-type NewLife struct {
-	Instance string `msgpack:"Instance"`
-	Rank     uint32 `msgpack:"Rank"`
-	Life     uint64 `msgpack:"Life"`   // the incarnation that ends
-	Tenure   uint64 `msgpack:"Tenure"` // the proposer's assignment epoch; 0 = not checked
+type NewIncarnation struct {
+	Worker          string `msgpack:"Instance"`
+	Rank            uint32 `msgpack:"Rank"`
+	Incarnation     uint64 `msgpack:"Life"`   // the incarnation that ends
+	AssignmentEpoch uint64 `msgpack:"Tenure"` // the proposer's assignment epoch; 0 = not checked
 }
 
-// Filled ends a rank's catch-up after a failover: its slot has everything that the engine can replay.
-type Filled struct {
-	Instance string `msgpack:"Instance"`
-	Rank     uint32 `msgpack:"Rank"`
-	Life     uint64 `msgpack:"Life"`   // the incarnation that has caught up
-	Tenure   uint64 `msgpack:"Tenure"` // the proposer's assignment epoch; 0 = not checked
+// CaughtUp ends a rank's catch-up after a failover: its slot has everything that the engine can replay.
+type CaughtUp struct {
+	Worker          string `msgpack:"Instance"`
+	Rank            uint32 `msgpack:"Rank"`
+	Incarnation     uint64 `msgpack:"Life"`   // the incarnation that has caught up
+	AssignmentEpoch uint64 `msgpack:"Tenure"` // the proposer's assignment epoch; 0 = not checked
 }
 
 // Purged reports that a member has dropped all data of a retired slot and accepts no more for it.
@@ -276,8 +276,8 @@ func (s *State) failed(err error) Result {
 }
 
 func (s *State) apply(c Command, r *Result) error {
-	if c.Found != nil {
-		return s.bootstrap(*c.Found, c.Protocol)
+	if c.Bootstrap != nil {
+		return s.bootstrap(*c.Bootstrap, c.Protocol)
 	}
 	if err := s.checkBootstrapped(); err != nil {
 		return err
@@ -297,7 +297,7 @@ func (s *State) apply(c Command, r *Result) error {
 	case c.Register != nil:
 		return s.register(*c.Register)
 	case c.Unregister != nil:
-		sources := s.catalog.SourcesOf(c.Unregister.Instance)
+		sources := s.catalog.SourcesOf(c.Unregister.Worker)
 		retired, err := s.catalog.Unregister(s.index, c.Unregister.Unregistration)
 		if err != nil {
 			return err
@@ -313,27 +313,27 @@ func (s *State) apply(c Command, r *Result) error {
 		return s.discover(*c.Discover)
 	case c.RankLimit != nil && s.supports(Protocol15):
 		return s.setRankLimit(*c.RankLimit)
-	case c.NewLife != nil:
-		if !s.isCurrentEpoch(c.NewLife.Tenure, c.NewLife.Instance, c.NewLife.Rank) {
+	case c.NewIncarnation != nil:
+		if !s.isCurrentEpoch(c.NewIncarnation.AssignmentEpoch, c.NewIncarnation.Worker, c.NewIncarnation.Rank) {
 			return nil
 		}
-		old, err := s.catalog.NewLife(s.index, c.NewLife.Instance, c.NewLife.Rank, c.NewLife.Life)
+		old, err := s.catalog.NewIncarnation(s.index, c.NewIncarnation.Worker, c.NewIncarnation.Rank, c.NewIncarnation.Incarnation)
 		if err != nil {
 			return err
 		}
 		if old != (catalog.Retired{}) {
 			r.Retired = []catalog.Retired{old}
 			s.retire(old)
-			s.catalog.ExpectReplay(s.index, c.NewLife.Instance, c.NewLife.Rank)
+			s.catalog.ExpectReplay(s.index, c.NewIncarnation.Worker, c.NewIncarnation.Rank)
 		}
 		return nil
-	case c.Filled != nil:
-		if !s.isCurrentEpoch(c.Filled.Tenure, c.Filled.Instance, c.Filled.Rank) {
+	case c.CaughtUp != nil:
+		if !s.isCurrentEpoch(c.CaughtUp.AssignmentEpoch, c.CaughtUp.Worker, c.CaughtUp.Rank) {
 			return nil
 		}
-		return s.catalog.Filled(s.index, c.Filled.Instance, c.Filled.Rank, c.Filled.Life)
-	case c.Standing != nil:
-		return s.setStanding(*c.Standing)
+		return s.catalog.CaughtUp(s.index, c.CaughtUp.Worker, c.CaughtUp.Rank, c.CaughtUp.Incarnation)
+	case c.Condition != nil:
+		return s.setCondition(*c.Condition)
 	case c.Doubts != nil && s.supports(Protocol15):
 		return s.setDoubts(*c.Doubts)
 	case c.Reroute != nil:
@@ -384,7 +384,7 @@ func (s *State) register(c Registration) error {
 	} else if amended, err := s.catalog.Amend(s.index, c.Registration); amended || err != nil {
 		return err
 	}
-	if err := s.admitRank(c.Instance, c.Rank); err != nil {
+	if err := s.admitRank(c.Worker, c.Rank); err != nil {
 		return err
 	}
 	if err := s.catalog.Register(s.index, c.Registration); err != nil {
@@ -395,7 +395,7 @@ func (s *State) register(c Registration) error {
 
 // replace adds no rank, so no limit of ranks applies.
 func (s *State) replace(c Registration) error {
-	sources := s.catalog.SourcesOf(c.Instance)
+	sources := s.catalog.SourcesOf(c.Worker)
 	retired, err := s.catalog.Replace(s.index, c.Registration, c.Replaces)
 	if err != nil {
 		return err
@@ -411,13 +411,13 @@ func (s *State) ranksEnded(retired []catalog.Retired, formerSources []uint64) {
 	s.sourcesMoved = true
 }
 
-// rankAdded gives a new rank its standing and its source an ingest node.
+// rankAdded gives a new rank its condition and its source an ingest node.
 func (s *State) rankAdded(c Registration) error {
-	s.catalog.ExpectReplay(s.index, c.Instance, c.Rank)
+	s.catalog.ExpectReplay(s.index, c.Worker, c.Rank)
 	if c.Node == "" && s.supports(Protocol9) { // joining even without replay: it has no replica until it is assigned
-		_ = s.catalog.SetStanding(s.index, c.Instance, c.Rank, s.index, catalog.Replaying) // the rank exists
+		_ = s.catalog.SetCondition(s.index, c.Worker, c.Rank, s.index, catalog.Replaying) // the rank exists
 	}
-	source := s.catalog.SourceOf(c.Instance, c.Rank)
+	source := s.catalog.SourceOf(c.Worker, c.Rank)
 	if source == s.index {
 		s.addSource(source, c.EvenStripes)
 	}
@@ -431,8 +431,8 @@ func (s *State) rankAdded(c Registration) error {
 }
 
 func (s *State) discover(c Discover) error {
-	if instance, ok := s.catalog.InstanceOf(c.Source); ok {
-		if err := s.admitRank(instance, c.Rank); err != nil {
+	if worker, ok := s.catalog.WorkerOf(c.Source); ok {
+		if err := s.admitRank(worker, c.Rank); err != nil {
 			return err
 		}
 	}

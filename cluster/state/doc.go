@@ -15,7 +15,7 @@
 //     changes nothing. Proposers retry when the outcome is unknown, so any command may be committed twice.
 //   - A batch of commands is one entry and yields one view, with one result per command. A command that
 //     creates something identified only by its Raft index (a source, a job) needs an entry of its own.
-//   - An incarnation (Life), an assignment epoch (Tenure) and a job are identified by the Raft index of the
+//   - An incarnation, an assignment epoch and a job are identified by the Raft index of the
 //     entry that began them.
 //   - An owner of a partition is ready only under the boot ID that the log records for its replica (rule Q4).
 //     A restarted process has an empty tree and must be resynced.

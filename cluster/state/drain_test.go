@@ -13,7 +13,7 @@ import (
 func TestDrainWorker(t *testing.T) {
 	s, apply := stripeLog(t)
 	drain := func(by catalog.Drainers, undo bool) error {
-		return apply(Command{DrainWorker: &catalog.Drain{Instance: "0", By: by, Undo: undo}})
+		return apply(Command{DrainWorker: &catalog.Drain{Worker: "0", By: by, Undo: undo}})
 	}
 	expect := func(s *State, err error, want catalog.Drainers) {
 		t.Helper()
@@ -56,9 +56,9 @@ func TestDrainWorker(t *testing.T) {
 	}
 
 	expect(s, errors.Join(apply(Command{Assign: &Assign{Source: s.View().Catalog.Sources()[0].ID, Node: "b"}}),
-		apply(Command{NewLife: &NewLife{Instance: "0", Life: before.Ranks[0].Life}})), both)
+		apply(Command{NewIncarnation: &NewIncarnation{Worker: "0", Incarnation: before.Ranks[0].Incarnation}})), both)
 	expect(s, drain(catalog.ByDiscovery, true), catalog.ByOperator)
-	if err := apply(Command{Unregister: &Unregister{catalog.Unregistration{Instance: "0", Model: "m"}}}); err != nil {
+	if err := apply(Command{Unregister: &Unregister{catalog.Unregistration{Worker: "0", Model: "m"}}}); err != nil {
 		t.Fatal(err)
 	}
 	if err := drain(catalog.ByOperator, false); !errors.Is(err, catalog.ErrNotFound) {

@@ -68,8 +68,8 @@ type Handover struct {
 	// Position is the successor's first batch after Subscribed, and the last batch that From
 	// applied after Release.
 	Position Position `msgpack:"Position"`
-	// FromTenure is the assignment epoch of From.
-	FromTenure uint64 `msgpack:"FromTenure"`
+	// FromEpoch is the assignment epoch of From.
+	FromEpoch uint64 `msgpack:"FromTenure"`
 	// Loss is set by Release.
 	Loss Loss `msgpack:"Loss,omitempty"`
 }
@@ -77,19 +77,19 @@ type Handover struct {
 // Offered reports that From still ingests the source and To is to subscribe.
 func (h Handover) Offered() bool { return h.ID != 0 && !h.Released() }
 
-// Released reports that To has the source and the replicas of FromTenure are still readable.
+// Released reports that To has the source and the replicas of FromEpoch are still readable.
 func (h Handover) Released() bool { return h.Step == HandoverRelease }
 
 // AdvanceHandover applies a step. It does nothing unless the source still has the assignment
-// epoch Tenure and the handover ID, which is 0 for an offer.
+// epoch AssignmentEpoch and the handover ID, which is 0 for an offer.
 type AdvanceHandover struct {
-	Source   uint64       `msgpack:"Source"`
-	Tenure   uint64       `msgpack:"Tenure"`
-	ID       uint64       `msgpack:"ID"`
-	Step     HandoverStep `msgpack:"Step"`
-	To       string       `msgpack:"To,omitempty"`
-	Position Position     `msgpack:"Position,omitempty"`
-	Loss     Loss         `msgpack:"Loss,omitempty"`
+	Source          uint64       `msgpack:"Source"`
+	AssignmentEpoch uint64       `msgpack:"Tenure"`
+	ID              uint64       `msgpack:"ID"`
+	Step            HandoverStep `msgpack:"Step"`
+	To              string       `msgpack:"To,omitempty"`
+	Position        Position     `msgpack:"Position,omitempty"`
+	Loss            Loss         `msgpack:"Loss,omitempty"`
 }
 
 // Drain records that a member's process, with boot ID Boot, is shutting down.
@@ -116,7 +116,7 @@ func (s *State) drain(c Drain) error {
 func (s *State) advanceHandover(c AdvanceHandover) error {
 	a, ok := s.assignments.get(c.Source)
 	h := a.Handover
-	if !ok || a.Tenure != c.Tenure || h.ID != c.ID {
+	if !ok || a.AssignmentEpoch != c.AssignmentEpoch || h.ID != c.ID {
 		return nil
 	}
 	switch {
@@ -128,12 +128,12 @@ func (s *State) advanceHandover(c AdvanceHandover) error {
 		if to := s.members[c.To]; to == nil || !to.TakesStreams() || c.To == a.Node {
 			return nil // planned from an older view
 		}
-		a.Handover = Handover{ID: s.index, Step: HandoverOffer, From: a.Node, To: c.To, FromTenure: a.Tenure}
+		a.Handover = Handover{ID: s.index, Step: HandoverOffer, From: a.Node, To: c.To, FromEpoch: a.AssignmentEpoch}
 	case c.Step == HandoverSubscribed && h.Offered():
 		a.Handover.Step, a.Handover.Position = c.Step, c.Position
 	case c.Step == HandoverRelease && h.Offered():
 		h.Step, h.Position, h.Loss = c.Step, c.Position, c.Loss
-		a = Assignment{Node: h.To, Tenure: s.index, Handover: h}
+		a = Assignment{Node: h.To, AssignmentEpoch: s.index, Handover: h}
 		s.version[h.From], s.version[h.To] = s.index, s.index
 		s.setAssignment(c.Source, a)
 		s.sourcesMoved = true
@@ -141,7 +141,7 @@ func (s *State) advanceHandover(c AdvanceHandover) error {
 	case c.Step == HandoverFinish && h.Released(), c.Step == HandoverCancel && h.Offered():
 		a.Handover = Handover{}
 	case c.Step == HandoverForce && h.ID != 0:
-		return s.assignSource(Assign{Source: c.Source, Node: h.To, Over: a.Tenure})
+		return s.assignSource(Assign{Source: c.Source, Node: h.To, Over: a.AssignmentEpoch})
 	}
 	s.setAssignment(c.Source, a)
 	return nil

@@ -17,12 +17,12 @@ type handoverRig struct {
 
 func newHandoverRig(t *testing.T) *handoverRig {
 	r := &handoverRig{State: New(), t: t}
-	r.do(Command{Found: &Founding{ClusterID: "c", Partitions: 1, Replicas: 2}, Protocol: Protocol8})
+	r.do(Command{Bootstrap: &BootstrapConfig{ClusterID: "c", Partitions: 1, Replicas: 2}, Protocol: Protocol8})
 	for _, name := range []string{"a", "b", "c"} {
 		r.do(Command{Introduce: &Member{Name: name, ServerID: name, Boot: 1}})
 	}
 	r.do(Command{Register: &Registration{Node: "a", Registration: catalog.Registration{
-		Instance: "w", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://w:1",
+		Worker: "w", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://w:1",
 	}}})
 	r.source = r.Index()
 	r.do(r.step(HandoverOffer))
@@ -37,11 +37,11 @@ func (r *handoverRig) do(c Command) {
 }
 
 func (r *handoverRig) assignment() Assignment { return r.View().Assignments[r.source] }
-func (r *handoverRig) catchingUp() bool       { return r.View().Catalog.Sources()[0].Ranks[0].Filling }
+func (r *handoverRig) catchingUp() bool       { return r.View().Catalog.Sources()[0].Ranks[0].CatchingUp }
 
 func (r *handoverRig) step(s HandoverStep) Command {
 	a := r.assignment()
-	return Command{Handover: &AdvanceHandover{Source: r.source, Tenure: a.Tenure, ID: a.Handover.ID, Step: s, To: "b"}}
+	return Command{Handover: &AdvanceHandover{Source: r.source, AssignmentEpoch: a.AssignmentEpoch, ID: a.Handover.ID, Step: s, To: "b"}}
 }
 
 func TestHandoverMovesWithoutMarking(t *testing.T) {
@@ -50,7 +50,7 @@ func TestHandoverMovesWithoutMarking(t *testing.T) {
 	before := r.assignment()
 	r.do(r.step(HandoverRelease))
 	released := r.assignment()
-	if released.Node != "b" || released.Tenure != r.Index() || released.Handover.FromTenure != before.Tenure || r.catchingUp() {
+	if released.Node != "b" || released.AssignmentEpoch != r.Index() || released.Handover.FromEpoch != before.AssignmentEpoch || r.catchingUp() {
 		t.Fatalf("after the release: %+v, filling %t", released, r.catchingUp())
 	}
 	image, err := r.Snapshot()
@@ -65,7 +65,7 @@ func TestHandoverMovesWithoutMarking(t *testing.T) {
 		t.Errorf("a released handover was cancelled: %+v", r.assignment())
 	}
 	r.do(r.step(HandoverFinish))
-	if got := r.assignment(); got != (Assignment{Node: "b", Tenure: released.Tenure}) || r.catchingUp() {
+	if got := r.assignment(); got != (Assignment{Node: "b", AssignmentEpoch: released.AssignmentEpoch}) || r.catchingUp() {
 		t.Errorf("after the finish: %+v, filling %t", got, r.catchingUp())
 	}
 }
@@ -96,7 +96,7 @@ func TestForcedHandoverIsAFailover(t *testing.T) {
 		r := newHandoverRig(t)
 		r.do(r.step(last))
 		r.do(r.step(HandoverForce))
-		if a := r.assignment(); a != (Assignment{Node: "b", Tenure: r.Index()}) || !r.catchingUp() {
+		if a := r.assignment(); a != (Assignment{Node: "b", AssignmentEpoch: r.Index()}) || !r.catchingUp() {
 			t.Errorf("after step %d: %+v, filling %t", last, a, r.catchingUp())
 		}
 	}

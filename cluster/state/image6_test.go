@@ -11,9 +11,9 @@ import (
 )
 
 var pooledRanks = []catalog.Registration{
-	{Instance: "engine", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://e:1", Pool: "pool"},
+	{Worker: "engine", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://e:1", Pool: "pool"},
 	{
-		Instance: "pool", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://p:1", EngineType: "Mooncake",
+		Worker: "pool", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://p:1", EngineType: "Mooncake",
 		PoolURL: "http://p:2", PoolModel: "prefix@m", PoolParts: 2,
 	},
 }
@@ -55,7 +55,7 @@ func TestImageOfFormat6(t *testing.T) {
 			if c.format < 6 {
 				want = want.WithoutPoolFields()
 			}
-			if w, _ := restored.View().Catalog.Worker(want.Instance); w.Ranks[0].Registration != want || header.Format != c.format {
+			if w, _ := restored.View().Catalog.Worker(want.Worker); w.Ranks[0].Registration != want || header.Format != c.format {
 				t.Errorf("image of format %d with %+v, want format %d with %+v", header.Format, w.Ranks[0].Registration, c.format, want)
 			}
 		}

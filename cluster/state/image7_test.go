@@ -19,12 +19,12 @@ func imageWithDoubts(t *testing.T, protocol int) []byte {
 	s.members["a"] = &Member{Name: "a", Boot: 1, Machine: "host-1"}
 	s.cluster.ClusterID = "c"
 	s.index = 1
-	rank := catalog.Registration{Instance: "engine", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://e:1"}
+	rank := catalog.Registration{Worker: "engine", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://e:1"}
 	if err := s.register(Registration{Registration: rank}); err != nil {
 		t.Fatal(err)
 	}
-	s.Apply(2, Command{Doubts: &SetDoubts{Instance: "engine", Life: 1, Doubts: storedDoubts}})
-	s.Apply(3, Command{Doubts: &SetDoubts{Instance: "engine", Life: 7}}) // of another incarnation
+	s.Apply(2, Command{Doubts: &SetDoubts{Worker: "engine", Incarnation: 1, Doubts: storedDoubts}})
+	s.Apply(3, Command{Doubts: &SetDoubts{Worker: "engine", Incarnation: 7}}) // of another incarnation
 	image, err := s.Snapshot()
 	if err != nil {
 		t.Fatal(err)

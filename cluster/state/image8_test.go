@@ -11,9 +11,9 @@ import (
 )
 
 var ranksOfProtocol15 = []catalog.Registration{
-	{Instance: "engine", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://e:1", ModelPath: "/models/m-v2"},
+	{Worker: "engine", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://e:1", ModelPath: "/models/m-v2"},
 	{
-		Instance: "pool", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://p:1", EngineType: "Mooncake",
+		Worker: "pool", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://p:1", EngineType: "Mooncake",
 		PoolStandbys: "tcp://q:1,tcp://r:1",
 	},
 }
@@ -52,7 +52,7 @@ func TestImageOfFormat8(t *testing.T) {
 			if c.format < 8 {
 				want = want.WithoutProtocol15()
 			}
-			if w, _ := restored.View().Catalog.Worker(want.Instance); w.Ranks[0].Registration != want || header.Format != c.format {
+			if w, _ := restored.View().Catalog.Worker(want.Worker); w.Ranks[0].Registration != want || header.Format != c.format {
 				t.Errorf("image of format %d with %+v, want format %d with %+v", header.Format, w.Ranks[0].Registration, c.format, want)
 			}
 		}
@@ -60,7 +60,7 @@ func TestImageOfFormat8(t *testing.T) {
 }
 
 func TestMaintainersAloneNeedFormat8(t *testing.T) {
-	r := catalog.Registration{Instance: "engine", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://e:1", Maintainers: "operator"}
+	r := catalog.Registration{Worker: "engine", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://e:1", Maintainers: "operator"}
 	for protocol, want := range map[int]struct {
 		format      int
 		maintainers string

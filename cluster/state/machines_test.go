@@ -29,7 +29,7 @@ func TestMemberFieldsNeedProtocol11(t *testing.T) {
 	for protocol, want := range map[int]string{Protocol10: " 0 false", Protocol11: "x 2 true"} {
 		s := New()
 		for _, c := range []Command{
-			{Found: &Founding{ClusterID: "c", Partitions: 1, Replicas: 1}, Protocol: protocol},
+			{Bootstrap: &BootstrapConfig{ClusterID: "c", Partitions: 1, Replicas: 1}, Protocol: protocol},
 			{Introduce: &Member{Name: "a", ServerID: "a", Boot: 1, Machine: "x"}},
 			{Introduce: &Member{Name: "b", ServerID: "b", Boot: 1}},
 			{Quarantine: &SetQuarantine{Member: "a", Boot: 1, Reduced: 2}},

@@ -13,7 +13,7 @@ import (
 // that list pay for its length.
 
 func byIncarnation(a, b catalog.Retired) int {
-	return cmp.Or(cmp.Compare(a.Life, b.Life), cmp.Compare(a.Group, b.Group), cmp.Compare(a.Slot, b.Slot))
+	return cmp.Or(cmp.Compare(a.Incarnation, b.Incarnation), cmp.Compare(a.Group, b.Group), cmp.Compare(a.Slot, b.Slot))
 }
 
 // retire adds slots to the pending purges of every member.

@@ -16,7 +16,7 @@ func TestEntriesCostTheSameBesideADeadMember(t *testing.T) {
 	growPending := func(upTo int) {
 		for i := len(l.View().ToPurge["dead"]); i < upTo; i++ {
 			ok(t, l.register(fmt.Sprint(i), "a"))
-			r := ok(t, l.do(Command{Unregister: &Unregister{catalog.Unregistration{Instance: fmt.Sprint(i), Model: "m"}}})).Retired[0]
+			r := ok(t, l.do(Command{Unregister: &Unregister{catalog.Unregistration{Worker: fmt.Sprint(i), Model: "m"}}})).Retired[0]
 			ok(t, l.do(Command{Purged: &Purged{Member: "a", Slot: r}}))
 		}
 	}
@@ -50,7 +50,7 @@ func TestPendingPurgesInViewsAreImmutable(t *testing.T) {
 		ok(t, l.register(fmt.Sprint(i), "a"))
 	}
 	for i := range 20 {
-		r := ok(t, l.do(Command{Unregister: &Unregister{catalog.Unregistration{Instance: fmt.Sprint(i * 7 % 20), Model: "m"}}})).Retired[0]
+		r := ok(t, l.do(Command{Unregister: &Unregister{catalog.Unregistration{Worker: fmt.Sprint(i * 7 % 20), Model: "m"}}})).Retired[0]
 		take()
 		if i%3 == 0 {
 			ok(t, l.do(Command{Purged: &Purged{Member: "b", Slot: r}}))

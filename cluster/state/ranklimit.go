@@ -54,8 +54,8 @@ func (s *State) setRankLimit(l RankLimit) error {
 }
 
 // admitRank refuses a new rank for which some member has no memory.
-func (s *State) admitRank(instance string, rank uint32) error {
-	if s.catalog.SourceOf(instance, rank) != 0 {
+func (s *State) admitRank(worker string, rank uint32) error {
+	if s.catalog.SourceOf(worker, rank) != 0 {
 		return nil
 	}
 	var lowest RankLimit

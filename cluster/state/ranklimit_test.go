@@ -16,7 +16,7 @@ func limitedState(t *testing.T, protocol int) (_ *State, apply func(Command) err
 	s := New()
 	apply = func(c Command) error { return s.Apply(s.index+1, c).Err() }
 	err := errors.Join(
-		apply(Command{Found: &Founding{ClusterID: "c", Partitions: 1, Replicas: 1}, Protocol: protocol}),
+		apply(Command{Bootstrap: &BootstrapConfig{ClusterID: "c", Partitions: 1, Replicas: 1}, Protocol: protocol}),
 		apply(Command{Introduce: &Member{Name: "a", ServerID: "a", Boot: 1}}),
 		apply(Command{Introduce: &Member{Name: "b", ServerID: "b", Boot: 1}}),
 	)
@@ -52,11 +52,11 @@ func TestSmallestMemberLimitsTheRanks(t *testing.T) {
 	discovered.Register.Rank = 1
 	expect("a change in place", changed, nil)
 	expect("registering the discovered rank", discovered, nil)
-	expect("an engine's restart", Command{NewLife: &NewLife{Instance: "0", Life: source}}, nil)
+	expect("an engine's restart", Command{NewIncarnation: &NewIncarnation{Worker: "0", Incarnation: source}}, nil)
 
 	expect("the small member's restart", Command{Introduce: &Member{Name: "b", ServerID: "b", Boot: 2}}, nil)
 	expect("a further worker after it", registerWorker(1, true), catalog.ErrExhausted)
-	expect("a removal", Command{Unregister: &Unregister{catalog.Unregistration{Instance: "0", Model: "m"}}}, nil)
+	expect("a removal", Command{Unregister: &Unregister{catalog.Unregistration{Worker: "0", Model: "m"}}}, nil)
 	expect("a replacement", registerWorker(1, true), nil)
 	expect("another one", registerWorker(2, true), nil)
 	expect("the small member's removal", Command{Remove: new("b")}, nil)
@@ -71,7 +71,7 @@ func TestRankIsReplacedBeyondTheLimit(t *testing.T) {
 	old := s.catalog.SourceOf("0", 0)
 	err := errors.Join(
 		apply(Command{Discover: &Discover{old, 1}}),
-		apply(Command{DrainWorker: &catalog.Drain{Instance: "0", By: 1}}),
+		apply(Command{DrainWorker: &catalog.Drain{Worker: "0", By: 1}}),
 		apply(Command{RankLimit: &RankLimit{"b", 1}}),
 	)
 	moved := registerWorker(0, true)
@@ -81,7 +81,7 @@ func TestRankIsReplacedBeyondTheLimit(t *testing.T) {
 		t.Fatal(err)
 	}
 	w, _ := s.View().Catalog.Worker("0")
-	if len(w.Ranks) != 1 || w.Ranks[0].Endpoint != "tcp://moved:1" || w.Ranks[0].Life != s.index || w.Drainers != 1 {
+	if len(w.Ranks) != 1 || w.Ranks[0].Endpoint != "tcp://moved:1" || w.Ranks[0].Incarnation != s.index || w.Drainers != 1 {
 		t.Errorf("the worker is %+v, want one new incarnation at the new endpoint, still drained", w)
 	}
 	if _, assigned := s.assignments.get(old); assigned || s.unassigned[old] || s.catalog.HasSource(old) {

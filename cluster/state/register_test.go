@@ -21,7 +21,7 @@ func TestNoFullReportsNeedsProtocol9(t *testing.T) {
 		if err := errors.Join(err, snapshotErr, restoreErr, msgpack.Unmarshal(image, &header)); err != nil {
 			t.Fatal(err)
 		}
-		if w, _ := restored.View().Catalog.Worker(c.Register.Instance); w.Ranks[0].NoFullReports != want || header.Format != format {
+		if w, _ := restored.View().Catalog.Worker(c.Register.Worker); w.Ranks[0].NoFullReports != want || header.Format != format {
 			t.Errorf("image of format %d with %+v, want format %d and NoFullReports %v", header.Format, w.Ranks[0], format, want)
 		}
 	}
@@ -36,7 +36,7 @@ func TestNoFullReportsNeedsProtocol9(t *testing.T) {
 func TestImageWithADynamoWorkerHasFormat4(t *testing.T) {
 	s, apply := stripeLog(t)
 	c := registerWorker(0, true)
-	c.Register.Instance, c.Register.DynamoPublisher = "7", 1<<63
+	c.Register.Worker, c.Register.DynamoPublisher = "7", 1<<63
 	err := apply(c)
 	image, snapshotErr := s.Snapshot()
 	restored, restoreErr := Restore(image)

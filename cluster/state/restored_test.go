@@ -11,7 +11,7 @@ import (
 // while jobs are running and a leaving member restarts.
 func TestRestoredStateBehavesTheSame(t *testing.T) {
 	a, b := newLog("n0", "n1", "n2"), newLog("n0", "n1", "n2")
-	leaving, unknown := "n0", catalog.Unregistration{Instance: "3", Model: "m"}
+	leaving, unknown := "n0", catalog.Unregistration{Worker: "3", Model: "m"}
 	for step, do := range []func(*log) Result{
 		func(l *log) Result { return l.introduce("n2", 4) },
 		func(l *log) Result { return l.register("1", "n1") },

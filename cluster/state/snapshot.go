@@ -15,7 +15,7 @@ import (
 type image struct {
 	Format  int                     `msgpack:"Format"`
 	Index   uint64                  `msgpack:"Index"`
-	Cluster Founding                `msgpack:"Cluster"`
+	Cluster BootstrapConfig         `msgpack:"Cluster"`
 	Members map[string]Member       `msgpack:"Members"`
 	Catalog catalog.Image           `msgpack:"Catalog"`
 	Owners  [][]Owner               `msgpack:"Owners"`

@@ -18,7 +18,7 @@ type fleet struct {
 
 func newFleet(tb testing.TB) fleet {
 	f := fleet{New(), tb}
-	f.must(Command{Found: &Founding{ClusterID: "c", Partitions: 256, Replicas: 2}})
+	f.must(Command{Bootstrap: &BootstrapConfig{ClusterID: "c", Partitions: 256, Replicas: 2}})
 	for _, name := range []string{"a", "b", "c"} {
 		f.must(Command{Introduce: &Member{Name: name, ServerID: name, Boot: 1}})
 	}
@@ -33,7 +33,7 @@ func (f fleet) must(c Command) {
 
 func fleetWorker(i int) Command {
 	return Command{Register: &Registration{EvenStripes: true, Registration: catalog.Registration{
-		Instance: fmt.Sprint(i), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://e%d:1", i),
+		Worker: fmt.Sprint(i), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://e%d:1", i),
 	}}}
 }
 
@@ -46,7 +46,7 @@ func TestChangedSourcesAreComplete(t *testing.T) {
 		i, node := r.IntN(40), string(rune('a'+r.IntN(3)))
 		f.Apply(f.Index()+1, []Command{ // some are refused
 			fleetWorker(i),
-			{Unregister: &Unregister{catalog.Unregistration{Instance: fmt.Sprint(i), Model: "m"}}},
+			{Unregister: &Unregister{catalog.Unregistration{Worker: fmt.Sprint(i), Model: "m"}}},
 			{Assign: &Assign{Source: f.catalog.SourceOf(fmt.Sprint(i), 0), Node: node}},
 			{Introduce: &Member{Name: node, ServerID: node, Boot: f.Index()}},
 			{Remove: &node},

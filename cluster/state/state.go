@@ -22,7 +22,7 @@ var (
 // applies the log. Other goroutines read an immutable View.
 type State struct {
 	index         uint64             // Raft index of the latest applied entry
-	cluster       Founding           // zero until the cluster is bootstrapped
+	cluster       BootstrapConfig    // zero until the cluster is bootstrapped
 	members       map[string]*Member // by name
 	catalog       *catalog.Catalog   // groups, workers, slots and sources
 	owners        [][]Owner          // the shard map: by partition, ordered by name
@@ -55,8 +55,8 @@ type State struct {
 	protocol int
 }
 
-// Founding holds the settings that the cluster's bootstrap entry fixes. Only Replicas can change later.
-type Founding struct {
+// BootstrapConfig holds the settings that the cluster's bootstrap entry fixes. Only Replicas can change later.
+type BootstrapConfig struct {
 	ClusterID  string `msgpack:"ClusterID"`
 	Partitions uint32 `msgpack:"Partitions"`
 	Replicas   int    `msgpack:"Replicas"`
@@ -130,9 +130,9 @@ type Owner struct {
 // Assignment names the ingest node of a source.
 type Assignment struct {
 	Node string `msgpack:"Node"`
-	// Tenure is the assignment epoch, a fencing token: the Raft index of the entry that made the assignment.
+	// AssignmentEpoch is the assignment epoch, a fencing token: the Raft index of the entry that made the assignment.
 	// A source's first assignment uses the source ID, which is the index of its registration.
-	Tenure uint64 `msgpack:"Tenure"`
+	AssignmentEpoch uint64 `msgpack:"Tenure"`
 	// Rerouted is set if another node could not reach the engine. Only leaders up to release 0.7 read it.
 	Rerouted bool     `msgpack:"Rerouted,omitempty"`
 	Handover Handover `msgpack:"Handover,omitempty"`
@@ -158,7 +158,7 @@ func (s *State) checkBootstrapped() error {
 	return nil
 }
 
-func (s *State) bootstrap(f Founding, protocol int) error {
+func (s *State) bootstrap(f BootstrapConfig, protocol int) error {
 	if s.cluster.ClusterID != "" {
 		return fmt.Errorf("%w: the cluster %s exists already", ErrRefused, s.cluster.ClusterID)
 	}
@@ -225,7 +225,7 @@ func (s *State) introduce(m Member) error {
 func (s *State) rebooted(name string) {
 	for id, a := range s.assignments.all {
 		if a.Node == name {
-			s.setAssignment(id, Assignment{Node: name, Tenure: s.index})
+			s.setAssignment(id, Assignment{Node: name, AssignmentEpoch: s.index})
 			s.version[name] = s.index
 			s.catalog.TakenOver(s.index, id)
 		}
@@ -324,9 +324,9 @@ func (s *State) setStuck(c Stuck) error {
 
 // isCurrentEpoch reports whether epoch is the current assignment epoch of the rank's source. It fences
 // commands from former ingest nodes. Epoch 0 always passes.
-func (s *State) isCurrentEpoch(epoch uint64, instance string, rank uint32) bool {
-	a, _ := s.assignments.get(s.catalog.SourceOf(instance, rank))
-	return epoch == 0 || a.Tenure == epoch
+func (s *State) isCurrentEpoch(epoch uint64, worker string, rank uint32) bool {
+	a, _ := s.assignments.get(s.catalog.SourceOf(worker, rank))
+	return epoch == 0 || a.AssignmentEpoch == epoch
 }
 
 // assignSource assigns a source to an ingest node. Any assignment but the first is a failover: its epoch is
@@ -341,7 +341,7 @@ func (s *State) assignSource(a Assign) error {
 		return fmt.Errorf("%w: source %d", ErrUnknown, source)
 	}
 	old, assigned := s.assignments.get(source)
-	if assigned && old.Node == node && (a.Over == 0 || a.Over != old.Tenure) {
+	if assigned && old.Node == node && (a.Over == 0 || a.Over != old.AssignmentEpoch) {
 		return nil
 	}
 	if a.Lost != (catalog.Retired{}) && !slices.Contains(incarnations, a.Lost) {
@@ -350,11 +350,11 @@ func (s *State) assignSource(a Assign) error {
 	if assigned && old.Node != node && catalog.Binds(endpoint) {
 		return fmt.Errorf("%w: the engines of source %d connect to %s; it stays there until that member is removed", ErrRefused, source, old.Node)
 	}
-	s.setAssignment(source, Assignment{Node: node, Tenure: s.index})
+	s.setAssignment(source, Assignment{Node: node, AssignmentEpoch: s.index})
 	if !s.begun[source] {
 		// The slots have no data yet. An epoch as old as the source makes the first ingest node continue
 		// its incarnations instead of adopting replicas.
-		s.setAssignment(source, Assignment{Node: node, Tenure: source})
+		s.setAssignment(source, Assignment{Node: node, AssignmentEpoch: source})
 		s.begun[source] = true
 	} else {
 		s.catalog.TakenOver(s.index, source)

@@ -23,7 +23,7 @@ type log struct {
 
 func newLog(members ...string) *log {
 	l := &log{State: New()}
-	l.do(Command{Found: &Founding{ClusterID: "c", Partitions: 8, Replicas: 2}})
+	l.do(Command{Bootstrap: &BootstrapConfig{ClusterID: "c", Partitions: 8, Replicas: 2}})
 	for _, m := range members {
 		l.introduce(m, 1)
 	}
@@ -48,9 +48,9 @@ func (l *log) introduce(name string, boot uint64) Result {
 	return l.do(Command{Introduce: &Member{Name: name, ServerID: "id-" + name, Boot: boot}})
 }
 
-func (l *log) register(instance, node string) Result {
+func (l *log) register(worker, node string) Result {
 	return l.do(Command{Register: &Registration{Node: node, Registration: catalog.Registration{
-		Instance: instance, Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: 16, Endpoint: "tcp://127.0.0.1:1" + instance,
+		Worker: worker, Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: 16, Endpoint: "tcp://127.0.0.1:1" + worker,
 	}}})
 }
 
@@ -66,9 +66,9 @@ func (l *log) report(job uint64, node string) Result {
 }
 
 // source returns the source of an instance that has one.
-func source(l *log, instance string) uint64 {
+func source(l *log, worker string) uint64 {
 	for _, s := range l.View().Catalog.Sources() {
-		if s.Instance == instance {
+		if s.Worker == worker {
 			return s.ID
 		}
 	}
@@ -94,7 +94,7 @@ func TestBootstrap(t *testing.T) {
 	s := New()
 	refused(t, s.Apply(1, Command{Leave: new(string)}), ErrRefused, "not been bootstrapped")
 	l := newLog()
-	refused(t, l.do(Command{Found: &Founding{ClusterID: "d", Partitions: 8, Replicas: 1}}), ErrRefused, "exists already")
+	refused(t, l.do(Command{Bootstrap: &BootstrapConfig{ClusterID: "d", Partitions: 8, Replicas: 1}}), ErrRefused, "exists already")
 }
 
 // A job changes the readable shard map only when every ingest node has reported for its current assignments.
@@ -151,8 +151,8 @@ func TestRestartedOwnerIsNotReady(t *testing.T) {
 		t.Fatalf("owners %v after a restart", v.Owners[0])
 	}
 	for id, a := range v.Assignments {
-		if a.Tenure <= before[id].Tenure {
-			t.Errorf("source %d kept tenure %d over a restart", id, a.Tenure)
+		if a.AssignmentEpoch <= before[id].AssignmentEpoch {
+			t.Errorf("source %d kept tenure %d over a restart", id, a.AssignmentEpoch)
 		}
 	}
 	job := ok(t, l.begin(Move{Partition: 0, To: "a"})).Job
@@ -287,10 +287,10 @@ func TestNames(t *testing.T) {
 func TestPurgeNeedsEveryMember(t *testing.T) {
 	l := newLog("a", "b")
 	ok(t, l.register("1", "a"))
-	incarnation := l.View().Catalog.Workers()[0].Ranks[0].Life
-	old := ok(t, l.do(Command{NewLife: &NewLife{Instance: "1", Life: incarnation}})).Retired[0]
-	slotOf := func(instance string) uint32 {
-		w, _ := l.View().Catalog.Worker(instance)
+	incarnation := l.View().Catalog.Workers()[0].Ranks[0].Incarnation
+	old := ok(t, l.do(Command{NewIncarnation: &NewIncarnation{Worker: "1", Incarnation: incarnation}})).Retired[0]
+	slotOf := func(worker string) uint32 {
+		w, _ := l.View().Catalog.Worker(worker)
 		return w.Ranks[0].Slot
 	}
 	ok(t, l.do(Command{Purged: &Purged{Member: "a", Slot: old}}))
@@ -313,11 +313,11 @@ func TestPurgeNeedsEveryMember(t *testing.T) {
 func TestPurgeNeedsThePresentProcess(t *testing.T) {
 	l := newLog("a", "b")
 	ok(t, l.register("1", "a"))
-	incarnation := l.View().Catalog.Workers()[0].Ranks[0].Life
-	old := ok(t, l.do(Command{NewLife: &NewLife{Instance: "1", Life: incarnation}})).Retired[0]
-	reused := func(instance string) bool {
-		ok(t, l.register(instance, "b"))
-		w, _ := l.View().Catalog.Worker(instance)
+	incarnation := l.View().Catalog.Workers()[0].Ranks[0].Incarnation
+	old := ok(t, l.do(Command{NewIncarnation: &NewIncarnation{Worker: "1", Incarnation: incarnation}})).Retired[0]
+	reused := func(worker string) bool {
+		ok(t, l.register(worker, "b"))
+		w, _ := l.View().Catalog.Worker(worker)
 		return w.Ranks[0].Slot == old.Slot
 	}
 	purged := func(member string, boot uint64) {
@@ -355,7 +355,7 @@ func TestPurgeNeedsThePresentProcess(t *testing.T) {
 func TestCommandsAreIdempotent(t *testing.T) {
 	l := newLog("a")
 	c := Command{ID: [16]byte{9}, Register: &Registration{Node: "a", Registration: catalog.Registration{
-		Instance: "1", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://127.0.0.1:1"}}}
+		Worker: "1", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://127.0.0.1:1"}}}
 	first := l.Apply(100, c)
 	again := l.Apply(101, c)
 	if first.Err() != nil || !reflect.DeepEqual(first, again) {
@@ -405,10 +405,10 @@ func drawCommand(t *rapid.T, v *View) Command {
 		return Command{Batch: []Command{drawCommand(t, v), drawCommand(t, v), drawCommand(t, v)}}
 	case 0:
 		return Command{Register: &Registration{Node: node, Registration: catalog.Registration{
-			Instance: rapid.SampledFrom([]string{"1", "2", "3"}).Draw(t, "instance"), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16,
+			Worker: rapid.SampledFrom([]string{"1", "2", "3"}).Draw(t, "instance"), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16,
 			Endpoint: "tcp://127.0.0.1:5", Rank: rapid.Uint32Range(0, 1).Draw(t, "rank")}}}
 	case 1:
-		return Command{Unregister: &Unregister{catalog.Unregistration{Instance: rapid.SampledFrom([]string{"1", "2", "3"}).Draw(t, "instance"), Model: "m"}}}
+		return Command{Unregister: &Unregister{catalog.Unregistration{Worker: rapid.SampledFrom([]string{"1", "2", "3"}).Draw(t, "instance"), Model: "m"}}}
 	case 2:
 		if s := v.Catalog.Sources(); len(s) > 0 {
 			return Command{Assign: &Assign{Source: s[0].ID, Node: node}}
@@ -433,7 +433,7 @@ func drawCommand(t *rapid.T, v *View) Command {
 		}
 	case 8:
 		if w := v.Catalog.Workers(); len(w) > 0 {
-			return Command{NewLife: &NewLife{Instance: w[0].Instance, Rank: w[0].Ranks[0].Rank, Life: w[0].Ranks[0].Life}}
+			return Command{NewIncarnation: &NewIncarnation{Worker: w[0].Name, Rank: w[0].Ranks[0].Rank, Incarnation: w[0].Ranks[0].Incarnation}}
 		}
 	}
 	return Command{Leave: &node}
@@ -445,33 +445,33 @@ func TestReassignToSameNode(t *testing.T) {
 	l := newLog("a")
 	ok(t, l.register("1", "a"))
 	source := l.View().Catalog.Sources()[0].ID
-	first := l.View().Assignments[source].Tenure
+	first := l.View().Assignments[source].AssignmentEpoch
 	ok(t, l.do(Command{Assign: &Assign{Source: source, Node: "a"}}))
 	ok(t, l.do(Command{Assign: &Assign{Source: source, Node: "a", Over: first - 1}}))
-	if got := l.View().Assignments[source].Tenure; got != first {
+	if got := l.View().Assignments[source].AssignmentEpoch; got != first {
 		t.Fatalf("tenure %d without a reason, was %d", got, first)
 	}
 	ok(t, l.do(Command{Assign: &Assign{Source: source, Node: "a", Over: first}}))
-	second := l.View().Assignments[source].Tenure
+	second := l.View().Assignments[source].AssignmentEpoch
 	if second <= first || l.View().Versions["a"] != second {
 		t.Fatalf("tenure %d after %d, version %d", second, first, l.View().Versions["a"])
 	}
 	ok(t, l.do(Command{Assign: &Assign{Source: source, Node: "a", Over: first}}))
-	if got := l.View().Assignments[source].Tenure; got != second {
+	if got := l.View().Assignments[source].AssignmentEpoch; got != second {
 		t.Fatalf("the same end of a tenure twice: %d after %d", got, second)
 	}
 	// With Lost set, the command does nothing if that incarnation has already ended.
 	rank := l.View().Catalog.Sources()[0].Ranks[0]
-	lost := catalog.Retired{Group: 1, Slot: rank.Slot, Life: rank.Life}
-	ok(t, l.do(Command{NewLife: &NewLife{Instance: "1", Rank: rank.Rank, Life: rank.Life}}))
+	lost := catalog.Retired{Group: 1, Slot: rank.Slot, Incarnation: rank.Incarnation}
+	ok(t, l.do(Command{NewIncarnation: &NewIncarnation{Worker: "1", Rank: rank.Rank, Incarnation: rank.Incarnation}}))
 	ok(t, l.do(Command{Assign: &Assign{Source: source, Node: "a", Over: second, Lost: lost}}))
-	if got := l.View().Assignments[source].Tenure; got != second {
+	if got := l.View().Assignments[source].AssignmentEpoch; got != second {
 		t.Fatalf("begun again for a life that had ended: %d after %d", got, second)
 	}
 	rank = l.View().Catalog.Sources()[0].Ranks[0]
-	lost = catalog.Retired{Group: 1, Slot: rank.Slot, Life: rank.Life}
+	lost = catalog.Retired{Group: 1, Slot: rank.Slot, Incarnation: rank.Incarnation}
 	ok(t, l.do(Command{Assign: &Assign{Source: source, Node: "a", Over: second, Lost: lost}}))
-	if got := l.View().Assignments[source].Tenure; got <= second {
+	if got := l.View().Assignments[source].AssignmentEpoch; got <= second {
 		t.Fatalf("not begun again for the life that goes on: %d", got)
 	}
 }
@@ -483,8 +483,8 @@ func TestFirstIngestNodeContinuesIncarnations(t *testing.T) {
 	ok(t, l.register("1", ""))
 	source := l.View().Catalog.Sources()[0]
 	ok(t, l.do(Command{Assign: &Assign{Source: source.ID, Node: "a"}}))
-	if a := l.View().Assignments[source.ID]; a.Tenure > source.Ranks[0].Life || a.Tenure == 0 {
-		t.Fatalf("tenure %d, life %d", a.Tenure, source.Ranks[0].Life)
+	if a := l.View().Assignments[source.ID]; a.AssignmentEpoch > source.Ranks[0].Incarnation || a.AssignmentEpoch == 0 {
+		t.Fatalf("tenure %d, life %d", a.AssignmentEpoch, source.Ranks[0].Incarnation)
 	}
 	raw, err := l.Snapshot()
 	if err != nil {
@@ -496,7 +496,7 @@ func TestFirstIngestNodeContinuesIncarnations(t *testing.T) {
 	name := "a"
 	ok(t, l.do(Command{Remove: &name}))
 	ok(t, l.do(Command{Assign: &Assign{Source: source.ID, Node: "b"}}))
-	if a := l.View().Assignments[source.ID]; a.Tenure <= source.Ranks[0].Life {
-		t.Fatalf("tenure %d of the second reader, life %d", a.Tenure, source.Ranks[0].Life)
+	if a := l.View().Assignments[source.ID]; a.AssignmentEpoch <= source.Ranks[0].Incarnation {
+		t.Fatalf("tenure %d of the second reader, life %d", a.AssignmentEpoch, source.Ranks[0].Incarnation)
 	}
 }

@@ -16,7 +16,7 @@ import (
 func stripeLog(t *testing.T) (s *State, apply func(Command) error) {
 	s = New()
 	apply = func(c Command) error { return s.Apply(s.Index()+1, c).Err() }
-	err := apply(Command{Found: &Founding{ClusterID: "c", Partitions: 1, Replicas: 1}})
+	err := apply(Command{Bootstrap: &BootstrapConfig{ClusterID: "c", Partitions: 1, Replicas: 1}})
 	for _, name := range []string{"a", "b", "c"} {
 		err = errors.Join(err, apply(Command{Introduce: &Member{Name: name, ServerID: name, Boot: 1}}))
 	}
@@ -32,7 +32,7 @@ func only(stripes shard.StripeSet) shard.StripeSet { return ^stripes }
 
 func registerWorker(n int, even bool) Command {
 	return Command{Register: &Registration{Node: "a", EvenStripes: even, Registration: catalog.Registration{
-		Instance: fmt.Sprint(n), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprint("tcp://w:", n),
+		Worker: fmt.Sprint(n), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprint("tcp://w:", n),
 	}}}
 }
 
@@ -81,7 +81,7 @@ func TestSourcesSpreadEvenlyOverStripes(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := errors.Join(apply(Command{Unregister: &Unregister{catalog.Unregistration{Instance: "5", Model: "m"}}}), apply(registerWorker(999, true))); err != nil {
+	if err := errors.Join(apply(Command{Unregister: &Unregister{catalog.Unregistration{Worker: "5", Model: "m"}}}), apply(registerWorker(999, true))); err != nil {
 		t.Fatal(err)
 	}
 	var sources [shard.Stripes]int

@@ -12,7 +12,7 @@ import (
 // its slices or maps.
 type View struct {
 	Index   uint64 // Raft index of the state; the map index of this shard map
-	Cluster Founding
+	Cluster BootstrapConfig
 	Catalog *catalog.View
 	Members []Member // ordered by name
 	// Owners is the shard map: the owners of each partition, ordered by name.

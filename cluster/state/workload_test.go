@@ -48,7 +48,7 @@ func TestWorkloadsCoverPushedSourcesAndImages(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, f := range []fleet{f, {restored, t}} {
-		f.must(Command{Unregister: &Unregister{catalog.Unregistration{Instance: "100", Model: "m"}}})
+		f.must(Command{Unregister: &Unregister{catalog.Unregistration{Worker: "100", Model: "m"}}})
 		f.checkWorkloads(f.View())
 		if w := f.View().Workload("a"); w.Pushed != 2 || w.Movable() != 100 {
 			t.Errorf("%d pushed and %d movable sources", w.Pushed, w.Movable())
@@ -86,10 +86,10 @@ func TestViewOfOneChangeCostsTheSameInAnyFleet(t *testing.T) {
 		for i := range 100 {
 			source := last - uint64(i)
 			for _, c := range []Command{
-				{Handover: &AdvanceHandover{Source: source, Tenure: source, Step: HandoverOffer, To: "b"}},
+				{Handover: &AdvanceHandover{Source: source, AssignmentEpoch: source, Step: HandoverOffer, To: "b"}},
 				{Assign: &Assign{Source: source, Node: "c"}},
 				fleetWorker(workers + i),
-				{Unregister: &Unregister{catalog.Unregistration{Instance: fmt.Sprint(i), Model: "m"}}},
+				{Unregister: &Unregister{catalog.Unregistration{Worker: fmt.Sprint(i), Model: "m"}}},
 			} {
 				f.must(c)
 				f.SharedView()

@@ -35,7 +35,7 @@ func (w *world) wantUnder(lora string, want map[string]int) {
 	w.t.Helper()
 	w.wait(0)
 	for path, blocks := range want {
-		equal(w.t, lora+": "+path, w.scores(tokens(path), lora, "")[catalog.Holder{Instance: "w1"}], blocks)
+		equal(w.t, lora+": "+path, w.scores(tokens(path), lora, "")[catalog.Holder{Worker: "w1"}], blocks)
 	}
 }
 

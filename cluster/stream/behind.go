@@ -25,13 +25,13 @@ const (
 // Behind describes the streams of one index group whose events are read late.
 type Behind struct {
 	Group indexer.GroupID
-	// Streams is the number of late streams, and Instance is the worker that is furthest behind. Streams is 0
+	// Streams is the number of late streams, and Worker is the worker that is furthest behind. Streams is 0
 	// if a whole loop is stalled; any group may then be affected.
-	Streams  int
-	Instance string
-	Since    time.Time // no unread event is older
-	Cause    Cause
-	Paused   int // how many of the streams are not read, so that the others stay current
+	Streams int
+	Worker  string
+	Since   time.Time // no unread event is older
+	Cause   Cause
+	Paused  int // how many of the streams are not read, so that the others stay current
 	// Workers has the late workers if the node's others are known to be current. Otherwise it is empty.
 	Workers admission.WorkerSet
 }
@@ -96,7 +96,7 @@ func (l *loop) publishLagging(now time.Time, late []intake.Late) {
 	for _, x := range late {
 		s := x.Owner.(*stream).src
 		groups.add(s, now.Add(-x.Lag), cmp.Or(Cause(p.Cause), Network), x.Paused)
-		workers[s.group()] = append(workers[s.group()], s.spec.Instance)
+		workers[s.group()] = append(workers[s.group()], s.spec.Worker)
 	}
 	for i := 0; i < len(groups) && p.Level < admission.Full; i++ { // on a full node, any stream may be next
 		groups[i].Workers = admission.NewWorkerSet(workers[groups[i].Group])
@@ -121,7 +121,7 @@ func (g *behindGroups) add(s *source, since time.Time, cause Cause, paused bool)
 	b := &(*g)[i]
 	b.Streams++
 	if b.Streams == 1 || since.Before(b.Since) {
-		b.Instance = s.spec.Instance
+		b.Worker = s.spec.Worker
 		b.Since = since
 	}
 	if paused {

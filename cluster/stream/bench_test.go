@@ -33,10 +33,10 @@ func (w *nullWriter) Close()          {}
 // noLog discards all commands.
 type noLog struct{}
 
-func (noLog) NewLife(string, uint32, uint64, uint64, func(error)) {}
-func (noLog) Filled(string, uint32, uint64, uint64, func(error))  {}
-func (noLog) Discover(uint64, uint32, func(error))                {}
-func (noLog) Purged(catalog.Retired, func(error))                 {}
+func (noLog) NewIncarnation(string, uint32, uint64, uint64, func(error)) {}
+func (noLog) CaughtUp(string, uint32, uint64, uint64, func(error))       {}
+func (noLog) Discover(uint64, uint32, func(error))                       {}
+func (noLog) Purged(catalog.Retired, func(error))                        {}
 
 // benchLoop is a loop with a fixed clock. It never runs; the benchmark calls the socket handler directly.
 type benchLoop struct {
@@ -82,7 +82,7 @@ func registerBenchStreams(tb testing.TB, w indexer.Writer, n int, complete func(
 	l.flushPosted = true // nothing runs the posts
 	c := catalog.New()
 	for i := range n {
-		r := catalog.Registration{Instance: fmt.Sprint(i), Group: catalog.GroupKey{Model: "m"}, Endpoint: fmt.Sprintf("tcp://e:%d", i+1)}
+		r := catalog.Registration{Worker: fmt.Sprint(i), Group: catalog.GroupKey{Model: "m"}, Endpoint: fmt.Sprintf("tcp://e:%d", i+1)}
 		complete(&r)
 		if err := c.Register(uint64(i+1), r); err != nil {
 			tb.Fatal(err)

@@ -14,8 +14,8 @@ func (w *world) pusher(topic string) *mockEngine {
 	return &mockEngine{net: w.net, endpoint: pushed, topic: topic, push: true, down: true}
 }
 
-func (w *world) expect(instance, topic string, rank uint32) {
-	w.registerAs(catalog.Registration{Instance: instance, Rank: rank, Endpoint: pushed, Topic: topic})
+func (w *world) expect(worker, topic string, rank uint32) {
+	w.registerAs(catalog.Registration{Worker: worker, Rank: rank, Endpoint: pushed, Topic: topic})
 }
 
 // Pushing engines share a socket, and an exact topic match selects their source.
@@ -168,7 +168,7 @@ func TestPushedReplay(t *testing.T) {
 		for i := range 4 {
 			p.record(batch(store(letters(i), letters(4)[i:i+1])))
 		}
-		w.registerAs(catalog.Registration{Instance: "w1", Endpoint: pushed, ReplayEndpoint: p.replay, Topic: "t"})
+		w.registerAs(catalog.Registration{Worker: "w1", Endpoint: pushed, ReplayEndpoint: p.replay, Topic: "t"})
 		p.connect()
 		p.publish(batch(store("abcd", "e")))
 		w.want("abcde", 5)

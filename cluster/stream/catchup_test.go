@@ -10,15 +10,15 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// catchingUp reports whether the catalog marks rank 0 of w1 as catching up (Filling).
+// catchingUp reports whether the catalog marks rank 0 of w1 as catching up.
 func (w *world) catchingUp() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	x, _ := w.catalog.View().Worker("w1")
-	return x.Ranks[0].Filling
+	return x.Ranks[0].CatchingUp
 }
 
-// After a failover, a slot has caught up only when everything that its engine can replay is applied. Filled is
+// After a failover, a slot has caught up only when everything that its engine can replay is applied. CaughtUp is
 // proposed until the log commits it.
 func TestCatchUp(t *testing.T) {
 	runAssigned(t, nil, func(w *world, a *fakeAssignment) {
@@ -69,7 +69,7 @@ func TestCatchUpContinuesInNewIncarnation(t *testing.T) {
 		first := w.incarnation("w1", 0)
 		e.publish(batch(store("abc", "d"))) // buffered
 		if err := w.commit(func(at uint64) error {
-			_, err := w.catalog.NewLife(at, "w1", 0, first)
+			_, err := w.catalog.NewIncarnation(at, "w1", 0, first)
 			return err
 		}); err != nil {
 			t.Fatal(err)
@@ -87,7 +87,7 @@ func TestCatchUpContinuesInNewIncarnation(t *testing.T) {
 	})
 }
 
-// Catching up ends after Config.FillPatience if the engine does not respond, and immediately if it has no replay
+// Catching up ends after Config.CatchUpTimeout if the engine does not respond, and immediately if it has no replay
 // endpoint.
 func TestCatchUpTimeout(t *testing.T) {
 	for name, c := range map[string]struct {

@@ -74,8 +74,8 @@ func (c *inProcessLMCache) serve(tokens []uint32) (hit int, payload []byte) {
 }
 
 // hostTokens returns the leading tokens that the index holds in host memory for a worker.
-func (w *world) hostTokens(instance string, tokens []uint32) (n int) {
-	slot := w.rank(instance, 0).Slot
+func (w *world) hostTokens(worker string, tokens []uint32) (n int) {
+	slot := w.rank(worker, 0).Slot
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	g, _ := w.catalog.View().Group(catalog.GroupKey{Model: w.model, RoutingGroup: "default"})
@@ -107,7 +107,7 @@ func TestLMCacheChunksAcrossLoopsAndFailovers(t *testing.T) {
 				for i := range caches {
 					caches[i] = inProcessLMCache{algorithm: algorithms[(seed+i)%len(algorithms)], held: map[uint64]bool{}}
 					e := w.engine(fmt.Sprint("e", i+1), true)
-					w.registerAs(catalog.Registration{Instance: fmt.Sprint("w", i+1), Endpoint: e.endpoint, ReplayEndpoint: e.replay, BlockSize: lmcacheBlock})
+					w.registerAs(catalog.Registration{Worker: fmt.Sprint("w", i+1), Endpoint: e.endpoint, ReplayEndpoint: e.replay, BlockSize: lmcacheBlock})
 					engines[i] = e
 				}
 				w.settle()

@@ -16,7 +16,7 @@ func TestClearedRanksAreListedUntilTheyExpireOrLeave(t *testing.T) {
 			w.settle()
 			gotRanks, gotNames := 0, 0
 			for _, c := range w.m.AppendCleared(nil) {
-				gotRanks, gotNames = gotRanks+c.Ranks, gotNames+len(c.Instances)
+				gotRanks, gotNames = gotRanks+c.Ranks, gotNames+len(c.Workers)
 			}
 			equal(t, "cleared ranks", gotRanks, ranks)
 			equal(t, "named workers", gotNames, names)

@@ -70,13 +70,13 @@ type Config struct {
 	// 500 ms and 30 s. A command without a response is repeated after LogTimeout; default 10 s.
 	RetryMin, RetryMax, LogTimeout time.Duration
 
-	// AdoptTimeout limits the wait for Takeover.Adopt; default 30 s. CursorEvery is the interval at which
+	// AdoptTimeout limits the wait for Failover.Adopt; default 30 s. CursorEvery is the interval at which
 	// each slot's Cursor is sent to the owners; default 1 s.
 	AdoptTimeout, CursorEvery time.Duration
 
-	// FillPatience is the catch-up timeout after a failover. It limits how long a rank stays marked as
-	// catching up (Filling) while its engine does not respond to replays; default 10 s.
-	FillPatience time.Duration
+	// CatchUpTimeout is the catch-up timeout after a failover. It limits how long a rank stays marked as
+	// catching up while its engine does not respond to replays; default 10 s.
+	CatchUpTimeout time.Duration
 
 	// DeadAfter is how long the blocks of a disconnected worker still count in scores; default 30 s,
 	// negative = forever.
@@ -115,10 +115,10 @@ type Config struct {
 	// Admission is shared with the node's other components. The default is one for this Manager alone.
 	Admission *admission.Node
 
-	// Tenure returns a source's assignment epoch: the Raft index at which it was assigned to this node. It
+	// AssignmentEpoch returns a source's assignment epoch: the Raft index at which it was assigned to this node. It
 	// returns 0 if the source is no longer assigned here. The default returns the source's ID. Reconcile and
 	// ReconcileSources call it once per source and view; Follow does not use it.
-	Tenure func(catalog.Source) uint64
+	AssignmentEpoch func(catalog.Source) uint64
 }
 
 // positive gives a setting its default if it is 0, and returns an error if it is negative.
@@ -146,8 +146,8 @@ func (c *Config) complete() error {
 	c.DeadAfter = cmp.Or(c.DeadAfter, 30*time.Second)
 	c.HashSeed = cmp.Or(c.HashSeed, heal.DefaultSeed)
 	c.Admission = cmp.Or(c.Admission, new(admission.Node))
-	if c.Tenure == nil {
-		c.Tenure = func(s catalog.Source) uint64 { return s.ID }
+	if c.AssignmentEpoch == nil {
+		c.AssignmentEpoch = func(s catalog.Source) uint64 { return s.ID }
 	}
 	errs := []error{
 		positive("Loops", &c.Loops, 1),
@@ -165,7 +165,7 @@ func (c *Config) complete() error {
 		positive("LogTimeout", &c.LogTimeout, 10*time.Second),
 		positive("AdoptTimeout", &c.AdoptTimeout, 30*time.Second),
 		positive("CursorEvery", &c.CursorEvery, time.Second),
-		positive("FillPatience", &c.FillPatience, 10*time.Second),
+		positive("FillPatience", &c.CatchUpTimeout, 10*time.Second),
 		positive("Tick", &c.Tick, 200*time.Millisecond),
 	}
 	errs = append(errs, atLeast("RestartBackoffMax", c.RestartBackoffMax, "RestartBackoff", c.RestartBackoff))

@@ -269,7 +269,7 @@ func TestNotLocal(t *testing.T) {
 
 // sglang#24568, trtllm#18156: one prompt under several namespaces.
 func TestNamespaces(t *testing.T) {
-	h := catalog.Holder{Instance: "w1"}
+	h := catalog.Holder{Worker: "w1"}
 	ns := func(hashes []uint64, ev encode.Event, change func(*encode.Event)) encode.Event {
 		ev.Hashes = hashes
 		change(&ev)
@@ -322,7 +322,7 @@ func TestSGLangSalt(t *testing.T) {
 			e.publish(encode.Append(nil, f, &encode.Batch{Time: 1, Rank: -1, Events: []encode.Event{ev}}))
 		}
 		w.want("ab", 0)
-		equal(t, "salted", w.scores(tokens("ab"), "", "tenant-a")[catalog.Holder{Instance: "w1"}], 2)
+		equal(t, "salted", w.scores(tokens("ab"), "", "tenant-a")[catalog.Holder{Worker: "w1"}], 2)
 	})
 }
 
@@ -330,11 +330,11 @@ func TestSGLangSalt(t *testing.T) {
 func TestRegisteredNamespace(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
-		w.registerAs(catalog.Registration{Instance: "w1", Endpoint: e.endpoint, Lora: "l", Salt: "s"})
+		w.registerAs(catalog.Registration{Worker: "w1", Endpoint: e.endpoint, Lora: "l", Salt: "s"})
 		named := store("", "x")
 		named.LoraName = "other"
 		e.publish(batch(store("", "ab"), named))
-		h := catalog.Holder{Instance: "w1"}
+		h := catalog.Holder{Worker: "w1"}
 		w.want("ab", 0)
 		equal(t, "default", w.scores(tokens("ab"), "l", "s")[h], 2)
 		equal(t, "named", w.scores(tokens("x"), "other", "s")[h], 1)

@@ -45,8 +45,8 @@ func (m *Manager) Status() []*SourceStatus {
 func (m *Manager) UnconnectedVersion() uint64 { return m.unconnected.Load() }
 
 // RankStatus returns the snapshot of one rank and of its source.
-func (m *Manager) RankStatus(instance string, rank uint32) (RankStatus, *SourceStatus, error) {
-	e, err := m.find(instance, rank)
+func (m *Manager) RankStatus(worker string, rank uint32) (RankStatus, *SourceStatus, error) {
+	e, err := m.find(worker, rank)
 	if err != nil {
 		return RankStatus{}, nil, err
 	}
@@ -91,15 +91,15 @@ func (m *Manager) Loops() []transport.LoopStats {
 	return out
 }
 
-func (m *Manager) find(instance string, rank uint32) (*entry, error) {
+func (m *Manager) find(worker string, rank uint32) (*entry, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for _, e := range m.mu.byInstance[instance] {
+	for _, e := range m.mu.byWorker[worker] {
 		if slices.ContainsFunc(e.spec.Ranks, func(r catalog.Rank) bool { return r.Rank == rank }) {
 			return e, nil
 		}
 	}
-	return nil, fmt.Errorf("%w: instance %s dp_rank %d", ErrUnknownRank, instance, rank)
+	return nil, fmt.Errorf("%w: instance %s dp_rank %d", ErrUnknownRank, worker, rank)
 }
 
 // runAndWait runs fn on the loop and waits for it. If ctx ends first, fn may still run later.
@@ -117,8 +117,8 @@ func (l *loop) runAndWait(ctx context.Context, fn func() error) error {
 }
 
 // onSource is runAndWait for the source of a rank.
-func (m *Manager) onSource(ctx context.Context, instance string, rank uint32, fn func(*source) error) error {
-	e, err := m.find(instance, rank)
+func (m *Manager) onSource(ctx context.Context, worker string, rank uint32, fn func(*source) error) error {
+	e, err := m.find(worker, rank)
 	if err != nil {
 		return err
 	}
@@ -127,22 +127,22 @@ func (m *Manager) onSource(ctx context.Context, instance string, rank uint32, fn
 
 // Pause closes the socket of the rank's source, which pauses all ranks of that source. It returns ErrState
 // if the rank is paused or failed.
-func (m *Manager) Pause(ctx context.Context, instance string, rank uint32) error {
-	return m.switchSource(ctx, instance, rank, "paused", true, (*source).pause)
+func (m *Manager) Pause(ctx context.Context, worker string, rank uint32) error {
+	return m.switchSource(ctx, worker, rank, "paused", true, (*source).pause)
 }
 
 // Resume reopens a paused or failed source. The pause counts as a lost connection: the incarnation continues
 // if a replay proves the same engine run, and otherwise a new one begins.
-func (m *Manager) Resume(ctx context.Context, instance string, rank uint32) error {
-	return m.switchSource(ctx, instance, rank, "resumed", false, (*source).resume)
+func (m *Manager) Resume(ctx context.Context, worker string, rank uint32) error {
+	return m.switchSource(ctx, worker, rank, "resumed", false, (*source).resume)
 }
 
 // switchSource runs do on the loop of the rank's source, which must be running or not, as given. Otherwise it
 // returns an ErrState that names the operation what.
-func (m *Manager) switchSource(ctx context.Context, instance string, rank uint32, what string, running bool, do func(*source)) error {
-	return m.onSource(ctx, instance, rank, func(s *source) error {
+func (m *Manager) switchSource(ctx context.Context, worker string, rank uint32, what string, running bool, do func(*source)) error {
+	return m.onSource(ctx, worker, rank, func(s *source) error {
 		if st := s.state(s.slot(rank)); running == (st == Paused || st == Failed) {
-			return fmt.Errorf("%w: instance %s dp_rank %d cannot be %s from status %s", ErrState, instance, rank, what, st)
+			return fmt.Errorf("%w: instance %s dp_rank %d cannot be %s from status %s", ErrState, worker, rank, what, st)
 		}
 		do(s)
 		s.publish(s.loop.tl.Now())
@@ -152,9 +152,9 @@ func (m *Manager) switchSource(ctx context.Context, instance string, rank uint32
 
 // Explain returns the translator's state of each engine hash for one rank: held, waiting for a parent,
 // tainted or unknown. The lookup runs on the rank's loop, between two batches.
-func (m *Manager) Explain(ctx context.Context, instance string, rank uint32, hashes []uint64) ([]translate.HashState, error) {
+func (m *Manager) Explain(ctx context.Context, worker string, rank uint32, hashes []uint64) ([]translate.HashState, error) {
 	out := make([]translate.HashState, len(hashes))
-	err := m.onSource(ctx, instance, rank, func(s *source) error {
+	err := m.onSource(ctx, worker, rank, func(s *source) error {
 		sl := s.slot(rank)
 		for i := 0; sl != nil && sl.Tr != nil && i < len(hashes); i++ {
 			out[i] = sl.Tr.Lookup(hashes[i])
@@ -164,7 +164,7 @@ func (m *Manager) Explain(ctx context.Context, instance string, rank uint32, has
 	if errors.Is(err, ErrUnknownRank) { // it names the rank already
 		return nil, err
 	} else if err != nil {
-		return nil, fmt.Errorf("explain instance %s dp_rank %d: %w", instance, rank, err)
+		return nil, fmt.Errorf("explain instance %s dp_rank %d: %w", worker, rank, err)
 	}
 	return out, nil
 }

@@ -253,7 +253,7 @@ func TestManyPublishers(t *testing.T) {
 		engines := make([]*mockEngine, n)
 		for i := range engines {
 			engines[i] = w.engine(fmt.Sprintf("e%d", i), false)
-			w.registerAs(catalog.Registration{Instance: fmt.Sprintf("w%d", i), Endpoint: engines[i].endpoint})
+			w.registerAs(catalog.Registration{Worker: fmt.Sprintf("w%d", i), Endpoint: engines[i].endpoint})
 		}
 		for i := range batches {
 			for _, e := range engines {

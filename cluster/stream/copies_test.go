@@ -14,7 +14,7 @@ func TestPhysicalCopies(t *testing.T) {
 		t.Run(fmt.Sprintf("count=%v", count), func(t *testing.T) {
 			runWith(t, nil, func(w *world) {
 				e := w.engine("e1", false)
-				w.registerAs(catalog.Registration{Instance: "w1", Endpoint: e.endpoint, CountCopies: count})
+				w.registerAs(catalog.Registration{Worker: "w1", Endpoint: e.endpoint, CountCopies: count})
 				e.publish(batch(store("", "abc")))
 				e.publish(batch(store("", "abcdefg")))
 				w.want("abcdefg", 7)

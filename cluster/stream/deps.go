@@ -20,12 +20,12 @@ import (
 // before it returns. The error is nil if the command was applied or was unnecessary. The resulting view
 // reaches Manager.Follow or Manager.Reconcile before or after done is called.
 type Log interface {
-	// NewLife proposes a new incarnation (Life), and thus a new slot, for a rank. It has no effect if the
+	// NewIncarnation proposes a new incarnation, and thus a new slot, for a rank. It has no effect if the
 	// given incarnation or assignment epoch is no longer current.
-	NewLife(instance string, rank uint32, incarnation, epoch uint64, done func(error))
-	// Filled reports that a rank has caught up after a failover: the owners have applied everything that the
+	NewIncarnation(worker string, rank uint32, incarnation, epoch uint64, done func(error))
+	// CaughtUp reports that a rank has caught up after a failover: the owners have applied everything that the
 	// engine can replay for this incarnation. Until then, responses that lack the rank are marked partial.
-	Filled(instance string, rank uint32, incarnation, epoch uint64, done func(error))
+	CaughtUp(worker string, rank uint32, incarnation, epoch uint64, done func(error))
 	// Discover proposes a slot for an unregistered rank that appears in a source's batches.
 	Discover(source uint64, rank uint32, done func(error))
 	// Purged reports that this node will write no more frames for a retired slot, and that all its frames,
@@ -35,9 +35,9 @@ type Log interface {
 
 // Cursor is the progress of a slot's stream: the frames written before it contain every batch up to Sequence.
 type Cursor struct {
-	Group        indexer.GroupID
-	Slot         indexer.Slot
-	Life, Tenure uint64 // the incarnation and the assignment epoch
+	Group                        indexer.GroupID
+	Slot                         indexer.Slot
+	Incarnation, AssignmentEpoch uint64 // the incarnation and the assignment epoch
 	// Sequence is encoded by indexer.Sequence. Digest combines that batch's digest with slot state that a
 	// dump lacks. It is opaque outside this package.
 	Sequence, Digest uint64
@@ -46,9 +46,9 @@ type Cursor struct {
 // Unsound reports whether the cursor forbids other ingest nodes to continue its incarnation.
 func (c Cursor) Unsound() bool { return write.Cursor(c).Unsound() }
 
-// Takeover fetches the owners' replicas of a slot in a failover or handover. The slot was written by another
+// Failover fetches the owners' replicas of a slot in a failover or handover. The slot was written by another
 // ingest node, or by an earlier process of this one (rules T1, T2).
-type Takeover interface {
+type Failover interface {
 	// Adopt fences all earlier assignment epochs of the slot at every node that holds a replica. It must not
 	// block. It calls done exactly once, from any goroutine, possibly before it returns. done builds the slot's
 	// translator, so it takes time in proportion to the blocks.
@@ -82,7 +82,7 @@ type HealDeps struct {
 	// Prompts returns a bounded sample of the prompts queried in the groups since its last call.
 	Prompts func(ctx context.Context, groups []indexer.GroupID) []Prompt
 	// DumpSlot visits the blocks of an incarnation, on whichever nodes own them.
-	DumpSlot func(ctx context.Context, g indexer.GroupID, s indexer.Slot, incarnation uint64, visit func(indexer.Stretch) error) error
+	DumpSlot func(ctx context.Context, g indexer.GroupID, s indexer.Slot, incarnation uint64, visit func(indexer.Extent) error) error
 }
 
 // Decoder is the part of event.Decoder that a loop uses. It need not be safe for concurrent use.
@@ -95,10 +95,10 @@ type Decoder interface {
 	Rest() int
 }
 
-// Gatherer is an optional interface of a writer that batches its frames until it is flushed.
-type Gatherer interface {
-	// Gather enables batching and returns the flush function. The loop calls flush soon after every Write.
-	Gather() (flush func())
+// Coalescer is an optional interface of a writer that batches its frames until it is flushed.
+type Coalescer interface {
+	// Coalesce enables batching and returns the flush function. The loop calls flush soon after every Write.
+	Coalesce() (flush func())
 }
 
 // Deps holds the dependencies of a Manager. Network, Log and NewWriter are required.
@@ -111,10 +111,10 @@ type Deps struct {
 	NewTranslator func(translate.Config) translate.Interface
 	// NewDecoder creates the decoder of one loop; nil = event.NewDecoder.
 	NewDecoder func() Decoder
-	// Takeover lets this node continue slots that another ingest node wrote. If it is nil, they start over.
-	Takeover Takeover
-	// AwaitsOwners, if set, reports whether Takeover is waiting for owners that have shut down. Config.AdoptTimeout
-	// does not apply meanwhile, so Takeover must bound that wait. It is called on a loop and must not block.
+	// Failover lets this node continue slots that another ingest node wrote. If it is nil, they start over.
+	Failover Failover
+	// AwaitsOwners, if set, reports whether Failover is waiting for owners that have shut down. Config.AdoptTimeout
+	// does not apply meanwhile, so Failover must bound that wait. It is called on a loop and must not block.
 	AwaitsOwners func() bool
 	// Urgent, if set, reports whether a member's streams should leave it even if their pauses mark responses. It is called
 	// on a loop and must not block.
@@ -125,13 +125,13 @@ type Deps struct {
 	// called on the slot's loop, after the frames that it covers. It must deliver the cursor to every owner
 	// in order with the frames. A failover cannot continue a slot whose owners have no cursor.
 	Cursor func(Cursor)
-	// SetStanding, if set, records in the catalog whether a rank's stream is behind its engine.
+	// SetCondition, if set, records in the catalog whether a rank's stream is behind its engine.
 	// It follows the contract of the methods of Log.
-	SetStanding func(instance string, rank uint32, incarnation, epoch uint64, s catalog.Standing, done func(error))
+	SetCondition func(worker string, rank uint32, incarnation, epoch uint64, s catalog.Condition, done func(error))
 	// SetDoubts, if set, records in the catalog why a rank's scores may be wrong. It follows the same contract.
 	SetDoubts func(d state.SetDoubts, done func(error))
 	// Handover proposes a step of a handover, and follows the contract of the methods of Log. Handovers
-	// require Handover, Takeover and Cursor.
+	// require Handover, Failover and Cursor.
 	Handover func(step state.AdvanceHandover, done func(error))
 	// Ready, if set, reports whether this node can reach the owners. Until it can, it accepts no
 	// handover. It is called on a loop and must not block.

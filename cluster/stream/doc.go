@@ -20,7 +20,7 @@
 //	internal/heal      observes the interpreted events, and claims blocks whose stores were missed
 //	internal/pool      takes the place of interpret for a Mooncake master: it knows which blocks are loadable
 //	internal/doubt     keeps the reasons why a slot's scores may be wrong, which any stage can add to
-//	internal/diagnose  reads all stages, and derives warnings, standings, doubts, losses and totals
+//	internal/diagnose  reads all stages, and derives warnings, conditions, doubts, losses and totals
 //
 // # Locking
 //

@@ -38,10 +38,10 @@ func (sl *slot) tickDoubts(now time.Time) {
 		sl.doubts.wanted = want
 		s.markDirty()
 	}
-	if want == sl.Reg.Reported || sl.Reg.Life == 0 || !l.m.deps.commitsDoubts() {
+	if want == sl.Reg.Reported || sl.Reg.Incarnation == 0 || !l.m.deps.commitsDoubts() {
 		return
 	}
-	command := state.SetDoubts{Instance: s.spec.Instance, Rank: sl.rank, Life: sl.Reg.Life, Tenure: s.epoch, Doubts: want}
+	command := state.SetDoubts{Worker: s.spec.Worker, Rank: sl.rank, Incarnation: sl.Reg.Incarnation, AssignmentEpoch: s.epoch, Doubts: want}
 	l.propose(&sl.doubts.proposal, command, l.cfg.RetryMax, func(done func(error)) { l.m.deps.SetDoubts(command, done) }, nil)
 }
 

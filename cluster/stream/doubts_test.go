@@ -14,14 +14,14 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// reportsDoubts makes the slots report their standings and doubts.
+// reportsDoubts makes the slots report their conditions and doubts.
 func reportsDoubts(_ *Config, d *Deps) {
 	w := d.Log.(*world)
-	d.SetStanding = func(instance string, rank uint32, incarnation, _ uint64, s catalog.Standing, done func(error)) {
-		w.command(func(at uint64) error { return w.catalog.SetStanding(at, instance, rank, incarnation, s) }, done)
+	d.SetCondition = func(worker string, rank uint32, incarnation, _ uint64, s catalog.Condition, done func(error)) {
+		w.command(func(at uint64) error { return w.catalog.SetCondition(at, worker, rank, incarnation, s) }, done)
 	}
 	d.SetDoubts = func(c state.SetDoubts, done func(error)) {
-		w.command(func(at uint64) error { return w.catalog.SetDoubts(at, c.Instance, c.Rank, c.Life, c.Doubts) }, done)
+		w.command(func(at uint64) error { return w.catalog.SetDoubts(at, c.Worker, c.Rank, c.Incarnation, c.Doubts) }, done)
 	}
 }
 
@@ -228,7 +228,7 @@ func TestDoubtIsPromptInALargeFleet(t *testing.T) {
 			for i := range 4 * flowingPerTick {
 				e := w.engine(fmt.Sprint("e", i), true)
 				engines = append(engines, e)
-				w.registerAs(catalog.Registration{Instance: fmt.Sprint("w", i), Endpoint: e.endpoint, ReplayEndpoint: e.replay, CountCopies: true, Capacity: 3})
+				w.registerAs(catalog.Registration{Worker: fmt.Sprint("w", i), Endpoint: e.endpoint, ReplayEndpoint: e.replay, CountCopies: true, Capacity: 3})
 			}
 			w.wait(10 * time.Second)
 			for _, e := range engines {
@@ -326,7 +326,7 @@ func TestTierWithoutRemovalsIsInDoubt(t *testing.T) {
 func TestWronglyCountedCopiesExceedTheCapacity(t *testing.T) {
 	runDoubts(t, nil, func(w *world) {
 		e := w.engine("e1", true)
-		w.registerAs(catalog.Registration{Instance: "w1", Endpoint: e.endpoint, ReplayEndpoint: e.replay, CountCopies: true, Capacity: 2})
+		w.registerAs(catalog.Registration{Worker: "w1", Endpoint: e.endpoint, ReplayEndpoint: e.replay, CountCopies: true, Capacity: 2})
 		e.publish(batch(store("", "ab"), store("", "ab")))
 		w.wantDoubts("full", 0)
 		e.publish(batch(remove("ab", "a"), store("", "x")))

@@ -40,8 +40,8 @@ func runDynamo(t *testing.T, test func(f *dynamoFleet), opts ...option) {
 	f := new(dynamoFleet)
 	runWithOwners(t, append(opts, func(c *Config, d *Deps) {
 		c.DynamoCaller = f
-		d.SetStanding = func(instance string, rank uint32, incarnation, _ uint64, s catalog.Standing, done func(error)) {
-			f.command(func(at uint64) error { return f.catalog.SetStanding(at, instance, rank, incarnation, s) }, done)
+		d.SetCondition = func(worker string, rank uint32, incarnation, _ uint64, s catalog.Condition, done func(error)) {
+			f.command(func(at uint64) error { return f.catalog.SetCondition(at, worker, rank, incarnation, s) }, done)
 		}
 	}), func(w *world, x *fakeOwners) {
 		f.world, f.owners = w, x
@@ -78,7 +78,7 @@ func (f *dynamoFleet) start(id uint64, building time.Duration, events ...mockdyn
 	d.Record(events...)
 	address := "d" + d.name + ":1"
 	f.workers.Store(address, d)
-	f.registerAs(catalog.Registration{Instance: d.name, Endpoint: d.e.endpoint, ReplayEndpoint: "tcp://" + address, DynamoPublisher: id, DynamoRecoveryPath: d.Path()})
+	f.registerAs(catalog.Registration{Worker: d.name, Endpoint: d.e.endpoint, ReplayEndpoint: "tcp://" + address, DynamoPublisher: id, DynamoRecoveryPath: d.Path()})
 	return d
 }
 
@@ -157,7 +157,7 @@ func TestBusyWorkerKeepsItsBlocks(t *testing.T) {
 	runDynamo(t, func(f *dynamoFleet) {
 		d := f.start(1, 0, cached(indexer.Device, 1, 0, 50), cached(indexer.Device, 2, 0, 50))
 		f.wait(3 * time.Second)
-		incarnation := d.registered().Life
+		incarnation := d.registered().Incarnation
 		d.refuse(dynamo.ErrBusy)
 		for round := range 2 {
 			f.owners.move(func() { d.Record(evicted(indexer.Device, 2, 40-10*round, 50)) })
@@ -166,7 +166,7 @@ func TestBusyWorkerKeepsItsBlocks(t *testing.T) {
 				f.wait(10 * time.Second)
 				d.want(1, 50)
 				d.want(3+round, i+1)
-				equal(t, "standing", d.registered().Standing, catalog.Gap)
+				equal(t, "standing", d.registered().Condition, catalog.Gap)
 			}
 		}
 		equal(t, "warning", d.warns("until the worker sends a dump"), true)
@@ -176,8 +176,8 @@ func TestBusyWorkerKeepsItsBlocks(t *testing.T) {
 		f.owners.move(func() { d.refuse(nil) }) // this successor misses nothing itself
 		f.wait(5 * time.Second)
 		d.want(2, 30)
-		equal(t, "standing", d.registered().Standing, catalog.Current)
-		equal(t, "incarnation", d.registered().Life, incarnation)
+		equal(t, "standing", d.registered().Condition, catalog.Current)
+		equal(t, "incarnation", d.registered().Incarnation, incarnation)
 		equal(t, "dumps", d.Dumps(), 2)
 	})
 }
@@ -193,12 +193,12 @@ func TestWorkerThatIsBusyAtFirstIsDumpedOnce(t *testing.T) {
 		f.wait(time.Minute)
 		d.want(2, 5)
 		equal(t, "state", f.rank("1", 0).State, CatchingUp)
-		incarnation := d.registered().Life
+		incarnation := d.registered().Incarnation
 		d.refuse(nil)
 		f.wait(40 * time.Second)
 		d.want(1, 60)
 		equal(t, "state", f.rank("1", 0).State, Active)
-		equal(t, "incarnation", d.registered().Life, incarnation)
+		equal(t, "incarnation", d.registered().Incarnation, incarnation)
 		equal(t, "dumps", d.Dumps(), 2)
 	})
 }

@@ -19,7 +19,7 @@ type chunkedEngine struct {
 
 func (w *world) chunkedEngine() *chunkedEngine {
 	e := &chunkedEngine{w.engine("e1", true), inProcessLMCache{algorithm: enginehash.ChunkBuiltin, held: map[uint64]bool{}}}
-	w.registerAs(catalog.Registration{Instance: "w1", Endpoint: e.endpoint, ReplayEndpoint: e.replay, BlockSize: lmcacheBlock})
+	w.registerAs(catalog.Registration{Worker: "w1", Endpoint: e.endpoint, ReplayEndpoint: e.replay, BlockSize: lmcacheBlock})
 	w.settle()
 	e.publishEvent(encode.Event{Kind: event.Stored, Medium: "GPU", Hashes: []uint64{1}, Tokens: []uint32{1, 2, 3, 4}, BlockSize: lmcacheBlock})
 	return e

@@ -47,24 +47,24 @@ func (sl *slot) inherit(r catalog.Rank) {
 	s := sl.src
 	l := s.loop
 	now := l.tl.Now()
-	sl.setIncarnation(r, l.m.deps.Takeover != nil)
+	sl.setIncarnation(r, l.m.deps.Failover != nil)
 	sl.report.Failover = diagnose.Failover{Recent: true, Begun: now}
 	sl.catchUpBy = admission.Deadline{}
 	sl.become(transfer.Inherited)
 	switch {
-	case l.m.deps.Takeover == nil:
+	case l.m.deps.Failover == nil:
 		sl.startOver("")
 	case !sl.hasReplayEndpoint() && sl.reloader() == nil && !s.hand.phase.Successor():
 		sl.startOver("no replay endpoint")
 	default:
 		sl.adoption.deadline = admission.NewDeadline(now, l.cfg.AdoptTimeout)
 		cfg := sl.translatorConfig()
-		l.m.deps.Takeover.Adopt(s.group(), indexer.Slot(r.Slot), r.Life, s.epoch, func(in Inheritance, err error) {
+		l.m.deps.Failover.Adopt(s.group(), indexer.Slot(r.Slot), r.Incarnation, s.epoch, func(in Inheritance, err error) {
 			h := l.m.newHeir(cfg, in, err)
 			l.tl.Post(func() {
 				defer l.m.heirs.discard(h)
 				l.adopted = l.tl.Now()
-				if sl.Phase == write.Adopting && sl.Reg.Life == r.Life {
+				if sl.Phase == write.Adopting && sl.Reg.Incarnation == r.Incarnation {
 					sl.adopt(h)
 				}
 			})
@@ -97,7 +97,7 @@ func (sl *slot) adopt(h *heir) {
 	s := sl.src
 	sl.reloader().inheritIdentity()
 	handover := s.hand.phase.Successor()
-	empty := len(in.Cursors) == 0 && !slices.ContainsFunc(in.Parts, func(p translate.Inherited) bool { return len(p.Stretches) > 0 })
+	empty := len(in.Cursors) == 0 && !slices.ContainsFunc(in.Parts, func(p translate.Inherited) bool { return len(p.Extents) > 0 })
 	if err == nil && handover && empty { // the engine has not published yet
 		sl.openTranslator()
 		sl.become(transfer.AdoptedEmpty)
@@ -133,7 +133,7 @@ func (sl *slot) startOver(why string) {
 	sl.report.NoteDiscard(sequence.Failover, now)
 	sl.become(transfer.AdoptionFailed)
 	sl.tick(now)
-	s.logWarning("failover: the slot starts over", "rank", sl.rank, "slot", sl.Reg.Slot, "life", sl.Reg.Life, "tenure", s.epoch, "why", why)
+	s.logWarning("failover: the slot starts over", "rank", sl.rank, "slot", sl.Reg.Slot, "life", sl.Reg.Incarnation, "tenure", s.epoch, "why", why)
 }
 
 // errUnsound means that an owner has an unsound cursor: the slot had state that its dumps cannot restore.
@@ -191,7 +191,7 @@ func (sl *slot) rebuild(h *heir) error {
 	anyCursor := func(has func(write.Cursor) bool) bool {
 		return slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return has(write.Cursor(c)) })
 	}
-	sl.Exact = sl.Reg.Standing != catalog.Untracked && !anyCursor(write.Cursor.Missed)
+	sl.Exact = sl.Reg.Condition != catalog.Untracked && !anyCursor(write.Cursor.Missed)
 	sl.Disordered = anyCursor(write.Cursor.Disordered)
 	for _, c := range in.Cursors {
 		if c := write.Cursor(c); sl.Dumps && sl.stream != nil {
@@ -278,17 +278,17 @@ func (st *stream) verify(seq, digest uint64) {
 }
 
 // After a failover, a slot may lack batches that only the previous ingest node had applied, or it may start
-// over empty. The catalog marks its rank as catching up (Filling), and responses are partial, until the owners
-// have everything that the engine can replay. Config.FillPatience limits the wait for an unresponsive engine.
+// over empty. The catalog marks its rank as catching up, and responses are partial, until the owners
+// have everything that the engine can replay. Config.CatchUpTimeout limits the wait for an unresponsive engine.
 
-// pollCatchUp proposes Filled once the slot has caught up. If excused is set, the time since the previous poll
+// pollCatchUp proposes CaughtUp once the slot has caught up. If excused is set, the time since the previous poll
 // does not count against the engine.
 func (sl *slot) pollCatchUp(now time.Time, excused bool) {
 	f := &sl.report.Failover
 	s := sl.src
 	l := s.loop
 	if sl.Phase.Writes() && !sl.catchUpBy.Set() {
-		sl.catchUpBy = admission.NewDeadline(now, l.cfg.FillPatience)
+		sl.catchUpBy = admission.NewDeadline(now, l.cfg.CatchUpTimeout)
 	}
 	overdue := sl.catchUpBy.Expired(now, excused)
 	disconnected := sl.stream == nil || sl.stream.Phase == sequence.Idle
@@ -306,7 +306,7 @@ func (sl *slot) pollCatchUp(now time.Time, excused bool) {
 	if sl.doubtsCommitted(now) && sl.catchUpApplied() {
 		l.propose(&sl.caughtUp, nil, l.cfg.RetryMax, func(done func(error)) {
 			f.Applied = now
-			l.m.deps.Log.Filled(s.spec.Instance, sl.rank, sl.Reg.Life, s.epoch, done)
+			l.m.deps.Log.CaughtUp(s.spec.Worker, sl.rank, sl.Reg.Incarnation, s.epoch, done)
 		}, nil)
 	}
 }
@@ -316,16 +316,16 @@ func (sl *slot) pollCatchUp(now time.Time, excused bool) {
 //
 // Acknowledgements would take longer. They also wait for dead nodes, and for nodes that have not seen the failover
 // and may still serve the previous ingest node's replicas. Neither matters here, because a node whose view
-// contains Filled has also seen the failover.
+// contains CaughtUp has also seen the failover.
 func (sl *slot) appliedBarrier() func() bool {
 	return sl.src.loop.w.Reach(sl.src.group(), indexer.Slot(sl.Reg.Slot))
 }
 
 // historyReplayed reports whether no more old batches are expected: the replay is done, is impossible, or is
-// not making progress after Config.FillPatience.
+// not making progress after Config.CatchUpTimeout.
 func (sl *slot) historyReplayed(overdue bool) bool {
 	switch st := sl.stream; {
-	case sl.Reloading && sl.Used && sl.Reg.Standing.Follows(): // one mark must begin before the other ends
+	case sl.Reloading && sl.Used && sl.Reg.Condition.Follows(): // one mark must begin before the other ends
 		return false
 	case !sl.hasReplayEndpoint():
 		return true
@@ -335,7 +335,7 @@ func (sl *slot) historyReplayed(overdue bool) bool {
 		return st == nil || !st.replayAdvances()
 	case st == nil:
 		return len(sl.src.streams) > 0
-	case st.Gapped && sl.Reg.Standing.Follows(): // one mark must begin before the other ends
+	case st.Gapped && sl.Reg.Condition.Follows(): // one mark must begin before the other ends
 		return false
 	default:
 		mayReplayOlder := st.Provisional() || st.Endpoint == sequence.Spared

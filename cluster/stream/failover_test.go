@@ -21,7 +21,7 @@ type fakeAssignment struct {
 }
 
 func (a *fakeAssignment) option(c *Config, _ *Deps) {
-	c.Tenure = func(s catalog.Source) uint64 {
+	c.AssignmentEpoch = func(s catalog.Source) uint64 {
 		if a.epoch == 0 {
 			return s.ID
 		}
@@ -60,7 +60,7 @@ func (w *world) ingestedElsewhere(e *mockEngine, path string) {
 	w.register("w1", e)
 	incarnation := w.incarnation("w1", 0)
 	var b indexer.FrameBuilder
-	b.Reset(indexer.Header{Group: 1, Partition: w.partition(path), Life: incarnation, Tenure: incarnation, Sequence: 1})
+	b.Reset(indexer.Header{Group: 1, Partition: w.partition(path), Incarnation: incarnation, AssignmentEpoch: incarnation, Sequence: 1})
 	locals, engines := b.Store(indexer.Device, 0, 0, indexer.Parent{}, len(path))
 	copy(locals, w.locals(path))
 	copy(engines, hashes("", path))
@@ -70,7 +70,7 @@ func (w *world) ingestedElsewhere(e *mockEngine, path string) {
 	w.want(path, len(path))
 }
 
-// Without Deps.Takeover, a failover replays the engine's buffer into a new incarnation. No block of the old
+// Without Deps.Failover, a failover replays the engine's buffer into a new incarnation. No block of the old
 // incarnation counts, even if the engine still holds it.
 func TestFailoverStartsOver(t *testing.T) {
 	runAssigned(t, nil, func(w *world, a *fakeAssignment) {
@@ -167,7 +167,7 @@ func TestSourceReassignedAndReturned(t *testing.T) {
 			e := w.engine("e1", true)
 			w.register("w1", e)
 			grow(e, 0, 3)
-			first := catalog.Retired{Group: 1, Slot: 0, Life: w.incarnation("w1", 0)}
+			first := catalog.Retired{Group: 1, Slot: 0, Incarnation: w.incarnation("w1", 0)}
 			if seen { // otherwise both changes are in one view
 				a.assign(false)
 				w.settle()
@@ -206,12 +206,12 @@ func TestSlotOfReassignedSourceIsReported(t *testing.T) {
 		e := w.engine("e1", true)
 		w.register("w1", e)
 		grow(e, 0, 3)
-		first := catalog.Retired{Group: 1, Slot: 0, Life: w.incarnation("w1", 0)}
+		first := catalog.Retired{Group: 1, Slot: 0, Incarnation: w.incarnation("w1", 0)}
 		a.assign(false)
 		w.settle()
 		equal(t, "held", w.index.Stats().Held[0], 3)
 		if err := w.commit(func(at uint64) error {
-			_, err := w.catalog.NewLife(at, "w1", 0, first.Life)
+			_, err := w.catalog.NewIncarnation(at, "w1", 0, first.Incarnation)
 			return err
 		}); err != nil {
 			t.Fatal(err)
@@ -224,7 +224,7 @@ func TestSlotOfReassignedSourceIsReported(t *testing.T) {
 		w.unregister("w1", nil)
 		w.settle()
 		equal(t, "purged", len(w.purged), 1)
-		if w.m.Reports(catalog.Retired{Group: 1, Slot: 1, Life: second}) {
+		if w.m.Reports(catalog.Retired{Group: 1, Slot: 1, Incarnation: second}) {
 			t.Error("a life of another node is this node's to report")
 		}
 	})
@@ -248,14 +248,14 @@ func TestLaterRankIsNoFailover(t *testing.T) {
 	})
 }
 
-// Config.Tenure returns 0 when a newer view has removed the assignment. The source must keep running unchanged
+// Config.AssignmentEpoch returns 0 when a newer view has removed the assignment. The source must keep running unchanged
 // until that view arrives.
 func TestEpochUnknown(t *testing.T) {
 	runAssigned(t, nil, func(w *world, a *fakeAssignment) {
 		e := w.engine("e1", true)
 		w.register("w1", e)
 		grow(e, 0, 3)
-		w.m.cfg.Tenure = func(catalog.Source) uint64 { return 0 }
+		w.m.cfg.AssignmentEpoch = func(catalog.Source) uint64 { return 0 }
 		w.mu.Lock()
 		w.m.Reconcile(w.view())
 		w.mu.Unlock()

@@ -53,7 +53,7 @@ func runOnFakeNetwork(t *testing.T, cfg memory.Config, test func(w *world, net *
 }
 
 func (w *world) registerFakeEngine() {
-	w.registerAs(catalog.Registration{Instance: "w1", Endpoint: fakeEndpoint, ReplayEndpoint: fakeReplay})
+	w.registerAs(catalog.Registration{Worker: "w1", Endpoint: fakeEndpoint, ReplayEndpoint: fakeReplay})
 	w.settle()
 }
 
@@ -123,7 +123,7 @@ func TestFakeNetworkFaults(t *testing.T) {
 func TestFakeNetworkSlowSubscription(t *testing.T) {
 	runOnFakeNetwork(t, memory.Config{SubscribeDelay: 200 * time.Millisecond}, func(w *world, net *memory.Network) {
 		e := w.fakeEngine(net)
-		w.registerAs(catalog.Registration{Instance: "w1", Endpoint: fakeEndpoint, ReplayEndpoint: fakeReplay})
+		w.registerAs(catalog.Registration{Worker: "w1", Endpoint: fakeEndpoint, ReplayEndpoint: fakeReplay})
 		w.wait(110 * time.Millisecond)
 		e.grow(0, 3)
 		w.wait(time.Second)
@@ -157,8 +157,8 @@ func TestFakeNetworkRestart(t *testing.T) {
 // Engines push over the in-memory fake transport.
 func TestFakeNetworkPush(t *testing.T) {
 	runOnFakeNetwork(t, memory.Config{}, func(w *world, net *memory.Network) {
-		w.registerAs(catalog.Registration{Instance: "w1", Endpoint: "tcp://*:5557", Topic: "kv@1@m"})
-		w.registerAs(catalog.Registration{Instance: "w2", Endpoint: "tcp://*:5557", Topic: "kv@2@m"})
+		w.registerAs(catalog.Registration{Worker: "w1", Endpoint: "tcp://*:5557", Topic: "kv@1@m"})
+		w.registerAs(catalog.Registration{Worker: "w2", Endpoint: "tcp://*:5557", Topic: "kv@2@m"})
 		for i, topic := range []string{"kv@1@m", "kv@2@m"} {
 			p, err := net.NewPublisher(transport.PublisherConfig{Endpoint: "tcp://*:5557", Connect: true})
 			if err != nil {

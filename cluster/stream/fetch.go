@@ -74,15 +74,15 @@ func (st *stream) tickFetch(now time.Time) {
 // mayRefill reports whether dropped blocks can be requested now. Every other replay goes first.
 func (st *stream) mayRefill(now time.Time) bool {
 	l := st.src.loop
-	room := l.room(now)
+	headroom := l.headroom(now)
 	if l.probes >= refillsPerTick || len(l.replays.waiting) > 0 || len(l.loader.queue) >= refillsPerTick {
 		return false
 	}
 	size, lacking := st.lacking()
-	if room.Invites(size, lacking) {
+	if headroom.Invites(size, lacking) {
 		return true
 	}
-	return st.src.sole.heal.Demand.Shared() && now.Sub(st.fetch.last) >= dump.DemandEvery && room.GrantsDemand(size)
+	return st.src.sole.heal.Demand.Shared() && now.Sub(st.fetch.last) >= dump.DemandEvery && headroom.GrantsDemand(size)
 }
 
 // lacking estimates the blocks of the engine, and how many of them the index lacks.
@@ -95,15 +95,15 @@ func (st *stream) lacking() (size, lacking uint64) {
 	return size, size - mapped
 }
 
-// room returns the current memory of this node and the other owners.
-func (l *loop) room(now time.Time) *dump.Room {
+// headroom returns the current memory of this node and the other owners.
+func (l *loop) headroom(now time.Time) *dump.Headroom {
 	var owners []budget.Usage
 	known := true
 	if l.m.deps.OwnersUsage != nil {
 		owners, known = l.m.deps.OwnersUsage()
 	}
-	l.loader.room.Observe(now, l.m.Usage(), owners, known)
-	return &l.loader.room
+	l.loader.headroom.Observe(now, l.m.Usage(), owners, known)
+	return &l.loader.headroom
 }
 
 // admitFetched adds the batches to a dump that the stream has applied since. It returns false if some are missing,
@@ -129,7 +129,7 @@ func (r *replay) admitFetched(now time.Time) bool {
 		return false
 	}
 	_, lacking := st.lacking()
-	if st.NeedsDump() || d.cache.Omitted == 0 && st.src.loop.room(now).Fits(lacking) {
+	if st.NeedsDump() || d.cache.Omitted == 0 && st.src.loop.headroom(now).Fits(lacking) {
 		return true
 	}
 	if demand := st.src.sole.heal.Demand; demand.Shared() && d.cache.Omitted == 0 {

@@ -25,9 +25,9 @@ const (
 type Handover struct {
 	state.Handover
 	Source catalog.Source
-	// Tenure is the source's current assignment epoch.
-	Tenure   uint64
-	Incoming bool // this node is the successor
+	// AssignmentEpoch is the source's current assignment epoch.
+	AssignmentEpoch uint64
+	Incoming        bool // this node is the successor
 }
 
 // handover is a source's state in a planned move.
@@ -60,7 +60,7 @@ func (s *source) become(e transfer.SourceEvent) {
 	}
 	h.phase = next
 	h.handoverPhaseData = handoverPhaseData{}
-	s.loop.log.Debug("source phase changed", "instance", s.spec.Instance, "source", s.spec.ID, "phase", next)
+	s.loop.log.Debug("source phase changed", "instance", s.spec.Worker, "source", s.spec.ID, "phase", next)
 	s.loop.watch(s)
 	switch {
 	case next == transfer.Offering:
@@ -109,7 +109,7 @@ func (s *source) pollHandover(now time.Time) bool {
 	mayRelease := h.phase.Successor() || s.doubtsCommitted(now)
 	if a.Step != 0 && (a.Step != state.HandoverRelease || mayRelease) {
 		l.propose(&h.step, a, l.cfg.RetryMin, func(done func(error)) {
-			cmd := state.AdvanceHandover{Source: s.spec.ID, Tenure: h.Tenure, ID: h.ID, Step: a.Step, Position: a.At}
+			cmd := state.AdvanceHandover{Source: s.spec.ID, AssignmentEpoch: h.AssignmentEpoch, ID: h.ID, Step: a.Step, Position: a.At}
 			if a.Step == state.HandoverRelease {
 				cmd.Loss = s.lossForSuccessor()
 			}
@@ -169,7 +169,7 @@ func (s *source) progress(now time.Time) transfer.Progress {
 		x.Ready = s.mayPause() && (ready == nil || ready())
 	}
 	for _, sl := range s.slots {
-		x.Busy = x.Busy || !sl.Phase.Writes() || sl.Reg.Filling
+		x.Busy = x.Busy || !sl.Phase.Writes() || sl.Reg.CatchingUp
 		x.Stranded = x.Stranded || sl.Phase == write.Stranded
 	}
 	return x

@@ -35,7 +35,7 @@ func withHealer(w *world, test func(w *world, query func(Prompt))) {
 				return nil
 			}
 		},
-		DumpSlot: func(ctx context.Context, g indexer.GroupID, s indexer.Slot, _ uint64, visit func(indexer.Stretch) error) error {
+		DumpSlot: func(ctx context.Context, g indexer.GroupID, s indexer.Slot, _ uint64, visit func(indexer.Extent) error) error {
 			for p := range indexer.PartitionID(8) {
 				if err := w.index.Dump(ctx, g, p, s, visit); err != nil {
 					return err
@@ -98,7 +98,7 @@ func TestHealFromQueriedTokens(t *testing.T) {
 		w.want("abcd", 4)
 		query(Prompt{Tokens: tokens("xy"), Salt: "tenant"})
 		w.want("xyz", 0)
-		equal(t, "salted score", w.scores(tokens("xyz"), "", "tenant")[catalog.Holder{Instance: "w1"}], 3)
+		equal(t, "salted score", w.scores(tokens("xyz"), "", "tenant")[catalog.Holder{Worker: "w1"}], 3)
 		equal(t, "healed", w.source("w1").Ranks[0].Counters.Healed, 5)
 
 		e.publish(batch(vllmRemove("GPU", "ab")))
@@ -262,7 +262,7 @@ func TestPoolIsCreditedFromHashes(t *testing.T) {
 	}
 	runHealing(t, nil, func(w *world, query func(Prompt)) {
 		master, worker := w.engine("master", false), w.engine("e2", false)
-		w.registerAs(catalog.Registration{Instance: "w1", Endpoint: master.endpoint, EngineType: "Mooncake"})
+		w.registerAs(catalog.Registration{Worker: "w1", Endpoint: master.endpoint, EngineType: "Mooncake"})
 		w.register("w2", worker)
 		put := func(paths ...string) {
 			for _, path := range paths {
@@ -308,7 +308,7 @@ func TestHealRecordedEngines(t *testing.T) {
 		}
 		runHealing(t, nil, func(w *world, query func(Prompt)) {
 			e := w.engine("e1", false)
-			w.registerAs(catalog.Registration{Instance: "w1", Endpoint: e.endpoint, BlockSize: recorded.BlockSize, CountCopies: c.name[0] == 'v'})
+			w.registerAs(catalog.Registration{Worker: "w1", Endpoint: e.endpoint, BlockSize: recorded.BlockSize, CountCopies: c.name[0] == 'v'})
 			low := 0
 			for i, s := range steps {
 				for _, b := range s.Batches {
@@ -319,7 +319,7 @@ func TestHealRecordedEngines(t *testing.T) {
 					}
 				}
 				w.wait(100 * time.Millisecond)
-				got := recorded.BlockSize * w.scores(s.Tokens, s.Lora, s.Salt)[catalog.Holder{Instance: "w1"}]
+				got := recorded.BlockSize * w.scores(s.Tokens, s.Lora, s.Salt)[catalog.Holder{Worker: "w1"}]
 				if i >= from && got > s.Truth {
 					t.Errorf("%+v, request %d: score %d, the engine has %d", c, i, got, s.Truth)
 				} else if i >= from && got < s.Truth && s.Lora == "" { // LoRA hashes include data that queries lack
@@ -364,7 +364,7 @@ func TestHealFindsEachEnginesSeed(t *testing.T) {
 		}
 		for name := range stores {
 			salt := map[string]string{"salted": "tenant"}[name]
-			equal(t, name, w.scores(tokens("abcd"), "", salt)[catalog.Holder{Instance: name}], 4)
+			equal(t, name, w.scores(tokens("abcd"), "", salt)[catalog.Holder{Worker: name}], 4)
 		}
 	})
 }
@@ -372,7 +372,7 @@ func TestHealFindsEachEnginesSeed(t *testing.T) {
 func TestPoolTakesTheSeedOfItsEngines(t *testing.T) {
 	runHealing(t, nil, func(w *world, query func(Prompt)) {
 		master, worker := w.engine("master", false), w.engine("e2", false)
-		w.registerAs(catalog.Registration{Instance: "w1", Endpoint: master.endpoint, EngineType: "Mooncake"})
+		w.registerAs(catalog.Registration{Worker: "w1", Endpoint: master.endpoint, EngineType: "Mooncake"})
 		w.register("w2", worker)
 		worker.publish(batch(vllmRoot("xy", "42")))
 		for _, h := range vllmRoot("abc", "42").Hashes {

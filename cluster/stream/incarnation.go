@@ -19,19 +19,19 @@ func (sl *slot) become(e transfer.SlotEvent) {
 		sl.Phase = next
 		sl.adoption = adoption{}
 		sl.src.markDirty()
-		sl.src.loop.log.Debug("slot phase changed", "instance", sl.src.spec.Instance, "rank", sl.rank, "phase", next)
+		sl.src.loop.log.Debug("slot phase changed", "instance", sl.src.spec.Worker, "rank", sl.rank, "phase", next)
 	}
 }
 
 // follow applies the rank from a new view, whose incarnation is the current one, an inherited one or a new one.
 func (sl *slot) follow(r catalog.Rank) {
 	switch {
-	case r.Life == sl.Reg.Life:
-		if sl.Reg.Filling && !r.Filling {
+	case r.Incarnation == sl.Reg.Incarnation:
+		if sl.Reg.CatchingUp && !r.CatchingUp {
 			sl.report.LogFailover(sl.src.loop.tl.Now())
 		}
 		sl.Reg = r
-	case r.Life < sl.src.epoch:
+	case r.Incarnation < sl.src.epoch:
 		sl.inherit(r)
 	default:
 		sl.begin(r)
@@ -47,11 +47,11 @@ func (sl *slot) begin(r catalog.Rank) {
 	if unproposed && sl.Used {
 		sl.report.NoteDiscard(sequence.Failover, now)
 	}
-	if sl.Reg.Life != 0 {
+	if sl.Reg.Incarnation != 0 {
 		sl.Wipe()
 		sl.retire()
-		sl.N.Lives++
-		s.logWarning("new incarnation", "rank", sl.rank, "slot", r.Slot, "life", r.Life)
+		sl.N.Incarnations++
+		s.logWarning("new incarnation", "rank", sl.rank, "slot", r.Slot, "life", r.Incarnation)
 	}
 	sl.setIncarnation(r, true)
 	sl.become(transfer.Begun)
@@ -120,7 +120,7 @@ func (sl *slot) endIncarnation(cause sequence.Cause, why string, now time.Time) 
 	if event != transfer.Lost {
 		sl.Wipe()
 	}
-	sl.src.logWarning("incarnation ended", "rank", sl.rank, "slot", sl.Reg.Slot, "life", sl.Reg.Life, "why", why)
+	sl.src.logWarning("incarnation ended", "rank", sl.rank, "slot", sl.Reg.Slot, "life", sl.Reg.Incarnation, "why", why)
 	sl.report.Error = diagnose.Message{Text: why, At: now}
 	sl.renewal.retryAt = sl.renewalTime(now)
 	sl.become(event)
@@ -131,9 +131,9 @@ func (sl *slot) endIncarnation(cause sequence.Cause, why string, now time.Time) 
 // then cleared when the dump ends or heal.SalvageTimeout expires.
 func (sl *slot) salvage() bool {
 	l := sl.src.loop
-	incarnation := sl.Reg.Life
+	incarnation := sl.Reg.Incarnation
 	finish := func() {
-		if sl.Reg.Life == incarnation && sl.Phase == write.Salvaging {
+		if sl.Reg.Incarnation == incarnation && sl.Phase == write.Salvaging {
 			sl.become(transfer.Salvaged)
 			sl.Wipe()
 			sl.tick(l.tl.Now())
@@ -169,7 +169,9 @@ func (sl *slot) proposeIncarnation() {
 	s := sl.src
 	l := s.loop
 	what := "new incarnation"
-	send := func(done func(error)) { l.m.deps.Log.NewLife(s.spec.Instance, sl.rank, sl.Reg.Life, s.epoch, done) }
+	send := func(done func(error)) {
+		l.m.deps.Log.NewIncarnation(s.spec.Worker, sl.rank, sl.Reg.Incarnation, s.epoch, done)
+	}
 	if sl.Phase == write.Unassigned {
 		what = "slot for discovered rank"
 		send = func(done func(error)) { l.m.deps.Log.Discover(s.spec.ID, sl.rank, done) }

@@ -18,7 +18,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// fakeOwners implements Takeover from the test's index, the latest cursors, and the latest frame of every
+// fakeOwners implements Failover from the test's index, the latest cursors, and the latest frame of every
 // replica. world.mu guards cursors, positions and adopted; tests set the other fields while the loops are idle.
 type fakeOwners struct {
 	fakeAssignment
@@ -41,7 +41,7 @@ func runWithOwners(t *testing.T, opts []option, test func(w *world, x *fakeOwner
 	t.Helper()
 	x := &fakeOwners{cursors: map[indexer.Slot]Cursor{}, positions: map[replicaKey]indexer.Header{}}
 	all := append([]option{x.option, func(c *Config, d *Deps) {
-		d.Takeover = x
+		d.Failover = x
 		d.Cursor = x.cursor
 		make := d.NewWriter
 		d.NewWriter = func() indexer.Writer { return positionChecker{make(), x} }
@@ -66,9 +66,9 @@ func (l positionChecker) Write(f indexer.Frame) error {
 	k := replicaKey{h.Slot, h.Partition}
 	old := l.x.positions[k]
 	c := l.x.cursors[h.Slot]
-	over := c.Life == h.Life && c.Unsound() // no successor will continue it
+	over := c.Incarnation == h.Incarnation && c.Unsound() // no successor will continue it
 	over = over || old == h && transfer.Repeats(h.Sequence) && l.x.w.m.loops[0].out.Repeats()
-	if old.Life == h.Life && !over && (old.Tenure > h.Tenure || old.Tenure == h.Tenure && old.Sequence >= h.Sequence || h.Sequence == 0) && f.NumOps() > 0 && !clears(f) {
+	if old.Incarnation == h.Incarnation && !over && (old.AssignmentEpoch > h.AssignmentEpoch || old.AssignmentEpoch == h.AssignmentEpoch && old.Sequence >= h.Sequence || h.Sequence == 0) && f.NumOps() > 0 && !clears(f) {
 		l.x.w.faults = append(l.x.w.faults, fmt.Sprintf("label %+v after %+v", h, old))
 	}
 	l.x.positions[k] = h
@@ -107,17 +107,17 @@ func (x *fakeOwners) inheritance(group indexer.GroupID, slot indexer.Slot, incar
 		return in, err
 	}
 	c := x.cursors[slot]
-	if c.Life != incarnation {
+	if c.Incarnation != incarnation {
 		return in, nil
 	}
 	in.Cursors = []Cursor{c}
 	for p := range indexer.PartitionID(8) {
 		part := translate.Inherited{Partition: p, Cursor: c.Sequence}
-		if h := x.positions[replicaKey{slot, p}]; h.Life == incarnation {
+		if h := x.positions[replicaKey{slot, p}]; h.Incarnation == incarnation {
 			part.Cursor = max(part.Cursor, h.Sequence)
 		}
-		err := x.w.index.Dump(context.Background(), group, p, slot, func(s indexer.Stretch) error {
-			part.Stretches = append(part.Stretches, s)
+		err := x.w.index.Dump(context.Background(), group, p, slot, func(s indexer.Extent) error {
+			part.Extents = append(part.Extents, s)
 			return nil
 		})
 		if err != nil {
@@ -257,7 +257,7 @@ func TestInheritOrphans(t *testing.T) {
 	}
 }
 
-// The previous ingest node's NewLife commits after this node has continued the old incarnation. The new
+// The previous ingest node's NewIncarnation commits after this node has continued the old incarnation. The new
 // incarnation must replay from the oldest batch, and not from the stream's cursor.
 func TestIncarnationEndedByPreviousNode(t *testing.T) {
 	runWithOwners(t, nil, func(w *world, x *fakeOwners) {
@@ -268,7 +268,7 @@ func TestIncarnationEndedByPreviousNode(t *testing.T) {
 		incarnation := w.incarnation("w1", 0)
 		x.move(func() { e.publish(batch(store("", "xyz"))) })
 		equal(t, "life", w.incarnation("w1", 0), incarnation)
-		w.NewLife("w1", 0, incarnation, 0, func(err error) { equal(t, "new life", err, nil) })
+		w.NewIncarnation("w1", 0, incarnation, 0, func(err error) { equal(t, "new life", err, nil) })
 		w.settle()
 		if w.incarnation("w1", 0) == incarnation {
 			t.Fatal("no new life")
@@ -355,7 +355,7 @@ func TestNotInherited(t *testing.T) {
 				if c.before != nil {
 					c.before(w, x, e)
 				}
-				first := catalog.Retired{Group: 1, Slot: 0, Life: w.incarnation("w1", 0)}
+				first := catalog.Retired{Group: 1, Slot: 0, Incarnation: w.incarnation("w1", 0)}
 				x.move(func() {
 					if c.while != nil {
 						c.while(w, x, e)
@@ -385,7 +385,7 @@ func TestForeignIncarnationNotInherited(t *testing.T) {
 	runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 		e := w.engine("e1", true)
 		w.ingestedElsewhere(e, "abc")
-		old := catalog.Retired{Group: 1, Slot: 0, Life: w.incarnation("w1", 0)}
+		old := catalog.Retired{Group: 1, Slot: 0, Incarnation: w.incarnation("w1", 0)}
 		w.delay = time.Second
 		x.assign(true)
 		w.wait(5 * time.Second)
@@ -403,7 +403,7 @@ func TestForeignIncarnationStaysForeign(t *testing.T) {
 	runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 		e := w.engine("e1", true)
 		w.ingestedElsewhere(e, "abc")
-		old := catalog.Retired{Group: 1, Slot: 0, Life: w.incarnation("w1", 0)}
+		old := catalog.Retired{Group: 1, Slot: 0, Incarnation: w.incarnation("w1", 0)}
 		w.refuseRank = func(rank uint32) error { return catalog.ErrExhausted }
 		x.assign(true)
 		w.wait(3 * time.Second)
@@ -426,7 +426,7 @@ func TestForeignIncarnationEndsDuringAdoption(t *testing.T) {
 	runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 		e := w.engine("e1", true)
 		w.ingestedElsewhere(e, "abc")
-		old := catalog.Retired{Group: 1, Slot: 0, Life: w.incarnation("w1", 0)}
+		old := catalog.Retired{Group: 1, Slot: 0, Incarnation: w.incarnation("w1", 0)}
 		w.delay = time.Second
 		x.assign(true)
 		w.wait(10 * time.Millisecond)
@@ -559,7 +559,7 @@ func inheritRankOfAnotherRun(t *testing.T, n int) {
 		x.edit = func(in *Inheritance) {
 			if in.Cursors[0].Slot == 0 {
 				for i := range in.Parts {
-					in.Parts[i].Cursor, in.Parts[i].Stretches = indexer.Sequence(0, 0), nil
+					in.Parts[i].Cursor, in.Parts[i].Extents = indexer.Sequence(0, 0), nil
 				}
 			}
 		}

@@ -39,7 +39,7 @@ func runInspected(t *testing.T, r catalog.Registration, test func(w *world, e *m
 	s := &fakeServer{err: errors.New("connection refused")}
 	runDoubts(t, []option{func(c *Config, _ *Deps) { c.Inspector = s }}, func(w *world) {
 		e := w.engine("e1", false)
-		r.Instance = "w1"
+		r.Worker = "w1"
 		r.Endpoint = e.endpoint
 		w.registerAs(r)
 		w.wantDoubts("loading", catalog.DoubtJoining)
@@ -95,7 +95,7 @@ func TestHandoverOfASilentEngineKeepsItsDoubts(t *testing.T) {
 		s := &fakeServer{facts: facts}
 		runHandovers(t, func(w *world, h *handoverLog) {
 			r := described
-			r.Instance = "w1"
+			r.Worker = "w1"
 			r.Endpoint = w.engine("e1", false).endpoint
 			w.registerAs(r)
 			w.wantDoubts("before the handover", want)

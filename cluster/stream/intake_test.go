@@ -44,7 +44,7 @@ func (f *cardFleet) connect(w *world, engines int) {
 			w.t.Fatal(err)
 		}
 		f.engines = append(f.engines, &fakeEngine{w: w, p: p})
-		w.registerAs(catalog.Registration{Instance: fmt.Sprint("w", i), Endpoint: p.Endpoint()})
+		w.registerAs(catalog.Registration{Worker: fmt.Sprint("w", i), Endpoint: p.Endpoint()})
 	}
 	w.settle()
 }

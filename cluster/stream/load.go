@@ -39,7 +39,7 @@ type loader struct {
 	began     time.Time // of the latest piece
 	marks     []uint64  // the writer's Written count after each recent piece
 	piece     dump.Piece
-	room      dump.Room
+	headroom  dump.Headroom
 }
 
 // load is a dump that has arrived.
@@ -136,12 +136,12 @@ func (l *loop) delaysPiece(now time.Time) bool {
 	q := &l.loader
 	delay := pieceEvery
 	loops := time.Duration(l.m.loadingLoops.Load())
-	switch fill := l.room(now).Fill(); {
+	switch fill := l.headroom(now).Fill(); {
 	case fill > 1, len(q.marks) == piecesAhead && l.w.Applied() < q.marks[0]:
 		delay = maxPieceDelay
-	case fill >= budget.FullFill, l.cfg.Admission.Pressure().Unread:
+	case fill >= budget.FullUtilization, l.cfg.Admission.Pressure().Unread:
 		delay *= pressureFactor * loops
-	case fill >= budget.TightFill/2:
+	case fill >= budget.TightUtilization/2:
 		delay *= loops
 	}
 	return now.Sub(q.began) < delay

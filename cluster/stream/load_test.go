@@ -57,7 +57,7 @@ func TestDumpIsLoadedInPieces(t *testing.T) {
 		d.want(1, 10)
 		d.want(2, 120)
 		d.want(largePrompts+8, 100)
-		equal(t, "incarnation", d.registered().Life, st.Life)
+		equal(t, "incarnation", d.registered().Incarnation, st.Incarnation)
 		equal(t, "dumps", d.Dumps(), 3)
 		equal(t, "loading at the end", f.m.Loading(), false)
 	})
@@ -88,7 +88,7 @@ func TestDroppedBlocksReturnWhenEveryOwnerHasRoom(t *testing.T) {
 	runDynamo(t, func(f *dynamoFleet) {
 		d := f.start(1, 5*time.Second, hostPrompts(0, 20)...)
 		f.wait(10 * time.Second)
-		incarnation := d.registered().Life
+		incarnation := d.registered().Incarnation
 		owner.Store(limit)
 		f.m.Shed(0.5, nil)
 		f.wait(0)
@@ -123,7 +123,7 @@ func TestDroppedBlocksReturnWhenEveryOwnerHasRoom(t *testing.T) {
 		f.owners.move(func() {})
 		f.wait(10 * time.Minute)
 		equal(t, "dumps", d.Dumps(), 3)
-		equal(t, "incarnation", d.registered().Life, incarnation)
+		equal(t, "incarnation", d.registered().Incarnation, incarnation)
 	}, owners)
 }
 

@@ -107,7 +107,7 @@ func (l *loop) followLinks() {
 		if !l.pollDue.IsZero() { // a failover or handover is in progress
 			return 0
 		}
-		return l.w.GatherPeriod()
+		return l.w.CoalescePeriod()
 	})
 }
 

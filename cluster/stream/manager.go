@@ -36,15 +36,15 @@ type Manager struct {
 	// hasWriters is set once Run has given each loop its writer.
 	hasWriters atomic.Bool
 
-	bigrams sync.Map          // set of the indexer.GroupID values for which Bigram is true
-	memory  *translate.Memory // allocator of all translators
-	orphans *translate.Room   // enforces Config.AllOrphanBytes
-	replays replayTurns       // has its own lock
-	dumps   dump.Pool         // has its own lock
-	pools   pool.Room         // synchronizes itself
-	totals  diagnose.Totals   // has its own lock
-	losses  losses.Table      // has its own lock
-	healer  *heal.Healer      // has its own lock
+	bigrams sync.Map            // set of the indexer.GroupID values for which Bigram is true
+	memory  *translate.Memory   // allocator of all translators
+	orphans *translate.Headroom // enforces Config.AllOrphanBytes
+	replays replayTurns         // has its own lock
+	dumps   dump.Pool           // has its own lock
+	pools   pool.Headroom       // synchronizes itself
+	totals  diagnose.Totals     // has its own lock
+	losses  losses.Table        // has its own lock
+	healer  *heal.Healer        // has its own lock
 
 	usage         atomic.Pointer[budget.Usage] // see Usage
 	usageMeasured chan struct{}                // wakes SampleUses
@@ -56,14 +56,14 @@ type Manager struct {
 	// mu guards the fields inside it.
 	mu struct {
 		sync.Mutex
-		index      uint64               // Raft index of view
-		view       *catalog.View        // the latest reconciled view
-		entries    map[uint64]*entry    // the sources that this node ingests, by ID
-		byInstance map[string][]*entry  // the same entries, by worker
-		load       []int                // number of sources per loop
-		bound      map[string]*boundUse // listening endpoints that are in use
-		handovers  map[uint64]Handover  // by source ID; see SetHandovers
-		standby    map[uint64]*entry    // sources that a handover offers to this node, by ID
+		index     uint64               // Raft index of view
+		view      *catalog.View        // the latest reconciled view
+		entries   map[uint64]*entry    // the sources that this node ingests, by ID
+		byWorker  map[string][]*entry  // the same entries, by worker
+		load      []int                // number of sources per loop
+		bound     map[string]*boundUse // listening endpoints that are in use
+		handovers map[uint64]Handover  // by source ID; see SetHandovers
+		standby   map[uint64]*entry    // sources that a handover offers to this node, by ID
 		// owned has the incarnations that this manager may have written and has not yet reported as purged.
 		owned map[catalog.Retired]*ownedIncarnation
 		// left has, by worker, the owned incarnations whose source was closed here, or reopened under another epoch.
@@ -115,7 +115,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 		network:       adapt.Network(deps.Network),
 		healer:        heal.NewHealer(),
 		memory:        translate.NewMemory(),
-		orphans:       translate.NewRoom(cfg.AllOrphanBytes, nil),
+		orphans:       translate.NewHeadroom(cfg.AllOrphanBytes, nil),
 		usageMeasured: make(chan struct{}, 1),
 		behindChanged: make(chan struct{}, 1),
 	}
@@ -128,7 +128,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 	cfg.Admission.SetLoops(cfg.Loops)
 	m.mu.entries = map[uint64]*entry{}
 	m.mu.standby = map[uint64]*entry{}
-	m.mu.byInstance = map[string][]*entry{}
+	m.mu.byWorker = map[string][]*entry{}
 	m.mu.bound = map[string]*boundUse{}
 	m.mu.owned = map[catalog.Retired]*ownedIncarnation{}
 	m.mu.left = map[string][]catalog.Retired{}
@@ -191,7 +191,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	defer cancel()
 	for _, l := range m.loops {
 		l.w = adapt.Sink(m.deps.NewWriter())
-		l.flush = l.w.Gather()
+		l.flush = l.w.Coalesce()
 	}
 	m.hasWriters.Store(true)
 	errs := make([]error, len(m.loops))
@@ -256,15 +256,15 @@ func (m *Manager) view() *catalog.View {
 // source's previous ranks, because disown may have removed them on purpose. The caller holds m.mu.
 func (m *Manager) own(e *entry, had []catalog.Rank) {
 	for _, r := range e.spec.Ranks {
-		if slices.ContainsFunc(had, func(o catalog.Rank) bool { return o.Slot == r.Slot && o.Life == r.Life }) {
+		if slices.ContainsFunc(had, func(o catalog.Rank) bool { return o.Slot == r.Slot && o.Incarnation == r.Incarnation }) {
 			continue
 		}
-		if r.Life >= e.epoch || m.deps.Takeover != nil {
+		if r.Incarnation >= e.epoch || m.deps.Failover != nil {
 			k := incarnationOf(e.spec, r)
 			old := m.mu.owned[k]
-			hasLeft := slices.Contains(m.mu.left[e.spec.Instance], k)
+			hasLeft := slices.Contains(m.mu.left[e.spec.Worker], k)
 			m.mu.owned[k] = &ownedIncarnation{loop: e.loop, reassigned: old != nil && (hasLeft || old.reassigned)}
-			m.forgetLeft(e.spec.Instance, func(r catalog.Retired) bool { return r == k })
+			m.forgetLeft(e.spec.Worker, func(r catalog.Retired) bool { return r == k })
 		}
 	}
 }
@@ -272,24 +272,24 @@ func (m *Manager) own(e *entry, had []catalog.Rank) {
 // leave records that the entry's source has stopped writing its incarnations. The caller holds m.mu.
 func (m *Manager) leave(e *entry) {
 	for _, r := range e.spec.Ranks {
-		if k := incarnationOf(e.spec, r); m.mu.owned[k] != nil && !slices.Contains(m.mu.left[e.spec.Instance], k) {
-			m.mu.left[e.spec.Instance] = append(m.mu.left[e.spec.Instance], k)
+		if k := incarnationOf(e.spec, r); m.mu.owned[k] != nil && !slices.Contains(m.mu.left[e.spec.Worker], k) {
+			m.mu.left[e.spec.Worker] = append(m.mu.left[e.spec.Worker], k)
 		}
 	}
 }
 
-func (m *Manager) forgetLeft(instance string, forget func(catalog.Retired) bool) {
-	if rest := slices.DeleteFunc(m.mu.left[instance], forget); len(rest) > 0 {
-		m.mu.left[instance] = rest
+func (m *Manager) forgetLeft(worker string, forget func(catalog.Retired) bool) {
+	if rest := slices.DeleteFunc(m.mu.left[worker], forget); len(rest) > 0 {
+		m.mu.left[worker] = rest
 	} else {
-		delete(m.mu.left, instance)
+		delete(m.mu.left, worker)
 	}
 }
 
 // retireLeft queues the purge reports of a worker's incarnations that ended after their source had left. The caller
 // holds m.mu.
-func (m *Manager) retireLeft(instance string) {
-	m.forgetLeft(instance, func(r catalog.Retired) bool {
+func (m *Manager) retireLeft(worker string) {
+	m.forgetLeft(worker, func(r catalog.Retired) bool {
 		l := m.mu.owned[r]
 		ended := l != nil && !isLive(m.mu.view, r)
 		if ended {
@@ -363,7 +363,7 @@ func (m *Manager) place(spec catalog.Source) int {
 
 // foreignRanks returns the ranks of the source's instance that other sources feed.
 func foreignRanks(view *catalog.View, spec catalog.Source) (out []uint32) {
-	w, _ := view.Worker(spec.Instance)
+	w, _ := view.Worker(spec.Worker)
 	for _, r := range w.Ranks {
 		if r.Endpoint != spec.Endpoint || r.Topic != spec.Topic {
 			out = append(out, r.Rank)
@@ -374,7 +374,7 @@ func foreignRanks(view *catalog.View, spec catalog.Source) (out []uint32) {
 
 // incarnationOf returns the name under which a rank's incarnation is purged.
 func incarnationOf(spec catalog.Source, r catalog.Rank) catalog.Retired {
-	return catalog.Retired{Group: spec.Group.ID, Slot: r.Slot, Life: r.Life}
+	return catalog.Retired{Group: spec.Group.ID, Slot: r.Slot, Incarnation: r.Incarnation}
 }
 
 // isLive reports whether the slot still belongs to the given incarnation in the view.
@@ -384,12 +384,12 @@ func isLive(view *catalog.View, r catalog.Retired) bool {
 		return false
 	}
 	h, ok := g.Holder(r.Slot)
-	return ok && h.Life == r.Life
+	return ok && h.Incarnation == r.Incarnation
 }
 
 // feeds reports whether the catalog still has the source, on any ingest node.
 func feeds(view *catalog.View, spec catalog.Source) bool {
-	w, _ := view.Worker(spec.Instance)
+	w, _ := view.Worker(spec.Worker)
 	return slices.ContainsFunc(w.Ranks, func(r catalog.Rank) bool {
 		return r.Endpoint == spec.Endpoint && r.Topic == spec.Topic
 	})

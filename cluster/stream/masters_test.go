@@ -60,7 +60,7 @@ func TestPoolWithoutAnAnswerOnTheDefaultPort(t *testing.T) {
 		w.hosts.Store("master:1", w.master)
 		w.put(writer, "ss")
 		w.registerPool(catalog.Registration{})
-		equal(t, "standing", w.standing(), catalog.Current)
+		equal(t, "standing", w.condition(), catalog.Current)
 		w.master.Put(slices.Concat(writer.Blocks(tokens("ssab"))[2:]...)...)
 		w.settle()
 		if remedy := w.rank("w1", 0).Unhealed; !strings.Contains(remedy, "--pool-url") {
@@ -124,7 +124,7 @@ func TestAnotherMasterOnTheDefaultPortIsNotBelieved(t *testing.T) {
 			w.wait(time.Minute)
 			w.wantPooled(name, "abcd", 0)
 			w.wantWarning("is not the one that publishes")
-			equal(t, name+": standing", w.standing(), catalog.Current)
+			equal(t, name+": standing", w.condition(), catalog.Current)
 			w.put(writer, "xy")
 			w.wantPooled(name+": its own events", "xy", 2)
 		})

@@ -100,7 +100,7 @@ func (m *Manager) DeadCacheSizes(ctx context.Context, in func(indexer.PartitionI
 }
 
 func anyRank(*slot) bool     { return true }
-func deadRank(sl *slot) bool { return sl.Reg.Standing == catalog.Dead }
+func deadRank(sl *slot) bool { return sl.Reg.Condition == catalog.Dead }
 
 func (m *Manager) caches(ctx context.Context, of func(*slot) bool) budget.Caches {
 	return budget.Caches{

@@ -28,7 +28,7 @@ func TestOverloadedNodeDeclaresNoEngineDead(t *testing.T) {
 		"it lasts":          func(w *world) { w.readLate(41 * time.Second) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			runStanding(t, 0, func(w *world, after func(time.Duration, catalog.Standing)) {
+			runCondition(t, 0, func(w *world, after func(time.Duration, catalog.Condition)) {
 				e := w.engine("e1", true)
 				w.register("w1", e)
 				grow(e, 0, 3)

@@ -55,7 +55,7 @@ func (t *plainTranslator) frame(p indexer.PartitionID) *indexer.FrameBuilder {
 	b := t.frames[p]
 	if b == nil {
 		b = &indexer.FrameBuilder{}
-		b.Reset(indexer.Header{Group: t.cfg.Group, Partition: p, Slot: t.cfg.Slot, Life: t.cfg.Life, Tenure: t.cfg.Tenure, Sequence: t.seq})
+		b.Reset(indexer.Header{Group: t.cfg.Group, Partition: p, Slot: t.cfg.Slot, Incarnation: t.cfg.Incarnation, AssignmentEpoch: t.cfg.AssignmentEpoch, Sequence: t.seq})
 		t.frames[p] = b
 	}
 	return b

@@ -92,7 +92,7 @@ func (sl *slot) followFleet() {
 }
 
 func fleetOf(view *catalog.View, own catalog.Registration) pool.Fleet {
-	if w, ok := view.Worker(own.Instance); ok { // the slot may not have followed this view yet
+	if w, ok := view.Worker(own.Worker); ok { // the slot may not have followed this view yet
 		if i := slices.IndexFunc(w.Ranks, func(r catalog.Rank) bool { return r.Rank == own.Rank }); i >= 0 {
 			own = w.Ranks[i].Registration
 		}
@@ -108,8 +108,8 @@ func fleetOf(view *catalog.View, own catalog.Registration) pool.Fleet {
 				theirs[r.ModelPath] = true
 			case r.Group == own.Group && !r.IsPool() && r.Endpoint != own.Endpoint:
 				ours[r.ModelPath] = true
-				if r.Standing != catalog.Dead {
-					f.Engines = append(f.Engines, r.Life)
+				if r.Condition != catalog.Dead {
+					f.Engines = append(f.Engines, r.Incarnation)
 				}
 			}
 		}
@@ -377,7 +377,7 @@ func (sl *slot) markPool() {
 	if reloading != sl.Reloading {
 		sl.Reloading = reloading
 		sl.src.markDirty()
-		sl.postStanding()
+		sl.postCondition()
 	}
 }
 

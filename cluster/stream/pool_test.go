@@ -83,9 +83,9 @@ func runPoolIn(t *testing.T, run func(*testing.T, []option, func(*world)), test 
 }
 
 // addEngine registers an engine of the model m, which reports the path of its weights and holds some prompts.
-func (w *poolWorld) addEngine(instance, modelPath string, paths ...string) *mockEngine {
-	e := w.engine(instance, false)
-	w.registerAs(catalog.Registration{Instance: instance, Endpoint: e.endpoint, ModelPath: modelPath})
+func (w *poolWorld) addEngine(worker, modelPath string, paths ...string) *mockEngine {
+	e := w.engine(worker, false)
+	w.registerAs(catalog.Registration{Worker: worker, Endpoint: e.endpoint, ModelPath: modelPath})
 	for _, path := range paths {
 		e.publish(batch(deviceStore(path)))
 	}
@@ -121,7 +121,7 @@ func (w *poolWorld) wantSettled(when string, want catalog.Doubts) {
 const grace = 15 * time.Second
 
 func (w *poolWorld) registerPool(r catalog.Registration) {
-	r.Instance = "w1"
+	r.Worker = "w1"
 	r.Endpoint = w.socket.endpoint
 	r.EngineType = catalog.PoolType
 	w.registerAs(r)
@@ -180,7 +180,7 @@ func TestPoolIgnoresAnotherModel(t *testing.T) {
 		"the other is registered": func(w *poolWorld) {
 			w.registerPool(catalog.Registration{})
 			w.model = "org/other"
-			w.registerAs(catalog.Registration{Instance: "w2", Endpoint: "tcp://elsewhere:1"})
+			w.registerAs(catalog.Registration{Worker: "w2", Endpoint: "tcp://elsewhere:1"})
 			w.model = "m"
 			w.settle()
 		},
@@ -408,7 +408,7 @@ func TestEngineIsNotCreditedWithPooledBlocks(t *testing.T) {
 	} {
 		runPool(t, func(w *poolWorld) {
 			e := w.engine("e1", false)
-			w.registerAs(catalog.Registration{Instance: "w1", Endpoint: e.endpoint, Pool: c.pool})
+			w.registerAs(catalog.Registration{Worker: "w1", Endpoint: e.endpoint, Pool: c.pool})
 			w.settle()
 			device := store("", "a")
 			device.Group = c.group

@@ -41,7 +41,7 @@ func (w *poolWorld) asModel(model string, change func()) {
 }
 
 func (w *poolWorld) addOtherModel(model string) {
-	w.asModel(model, func() { w.registerAs(catalog.Registration{Instance: "other", Endpoint: "tcp://elsewhere:1"}) })
+	w.asModel(model, func() { w.registerAs(catalog.Registration{Worker: "other", Endpoint: "tcp://elsewhere:1"}) })
 }
 
 func TestPoolWithoutAFittingNameGivesNoCredit(t *testing.T) {
@@ -176,7 +176,7 @@ func TestAnotherTenantChangesNoScore(t *testing.T) {
 			{"its clear", func() { w.master.Clear("fp8") }, 0},
 		} {
 			step.do()
-			equal(t, "standing after "+step.name, w.standing(), catalog.Current)
+			equal(t, "standing after "+step.name, w.condition(), catalog.Current)
 			w.wantPooled(step.name, "pppp", 4)
 			w.wantSettled(step.name, step.doubts)
 			equal(t, step.name+": score of pppp", w.tier("pppp", indexer.Host), 4)
@@ -449,11 +449,11 @@ func TestLateStartWaitsForTheEnginesBlocks(t *testing.T) {
 		w.registerPool(reloaded)
 		for range 100 {
 			w.wait(50 * time.Millisecond)
-			if w.standing() == catalog.Current {
+			if w.condition() == catalog.Current {
 				break
 			}
 		}
-		equal(t, "standing", w.standing(), catalog.Current)
+		equal(t, "standing", w.condition(), catalog.Current)
 		equal(t, "score", w.tier("ssQQ", indexer.Host), 4)
 		w.wantSettled("afterwards", 0)
 	})
@@ -572,13 +572,13 @@ func (w *poolWorld) playHistory(rnd *rand.Rand, sglang bool) *poolPresent {
 		running := slices.Sorted(maps.Keys(p.engines))
 		switch choice := rnd.IntN(20); {
 		case len(running) == 0 || choice < 2:
-			instance := fmt.Sprint("engine", step)
-			p.engines[instance] = randomDeployment(rnd, sglang != (rnd.IntN(8) == 0))
-			sockets[instance] = w.addEngine(instance, p.engines[instance].modelPath)
+			worker := fmt.Sprint("engine", step)
+			p.engines[worker] = randomDeployment(rnd, sglang != (rnd.IntN(8) == 0))
+			sockets[worker] = w.addEngine(worker, p.engines[worker].modelPath)
 		case choice < 4:
-			instance := pick(rnd, running...)
-			w.unregister(instance, nil)
-			delete(p.engines, instance)
+			worker := pick(rnd, running...)
+			w.unregister(worker, nil)
+			delete(p.engines, worker)
 		case choice == 4 && p.otherModel == "":
 			p.otherModel = pick(rnd, "Llama", "org/m-v2", "tag_m")
 			w.addOtherModel(p.otherModel)
@@ -604,11 +604,11 @@ func (w *poolWorld) playHistory(rnd *rand.Rand, sglang bool) *poolPresent {
 				}
 			}
 		default:
-			instance, path := pick(rnd, running...), pick(rnd, historyPrompts...)
-			d := p.engines[instance]
+			worker, path := pick(rnd, running...), pick(rnd, historyPrompts...)
+			d := p.engines[worker]
 			if !slices.Contains(d.held, path) {
 				d.held = append(d.held, path)
-				d.publish(sockets[instance], path)
+				d.publish(sockets[worker], path)
 			}
 			put(d.writer, path)
 		}
@@ -623,8 +623,8 @@ func (w *poolWorld) restore(p *poolPresent) {
 	if p.otherModel != "" {
 		w.addOtherModel(p.otherModel)
 	}
-	for instance, d := range p.engines {
-		e := w.addEngine(instance, d.modelPath)
+	for worker, d := range p.engines {
+		e := w.addEngine(worker, d.modelPath)
 		for _, path := range d.held {
 			d.publish(e, path)
 		}

@@ -85,7 +85,7 @@ func TestTranslatorsPrefetch(t *testing.T) {
 	})
 	runWith(t, []option{spy}, func(w *world) { // a pushing engine
 		p := w.pusher("t")
-		w.registerAs(catalog.Registration{Instance: "w1", Endpoint: pushed, Topic: "t"})
+		w.registerAs(catalog.Registration{Worker: "w1", Endpoint: pushed, Topic: "t"})
 		p.connect()
 		p.publish(batch(store("", "abc")))
 		p.publish(batch(remove("abc")))

@@ -26,7 +26,7 @@ func (s *source) publish(now time.Time) {
 	s.publishAt = now.Add(publishEvery)
 	st := &SourceStatus{
 		ID:             s.spec.ID,
-		Instance:       s.spec.Instance,
+		Worker:         s.spec.Worker,
 		Group:          s.group(),
 		Endpoint:       s.spec.Endpoint,
 		ReplayEndpoint: s.spec.ReplayEndpoint,
@@ -91,8 +91,8 @@ func (sl *slot) status(now time.Time) RankStatus {
 	status := RankStatus{
 		Rank:            sl.rank,
 		Slot:            indexer.Slot(sl.Reg.Slot),
-		Life:            sl.Reg.Life,
-		Discovered:      sl.Reg.Discovered || sl.Reg.Life == 0,
+		Incarnation:     sl.Reg.Incarnation,
+		Discovered:      sl.Reg.Discovered || sl.Reg.Incarnation == 0,
 		State:           state,
 		LastError:       d.LastError,
 		ErrorKind:       d.ErrorKind,
@@ -189,8 +189,8 @@ func (s *source) state(sl *slot) State {
 	return st
 }
 
-// wantedStanding is the standing that the catalog should have now.
-func (sl *slot) wantedStanding(now time.Time) catalog.Standing {
+// wantedCondition is the condition that the catalog should have now.
+func (sl *slot) wantedCondition(now time.Time) catalog.Condition {
 	s := sl.src
 	st := sl.stream
 	conn := diagnose.Connection{
@@ -201,7 +201,7 @@ func (sl *slot) wantedStanding(now time.Time) catalog.Standing {
 		Overloaded: !s.connected && s.loop.overloaded(),
 		DeadAfter:  s.loop.cfg.DeadAfter,
 	}
-	want, recovered := sl.report.Standing(conn, now)
+	want, recovered := sl.report.Condition(conn, now)
 	if !recovered {
 		sl.currentApplied = nil
 	} else if sl.currentApplied == nil {
@@ -210,37 +210,37 @@ func (sl *slot) wantedStanding(now time.Time) catalog.Standing {
 	}
 	switch {
 	case recovered && !(sl.doubtsCommitted(now) && sl.currentApplied()):
-		return sl.Reg.Standing
+		return sl.Reg.Condition
 	case want == catalog.Current:
-		return sl.events.Standing()
+		return sl.events.Condition()
 	}
 	return want
 }
 
-// tickStanding proposes the wanted standing if it differs from the catalog's, one command at a time.
-func (sl *slot) tickStanding(now time.Time) {
+// tickCondition proposes the wanted condition if it differs from the catalog's, one command at a time.
+func (sl *slot) tickCondition(now time.Time) {
 	s := sl.src
 	l := s.loop
-	if l.m.deps.SetStanding == nil {
+	if l.m.deps.SetCondition == nil {
 		return
 	}
-	if want := sl.wantedStanding(now); want != sl.Reg.Standing {
-		l.propose(&sl.standing, [2]uint64{sl.Reg.Life, uint64(want)}, l.cfg.RetryMin, func(done func(error)) {
-			l.m.deps.SetStanding(s.spec.Instance, sl.rank, sl.Reg.Life, s.epoch, want, done)
-		}, func(error) { sl.tickStanding(l.tl.Now()) }) // the stream may have changed meanwhile
+	if want := sl.wantedCondition(now); want != sl.Reg.Condition {
+		l.propose(&sl.condition, [2]uint64{sl.Reg.Incarnation, uint64(want)}, l.cfg.RetryMin, func(done func(error)) {
+			l.m.deps.SetCondition(s.spec.Worker, sl.rank, sl.Reg.Incarnation, s.epoch, want, done)
+		}, func(error) { sl.tickCondition(l.tl.Now()) }) // the stream may have changed meanwhile
 	}
 }
 
-// postStanding runs tickStanding as soon as the current step is complete.
-func (sl *slot) postStanding() {
-	if l := sl.src.loop; l.m.deps.SetStanding != nil {
-		l.tl.Post(func() { sl.tickStanding(l.tl.Now()) })
+// postCondition runs tickCondition as soon as the current step is complete.
+func (sl *slot) postCondition() {
+	if l := sl.src.loop; l.m.deps.SetCondition != nil {
+		l.tl.Post(func() { sl.tickCondition(l.tl.Now()) })
 	}
 }
 
-// updateStanding reports a change of the stream's state without waiting for the next tick.
-func (st *stream) updateStanding() {
+// updateCondition reports a change of the stream's state without waiting for the next tick.
+func (st *stream) updateCondition() {
 	for _, sl := range st.slots {
-		sl.postStanding()
+		sl.postCondition()
 	}
 }

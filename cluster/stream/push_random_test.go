@@ -24,10 +24,10 @@ func TestRandomPushedRanks(t *testing.T) {
 // pushedRank is a pushing engine with a model of its cache.
 type pushedRank struct {
 	*cacheModel
-	instance string
-	rank     uint32
-	row      any // the holder argument of world.score
-	batch    func(...encode.Event) []byte
+	worker string
+	rank   uint32
+	row    any // the holder argument of world.score
+	batch  func(...encode.Event) []byte
 }
 
 func pushRandom(w *world, seed uint64, kind string, ranks bool) {
@@ -36,14 +36,14 @@ func pushRandom(w *world, seed uint64, kind string, ranks bool) {
 	var cs []pushedRank
 	for i := range 2 {
 		name := fmt.Sprintf("w%d", i+1)
-		c, topic := pushedRank{instance: name, row: name, batch: batch}, name
+		c, topic := pushedRank{worker: name, row: name, batch: batch}, name
 		if ranks {
-			c, topic = pushedRank{instance: "w1", rank: uint32(i), row: i}, "t"
+			c, topic = pushedRank{worker: "w1", rank: uint32(i), row: i}, "t"
 			c.batch = func(evs ...encode.Event) []byte { return rankBatch(int64(i), evs...) }
 		}
 		e := w.pusher(topic)
 		c.cacheModel = &cacheModel{e: e, rnd: rnd, held: map[string]bool{}, ever: map[string]bool{}}
-		r := catalog.Registration{Instance: c.instance, Rank: c.rank, Endpoint: pushed, Topic: topic}
+		r := catalog.Registration{Worker: c.worker, Rank: c.rank, Endpoint: pushed, Topic: topic}
 		if kind != "no replay" {
 			e.replay = "tcp://" + name + ":5558"
 			w.net.replays[e.replay] = e
@@ -161,12 +161,12 @@ func pushRandom(w *world, seed uint64, kind string, ranks bool) {
 			}
 			c.e.publish(c.batch(remove("xyz", "xy", "x")))
 			w.settle()
-			if st := w.rank(c.instance, c.rank).State; st != Active && st != Buffering {
+			if st := w.rank(c.worker, c.rank).State; st != Active && st != Buffering {
 				t.Errorf("seed %d, %s, round %d: state %v", seed, kind, round, st)
 			}
 			if t.Failed() {
 				n := len(log)
-				t.Fatalf("%v\n%+v", log[max(0, n-80):], w.source(c.instance))
+				t.Fatalf("%v\n%+v", log[max(0, n-80):], w.source(c.worker))
 			}
 		}
 	}

@@ -12,7 +12,7 @@ func (w *world) pushingPod() *mockEngine {
 	p := w.pusher("t")
 	p.replay = "tcp://pod:5558"
 	w.net.replays[p.replay] = p
-	w.registerAs(catalog.Registration{Instance: "w1", Endpoint: pushed, ReplayEndpoint: p.replay, Topic: "t"})
+	w.registerAs(catalog.Registration{Worker: "w1", Endpoint: pushed, ReplayEndpoint: p.replay, Topic: "t"})
 	return p
 }
 

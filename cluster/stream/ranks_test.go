@@ -110,7 +110,7 @@ func TestDiscoveryRefused(t *testing.T) {
 		e.publish(rankBatch(0, store("", "ab")))
 		w.wait(2 * time.Second)
 		w.want("ab", 2)
-		if r := w.source("w1").Ranks[1]; r.State != Buffering || r.LastError == "" || r.Life != 0 {
+		if r := w.source("w1").Ranks[1]; r.State != Buffering || r.LastError == "" || r.Incarnation != 0 {
 			t.Errorf("rank 3 is shown as %+v", r)
 		}
 		w.refuse = nil
@@ -208,7 +208,7 @@ func TestUnregisteredRankStaysAway(t *testing.T) {
 func TestMooncakeRank(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
-		w.registerAs(catalog.Registration{Instance: "w1", Rank: 3, Endpoint: e.endpoint, EngineType: "Mooncake"})
+		w.registerAs(catalog.Registration{Worker: "w1", Rank: 3, Endpoint: e.endpoint, EngineType: "Mooncake"})
 		e.publish(encode.Append(nil, encode.Mooncake, &encode.Batch{Time: 1, Events: []encode.Event{on("cpu", store("", "a"))}}))
 		w.settle()
 		s := w.source("w1")

@@ -28,7 +28,7 @@ func (m *Manager) SampleUses(ctx context.Context, index indexer.Index, note func
 	for {
 		var due <-chan time.Time
 		measured := m.usageMeasured
-		if m.Usage().Fill() >= sampleFromFill {
+		if m.Usage().Utilization() >= sampleFromFill {
 			uses, _ := sampler.NextUses(ctx) // fails only at shutdown
 			for _, use := range uses {
 				note(use)
@@ -84,7 +84,7 @@ func (s *source) ordersOfUse() (orders []recency.Order) {
 }
 
 func (sl *slot) orderKey() recency.Incarnation {
-	return recency.Incarnation{Group: sl.Source.Group.ID, Slot: sl.Reg.Slot, Life: sl.Reg.Life}
+	return recency.Incarnation{Group: sl.Source.Group.ID, Slot: sl.Reg.Slot, ID: sl.Reg.Incarnation}
 }
 
 // Succession passes the order of use from a slot's translator to its heir. No method may block.

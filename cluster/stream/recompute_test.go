@@ -100,7 +100,7 @@ func TestRecomputationThatLooksLikeADraftersReport(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			runWith(t, nil, func(w *world) {
 				e := w.engine("e1", false)
-				w.registerAs(catalog.Registration{Instance: "w1", Endpoint: e.endpoint, NoFullReports: c.noReports})
+				w.registerAs(catalog.Registration{Worker: "w1", Endpoint: e.endpoint, NoFullReports: c.noReports})
 				e.publish(batch(append(recompute("a"), recompute("x")...)...))
 				e.publish(batch(windowRemove("a", "x")))
 				e.publish(batch(append(recompute("a"), fullStore("a", "bc"), windowStore("a", "bc"))...))

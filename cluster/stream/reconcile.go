@@ -18,7 +18,7 @@ func (m *Manager) Follow(v, since *state.View, node string) {
 	m.reconcile(v.Catalog, changed, func(id uint64) (Handover, bool) {
 		a := v.Assignment(id)
 		spec, ok := v.Catalog.Source(id)
-		return Handover{a.Handover, spec, a.Tenure, a.Handover.To == node}, ok && a.Node == node
+		return Handover{a.Handover, spec, a.AssignmentEpoch, a.Handover.To == node}, ok && a.Node == node
 	})
 	for _, id := range changed {
 		spec, exists := v.Catalog.Source(id)
@@ -26,12 +26,12 @@ func (m *Manager) Follow(v, since *state.View, node string) {
 			spec, _ = before.Source(id)
 			m.forgetGroup(v.Catalog, spec.Group)
 		}
-		m.retireLeft(spec.Instance)
+		m.retireLeft(spec.Worker)
 	}
 }
 
 // Reconcile is Follow for a caller without a state view. It runs all sources of a catalog view, with the
-// assignment epochs from Config.Tenure. It ignores views older than the latest.
+// assignment epochs from Config.AssignmentEpoch. It ignores views older than the latest.
 func (m *Manager) Reconcile(view *catalog.View) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -70,12 +70,12 @@ func (m *Manager) reconcileCatalog(view *catalog.View, ids []uint64, mine func(i
 		ok = ok && mine(id)
 		if ok {
 			h.Source = spec
-			h.Tenure = m.cfg.Tenure(spec)
+			h.AssignmentEpoch = m.cfg.AssignmentEpoch(spec)
 		}
 		return h, ok
 	})
-	for instance := range m.mu.left {
-		m.retireLeft(instance)
+	for worker := range m.mu.left {
+		m.retireLeft(worker)
 	}
 }
 
@@ -99,9 +99,9 @@ func (m *Manager) reconcile(view *catalog.View, ids []uint64, assigned func(id u
 		foreign := foreignRanks(view, spec)
 		e := m.mu.entries[id]
 		switch {
-		case h.Tenure == 0: // the assignment is outdated, and a newer view will follow
+		case h.AssignmentEpoch == 0: // the assignment is outdated, and a newer view will follow
 			continue
-		case e == nil || e.epoch != h.Tenure:
+		case e == nil || e.epoch != h.AssignmentEpoch:
 			e = m.open(e, h, foreign)
 		case !sameSource(e.spec, spec) || !slices.Equal(e.foreign, foreign):
 			had := e.spec.Ranks
@@ -163,11 +163,11 @@ func (m *Manager) open(e *entry, h Handover, foreign []uint32) *entry {
 		}
 		delete(m.mu.standby, spec.ID)
 		m.mu.entries[spec.ID] = e
-		m.mu.byInstance[spec.Instance] = append(m.mu.byInstance[spec.Instance], e)
+		m.mu.byWorker[spec.Worker] = append(m.mu.byWorker[spec.Worker], e)
 	}
 	e.spec = spec
 	e.foreign = foreign
-	e.epoch = h.Tenure
+	e.epoch = h.AssignmentEpoch
 	e.handover = h.Handover
 	m.own(e, nil)
 	e.loop.tl.Post(func() {
@@ -180,7 +180,7 @@ func (m *Manager) open(e *entry, h Handover, foreign []uint32) *entry {
 			e.source = newSource(e.loop, e, spec)
 		}
 		s := e.source
-		s.epoch = h.Tenure
+		s.epoch = h.AssignmentEpoch
 		e.loop.sources[spec.ID] = s
 		s.followHandover(h)
 		s.update(spec, foreign)
@@ -197,9 +197,9 @@ func (m *Manager) open(e *entry, h Handover, foreign []uint32) *entry {
 // their blocks, and the other node writes them from now on. The caller holds m.mu.
 func (m *Manager) drop(view *catalog.View, id uint64, e *entry) {
 	delete(m.mu.entries, id)
-	m.mu.byInstance[e.spec.Instance] = slices.DeleteFunc(m.mu.byInstance[e.spec.Instance], func(o *entry) bool { return o == e })
-	if len(m.mu.byInstance[e.spec.Instance]) == 0 {
-		delete(m.mu.byInstance, e.spec.Instance)
+	m.mu.byWorker[e.spec.Worker] = slices.DeleteFunc(m.mu.byWorker[e.spec.Worker], func(o *entry) bool { return o == e })
+	if len(m.mu.byWorker[e.spec.Worker]) == 0 {
+		delete(m.mu.byWorker, e.spec.Worker)
 	}
 	m.mu.load[e.loop.index]--
 	if use := m.mu.bound[e.spec.Endpoint]; use != nil {

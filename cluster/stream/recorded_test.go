@@ -50,7 +50,7 @@ func TestRecordedStreamsAcrossFailover(t *testing.T) {
 			size := int(steps[0].BlockSize)
 			runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 				e := w.engine("e1", true)
-				w.registerAs(catalog.Registration{Instance: "w1", Endpoint: e.endpoint, ReplayEndpoint: e.replay, BlockSize: steps[0].BlockSize,
+				w.registerAs(catalog.Registration{Worker: "w1", Endpoint: e.endpoint, ReplayEndpoint: e.replay, BlockSize: steps[0].BlockSize,
 					NoFullReports: name == "logprobs"}) // otherwise a replayed recomputation may be a report
 				w.settle()
 				incarnation := w.incarnation("w1", 0)

@@ -14,11 +14,11 @@ import (
 
 var reloaded = catalog.Registration{PoolURL: "http://master:9003"}
 
-func (w *poolWorld) standing() catalog.Standing {
+func (w *poolWorld) condition() catalog.Condition {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	worker, _ := w.catalog.View().Worker("w1")
-	return worker.Ranks[0].Standing
+	return worker.Ranks[0].Condition
 }
 
 // holdLists makes the master's lists wait, after their creation, until the result is called.
@@ -39,10 +39,10 @@ func TestPoolIsReloadedAfterALateStart(t *testing.T) {
 		w.master.Put(writer.Keys(tokens("abcd"))...)
 		release := w.holdLists()
 		w.registerPool(reloaded)
-		equal(t, "standing during the reload", w.standing(), catalog.Gap)
+		equal(t, "standing during the reload", w.condition(), catalog.Gap)
 		equal(t, "state", w.source("w1").Ranks[0].State, CatchingUp)
 		release()
-		equal(t, "standing", w.standing(), catalog.Current)
+		equal(t, "standing", w.condition(), catalog.Current)
 		equal(t, "an engine's prompt", w.tier("held", indexer.Host), 4)
 		equal(t, "unresolved", w.source("w1").Ranks[0].Unresolved, 4)
 		w.wantPooled("queried", "abcd", 4)
@@ -119,12 +119,12 @@ func TestPoolIsReloadedAfterLosses(t *testing.T) {
 				release := w.holdLists()
 				fault(w)
 				w.wait(3 * checkEvery)
-				equal(t, "standing during the reload", w.standing(), catalog.Gap)
+				equal(t, "standing during the reload", w.condition(), catalog.Gap)
 				equal(t, "kept meanwhile", w.tier("kept", indexer.Host), 4)
 				w.master.Remove(writer.Blocks(tokens("racy"))[2]...) // the list has these, and lacks the next
 				w.master.Put(writer.Keys(tokens("late"))...)
 				release()
-				equal(t, "standing", w.standing(), catalog.Current)
+				equal(t, "standing", w.condition(), catalog.Current)
 				equal(t, "kept", w.tier("kept", indexer.Host), 4)
 				equal(t, "gone", w.tier("gone", indexer.Host), 1)
 				w.wantPooled("removed during the reload", "racy", 2)
@@ -153,7 +153,7 @@ func TestEvictionsAreNotMarked(t *testing.T) {
 		release := w.holdLists()
 		w.master.Evict(writer.Blocks(tokens("abcd"))[2][1])
 		w.wait(2 * checkEvery)
-		equal(t, "standing", w.standing(), catalog.Current)
+		equal(t, "standing", w.condition(), catalog.Current)
 		equal(t, "doubts before the list", w.doubts(), catalog.DoubtPoolEvictions)
 		release()
 		equal(t, "score", w.tier("abcd", indexer.Host), 2)
@@ -197,9 +197,9 @@ func TestPoolWhoseMasterDoesNotAnswer(t *testing.T) {
 		w.master.Lose(func() { w.master.Remove(writer.Blocks(tokens("abcd"))[3]...) })
 		w.master.Put(writer.Keys(tokens("x"))...)
 		w.wait(5 * time.Second)
-		equal(t, "standing", w.standing(), catalog.Gap)
+		equal(t, "standing", w.condition(), catalog.Gap)
 		w.wait(time.Minute)
-		equal(t, "standing after the attempts", w.standing(), catalog.Current)
+		equal(t, "standing after the attempts", w.condition(), catalog.Current)
 		w.wantPooled("cleared", "abcd", 0)
 		w.wantWarning("status 503")
 		w.master.Put(writer.Keys(tokens("yz"))...)
@@ -282,7 +282,7 @@ func TestPoolUnderRandomFaults(t *testing.T) {
 				w.query(Prompt{Tokens: tokens(p)})
 				// While a rank has no object, only the registration shows that it exists.
 				lacksRank := r.PoolParts == 0 && w.doubts()&catalog.DoubtPoolAmbiguous != 0
-				if w.standing() != catalog.Current || lacksRank {
+				if w.condition() != catalog.Current || lacksRank {
 					continue
 				}
 				exact++

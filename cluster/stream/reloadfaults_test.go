@@ -43,7 +43,7 @@ func TestPoolWhoseListsNeverEnd(t *testing.T) {
 		marked := 0
 		for range 60 {
 			w.wait(10 * time.Second)
-			if w.standing() != catalog.Current {
+			if w.condition() != catalog.Current {
 				marked++
 			}
 		}
@@ -59,21 +59,21 @@ func TestPoolWhoseListsNeverEnd(t *testing.T) {
 	})
 }
 
-// The standing Gap of a pool marks all responses of its model.
+// The condition Gap of a pool marks all responses of its model.
 func TestMasterThatDiesDuringTheFirstReloadMarksNothing(t *testing.T) {
 	runPool(t, func(w *poolWorld) {
 		w.master.Put(vllmWriter("m", 1).Keys(tokens("abcd"))...)
 		w.master.Break(true)
 		w.registerPool(reloaded)
-		equal(t, "standing during the reload", w.standing(), catalog.Gap)
+		equal(t, "standing during the reload", w.condition(), catalog.Gap)
 		w.socket.disconnect()
 		w.wait(5 * time.Second)
-		equal(t, "standing without a master", w.standing(), catalog.Disconnected)
+		equal(t, "standing without a master", w.condition(), catalog.Disconnected)
 		w.wait(10 * time.Minute)
 		w.master.Break(false)
 		w.socket.connect()
 		w.wait(time.Minute)
-		equal(t, "standing", w.standing(), catalog.Current)
+		equal(t, "standing", w.condition(), catalog.Current)
 		w.wantPooled("reloaded", "abcd", 4)
 	})
 }
@@ -89,7 +89,7 @@ func TestPoolReturnsWithAnIdleMaster(t *testing.T) {
 		w.master.FailOver()
 		w.socket.connect()
 		w.wait(time.Minute)
-		equal(t, "standing", w.standing(), catalog.Current)
+		equal(t, "standing", w.condition(), catalog.Current)
 		w.wantPooled("reloaded", "abcd", 4)
 	})
 }

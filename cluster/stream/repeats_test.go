@@ -209,14 +209,14 @@ func TestRecordedCopiesAreExactOrInDoubt(t *testing.T) {
 		}
 		runDoubts(t, nil, func(w *world) {
 			e := w.engine("e1", true)
-			w.registerAs(catalog.Registration{Instance: "w1", Endpoint: e.endpoint, ReplayEndpoint: e.replay, BlockSize: recorded.BlockSize})
+			w.registerAs(catalog.Registration{Worker: "w1", Endpoint: e.endpoint, ReplayEndpoint: e.replay, BlockSize: recorded.BlockSize})
 			low := 0
 			for i, s := range steps {
 				for _, payload := range s.Batches {
 					e.publish(payload)
 				}
 				w.wait(250 * time.Millisecond)
-				got := recorded.BlockSize * w.scores(s.Tokens, s.Lora, s.Salt)[catalog.Holder{Instance: "w1"}]
+				got := recorded.BlockSize * w.scores(s.Tokens, s.Lora, s.Salt)[catalog.Holder{Worker: "w1"}]
 				if got > s.Truth || got < s.Truth && w.doubts() != catalog.DoubtUncertainCopies {
 					t.Errorf("%s, request %d: score %d with the doubts %q, the engine has %d", name, i, got, w.doubts(), s.Truth)
 				}

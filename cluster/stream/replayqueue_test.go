@@ -123,8 +123,8 @@ func TestChecksDoNotDelayJoins(t *testing.T) {
 		w.register("good", e)
 		equal(t, "score", w.score("abc", "good"), 3)
 		for _, s := range w.m.Status() {
-			if s.Instance != "good" && s.State != Active {
-				t.Fatalf("%s is still %v", s.Instance, s.State)
+			if s.Worker != "good" && s.State != Active {
+				t.Fatalf("%s is still %v", s.Worker, s.State)
 			}
 		}
 	})

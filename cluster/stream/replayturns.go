@@ -49,7 +49,7 @@ func (t *replayTurns) measure(bytes int64) {
 func (t *replayTurns) take(q *replayQueue) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.waiting) == 0 && t.hasRoomLocked() {
+	if len(t.waiting) == 0 && t.hasHeadroomLocked() {
 		t.running++
 		return true
 	}
@@ -68,12 +68,12 @@ func (t *replayTurns) release() {
 	t.grantLocked()
 }
 
-func (t *replayTurns) hasRoomLocked() bool {
+func (t *replayTurns) hasHeadroomLocked() bool {
 	return t.running == 0 || uint64(t.running+1)*uint64(t.size) <= t.allowance()
 }
 
 func (t *replayTurns) grantLocked() {
-	for len(t.waiting) > 0 && t.hasRoomLocked() {
+	for len(t.waiting) > 0 && t.hasHeadroomLocked() {
 		q := t.waiting[0]
 		t.waiting = t.waiting[1:]
 		if q.post(q.onTurn) {

@@ -120,7 +120,7 @@ func TestRemedyForOrphansRespectsNoFullReports(t *testing.T) {
 	for _, none := range []bool{false, true} {
 		runWith(t, nil, func(w *world) {
 			e := w.lateEngine("e1")
-			w.registerAs(catalog.Registration{Instance: "w1", Endpoint: e.endpoint, NoFullReports: none})
+			w.registerAs(catalog.Registration{Worker: "w1", Endpoint: e.endpoint, NoFullReports: none})
 			e.publish(batch(fullStore("ab", "c")))
 			if text := w.source("w1").Ranks[0].Unhealed; strings.Contains(text, "kv_cache_report_mode") == none || strings.Contains(text, "clear the engine's") != none {
 				t.Errorf("NoFullReports %v: %q", none, text)
@@ -235,7 +235,7 @@ func TestRandomReportsAndRepeats(t *testing.T) {
 				for ; late && e.next < 8; e.next++ {
 					c.step(reports)
 				}
-				w.registerAs(catalog.Registration{Instance: "w1", Endpoint: e.endpoint, ReplayEndpoint: e.replay, NoFullReports: !reports})
+				w.registerAs(catalog.Registration{Worker: "w1", Endpoint: e.endpoint, ReplayEndpoint: e.replay, NoFullReports: !reports})
 				w.settle()
 				for i := range 40 {
 					publish := func() { e.publish(c.step(reports)) }
@@ -268,7 +268,7 @@ func TestChunkedAttentionAfterMissedStoresNamesTheRemedy(t *testing.T) {
 	for none, want := range map[bool]int{false: 0, true: 2} {
 		runWith(t, nil, func(w *world) {
 			e := w.lateEngine("e1")
-			w.registerAs(catalog.Registration{Instance: "w1", Endpoint: e.endpoint, NoFullReports: none})
+			w.registerAs(catalog.Registration{Worker: "w1", Endpoint: e.endpoint, NoFullReports: none})
 			e.publish(batch(fullStore("", "ab"), of(1, "chunked_local_attention", store("", "ab"))))
 			equal(t, "warning", strings.Contains(strings.Join(w.source("w1").Ranks[0].Warnings, ""), "no_full_reports"), !none)
 			device, _ := w.reusable(w.locals("ab"))

@@ -128,7 +128,7 @@ func (s *source) steady() bool {
 		return false
 	}
 	unsettled := func(sl *slot) bool {
-		proposing := !sl.report.StandingSettled() || !sl.doubtsSettled()
+		proposing := !sl.report.ConditionSettled() || !sl.doubtsSettled()
 		return !sl.Phase.Writes() || sl.heal.Active() || proposing
 	}
 	recovering := func(st *stream) bool { return st.Phase != sequence.Live }
@@ -172,13 +172,13 @@ func (l *loop) poll() {
 	for s := range l.watched {
 		again := s.pollHandover(now)
 		for _, sl := range s.slots {
-			if sl.Reg.Filling {
+			if sl.Reg.CatchingUp {
 				sl.pollCatchUp(now, excused)
 			}
 			if sl.currentApplied != nil {
-				sl.tickStanding(now)
+				sl.tickCondition(now)
 			}
-			again = again || sl.Reg.Filling || sl.currentApplied != nil
+			again = again || sl.Reg.CatchingUp || sl.currentApplied != nil
 		}
 		if !again {
 			delete(l.watched, s)

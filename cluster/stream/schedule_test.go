@@ -46,7 +46,7 @@ func TestFlowingSourcesTakeTurns(t *testing.T) {
 			}
 			for _, s := range w.m.Status() {
 				if age := time.Since(s.LastMessage); age > w.m.cfg.CursorEvery+w.m.cfg.Tick {
-					t.Fatalf("the status of %s is %v old", s.Instance, age)
+					t.Fatalf("the status of %s is %v old", s.Worker, age)
 				}
 			}
 		}
@@ -55,7 +55,7 @@ func TestFlowingSourcesTakeTurns(t *testing.T) {
 		}
 		w.wait(3 * time.Second)
 		for _, s := range w.m.Status() {
-			equal(t, "acknowledged batch of "+s.Instance, s.Ranks[0].Acknowledged, 10+ticks-1)
+			equal(t, "acknowledged batch of "+s.Worker, s.Ranks[0].Acknowledged, 10+ticks-1)
 		}
 	})
 }

@@ -87,7 +87,7 @@ func newScriptCluster(t *testing.T) *scriptCluster {
 	c.cursors, c.positions = map[indexer.Slot]Cursor{}, map[replicaKey]indexer.Header{}
 	c.w = &world{t: t, model: "m"}
 	c.w.index = reference.New(reference.Config{OnFault: func(h indexer.Header, err error) { t.Errorf("frame %+v: %v", h, err) }})
-	c.commit(state.Command{Found: &state.Founding{ClusterID: "c", Partitions: 8, Replicas: 2}, Protocol: state.Protocol8})
+	c.commit(state.Command{Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 8, Replicas: 2}, Protocol: state.Protocol8})
 	ctx, cancel := context.WithCancel(t.Context())
 	c.stop = func() {
 		cancel()
@@ -103,7 +103,7 @@ func newScriptCluster(t *testing.T) *scriptCluster {
 		net.engines[n.engine.endpoint], net.replays[n.engine.replay] = n.engine, n.engine
 		var err error
 		n.m, err = New(Config{Layout: shard.Layout{Partitions: 8}, ProbeAfter: -1}, Deps{
-			Network: net, Log: n, Takeover: n, Cursor: c.cursor, SetStanding: n.setStanding, Handover: n.advance,
+			Network: net, Log: n, Failover: n, Cursor: c.cursor, SetCondition: n.setCondition, Handover: n.advance,
 			NewWriter: func() indexer.Writer { return scriptWriter{positionChecker{c.w.index.NewWriter(), &c.fakeOwners}, n} },
 			Ready:     n.ready,
 			Logger:    slog.New(phaseHandler{n}),
@@ -130,7 +130,7 @@ func (c *scriptCluster) execute(t *testing.T, d *datadriven.TestData) string {
 	var err error
 	switch d.Cmd {
 	case "register":
-		r := catalog.Registration{Instance: "w1", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: testBlock, Endpoint: "tcp://e:1"}
+		r := catalog.Registration{Worker: "w1", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: testBlock, Endpoint: "tcp://e:1"}
 		if arg != "no-replay" {
 			r.ReplayEndpoint = "tcp://e:2"
 		}
@@ -157,7 +157,7 @@ func (c *scriptCluster) execute(t *testing.T, d *datadriven.TestData) string {
 	case "offer", "cancel", "force":
 		a := c.state.View().Assignments[c.source().ID]
 		step := state.HandoverStep(slices.Index(stepNames, d.Cmd))
-		err = c.commit(state.Command{Handover: &state.AdvanceHandover{Source: c.source().ID, Tenure: a.Tenure, ID: a.Handover.ID, Step: step, To: arg}})
+		err = c.commit(state.Command{Handover: &state.AdvanceHandover{Source: c.source().ID, AssignmentEpoch: a.AssignmentEpoch, ID: a.Handover.ID, Step: step, To: arg}})
 	case "block", "unblock", "break":
 		c.w.mu.Lock()
 		for _, what := range d.CmdArgs {
@@ -242,20 +242,20 @@ func (c *scriptCluster) collect() {
 
 // query prints the score, and the marks that a response would have.
 func (c *scriptCluster) query(path string) string {
-	out := fmt.Sprint("score ", c.w.scoresIn(c.state.View().Catalog, tokens(path), "", "")[catalog.Holder{Instance: "w1"}])
+	out := fmt.Sprint("score ", c.w.scoresIn(c.state.View().Catalog, tokens(path), "", "")[catalog.Holder{Worker: "w1"}])
 	r := c.source().Ranks[0]
-	if r.Filling {
+	if r.CatchingUp {
 		out += ", catching up"
 	}
-	if r.Standing != catalog.Current {
-		out += ", " + standingNames[r.Standing]
+	if r.Condition != catalog.Current {
+		out += ", " + conditionNames[r.Condition]
 	}
 	return out
 }
 
 var (
-	stepNames     = []string{"", "offer", "subscribed", "release", "finish", "cancel", "force"}
-	standingNames = []string{"current", "replaying", "gap", "disconnected", "paused", "dead", "untracked"}
+	stepNames      = []string{"", "offer", "subscribed", "release", "finish", "cancel", "force"}
+	conditionNames = []string{"current", "replaying", "gap", "disconnected", "paused", "dead", "untracked"}
 )
 
 func (n *scriptNode) printf(format string, args ...any) {
@@ -287,12 +287,12 @@ func (n *scriptNode) propose(text string, cmd state.Command, done func(error)) {
 	})
 }
 
-func (n *scriptNode) NewLife(instance string, rank uint32, incarnation, epoch uint64, done func(error)) {
-	n.propose("a new incarnation", state.Command{NewLife: &state.NewLife{Instance: instance, Rank: rank, Life: incarnation, Tenure: epoch}}, done)
+func (n *scriptNode) NewIncarnation(worker string, rank uint32, incarnation, epoch uint64, done func(error)) {
+	n.propose("a new incarnation", state.Command{NewIncarnation: &state.NewIncarnation{Worker: worker, Rank: rank, Incarnation: incarnation, AssignmentEpoch: epoch}}, done)
 }
 
-func (n *scriptNode) Filled(instance string, rank uint32, incarnation, epoch uint64, done func(error)) {
-	n.propose("caught up", state.Command{Filled: &state.Filled{Instance: instance, Rank: rank, Life: incarnation, Tenure: epoch}}, done)
+func (n *scriptNode) CaughtUp(worker string, rank uint32, incarnation, epoch uint64, done func(error)) {
+	n.propose("caught up", state.Command{CaughtUp: &state.CaughtUp{Worker: worker, Rank: rank, Incarnation: incarnation, AssignmentEpoch: epoch}}, done)
 }
 
 func (n *scriptNode) Discover(source uint64, rank uint32, done func(error)) {
@@ -302,8 +302,8 @@ func (n *scriptNode) Discover(source uint64, rank uint32, done func(error)) {
 // Purged leaves the slot ID retired, because the script does not simulate the owners' purge.
 func (n *scriptNode) Purged(_ catalog.Retired, done func(error)) { done(nil) }
 
-func (n *scriptNode) setStanding(instance string, rank uint32, incarnation, epoch uint64, s catalog.Standing, done func(error)) {
-	n.propose("standing "+standingNames[s], state.Command{Standing: &state.SetStanding{Instance: instance, Rank: rank, Life: incarnation, Tenure: epoch, Standing: s}}, done)
+func (n *scriptNode) setCondition(worker string, rank uint32, incarnation, epoch uint64, s catalog.Condition, done func(error)) {
+	n.propose("standing "+conditionNames[s], state.Command{Condition: &state.SetCondition{Worker: worker, Rank: rank, Incarnation: incarnation, AssignmentEpoch: epoch, Condition: s}}, done)
 }
 
 func (n *scriptNode) advance(step state.AdvanceHandover, done func(error)) {

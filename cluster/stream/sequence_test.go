@@ -97,7 +97,7 @@ func TestGapWithoutReplay(t *testing.T) {
 			equal(t, "lives", w.renewals, 1)
 			equal(t, "fresh slot", s.Ranks[0].Slot, 1)
 			equal(t, "purged", len(w.purged), 1)
-			equal(t, "purged life", w.purged[0].Life, before)
+			equal(t, "purged life", w.purged[0].Incarnation, before)
 			equal(t, "degraded", s.Ranks[0].Counters.Degraded, 1)
 			equal(t, "state", s.Ranks[0].State, Active)
 		})

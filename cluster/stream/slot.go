@@ -35,11 +35,11 @@ type slot struct {
 	report    diagnose.Rank      // Prefetch omits most of it and all later fields, which an in-order batch does not use
 
 	incarnation
-	standing   proposal // for Deps.SetStanding
+	condition  proposal // for Deps.SetCondition
 	doubts     doubtReport
 	inspection inspection
 	queue      backlog            // batches that wait for a phase that writes
-	catchUpBy  admission.Deadline // Config.FillPatience of the latest failover
+	catchUpBy  admission.Deadline // Config.CatchUpTimeout of the latest failover
 	renewed    time.Time          // scheduled time of the latest new incarnation; see renewalTime
 	renewGap   time.Duration      // minimum delay from renewed to the next one
 }
@@ -47,7 +47,7 @@ type slot struct {
 // incarnation is the part of a slot's own state that setIncarnation replaces.
 type incarnation struct {
 	own               bool     // this node must report its purge
-	renewal, caughtUp proposal // for Log.NewLife or Log.Discover, and for Log.Filled
+	renewal, caughtUp proposal // for Log.NewIncarnation or Log.Discover, and for Log.CaughtUp
 	// catchUpApplied is the appliedBarrier from when the slot caught up after a failover. currentApplied is
 	// the one from when its stream became current again. Each is nil while that condition does not hold.
 	catchUpApplied, currentApplied func() bool
@@ -95,11 +95,11 @@ func (sl *slot) translatorConfig() translate.Config {
 	group := s.spec.Group.ID
 	number := r.Slot
 	return translate.Config{
-		Group:     s.group(),
-		Slot:      indexer.Slot(r.Slot),
-		Life:      r.Life,
-		Tenure:    s.epoch,
-		BlockSize: int(s.spec.Group.BlockSize),
+		Group:           s.group(),
+		Slot:            indexer.Slot(r.Slot),
+		Incarnation:     r.Incarnation,
+		AssignmentEpoch: s.epoch,
+		BlockSize:       int(s.spec.Group.BlockSize),
 		Partition: func(first uint64) indexer.PartitionID {
 			return indexer.PartitionID(l.cfg.Layout.Partition(group, first, number))
 		},
@@ -112,7 +112,7 @@ func (sl *slot) translatorConfig() translate.Config {
 		PersistDoubts:   func() bool { return l.m.deps.supports(state.Protocol10) },
 		PersistUnmapped: func() bool { return l.m.deps.supports(state.Protocol13) },
 		MaxOrphanBlocks: l.cfg.MaxOrphanBlocks,
-		OrphanRoom:      s.orphans,
+		OrphanHeadroom:  s.orphans,
 		MaxTainted:      l.cfg.MaxTainted,
 		MaxBlocks:       l.cfg.MaxBlocks,
 		Memory:          l.m.memory,
@@ -170,7 +170,7 @@ func (sl *slot) tick(now time.Time) {
 	sl.tickInspection(now)
 	sl.tickDoubts(now)
 	sl.TickCursor(now, sl.events.IndexedGroup()) // it waits for the doubts that the review has found
-	sl.tickStanding(now)
+	sl.tickCondition(now)
 	if sl.Phase.Proposes() {
 		sl.proposeIncarnation()
 	}
@@ -262,7 +262,7 @@ func (sl *slot) announce(f *ingest.Findings, now time.Time) {
 		l.m.deps.Traits(s.group(), f.Traits[i])
 	}
 	if f.Untracked {
-		sl.postStanding()
+		sl.postCondition()
 	}
 	for _, why := range f.Cleared {
 		s.logWarning("blocks cleared", "rank", sl.rank, "why", why)

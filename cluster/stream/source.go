@@ -43,11 +43,11 @@ type source struct {
 	n         diagnose.SourceCounters // counters since the source was opened
 
 	// An in-order batch uses none of the fields from here on, so Prefetch omits them.
-	entry   *entry          // receives the published status
-	foreign []uint32        // ranks of the worker that other sources feed
-	removed map[uint32]bool // ranks that were unregistered while the source remained; they are not rediscovered
-	epoch   uint64          // assignment epoch; 0 while on standby
-	orphans *translate.Room // enforces Config.OrphanBytes
+	entry   *entry              // receives the published status
+	foreign []uint32            // ranks of the worker that other sources feed
+	removed map[uint32]bool     // ranks that were unregistered while the source remained; they are not rediscovered
+	epoch   uint64              // assignment epoch; 0 while on standby
+	orphans *translate.Headroom // enforces Config.OrphanBytes
 
 	master   string        // the endpoint of the master that a pool has last followed; "" = the registered one
 	openErr  error         // why the socket could not be opened; nil = no failure
@@ -78,7 +78,7 @@ func newSource(l *loop, e *entry, spec catalog.Source) *source {
 		removed:  map[uint32]bool{},
 		opened:   l.tl.Now(),
 		openWait: l.cfg.RetryMin,
-		orphans:  translate.NewRoom(l.cfg.OrphanBytes, l.m.orphans),
+		orphans:  translate.NewHeadroom(l.cfg.OrphanBytes, l.m.orphans),
 	}
 	s.outage.Excuse(s.opened)
 	s.markDirty()
@@ -161,18 +161,18 @@ func (s *source) update(spec catalog.Source, foreign []uint32) {
 		if sl == nil {
 			sl = newSlot(s, r.Rank)
 		}
-		if sl.Reg.Life != r.Life || sl.Reg.Filling != r.Filling {
-			sl.postStanding()
+		if sl.Reg.Incarnation != r.Incarnation || sl.Reg.CatchingUp != r.CatchingUp {
+			sl.postCondition()
 		}
 		sl.follow(r)
-		if r.Filling {
+		if r.CatchingUp {
 			s.loop.watch(s)
 		}
 	}
 	for _, sl := range s.slots {
 		switch {
 		case have[sl.rank]:
-		case sl.Reg.Life == 0 && !slices.Contains(foreign, sl.rank): // discovered, and still waiting for its slot
+		case sl.Reg.Incarnation == 0 && !slices.Contains(foreign, sl.rank): // discovered, and still waiting for its slot
 		default:
 			s.removed[sl.rank] = !slices.Contains(foreign, sl.rank)
 			sl.leave(true)
@@ -277,7 +277,7 @@ const tooManyRanks = "rank %d refused: %d ranks already, which is the limit of o
 func (s *source) discover(rank uint32) *slot {
 	switch {
 	case slices.Contains(s.foreign, rank):
-		s.fail("rank %d is fed by another endpoint of instance %s", rank, s.spec.Instance)
+		s.fail("rank %d is fed by another endpoint of instance %s", rank, s.spec.Worker)
 		return nil
 	case s.removed[rank]:
 		return nil
@@ -308,7 +308,7 @@ func (s *source) logWarning(msg string, args ...any) {
 		return
 	}
 	s.warnAt = now.Add(10 * time.Second)
-	args = append(args, "instance", s.spec.Instance, "source", s.spec.ID, "endpoint", s.spec.Endpoint)
+	args = append(args, "instance", s.spec.Worker, "source", s.spec.ID, "endpoint", s.spec.Endpoint)
 	if s.suppressed > 0 {
 		args = append(args, "suppressed", s.suppressed)
 		s.suppressed = 0
@@ -323,7 +323,7 @@ func (s *source) pause() {
 	s.closeSocket()
 	for _, st := range s.streams {
 		st.stop()
-		st.updateStanding()
+		st.updateCondition()
 	}
 }
 
@@ -346,7 +346,7 @@ func (s *source) resume() {
 func (s *source) tick(now time.Time) {
 	defer s.plan(now)
 	if s.hand.phase == transfer.Frozen { // a frozen source writes nothing, but must still report a lost connection
-		s.streams[0].updateStanding()
+		s.streams[0].updateCondition()
 		return
 	}
 	if s.dirty || s.flowed {

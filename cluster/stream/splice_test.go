@@ -110,7 +110,7 @@ func TestFullSuccessorDoesNotWaitForTheReleasedBatch(t *testing.T) {
 func TestDynamoWorkerContinuesWithoutTheReleasedBatch(t *testing.T) {
 	runHandovers(t, func(w *world, h *handoverLog) {
 		d := &dynamoWorker{Rank: mockdynamo.NewRank(mockdynamo.Identity{Worker: 1, Publisher: 1}, 8), w: w, name: "1", e: w.engine("d1", false)}
-		w.registerAs(catalog.Registration{Instance: "1", Endpoint: d.e.endpoint, DynamoPublisher: 1})
+		w.registerAs(catalog.Registration{Worker: "1", Endpoint: d.e.endpoint, DynamoPublisher: 1})
 		w.settle()
 		earlier := d.Record(cached(indexer.Device, 1, 0, 50))
 		d.e.sendRaw(earlier...)

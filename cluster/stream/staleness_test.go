@@ -11,30 +11,30 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// runStanding runs a test in which slots report their standing. after waits, and then checks the standing of w1.
-func runStanding(t *testing.T, deadAfter time.Duration, test func(w *world, after func(time.Duration, catalog.Standing))) {
+// runCondition runs a test in which slots report their condition. after waits, and then checks the condition of w1.
+func runCondition(t *testing.T, deadAfter time.Duration, test func(w *world, after func(time.Duration, catalog.Condition))) {
 	var current *world
 	run(t, []option{func(c *Config, d *Deps) {
 		c.DeadAfter = deadAfter
-		d.SetStanding = func(instance string, rank uint32, incarnation, _ uint64, s catalog.Standing, done func(error)) {
-			current.command(func(at uint64) error { return current.catalog.SetStanding(at, instance, rank, incarnation, s) }, done)
+		d.SetCondition = func(worker string, rank uint32, incarnation, _ uint64, s catalog.Condition, done func(error)) {
+			current.command(func(at uint64) error { return current.catalog.SetCondition(at, worker, rank, incarnation, s) }, done)
 		}
 	}}, func(w *world) {
 		current = w
-		test(w, func(d time.Duration, want catalog.Standing) {
+		test(w, func(d time.Duration, want catalog.Condition) {
 			w.t.Helper()
 			w.wait(d)
 			w.mu.Lock()
 			defer w.mu.Unlock()
 			worker, _ := w.catalog.View().Worker("w1")
-			equal(w.t, "standing", worker.Ranks[0].Standing, want)
+			equal(w.t, "standing", worker.Ranks[0].Condition, want)
 		})
 	})
 }
 
 func TestStandingFollowsTheStream(t *testing.T) {
 	const soon = 50 * time.Millisecond
-	runStanding(t, 0, func(w *world, after func(time.Duration, catalog.Standing)) {
+	runCondition(t, 0, func(w *world, after func(time.Duration, catalog.Condition)) {
 		e := w.engine("e1", true)
 		e.record(batch(store("", "ab")))
 		e.record(batch(store("", "xy")))
@@ -73,7 +73,7 @@ func TestStandingFollowsTheStream(t *testing.T) {
 }
 
 func TestWorkerNeverDiesWithoutTimeout(t *testing.T) {
-	runStanding(t, -1, func(w *world, after func(time.Duration, catalog.Standing)) {
+	runCondition(t, -1, func(w *world, after func(time.Duration, catalog.Condition)) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
 		e.publish(batch(store("", "ab")))
@@ -105,7 +105,7 @@ func TestStreamThatCannotWorkNamesTheCause(t *testing.T) {
 		runWith(t, nil, func(w *world) {
 			e := w.engine("e1", true)
 			e.topic = "kv"
-			r := catalog.Registration{Instance: "w1", Endpoint: e.endpoint, ReplayEndpoint: e.replay, Topic: e.topic}
+			r := catalog.Registration{Worker: "w1", Endpoint: e.endpoint, ReplayEndpoint: e.replay, Topic: e.topic}
 			if want == "no block hash" {
 				r.EngineType = "Mooncake"
 			}

@@ -82,16 +82,16 @@ type RankCounters write.Counters
 
 // RankStatus is a snapshot of one (instance, rank).
 type RankStatus struct {
-	Rank       uint32
-	Slot       indexer.Slot
-	Life       uint64 // the incarnation; 0 = no slot yet
-	Discovered bool   // the rank appeared in batches and is not registered
-	State      State
-	LastError  string
-	ErrorKind  string   // classifies the cause of a failed or pending stream, as in GET /workers
-	Degraded   string   // why the blocks may differ from the engine's; "" = not degraded
-	Warnings   []string // problems that need an operator's attention
-	Notes      []string // recent events that need no action
+	Rank        uint32
+	Slot        indexer.Slot
+	Incarnation uint64 // the incarnation; 0 = no slot yet
+	Discovered  bool   // the rank appeared in batches and is not registered
+	State       State
+	LastError   string
+	ErrorKind   string   // classifies the cause of a failed or pending stream, as in GET /workers
+	Degraded    string   // why the blocks may differ from the engine's; "" = not degraded
+	Warnings    []string // problems that need an operator's attention
+	Notes       []string // recent events that need no action
 	// Short is true if the stream began late because its replay failed. Older blocks are unknown until a later
 	// replay succeeds. Warnings also reports this.
 	Short bool
@@ -138,7 +138,7 @@ type RankStatus struct {
 // SourceStatus is a snapshot of one source. It is immutable.
 type SourceStatus struct {
 	ID                                 uint64
-	Instance                           string
+	Worker                             string
 	Group                              indexer.GroupID
 	Endpoint, ReplayEndpoint, Topic    string
 	Binds                              bool // this node listens, and engines push to it

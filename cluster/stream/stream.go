@@ -104,9 +104,9 @@ func (st *stream) do(step sequence.Step) {
 	case sequence.Started:
 		s.noteResumed()
 	case sequence.Joined, sequence.Abandoned:
-		st.updateStanding()
+		st.updateCondition()
 	case sequence.Finished:
-		st.updateStanding()
+		st.updateCondition()
 		if st.oldest != 0 && st.Cursor.Seq >= st.oldest {
 			st.depth = st.Cursor.Seq - st.oldest + 1
 		}

@@ -12,16 +12,16 @@ import (
 
 // Before protocol 15 the catalog cannot carry doubts. The members then send each other those of their own slots.
 
-// MaxClearedNames limits Cleared.Instances, so that a loss in a whole fleet does not inflate every response.
+// MaxClearedNames limits Cleared.Workers, so that a loss in a whole fleet does not inflate every response.
 const MaxClearedNames = 16
 
 // Cleared describes the doubts of one index group that the catalog lacks. Release 1.1 knows only events_lost, and
 // ignores the field Doubts. It is read-only.
 type Cleared struct {
-	Group     indexer.GroupID           `msgpack:"Group"`
-	Ranks     int                       `msgpack:"Ranks"`            // with the doubt events_lost
-	Instances []string                  `msgpack:"Instances"`        // the workers of those ranks, at most MaxClearedNames
-	Doubts    map[string]catalog.Doubts `msgpack:"Doubts,omitempty"` // by worker
+	Group   indexer.GroupID           `msgpack:"Group"`
+	Ranks   int                       `msgpack:"Ranks"`            // with the doubt events_lost
+	Workers []string                  `msgpack:"Instances"`        // the workers of those ranks, at most MaxClearedNames
+	Doubts  map[string]catalog.Doubts `msgpack:"Doubts,omitempty"` // by worker
 }
 
 // sourceDoubts is a source's part of a Cleared.
@@ -79,17 +79,17 @@ func (u *uncommittedDoubts) summarize() {
 	u.posted = false
 	var groups []Cleared
 	for _, s := range slices.SortedFunc(maps.Keys(u.sources), func(a, b *source) int {
-		return cmp.Or(cmp.Compare(a.group(), b.group()), cmp.Compare(a.spec.Instance, b.spec.Instance))
+		return cmp.Or(cmp.Compare(a.group(), b.group()), cmp.Compare(a.spec.Worker, b.spec.Worker))
 	}) {
 		if len(groups) == 0 || groups[len(groups)-1].Group != s.group() {
 			groups = append(groups, Cleared{Group: s.group(), Doubts: map[string]catalog.Doubts{}})
 		}
 		g := &groups[len(groups)-1]
 		own := u.sources[s]
-		g.Doubts[s.spec.Instance] |= own.doubts
+		g.Doubts[s.spec.Worker] |= own.doubts
 		g.Ranks += own.lostRanks
-		if own.lostRanks > 0 && len(g.Instances) < MaxClearedNames && !slices.Contains(g.Instances, s.spec.Instance) {
-			g.Instances = append(g.Instances, s.spec.Instance)
+		if own.lostRanks > 0 && len(g.Workers) < MaxClearedNames && !slices.Contains(g.Workers, s.spec.Worker) {
+			g.Workers = append(g.Workers, s.spec.Worker)
 		}
 	}
 	u.summary.Store(&groups)

@@ -14,7 +14,7 @@ func TestUnfinishedReplayIsALoss(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		begin func(w *world, e *mockEngine)
-		mark  catalog.Standing
+		mark  catalog.Condition
 	}{
 		{"join", func(w *world, e *mockEngine) {
 			e.record(batch(store("", "ab")))
@@ -44,7 +44,7 @@ func TestUnfinishedReplayIsALoss(t *testing.T) {
 		}, catalog.Gap},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			runStanding(t, 0, func(w *world, after func(time.Duration, catalog.Standing)) {
+			runCondition(t, 0, func(w *world, after func(time.Duration, catalog.Condition)) {
 				c.begin(w, w.engine("e1", true))
 				after(8*time.Second, c.mark)
 				after(17*time.Second, catalog.Current)

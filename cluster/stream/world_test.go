@@ -39,13 +39,13 @@ type world struct {
 	at      uint64        // index of the latest command
 	delay   time.Duration // latency of every command
 	refuse  error         // if set, every command fails with it
-	// refuseRank, if set, can fail the NewLife commands of single ranks.
+	// refuseRank, if set, can fail the NewIncarnation commands of single ranks.
 	refuseRank      func(rank uint32) error
 	away            bool              // the sources are assigned to another node
-	renewals        int               // NewLife commands that began an incarnation
-	renewalRequests int               // NewLife commands that reached the log, including refused ranks
+	renewals        int               // NewIncarnation commands that began an incarnation
+	renewalRequests int               // NewIncarnation commands that reached the log, including refused ranks
 	purged          []catalog.Retired // committed Purged commands
-	caughtUp        []uint64          // incarnations of the committed Filled commands
+	caughtUp        []uint64          // incarnations of the committed CaughtUp commands
 	faults          []string          // invalid frames, reported when the test ends
 }
 
@@ -136,7 +136,7 @@ func (w *world) partition(path string) indexer.PartitionID {
 	return indexer.PartitionID(shard.Layout{Partitions: 8}.Partition(1, w.locals(path)[0], 0))
 }
 
-func (w *world) NewLife(instance string, rank uint32, incarnation, _ uint64, done func(error)) {
+func (w *world) NewIncarnation(worker string, rank uint32, incarnation, _ uint64, done func(error)) {
 	w.command(func(at uint64) error {
 		w.renewalRequests++
 		if w.refuseRank != nil {
@@ -144,18 +144,18 @@ func (w *world) NewLife(instance string, rank uint32, incarnation, _ uint64, don
 				return err
 			}
 		}
-		r, err := w.catalog.NewLife(at, instance, rank, incarnation)
-		if r.Life != 0 {
+		r, err := w.catalog.NewIncarnation(at, worker, rank, incarnation)
+		if r.Incarnation != 0 {
 			w.renewals++
 		}
 		return err
 	}, done)
 }
 
-func (w *world) Filled(instance string, rank uint32, incarnation, _ uint64, done func(error)) {
+func (w *world) CaughtUp(worker string, rank uint32, incarnation, _ uint64, done func(error)) {
 	w.command(func(at uint64) error {
 		w.caughtUp = append(w.caughtUp, incarnation)
-		return w.catalog.Filled(at, instance, rank, incarnation)
+		return w.catalog.CaughtUp(at, worker, rank, incarnation)
 	}, done)
 }
 
@@ -186,13 +186,13 @@ func (w *world) engine(name string, replay bool) *mockEngine {
 }
 
 // register registers ranks of an instance for an engine and lets it connect.
-func (w *world) register(instance string, e *mockEngine, ranks ...uint32) {
+func (w *world) register(worker string, e *mockEngine, ranks ...uint32) {
 	w.t.Helper()
 	if len(ranks) == 0 {
 		ranks = []uint32{0}
 	}
 	for _, r := range ranks {
-		w.registerAs(catalog.Registration{Instance: instance, Rank: r, Endpoint: e.endpoint, ReplayEndpoint: e.replay, Topic: e.topic})
+		w.registerAs(catalog.Registration{Worker: worker, Rank: r, Endpoint: e.endpoint, ReplayEndpoint: e.replay, Topic: e.topic})
 	}
 }
 
@@ -208,11 +208,11 @@ func (w *world) registerAs(r catalog.Registration) {
 	synctest.Wait()
 }
 
-func (w *world) unregister(instance string, rank *uint32) {
+func (w *world) unregister(worker string, rank *uint32) {
 	w.t.Helper()
 	group := "default"
 	err := w.commit(func(at uint64) error {
-		_, err := w.catalog.Unregister(at, catalog.Unregistration{Instance: instance, Model: w.model, Group: &group, Rank: rank})
+		_, err := w.catalog.Unregister(at, catalog.Unregistration{Worker: worker, Model: w.model, Group: &group, Rank: rank})
 		return err
 	})
 	if err != nil {
@@ -264,7 +264,7 @@ func (w *world) scoresIn(v *catalog.View, tokens []uint32, lora, salt string) ma
 	}, &s)
 	for _, row := range s.Rows {
 		if h, ok := g.Holder(uint32(row.Slot)); ok {
-			out[catalog.Holder{Instance: h.Instance, Rank: h.Rank}] = int(row.Depth)
+			out[catalog.Holder{Worker: h.Worker, Rank: h.Rank}] = int(row.Depth)
 		}
 	}
 	return out
@@ -284,12 +284,12 @@ func (w *world) tier(path string, t indexer.Tier) int {
 		Partition: indexer.PartitionID(shard.Layout{Partitions: 8}.Partition(g.ID, locals[0], 0)),
 	}, &s)
 	for _, row := range s.Tiers {
-		if h, ok := g.Holder(uint32(row.Slot)); ok && h.Instance == "w1" {
+		if h, ok := g.Holder(uint32(row.Slot)); ok && h.Worker == "w1" {
 			return int(row.Depth[t])
 		}
 	}
 	for _, row := range s.Rows {
-		if h, ok := g.Holder(uint32(row.Slot)); ok && h.Instance == "w1" {
+		if h, ok := g.Holder(uint32(row.Slot)); ok && h.Worker == "w1" {
 			return int(row.Depth)
 		}
 	}
@@ -298,11 +298,11 @@ func (w *world) tier(path string, t indexer.Tier) int {
 
 // score returns the device score of a path. holder may give an instance (default "w1") and a rank (default 0).
 func (w *world) score(path string, holder ...any) int {
-	h := catalog.Holder{Instance: "w1"}
+	h := catalog.Holder{Worker: "w1"}
 	for _, x := range holder {
 		switch x := x.(type) {
 		case string:
-			h.Instance = x
+			h.Worker = x
 		case int:
 			h.Rank = uint32(x)
 		}
@@ -322,9 +322,9 @@ func (w *world) want(pairs ...any) {
 }
 
 // rank returns the last published status of a rank, without waiting.
-func (w *world) rank(instance string, rank uint32) RankStatus {
+func (w *world) rank(worker string, rank uint32) RankStatus {
 	w.t.Helper()
-	r, _, err := w.m.RankStatus(instance, rank)
+	r, _, err := w.m.RankStatus(worker, rank)
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -332,25 +332,25 @@ func (w *world) rank(instance string, rank uint32) RankStatus {
 }
 
 // source waits for a second, and returns the status of an instance's only source.
-func (w *world) source(instance string) *SourceStatus {
+func (w *world) source(worker string) *SourceStatus {
 	w.t.Helper()
 	w.wait(time.Second)
 	for _, s := range w.m.Status() {
-		if s.Instance == instance {
+		if s.Worker == worker {
 			return s
 		}
 	}
-	w.t.Fatalf("no source of %s", instance)
+	w.t.Fatalf("no source of %s", worker)
 	return nil
 }
 
-func (w *world) incarnation(instance string, rank uint32) uint64 {
+func (w *world) incarnation(worker string, rank uint32) uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	worker, _ := w.catalog.View().Worker(instance)
-	for _, r := range worker.Ranks {
+	registered, _ := w.catalog.View().Worker(worker)
+	for _, r := range registered.Ranks {
 		if r.Rank == rank {
-			return r.Life
+			return r.Incarnation
 		}
 	}
 	return 0

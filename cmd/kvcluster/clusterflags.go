@@ -60,14 +60,14 @@ func (f *clusterFlags) apply(cfg *node.Config, join string) error {
 	c := &node.ClusterConfig{
 		Data: f.Data, Label: f.Cluster, Host: f.Host, Advertise: f.Advertise, Gossip: f.Gossip, Raft: f.Raft, Link: f.Link, MaxProtocol: f.MaxProtocol,
 		Zone: f.Zone, Machine: f.Machine, Weight: f.Weight, Replicas: f.Replicas, RefuseStale: f.StaleReads == "refuse", QueryDeadline: f.QueryDeadline, Grace: f.Grace,
-		Seeds: seeds, Founders: join == "" && len(seeds) > 0, SnapshotEvery: f.SnapshotEvery, Detection: f.Detection, StripeFrom: f.StripeFrom,
+		Seeds: seeds, InitialMembers: join == "" && len(seeds) > 0, SnapshotEvery: f.SnapshotEvery, Detection: f.Detection, StripeFrom: f.StripeFrom,
 		DrainTimeout: f.DrainTimeout, DrainDelay: f.DrainDelay, RemoveAfter: f.RemoveAfter, LeaveOnShutdown: f.LeaveOnShutdown, LeaveTimeout: f.LeaveTimeout,
 	}
 	rate, err := parseSize(f.CopyRate)
 	if err != nil {
 		return fmt.Errorf("--copy-rate: %w", err)
 	}
-	c.CopyRate = int64(min(rate, math.MaxInt64))
+	c.ResyncRate = int64(min(rate, math.MaxInt64))
 	cfg.Cluster = c
 	return nil
 }

@@ -12,7 +12,7 @@ func TestCopyRateReachesTheNode(t *testing.T) {
 	if err := f.apply(&cfg, ""); err != nil {
 		t.Fatal(err)
 	}
-	if cfg.Cluster.CopyRate != 200<<20 {
-		t.Errorf("%d bytes a second", cfg.Cluster.CopyRate)
+	if cfg.Cluster.ResyncRate != 200<<20 {
+		t.Errorf("%d bytes a second", cfg.Cluster.ResyncRate)
 	}
 }

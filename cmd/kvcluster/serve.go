@@ -199,7 +199,7 @@ func (c *serveCmd) config(join string) (node.Config, error) {
 		if err != nil {
 			return cfg, err
 		}
-		if r.Instance != "" {
+		if r.Worker != "" {
 			cfg.Workers = append(cfg.Workers, r)
 		}
 	}
@@ -231,12 +231,12 @@ func (c *serveCmd) addReplays(workers []catalog.Registration) error {
 		if err != nil {
 			return err
 		}
-		if r.Instance == "" {
+		if r.Worker == "" {
 			continue
 		}
-		i := slices.IndexFunc(workers, func(w catalog.Registration) bool { return w.Instance == r.Instance && w.Rank == r.Rank })
+		i := slices.IndexFunc(workers, func(w catalog.Registration) bool { return w.Worker == r.Worker && w.Rank == r.Rank })
 		if i < 0 {
-			return fmt.Errorf("--replay-endpoints: worker %q rank %d is not in --workers", r.Instance, r.Rank)
+			return fmt.Errorf("--replay-endpoints: worker %q rank %d is not in --workers", r.Worker, r.Rank)
 		}
 		workers[i].ReplayEndpoint = r.Endpoint
 	}
@@ -257,7 +257,7 @@ func (c *serveCmd) worker(flag, s string) (catalog.Registration, error) {
 	}
 	id, rank, ranked := strings.Cut(strings.TrimSpace(id), ":")
 	r := catalog.Registration{
-		Instance: id, Group: catalog.GroupKey{Model: c.ModelName, RoutingGroup: c.RoutingGroup}, BlockSize: c.BlockSize, Endpoint: engineEndpoint(addr),
+		Worker: id, Group: catalog.GroupKey{Model: c.ModelName, RoutingGroup: c.RoutingGroup}, BlockSize: c.BlockSize, Endpoint: engineEndpoint(addr),
 	}
 	if ranked {
 		n, err := strconv.ParseUint(rank, 10, 32)

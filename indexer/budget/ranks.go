@@ -16,16 +16,16 @@ const (
 // more than this share of the blocks.
 func (u Usage) reservedRanks() int { return max(minRanks, int(u.Budget/16/rankBytes)) }
 
-// ranksThatFit returns the most ranks with which the node stays below TightFill. ranks are those that u includes.
+// ranksThatFit returns the most ranks with which the node stays below TightUtilization. ranks are those that u includes.
 func (u Usage) ranksThatFit(ranks int) int {
-	limit := int64(TightFill * float64(u.Usable()))
+	limit := int64(TightUtilization * float64(u.Usable()))
 	planned := (limit - processBytes - int64(u.blocks())) / rankBytes
 	measured := int64(ranks) + (limit-int64(u.Needed))/rankBytes // if ranks, or anything else, take more than planned
 	return int(min(planned, measured))
 }
 
-// RankRoom decides how many ranks a node admits. The zero value is ready for concurrent use.
-type RankRoom struct {
+// RankHeadroom decides how many ranks a node admits. The zero value is ready for concurrent use.
+type RankHeadroom struct {
 	mu sync.Mutex
 	// places counts the ranks, and some that were removed. Those can be replaced however full the node is, because a
 	// change of a registration is a removal and an addition.
@@ -33,7 +33,7 @@ type RankRoom struct {
 }
 
 // Note records the number of ranks after each change.
-func (r *RankRoom) Note(ranks int) {
+func (r *RankHeadroom) Note(ranks int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.places = max(r.places, ranks)
@@ -41,7 +41,7 @@ func (r *RankRoom) Note(ranks int) {
 
 // Limit returns the most ranks for a node that has some already. u must have a budget. earlier is the result that is
 // in force, or 0.
-func (r *RankRoom) Limit(earlier int, u Usage, ranks int) int {
+func (r *RankHeadroom) Limit(earlier int, u Usage, ranks int) int {
 	return max(u.ranksThatFit(ranks), u.keptFromBlocks(earlier, ranks), r.guaranteed(u, ranks))
 }
 
@@ -56,7 +56,7 @@ func (u Usage) keptFromBlocks(earlier, ranks int) int {
 	return min(kept, earlier)
 }
 
-func (r *RankRoom) guaranteed(u Usage, ranks int) int {
+func (r *RankHeadroom) guaranteed(u Usage, ranks int) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.places = min(max(r.places, ranks), ranks+u.reservedRanks())
@@ -65,7 +65,7 @@ func (r *RankRoom) guaranteed(u Usage, ranks int) int {
 
 // Outdated reports whether an earlier result of Limit must be replaced. The limit moves with every measurement, so a
 // change counts only if it is a considerable part of the room that is left.
-func (r *RankRoom) Outdated(earlier int, u Usage, ranks int) bool {
+func (r *RankHeadroom) Outdated(earlier int, u Usage, ranks int) bool {
 	if earlier < r.guaranteed(u, ranks) {
 		return true
 	}
@@ -73,6 +73,6 @@ func (r *RankRoom) Outdated(earlier int, u Usage, ranks int) bool {
 	if limit <= ranks && ranks < earlier { // status must show that the node refuses ranks
 		return true
 	}
-	room := min(limit, earlier) - ranks
-	return max(limit-earlier, earlier-limit) > max(room/4, u.reservedRanks()/8)
+	headroom := min(limit, earlier) - ranks
+	return max(limit-earlier, earlier-limit) > max(headroom/4, u.reservedRanks()/8)
 }

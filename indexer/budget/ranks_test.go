@@ -19,7 +19,7 @@ func TestRankLimit(t *testing.T) {
 		{"a tiny node too", Usage{Budget: 64 * mib, Needed: 70 * mib}, 0, minRanks},
 		{"more ranks than fit", Usage{Budget: 256 * mib, Needed: 700 * mib}, 12_000, 12_000},
 	} {
-		if got := new(RankRoom).Limit(minRanks, c.usage, c.ranks); got != c.want {
+		if got := new(RankHeadroom).Limit(minRanks, c.usage, c.ranks); got != c.want {
 			t.Errorf("%s: the limit is %d, want %d", c.name, got, c.want)
 		}
 	}
@@ -27,12 +27,12 @@ func TestRankLimit(t *testing.T) {
 
 func TestOverfullNodeReplacesRanksButForgetsAMassRemoval(t *testing.T) {
 	u := Usage{Budget: 256 * mib, Needed: 700 * mib}
-	var room RankRoom
-	room.Note(12_000)
-	if got := room.Limit(12_000, u, 11_990); got != 12_000 {
+	var headroom RankHeadroom
+	headroom.Note(12_000)
+	if got := headroom.Limit(12_000, u, 11_990); got != 12_000 {
 		t.Errorf("after 10 removals, the limit is %d", got)
 	}
-	if got := room.Limit(12_000, u, 0); got != 160 {
+	if got := headroom.Limit(12_000, u, 0); got != 160 {
 		t.Errorf("after all were removed, the limit is %d", got)
 	}
 }
@@ -44,9 +44,9 @@ func TestFullNodeAddsEnginesToALargeFleet(t *testing.T) {
 	for name, limit := range map[string]int{"while it had room": 14_000, "at an earlier release": 0} {
 		ranks := fleet
 		for ; ranks < 3*fleet; ranks++ {
-			room := new(RankRoom) // a restart must not renew the reserve
-			if room.Outdated(limit, full, ranks) {
-				limit = room.Limit(limit, full, ranks)
+			headroom := new(RankHeadroom) // a restart must not renew the reserve
+			if headroom.Outdated(limit, full, ranks) {
+				limit = headroom.Limit(limit, full, ranks)
 			}
 			if ranks >= limit {
 				break
@@ -60,7 +60,7 @@ func TestFullNodeAddsEnginesToALargeFleet(t *testing.T) {
 
 func TestReachedRankLimitIsCommitted(t *testing.T) {
 	u := Usage{Budget: 256 * mib, Needed: 200 * mib}
-	if !new(RankRoom).Outdated(301, u, 300) {
+	if !new(RankHeadroom).Outdated(301, u, 300) {
 		t.Error("the node refuses a rank that its committed limit admits")
 	}
 }
@@ -68,14 +68,14 @@ func TestReachedRankLimitIsCommitted(t *testing.T) {
 func TestRankLimitFollowsAFillingNodeWithFewCommits(t *testing.T) {
 	const ranks, seconds = 1000, 3600
 	rng := rand.New(rand.NewPCG(1, 2))
-	var room RankRoom
+	var headroom RankHeadroom
 	committed, commits := 0, 0
 	for second := range uint64(seconds) {
 		u := Usage{Budget: 8000*mib + rng.Uint64N(100*mib)} // neighbors come and go
 		u.Index = min(10*second, 6600)*mib + rng.Uint64N(100*mib)
 		u.Needed = u.Index + 200*mib
-		if room.Outdated(committed, u, ranks) {
-			committed = room.Limit(committed, u, ranks)
+		if headroom.Outdated(committed, u, ranks) {
+			committed = headroom.Limit(committed, u, ranks)
 			commits++
 		}
 		free := max(0, int(u.Usable())-int(u.Needed))

@@ -32,28 +32,30 @@ const (
 	Full        // the node drops blocks, or is about to
 )
 
-// The lowest Fill of each level. A node that drops blocks stays between 1-dropMargin and 1.
+// The lowest Utilization of each level. A node that drops blocks stays between 1-dropMargin and 1.
 const (
-	TightFill = 0.85
-	FullFill  = 0.95
+	TightUtilization = 0.85
+	FullUtilization  = 0.95
 )
 
 // Usable returns the value of Needed above which blocks are dropped. The rest of the budget is for growth between
 // two samples, for freed memory that stays resident, and for the kernel's socket buffers.
 func (u Usage) Usable() uint64 { return u.Budget - u.Budget/8 }
 
-// Fill returns the share that the node uses of its nearer limit. Blocks are dropped above 1.
-func (u Usage) Fill() float64 { return max(ratio(u.Needed, u.Usable()), ratio(u.Index, u.IndexLimit)) }
+// Utilization returns the share that the node uses of its nearer limit. Blocks are dropped above 1.
+func (u Usage) Utilization() float64 {
+	return max(ratio(u.Needed, u.Usable()), ratio(u.Index, u.IndexLimit))
+}
 
-// IndexLimitIsNearer reports whether Fill refers to IndexLimit.
-func (u Usage) IndexLimitIsNearer() bool { return u.Fill() > ratio(u.Needed, u.Usable()) }
+// IndexLimitIsNearer reports whether Utilization refers to IndexLimit.
+func (u Usage) IndexLimitIsNearer() bool { return u.Utilization() > ratio(u.Needed, u.Usable()) }
 
-// Level returns the level of Fill.
+// Level returns the level of Utilization.
 func (u Usage) Level() Level {
-	switch fill := u.Fill(); {
-	case fill >= FullFill:
+	switch utilization := u.Utilization(); {
+	case utilization >= FullUtilization:
 		return Full
-	case fill >= TightFill:
+	case utilization >= TightUtilization:
 		return Tight
 	}
 	return Ample

@@ -23,17 +23,17 @@ func dumpTests() []test {
 	}
 }
 
-// clone copies a stretch's slices, which are valid only during the visit callback.
-func clone(s indexer.Stretch) indexer.Stretch {
+// clone copies an extent's slices, which are valid only during the visit callback.
+func clone(s indexer.Extent) indexer.Extent {
 	s.Locals, s.Engines = slices.Clone(s.Locals), slices.Clone(s.Engines)
 	return s
 }
 
-// dump returns the stretches of a replica and checks that they are well-formed and in order.
-func dump(x indexer.Index, a at) (out []indexer.Stretch, err error) {
+// dump returns the extents of a replica and checks that they are well-formed and in order.
+func dump(x indexer.Index, a at) (out []indexer.Extent, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
-	err = x.Dump(ctx, a.g, a.p, a.s, func(s indexer.Stretch) error {
+	err = x.Dump(ctx, a.g, a.p, a.s, func(s indexer.Extent) error {
 		n := len(s.Locals)
 		switch last := len(out) - 1; {
 		case n == 0 || len(s.Engines) != n || int(s.Start)+n > indexer.MaxRunLength || s.Path.Len() < int(s.Start):
@@ -44,7 +44,7 @@ func dump(x indexer.Index, a at) (out []indexer.Stretch, err error) {
 			return fmt.Errorf("stretch of run %d at %d: root %t with a path of %d", s.Run, s.Start, s.Parent.Root, s.Path.Len())
 		case last >= 0 && out[last].Run == s.Run && int(out[last].Start)+len(out[last].Locals) > int(s.Start):
 			return fmt.Errorf("stretch of run %d at %d comes after one at %d", s.Run, s.Start, out[last].Start)
-		case last >= 0 && out[last].Run != s.Run && slices.ContainsFunc(out, func(o indexer.Stretch) bool { return o.Run == s.Run }):
+		case last >= 0 && out[last].Run != s.Run && slices.ContainsFunc(out, func(o indexer.Extent) bool { return o.Run == s.Run }):
 			return fmt.Errorf("the stretches of run %d do not come together", s.Run)
 		}
 		out = append(out, clone(s))
@@ -65,8 +65,8 @@ type name struct {
 }
 
 // names expands a dump into single names, sorted by run and position.
-func names(stretches []indexer.Stretch) (out []name) {
-	for _, s := range stretches {
+func names(extents []indexer.Extent) (out []name) {
+	for _, s := range extents {
 		path := s.Path.All()
 		for i, l := range s.Locals {
 			path = append(path, l)
@@ -114,7 +114,7 @@ func dumpRun(b *harness) {
 		}
 	}
 	stop := errors.New("stop")
-	if err := b.x.Dump(context.Background(), group, partition, 1, func(indexer.Stretch) error { return stop }); !errors.Is(err, stop) {
+	if err := b.x.Dump(context.Background(), group, partition, 1, func(indexer.Extent) error { return stop }); !errors.Is(err, stop) {
 		b.Errorf("an error of visit is not passed on: %v", err)
 	}
 }
@@ -176,7 +176,7 @@ func dumpEngines(b *harness) {
 	}
 }
 
-// dumpMarks checks that each stretch carries its run's mark for as long as the run exists.
+// dumpMarks checks that each extent carries its run's mark for as long as the run exists.
 func dumpMarks(b *harness) {
 	marks := map[indexer.Run]indexer.Mark{
 		1: {Set: true, Tag: 0xffff}, 2: {Set: true}, 3: {Set: true, Tag: 5, Note: [2]uint64{0, 9}}, 40: {Set: true, Note: [2]uint64{7, 8}},
@@ -251,26 +251,26 @@ func dumpNothing(b *harness) {
 // restore writes a dump to another index as ordinary operations, with the same names. It stores each run
 // from position 0, below a helper run that provides its path. It then drops the dead positions and the
 // helper. The frames therefore contain only operations that a real stream could contain.
-func restore(b *harness, a at, stretches []indexer.Stretch) {
+func restore(b *harness, a at, extents []indexer.Extent) {
 	b.Helper()
 	free := indexer.Run(0)
-	for _, s := range stretches {
+	for _, s := range extents {
 		free = max(free, s.Run+1)
 	}
-	for len(stretches) > 0 {
+	for len(extents) > 0 {
 		n := 1
-		for n < len(stretches) && stretches[n].Run == stretches[0].Run {
+		for n < len(extents) && extents[n].Run == extents[0].Run {
 			n++
 		}
-		of := stretches[:n]
-		stretches = stretches[n:]
+		of := extents[:n]
+		extents = extents[n:]
 		b.write(a, func(o ops) { restoreRun(o, of, free) })
 		free++
 	}
 	b.flush()
 }
 
-func restoreRun(o ops, of []indexer.Stretch, helper indexer.Run) {
+func restoreRun(o ops, of []indexer.Extent, helper indexer.Run) {
 	last := of[len(of)-1]
 	above := last.Path.Cut(last.Path.Len() - int(last.Start)).All()
 	parent := anchor(last.Anchor)
@@ -321,11 +321,11 @@ func dumpRoundTrip(t *testing.T, open Open) {
 		}
 		from.flush()
 		for _, a := range m.replicaKeys() {
-			stretches, err := dump(from.x, a)
+			extents, err := dump(from.x, a)
 			if err != nil {
 				t.Fatal(err)
 			}
-			restore(to, a, stretches)
+			restore(to, a, extents)
 		}
 		if n := to.faults(); n != 0 {
 			t.Errorf("seed %d: %d faults", seed, n)
@@ -360,11 +360,11 @@ func dumpBelowHole(t *testing.T, open Open) {
 		o.storeIn(host, 2, 0, anchor(7), 1, 2)
 	})
 	from.do(slot(1), func(o ops) { o.drop(0, 0, 3); o.drop(1, 0, 1); o.Drop(host, indexer.MakeRange(2, 0, 1)) })
-	stretches, err := dump(from.x, slot(1))
+	extents, err := dump(from.x, slot(1))
 	if err != nil {
 		t.Fatal(err)
 	}
-	restore(to, slot(1), stretches)
+	restore(to, slot(1), extents)
 	to.want("restored", seq(1, 5), nil)
 	for _, b := range []*harness{from, to} {
 		b.do(slot(1), func(o ops) { o.store(9, root(), 1, 2, 3, 4); o.storeIn(host, 10, 0, anchor(7), 1) })

@@ -68,7 +68,7 @@ type ops struct {
 func (b *harness) write(a at, build func(o ops)) {
 	b.Helper()
 	b.seq++
-	b.builder.Reset(indexer.Header{Group: a.g, Partition: a.p, Slot: a.s, Life: 1, Tenure: 1, Sequence: b.seq})
+	b.builder.Reset(indexer.Header{Group: a.g, Partition: a.p, Slot: a.s, Incarnation: 1, AssignmentEpoch: 1, Sequence: b.seq})
 	build(ops{&b.builder})
 	if err := b.w.Write(b.builder.Frame()); err != nil {
 		b.Fatalf("write: %v", err)

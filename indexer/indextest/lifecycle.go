@@ -291,7 +291,7 @@ func lifecycleClose(t *testing.T, open Open) {
 	if err := b.x.Purge(ctx, group, 1); !errors.Is(err, indexer.ErrClosed) {
 		t.Errorf("purge of a closed index: %v, want %v", err, indexer.ErrClosed)
 	}
-	if err := b.x.Dump(ctx, group, partition, 1, func(indexer.Stretch) error { return nil }); !errors.Is(err, indexer.ErrClosed) {
+	if err := b.x.Dump(ctx, group, partition, 1, func(indexer.Extent) error { return nil }); !errors.Is(err, indexer.ErrClosed) {
 		t.Errorf("dump of a closed index: %v, want %v", err, indexer.ErrClosed)
 	}
 	if err := b.x.Close(); err != nil && !errors.Is(err, indexer.ErrClosed) {

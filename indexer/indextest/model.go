@@ -310,9 +310,9 @@ func checkDump(b *harness, m *model, a at) error {
 	return nil
 }
 
-// checkParent checks Stretch.Parent.Engine. If the parent's name is live, the value must be the engine hash
+// checkParent checks Extent.Parent.Engine. If the parent's name is live, the value must be the engine hash
 // of a live name on the parent's position.
-func checkParent(m *model, a at, s indexer.Stretch) error {
+func checkParent(m *model, a at, s indexer.Extent) error {
 	if s.Parent.Root {
 		return nil
 	}

@@ -17,7 +17,7 @@ type mutant struct {
 	op    func(h *indexer.Header, o *op, n int) bool // changes the nth operation; false omits it
 	match func(m *mutant, r indexer.Reader, q indexer.Query, out *indexer.Scores)
 	purge func(g indexer.GroupID, s indexer.Slot) bool // false skips the purge
-	visit func() func(s indexer.Stretch) bool          // false omits the stretch from a dump
+	visit func() func(s indexer.Extent) bool           // false omits the extent from a dump
 	state func(b *indexer.BlockState)                  // changes a result of Explain
 	late  bool                                         // delays each frame until the next one is written
 }
@@ -33,12 +33,12 @@ func (m *mutant) Purge(ctx context.Context, g indexer.GroupID, s indexer.Slot) e
 	return m.Index.Purge(ctx, g, s)
 }
 
-func (m *mutant) Dump(ctx context.Context, g indexer.GroupID, p indexer.PartitionID, s indexer.Slot, visit func(indexer.Stretch) error) error {
-	keep := func(indexer.Stretch) bool { return true }
+func (m *mutant) Dump(ctx context.Context, g indexer.GroupID, p indexer.PartitionID, s indexer.Slot, visit func(indexer.Extent) error) error {
+	keep := func(indexer.Extent) bool { return true }
 	if m.visit != nil {
 		keep = m.visit()
 	}
-	return m.Index.Dump(ctx, g, p, s, func(st indexer.Stretch) error {
+	return m.Index.Dump(ctx, g, p, s, func(st indexer.Extent) error {
 		if !keep(st) {
 			return nil
 		}
@@ -217,9 +217,9 @@ var mutants = map[string]func() *mutant{
 		return &mutant{state: func(b *indexer.BlockState) { b.Evicted = b.Evicted || !b.Known }}
 	},
 	"dump by position": func() *mutant {
-		return &mutant{visit: func() func(indexer.Stretch) bool {
+		return &mutant{visit: func() func(indexer.Extent) bool {
 			seen := map[string]bool{}
-			return func(s indexer.Stretch) bool {
+			return func(s indexer.Extent) bool {
 				key := pathString(append(append([]uint64{s.Anchor}, s.Path.All()...), s.Locals[0]))
 				defer func() { seen[key] = true }()
 				return !seen[key]
@@ -227,9 +227,9 @@ var mutants = map[string]func() *mutant{
 		}}
 	},
 	"dump without what is below a hole": func() *mutant {
-		return &mutant{visit: func() func(indexer.Stretch) bool {
+		return &mutant{visit: func() func(indexer.Extent) bool {
 			end := map[indexer.Run]int{}
-			return func(s indexer.Stretch) bool {
+			return func(s indexer.Extent) bool {
 				whole := end[s.Run] == int(s.Start)
 				end[s.Run] = int(s.Start) + len(s.Locals)
 				return whole

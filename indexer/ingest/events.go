@@ -40,7 +40,7 @@ type waitingStore struct {
 type Findings struct {
 	Bigram    bool             // the incarnation's first EAGLE pages
 	Traits    []catalog.Traits // those that the catalog lacks, once per incarnation
-	Untracked bool             // the cache groups have changed the slot's Standing
+	Untracked bool             // the cache groups have changed the slot's Condition
 	Cleared   []string         // why the slot's blocks were cleared
 	Lost      bool             // one of those clears was for the cache groups, so no replay restores the blocks
 	Error     string           // the latest one

@@ -62,13 +62,13 @@ func (sl *Slot) IndexedGroup() int64 {
 	return sl.groups.chosen
 }
 
-// Standing returns the standing of a current stream, which says whether its cache groups make scores wrong.
+// Condition returns the condition of a current stream, which says whether its cache groups make scores wrong.
 // A successor keeps the catalog's until a batch has shown the groups.
-func (sl *Slot) Standing() catalog.Standing {
+func (sl *Slot) Condition() catalog.Condition {
 	switch g := &sl.groups; {
-	case g.unindexed > 0, sl.Reg.Standing == catalog.Unindexed && !g.has:
+	case g.unindexed > 0, sl.Reg.Condition == catalog.Unindexed && !g.has:
 		return catalog.Unindexed
-	case g.untracked != "", sl.Reg.Standing == catalog.Untracked && !g.named:
+	case g.untracked != "", sl.Reg.Condition == catalog.Untracked && !g.named:
 		return catalog.Untracked
 	}
 	return catalog.Current

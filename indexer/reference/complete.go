@@ -22,7 +22,7 @@ func (x *Index) Capture(ctx context.Context, g indexer.GroupID, s indexer.Slot, 
 func (x *Index) Occupied(ctx context.Context, g indexer.GroupID, s indexer.Slot, partitions []indexer.PartitionID) ([]bool, error) {
 	occupied := make([]bool, len(partitions))
 	for i, p := range partitions {
-		err := x.Dump(ctx, g, p, s, func(indexer.Stretch) error {
+		err := x.Dump(ctx, g, p, s, func(indexer.Extent) error {
 			occupied[i] = true
 			return nil
 		})
@@ -42,8 +42,8 @@ func (x *Index) NextUses(ctx context.Context) ([]indexer.Use, error) {
 	return nil, ctx.Err()
 }
 
-// Gather implements indexer.CompleteWriter. Write applies its frame, so none waits for a flush.
-func (w *writer) Gather() (flush func()) { return func() {} }
+// Coalesce implements indexer.CompleteWriter. Write applies its frame, so none waits for a flush.
+func (w *writer) Coalesce() (flush func()) { return func() {} }
 
 // AppendMark implements indexer.CompleteWriter.
 func (w *writer) AppendMark(dst []uint64) []uint64 { return append(dst, w.Written()) }

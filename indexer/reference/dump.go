@@ -10,12 +10,12 @@ import (
 )
 
 // Dump implements indexer.Index. It snapshots the replica under the lock and calls visit without the lock.
-func (x *Index) Dump(ctx context.Context, g indexer.GroupID, p indexer.PartitionID, s indexer.Slot, visit func(indexer.Stretch) error) error {
-	stretches, err := x.stretches(replicaKey{treeKey{g, p}, s})
+func (x *Index) Dump(ctx context.Context, g indexer.GroupID, p indexer.PartitionID, s indexer.Slot, visit func(indexer.Extent) error) error {
+	extents, err := x.extents(replicaKey{treeKey{g, p}, s})
 	if err != nil {
 		return fmt.Errorf("dump slot %d of group %d, partition %d: %w", s, g, p, err)
 	}
-	for _, st := range stretches {
+	for _, st := range extents {
 		if err := ctx.Err(); err != nil {
 			return fmt.Errorf("dump slot %d of group %d, partition %d: %w", s, g, p, err)
 		}
@@ -26,7 +26,7 @@ func (x *Index) Dump(ctx context.Context, g indexer.GroupID, p indexer.Partition
 	return nil
 }
 
-func (x *Index) stretches(k replicaKey) ([]indexer.Stretch, error) {
+func (x *Index) extents(k replicaKey) ([]indexer.Extent, error) {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
 	if x.mu.closed {
@@ -36,7 +36,7 @@ func (x *Index) stretches(k replicaKey) ([]indexer.Stretch, error) {
 	if c == nil {
 		return nil, nil
 	}
-	var out []indexer.Stretch
+	var out []indexer.Extent
 	for _, number := range slices.Sorted(maps.Keys(c.runs)) {
 		r := c.runs[number]
 		path := r.nodes[len(r.nodes)-1].locals()
@@ -48,7 +48,7 @@ func (x *Index) stretches(k replicaKey) ([]indexer.Stretch, error) {
 				to++
 			}
 			if r.tiers[from] != 0 {
-				st := indexer.Stretch{
+				st := indexer.Extent{
 					Run: number, Start: uint32(from), Tiers: r.tiers[from], Anchor: r.anchor,
 					Path: indexer.NewPath(nil, path[:above+from:above+from]), Locals: path[above+from : above+to : above+to],
 					Engines: engines[from:to:to], Mark: r.mark,

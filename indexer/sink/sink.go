@@ -12,10 +12,10 @@ import (
 // Writer has every method that an event loop calls on its writer.
 type Writer interface {
 	indexer.Writer
-	// Gather enables batching. The loop calls flush soon after every Write.
-	Gather() (flush func())
-	// GatherPeriod returns the interval at which batched frames are sent to other nodes; 0 = immediately.
-	GatherPeriod() time.Duration
+	// Coalesce enables batching. The loop calls flush soon after every Write.
+	Coalesce() (flush func())
+	// CoalescePeriod returns the interval at which batched frames are sent to other nodes; 0 = immediately.
+	CoalescePeriod() time.Duration
 	// Footprint returns the memory that Write accesses for the slot's next frame, so that the loop can prefetch it.
 	Footprint(indexer.GroupID, indexer.Slot) cpucache.Footprint
 	// Reach returns a predicate that becomes true once every in-sync replica of the slot has applied all frames
@@ -31,8 +31,8 @@ type Local struct{ indexer.CompleteWriter }
 
 var _ Writer = Local{}
 
-// GatherPeriod implements Writer.
-func (Local) GatherPeriod() time.Duration { return 0 }
+// CoalescePeriod implements Writer.
+func (Local) CoalescePeriod() time.Duration { return 0 }
 
 // Holding implements Writer.
 func (Local) Holding() bool { return false }

@@ -17,7 +17,7 @@
 // # Concurrency
 //
 // A Translator and all its state belong to one goroutine, and use no locks. The translators of one goroutine
-// may share a Scratch. Memory and Room are safe for concurrent use, so all translators of a process may share
+// may share a Scratch. Memory and Headroom are safe for concurrent use, so all translators of a process may share
 // them.
 //
 // # Terms

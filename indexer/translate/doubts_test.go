@@ -26,7 +26,7 @@ func (s *splitSlot) failOver(seq uint64, parts []Inherited) {
 }
 
 func recordWords(parts []Inherited) (words []uint64) {
-	for _, st := range parts[0].Stretches {
+	for _, st := range parts[0].Extents {
 		for i := 0; st.Anchor == indexer.LedgerAnchor && i < len(st.Engines); i++ {
 			words = append(words, st.Locals[i]^st.Engines[i]*tagMul)
 		}

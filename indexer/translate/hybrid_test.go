@@ -86,12 +86,12 @@ func moveSlot(t *testing.T, from, to indexer.Index, seq uint64) (parts []Inherit
 			t.Fatal(err)
 		}
 	}
-	dump := func(x indexer.Index, p indexer.PartitionID) []indexer.Stretch {
+	dump := func(x indexer.Index, p indexer.PartitionID) []indexer.Extent {
 		e := wire.NewEncoder(nil, p)
-		must(x.Dump(t.Context(), 0, p, 0, func(s indexer.Stretch) error { e.Add(&s); return nil }))
-		replicas, err := wire.DecodeCopies(e.Open(0, seq))
+		must(x.Dump(t.Context(), 0, p, 0, func(s indexer.Extent) error { e.Add(&s); return nil }))
+		replicas, err := wire.DecodeReplicas(e.Open(0, seq))
 		must(err)
-		return replicas[0].Stretches
+		return replicas[0].Extents
 	}
 	w := to.NewWriter()
 	defer w.Close()
@@ -99,7 +99,7 @@ func moveSlot(t *testing.T, from, to indexer.Index, seq uint64) (parts []Inherit
 		must(wire.Rebuild(new(indexer.FrameBuilder), indexer.Header{Partition: p, Sequence: seq}, dump(from, p), 256,
 			func(_, _ bool, f indexer.Frame) error { return w.Write(f) }))
 		must(w.Flush(t.Context()))
-		parts = append(parts, Inherited{Partition: p, Cursor: seq, Stretches: dump(to, p)})
+		parts = append(parts, Inherited{Partition: p, Cursor: seq, Extents: dump(to, p)})
 	}
 	return parts
 }

@@ -12,9 +12,9 @@ import (
 // Inherited is an owner's dump of the slot's replica in one partition.
 type Inherited struct {
 	Partition indexer.PartitionID
-	// Cursor is the replica's applied position: Stretches reflects every batch up to it, and no later one.
-	Cursor    uint64
-	Stretches []indexer.Stretch // the result of indexer.Index.Dump
+	// Cursor is the replica's applied position: Extents reflects every batch up to it, and no later one.
+	Cursor  uint64
+	Extents []indexer.Extent // the result of indexer.Index.Dump
 }
 
 // Heir is a translator that can continue a slot after a failover.
@@ -119,8 +119,8 @@ func (t *Translator) useScratch(s *Scratch) {
 func (t *Translator) sizeFor(parts []Inherited) {
 	n := 0
 	for _, p := range parts {
-		for i := range p.Stretches {
-			n += len(p.Stretches[i].Engines)
+		for i := range p.Extents {
+			n += len(p.Extents[i].Engines)
 		}
 	}
 	if n > 0 {
@@ -133,21 +133,21 @@ func (t *Translator) sizeFor(parts []Inherited) {
 const maxRunGap = 1 << 16
 
 func (t *Translator) inheritPart(p *Inherited) error {
-	stretches := p.Stretches
-	if len(stretches) == 0 {
+	extents := p.Extents
+	if len(extents) == 0 {
 		return nil
 	}
 	part := t.parts.index(p.Partition)
 	top := indexer.Run(0)
 	used := map[indexer.Run]bool{}
-	for run := range byRun(stretches) {
+	for run := range byRun(extents) {
 		number := run[0].Run
 		if used[number] {
 			return fmt.Errorf("%w: run %d in two pieces", ErrInherit, number)
 		}
 		used[number] = true
 		top = max(top, number)
-		if slices.ContainsFunc(run, func(s indexer.Stretch) bool { return s.Anchor != run[0].Anchor }) {
+		if slices.ContainsFunc(run, func(s indexer.Extent) bool { return s.Anchor != run[0].Anchor }) {
 			return fmt.Errorf("%w: run %d has two anchors", ErrInherit, number)
 		}
 		if err := t.inheritRun(part, run); err != nil {
@@ -167,10 +167,10 @@ func (t *Translator) inheritPart(p *Inherited) error {
 	return nil
 }
 
-// byRun yields the consecutive stretches of each run.
-func byRun(stretches []indexer.Stretch) iter.Seq[[]indexer.Stretch] {
-	return func(yield func([]indexer.Stretch) bool) {
-		for left := stretches; len(left) > 0; {
+// byRun yields the consecutive extents of each run.
+func byRun(extents []indexer.Extent) iter.Seq[[]indexer.Extent] {
+	return func(yield func([]indexer.Extent) bool) {
+		for left := extents; len(left) > 0; {
 			n := 1
 			for n < len(left) && left[n].Run == left[0].Run {
 				n++
@@ -183,8 +183,8 @@ func byRun(stretches []indexer.Stretch) iter.Seq[[]indexer.Stretch] {
 	}
 }
 
-// inheritRun maps the names of one run. of holds all its stretches, in order.
-func (t *Translator) inheritRun(part uint32, of []indexer.Stretch) error {
+// inheritRun maps the names of one run. of holds all its extents, in order.
+func (t *Translator) inheritRun(part uint32, of []indexer.Extent) error {
 	if of[0].Anchor == indexer.LedgerAnchor {
 		return nil // see inheritLedger
 	}
@@ -210,7 +210,7 @@ func (t *Translator) inheritRun(part uint32, of []indexer.Stretch) error {
 	}
 	t.parts.list[part].runs++
 	t.runs.live++
-	end := 0 // end of the previous stretch
+	end := 0 // end of the previous extent
 	for i := range of {
 		st := &of[i]
 		n := len(st.Engines)
@@ -230,8 +230,8 @@ func (t *Translator) inheritRun(part uint32, of []indexer.Stretch) error {
 	return nil
 }
 
-// liesWithin reports whether a stretch has blocks, each with both hashes, and only at the positions [from, to).
-func liesWithin(st *indexer.Stretch, from, to int) bool {
+// liesWithin reports whether an extent has blocks, each with both hashes, and only at the positions [from, to).
+func liesWithin(st *indexer.Extent, from, to int) bool {
 	n := len(st.Engines)
 	if n == 0 || n != len(st.Locals) {
 		return false
@@ -250,8 +250,8 @@ type inheritedRun struct {
 	known bool       // tag is valid
 }
 
-// inheritNames maps the names of one stretch. It returns false if a hash is already mapped.
-func (t *Translator) inheritNames(b *inheritedRun, st *indexer.Stretch) bool {
+// inheritNames maps the names of one extent. It returns false if a hash is already mapped.
+func (t *Translator) inheritNames(b *inheritedRun, st *indexer.Extent) bool {
 	m := &t.blocks
 	pos := int(st.Start)
 	for hashes := range slices.Chunk(st.Engines, removeBatch) {
@@ -345,7 +345,7 @@ func (t *Translator) replayAppliedStore(s *Store, at place, ids []uint32, out *O
 			j++
 		}
 		if j > i {
-			t.poolStretch(s, parent, i, j, out)
+			t.poolExtent(s, parent, i, j, out)
 		} else {
 			j++
 		}
@@ -378,11 +378,11 @@ func (t *Translator) clearUnapplied(tier indexer.Tier) (n int) {
 
 // checkInherited checks the conditions on dumps that involve more than one run.
 func (t *Translator) checkInherited(parts []Inherited) error {
-	notHybrid := func(s indexer.Stretch) bool {
+	notHybrid := func(s indexer.Extent) bool {
 		return s.Anchor != indexer.HybridAnchor && s.Anchor != indexer.LedgerAnchor
 	}
 	for _, p := range parts {
-		if t.hybrid != nil && slices.ContainsFunc(p.Stretches, notHybrid) {
+		if t.hybrid != nil && slices.ContainsFunc(p.Extents, notHybrid) {
 			return errors.New("it holds blocks of both a hybrid and a full-attention model")
 		}
 	}

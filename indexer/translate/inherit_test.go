@@ -126,8 +126,8 @@ func newFailoverWorld() *failoverWorld {
 	return w
 }
 
-func (w *failoverWorld) dump(p indexer.PartitionID) (out []indexer.Stretch) {
-	err := w.x.Dump(context.Background(), 1, p, 7, func(s indexer.Stretch) error {
+func (w *failoverWorld) dump(p indexer.PartitionID) (out []indexer.Extent) {
+	err := w.x.Dump(context.Background(), 1, p, 7, func(s indexer.Extent) error {
 		out = append(out, s)
 		return nil
 	})
@@ -156,7 +156,7 @@ func (w *failoverWorld) covered(parts ...indexer.PartitionID) map[string]indexer
 }
 
 func failoverConfig(epoch uint64) Config {
-	return Config{Group: 1, Slot: 7, Life: 1, Tenure: epoch, BlockSize: 1, Partition: failoverPart}
+	return Config{Group: 1, Slot: 7, Incarnation: 1, AssignmentEpoch: epoch, BlockSize: 1, Partition: failoverPart}
 }
 
 // failover feeds the first n batches to the old translator, and delivers its frames to each partition up to
@@ -207,13 +207,13 @@ func failover(batches [][]step, n int, cursors [failoverParts]uint64, v variant,
 	heir := New(cfg)
 	var parts []Inherited
 	for p := range indexer.PartitionID(failoverParts) {
-		in := Inherited{Partition: p, Cursor: cursors[p], Stretches: w.dump(p)}
+		in := Inherited{Partition: p, Cursor: cursors[p], Extents: w.dump(p)}
 		if v.naive || v.ownerSkip {
 			in.Cursor = low
 		}
 		if v.noMarks {
-			for i := range in.Stretches {
-				in.Stretches[i].Mark = indexer.Mark{}
+			for i := range in.Extents {
+				in.Extents[i].Mark = indexer.Mark{}
 			}
 		}
 		parts = append(parts, in)
@@ -574,7 +574,7 @@ func TestFailoverRandom(t *testing.T) {
 func TestInheritRejectsInvalidDumps(t *testing.T) {
 	mark := indexer.Mark{Set: true, Tag: 3}
 	good := func() []Inherited {
-		return []Inherited{{Partition: 1, Cursor: 5, Stretches: []indexer.Stretch{
+		return []Inherited{{Partition: 1, Cursor: 5, Extents: []indexer.Extent{
 			{Run: 2, Tiers: 1, Locals: []uint64{1, 5, 9}, Engines: []uint64{11, 12, 13}, Mark: mark},
 			{Run: 4, Tiers: 3, Path: indexer.NewPath(nil, []uint64{1, 5}), Locals: []uint64{6}, Engines: []uint64{14}, Mark: mark},
 			{Run: 4, Start: 2, Tiers: 1, Path: indexer.NewPath(nil, []uint64{1, 5, 6, 7}), Locals: []uint64{8}, Engines: []uint64{15}, Mark: mark},
@@ -594,16 +594,16 @@ func TestInheritRejectsInvalidDumps(t *testing.T) {
 	for name, edit := range map[string]func(p []Inherited) []Inherited{
 		"a partition twice":       func(p []Inherited) []Inherited { return append(p, p[0]) },
 		"another partition":       func(p []Inherited) []Inherited { p[0].Partition = 2; return p },
-		"a hash twice":            func(p []Inherited) []Inherited { p[0].Stretches[1].Engines[0] = 12; return p },
-		"a hash twice in one run": func(p []Inherited) []Inherited { p[0].Stretches[0].Engines[2] = 11; return p },
-		"no tier":                 func(p []Inherited) []Inherited { p[0].Stretches[0].Tiers = 0; return p },
-		"unknown tier":            func(p []Inherited) []Inherited { p[0].Stretches[0].Tiers = 16; return p },
-		"columns of two lengths":  func(p []Inherited) []Inherited { p[0].Stretches[0].Engines = nil; return p },
-		"positions beyond a run":  func(p []Inherited) []Inherited { p[0].Stretches[2].Start = indexer.MaxRunLength; return p },
-		"positions twice":         func(p []Inherited) []Inherited { p[0].Stretches[2].Start = 0; return p },
-		"two marks":               func(p []Inherited) []Inherited { p[0].Stretches[2].Mark.Tag = 9; return p },
+		"a hash twice":            func(p []Inherited) []Inherited { p[0].Extents[1].Engines[0] = 12; return p },
+		"a hash twice in one run": func(p []Inherited) []Inherited { p[0].Extents[0].Engines[2] = 11; return p },
+		"no tier":                 func(p []Inherited) []Inherited { p[0].Extents[0].Tiers = 0; return p },
+		"unknown tier":            func(p []Inherited) []Inherited { p[0].Extents[0].Tiers = 16; return p },
+		"columns of two lengths":  func(p []Inherited) []Inherited { p[0].Extents[0].Engines = nil; return p },
+		"positions beyond a run":  func(p []Inherited) []Inherited { p[0].Extents[2].Start = indexer.MaxRunLength; return p },
+		"positions twice":         func(p []Inherited) []Inherited { p[0].Extents[2].Start = 0; return p },
+		"two marks":               func(p []Inherited) []Inherited { p[0].Extents[2].Mark.Tag = 9; return p },
 		"a run in two pieces": func(p []Inherited) []Inherited {
-			s := p[0].Stretches
+			s := p[0].Extents
 			s[0], s[1] = s[1], s[0]
 			return p
 		},

@@ -10,7 +10,7 @@ import (
 // inheritLedger restores the records once all blocks are mapped, so that they can be attached at once.
 func (t *Translator) inheritLedger(parts []Inherited) error {
 	for _, p := range parts {
-		for run := range byRun(p.Stretches) {
+		for run := range byRun(p.Extents) {
 			if run[0].Anchor != indexer.LedgerAnchor {
 				continue
 			}
@@ -23,7 +23,7 @@ func (t *Translator) inheritLedger(parts []Inherited) error {
 }
 
 // inheritRecords restores one run of records and the counts in it.
-func (t *Translator) inheritRecords(part uint32, of []indexer.Stretch) error {
+func (t *Translator) inheritRecords(part uint32, of []indexer.Extent) error {
 	if t.ledger == nil {
 		return errors.New("holds counts, and Config.PersistCounts is off")
 	}
@@ -49,7 +49,7 @@ func (t *Translator) inheritRecords(part uint32, of []indexer.Stretch) error {
 }
 
 // ledgerBlocks returns each block of a run of records as if it began a record.
-func ledgerBlocks(run uint32, part uint16, of []indexer.Stretch) (blocks []record, err error) {
+func ledgerBlocks(run uint32, part uint16, of []indexer.Extent) (blocks []record, err error) {
 	end := 0
 	for _, st := range of {
 		if !liesWithin(&st, end, ledgerRun) || st.Tiers != indexer.Device.Mask() {

@@ -46,7 +46,7 @@ func TestOrphanBytesCoverTheHeap(t *testing.T) {
 		"long salts":       {100, salted},
 	} {
 		t.Run(name, func(t *testing.T) {
-			tr := New(Config{Partition: one, BlockSize: c.like.Content.BlockSize, OrphanRoom: NewRoom(1<<40, nil)})
+			tr := New(Config{Partition: one, BlockSize: c.like.Content.BlockSize, OrphanHeadroom: NewHeadroom(1<<40, nil)})
 			tr.Begin(8)
 			before := heap()
 			var hashes []uint64
@@ -79,7 +79,7 @@ func TestOrphanBytesCoverTheHeap(t *testing.T) {
 			runtime.KeepAlive(hashes)
 			must(t, tr)
 			tr.Close()
-			if used := tr.cfg.OrphanRoom.Used(); used != 0 {
+			if used := tr.cfg.OrphanHeadroom.Used(); used != 0 {
 				t.Errorf("%d bytes are still charged after the end", used)
 			}
 		})
@@ -91,10 +91,10 @@ func TestOrphanBytesCoverTheHeap(t *testing.T) {
 func TestOrphanRoom(t *testing.T) {
 	const worker, all = 4 << 20, 10 << 20
 	const small = 200_000 // slack for maps that are too small to shrink
-	process := NewRoom(all, nil)
-	flood := func(budget *Room, ranks int) (trs []*Translator, lost int) {
+	process := NewHeadroom(all, nil)
+	flood := func(budget *Headroom, ranks int) (trs []*Translator, lost int) {
 		for range ranks {
-			tr := New(Config{Partition: one, BlockSize: 256, OrphanRoom: budget})
+			tr := New(Config{Partition: one, BlockSize: 256, OrphanHeadroom: budget})
 			t.Cleanup(tr.Close)
 			tr.Begin(8)
 			for i := range 100 {
@@ -108,11 +108,11 @@ func TestOrphanRoom(t *testing.T) {
 		}
 		return trs, lost
 	}
-	good := New(Config{Partition: one, BlockSize: 256, OrphanRoom: NewRoom(worker, process)})
+	good := New(Config{Partition: one, BlockSize: 256, OrphanHeadroom: NewHeadroom(worker, process)})
 	defer good.Close()
 	good.Begin(8)
 	good.Store(orphanEvent(0, 100, 256))
-	_, lost := flood(NewRoom(worker, process), 5)
+	_, lost := flood(NewHeadroom(worker, process), 5)
 	if used := process.Used(); lost == 0 || used > worker+small {
 		t.Errorf("a bad worker lost %d blocks, %d bytes in all", lost, used)
 	}
@@ -121,6 +121,6 @@ func TestOrphanRoom(t *testing.T) {
 	}
 	must(t, good)
 	for range 3 {
-		flood(NewRoom(worker, process), 2)
+		flood(NewHeadroom(worker, process), 2)
 	}
 }

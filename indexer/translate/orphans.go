@@ -25,7 +25,7 @@ type orphanPool struct {
 	peak     int                   // most orphans since the maps were allocated; Go maps never shrink
 	content  int64                 // bytes of all groups
 	charged  int64                 // bytes currently charged to budget
-	budget   *Room                 // Config.OrphanRoom
+	budget   *Headroom             // Config.OrphanHeadroom
 }
 
 // orphan is one block in the pool. The orphans of one parent form a doubly linked list.
@@ -57,7 +57,7 @@ const (
 	groupBytes  = 160
 )
 
-func newOrphanPool(max int, budget *Room) orphanPool {
+func newOrphanPool(max int, budget *Headroom) orphanPool {
 	return orphanPool{blocks: map[uint64]orphan{}, children: map[uint64]uint64{}, max: max, budget: budget}
 }
 
@@ -252,8 +252,8 @@ func (p *orphanPool) clear(tier indexer.Tier) {
 	}
 }
 
-// poolStretch puts blocks [i, j) of an event into the pool. None of them may be mapped.
-func (t *Translator) poolStretch(s *Store, parent uint64, i, j int, out *Outcome) {
+// poolExtent puts blocks [i, j) of an event into the pool. None of them may be mapped.
+func (t *Translator) poolExtent(s *Store, parent uint64, i, j int, out *Outcome) {
 	refs := 0
 	for _, h := range s.Engines[i:j] {
 		if !t.pool.has(h) {
@@ -327,7 +327,7 @@ func (t *Translator) attachChain(id uint32, h uint64, out *Outcome) {
 		t.pool.remove(h)
 		h, ok = t.pool.firstChild(h)
 	}
-	t.storeStretch(place{kind: atBlock, id: id, ns: ns}, tier, sc.engines, blockhash.Content{Locals: sc.locals}, 0, false)
+	t.storeExtent(place{kind: atBlock, id: id, ns: ns}, tier, sc.engines, blockhash.Content{Locals: sc.locals}, 0, false)
 	out.Attached += len(sc.engines)
 	for i, e := range sc.engines {
 		t.copies.mapped(e)

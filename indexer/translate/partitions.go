@@ -60,12 +60,12 @@ func (t *Translator) builder(part uint32) *indexer.FrameBuilder {
 			seq = max(seq, t.heir.cursor(p.list[part].id))
 		}
 		s.builders[len(p.active)-1].Reset(indexer.Header{
-			Group:     t.cfg.Group,
-			Partition: p.list[part].id,
-			Slot:      t.cfg.Slot,
-			Life:      t.cfg.Life,
-			Tenure:    t.cfg.Tenure,
-			Sequence:  seq,
+			Group:           t.cfg.Group,
+			Partition:       p.list[part].id,
+			Slot:            t.cfg.Slot,
+			Incarnation:     t.cfg.Incarnation,
+			AssignmentEpoch: t.cfg.AssignmentEpoch,
+			Sequence:        seq,
 		})
 	}
 	return s.builders[p.list[part].frame-1]

@@ -88,7 +88,7 @@ func TestResizedRecordFixture(t *testing.T) {
 	s := newSplitSlot(t)
 	s.batch(1, s.store)
 	parts := s.dump(1)
-	records := &parts[0].Stretches[slices.IndexFunc(parts[0].Stretches, func(st indexer.Stretch) bool { return st.Anchor == indexer.LedgerAnchor })]
+	records := &parts[0].Extents[slices.IndexFunc(parts[0].Extents, func(st indexer.Extent) bool { return st.Anchor == indexer.LedgerAnchor })]
 	inherit := func(words []uint64) error {
 		records.Engines, records.Locals = engines[:len(words)], nil
 		for i, word := range words {

@@ -14,18 +14,18 @@ type taggedPosition struct {
 // If several engine hashes share a position (rule N6), a dump may name any of them as a run's parent.
 // Checkpoints depend on what the groups hold of the true parent, so the path tag in the run's mark selects it.
 func (t *Translator) linkInherited(parts []Inherited) {
-	var last node // the end of the previous stretch
+	var last node // the end of the previous extent
 	for _, p := range parts {
 		var byPosition map[taggedPosition]uint64 // built only when needed
-		for i := range p.Stretches {
-			st := &p.Stretches[i]
+		for i := range p.Extents {
+			st := &p.Extents[i]
 			if st.Anchor != indexer.HybridAnchor {
 				continue
 			}
 			parent := st.Parent.Engine
 			if t.parentIsAmbiguous(st) {
 				if byPosition == nil {
-					byPosition = t.taggedPositions(p.Stretches)
+					byPosition = t.taggedPositions(p.Extents)
 				}
 				// If the true parent was evicted, replace another live hash at its position by 0, which no
 				// group holds.
@@ -34,13 +34,13 @@ func (t *Translator) linkInherited(parts []Inherited) {
 					parent = tagged
 				}
 			}
-			last = t.linkStretch(st, parent, last)
+			last = t.linkExtent(st, parent, last)
 		}
 	}
 }
 
-// linkStretch links a stretch below last if it continues that run, and otherwise below parent. It returns its end.
-func (t *Translator) linkStretch(st *indexer.Stretch, parent uint64, last node) node {
+// linkExtent links an extent below last if it continues that run, and otherwise below parent. It returns its end.
+func (t *Translator) linkExtent(st *indexer.Extent, parent uint64, last node) node {
 	y := t.inheritHybrid()
 	blocks := t.scratch.probes(len(st.Engines))
 	for i, h := range st.Engines {
@@ -67,7 +67,7 @@ func (y *hybrid) isTrueParent(parent, n node) bool {
 }
 
 // parentIsAmbiguous reports whether the parent named by the dump is unmapped or has the wrong path tag.
-func (t *Translator) parentIsAmbiguous(st *indexer.Stretch) bool {
+func (t *Translator) parentIsAmbiguous(st *indexer.Extent) bool {
 	hasParentTag := st.Path != nil && st.Start == 0 && st.Mark.Set
 	if !hasParentTag || t.isLoose(st.Parent.Engine) {
 		return false
@@ -76,9 +76,9 @@ func (t *Translator) parentIsAmbiguous(st *indexer.Stretch) bool {
 	return id == 0 || t.blocks.tag(id) != st.Mark.Tag
 }
 
-func (t *Translator) taggedPositions(stretches []indexer.Stretch) map[taggedPosition]uint64 {
+func (t *Translator) taggedPositions(extents []indexer.Extent) map[taggedPosition]uint64 {
 	out := map[taggedPosition]uint64{}
-	for _, st := range stretches {
+	for _, st := range extents {
 		if st.Anchor != indexer.HybridAnchor {
 			continue
 		}

@@ -48,10 +48,10 @@ func TestCheckpointBelowSharedPosition(t *testing.T) {
 				})
 				parts := moveSlot(t, before, after, 1)
 				batch(old, after, 2, func() { old.Remove(indexer.Device, []uint64{c.evicted}) })
-				parts[0].Stretches = nil
-				if err := after.Dump(t.Context(), 0, 0, 0, func(s indexer.Stretch) error {
+				parts[0].Extents = nil
+				if err := after.Dump(t.Context(), 0, 0, 0, func(s indexer.Extent) error {
 					s.Locals, s.Engines = slices.Clone(s.Locals), slices.Clone(s.Engines)
-					parts[0].Stretches = append(parts[0].Stretches, s)
+					parts[0].Extents = append(parts[0].Extents, s)
 					return nil
 				}); err != nil {
 					t.Fatal(err)
@@ -109,10 +109,10 @@ func TestUnconfirmedParentGivesNoCheckpoint(t *testing.T) {
 				t.Fatal(err)
 			}
 			dump := Inherited{Cursor: 1}
-			if err := x.Dump(t.Context(), 0, 0, 0, func(s indexer.Stretch) error {
+			if err := x.Dump(t.Context(), 0, 0, 0, func(s indexer.Extent) error {
 				s.Locals = slices.Clone(s.Locals)
 				s.Engines = slices.Clone(s.Engines)
-				dump.Stretches = append(dump.Stretches, s)
+				dump.Extents = append(dump.Extents, s)
 				return nil
 			}); err != nil {
 				t.Fatal(err)

@@ -77,19 +77,19 @@ func (t *Translator) restoreBlocks(c *Chain, i, end int, tier indexer.Tier, out 
 	}
 	t.scratch.fresh = t.scratch.fresh[:0]
 	content := blockhash.Content{Locals: c.Locals}
-	stretch := c.Engines[i:end]
+	extent := c.Engines[i:end]
 	stored := false
-	if n := len(stretch); n > 1 {
+	if n := len(extent); n > 1 {
 		t.blocks.reserve(n)
 		t.blocks.reserveUnits(n/4 + 2)
-		t.blocks.locate(stretch, t.scratch.probes(n))
-		_, stored = t.storeStretch(at, tier, stretch, content, i, true)
+		t.blocks.locate(extent, t.scratch.probes(n))
+		_, stored = t.storeExtent(at, tier, extent, content, i, true)
 	}
 	if !stored {
-		stretch = stretch[:1]
-		t.storeStretch(at, tier, stretch, content, i, false)
+		extent = extent[:1]
+		t.storeExtent(at, tier, extent, content, i, false)
 	}
-	out.Stored += len(stretch)
-	t.lacking.subtract(tier, len(stretch))
+	out.Stored += len(extent)
+	t.lacking.subtract(tier, len(extent))
 	t.attach(out)
 }

@@ -74,9 +74,9 @@ func TestShedDropsLeastRecentlyUsedLeaves(t *testing.T) {
 				t.Fatal(err)
 			}
 			for i := range parts {
-				if err := index.Dump(t.Context(), 0, parts[i].Partition, 0, func(st indexer.Stretch) error {
+				if err := index.Dump(t.Context(), 0, parts[i].Partition, 0, func(st indexer.Extent) error {
 					st.Locals, st.Engines = slices.Clone(st.Locals), slices.Clone(st.Engines)
-					parts[i].Stretches = append(parts[i].Stretches, st)
+					parts[i].Extents = append(parts[i].Extents, st)
 					return nil
 				}); err != nil {
 					t.Fatal(err)

@@ -58,7 +58,7 @@ func (t *Translator) storeBlocks(s *Store, out *Outcome) {
 	t.blocks.reserve(n)
 	t.blocks.reserveUnits(n/4 + 2)
 	t.blocks.approach(s.HasParent, s.Parent, n)
-	t.blocks.locate(s.Engines, t.scratch.probes(n)) // for storeStretch
+	t.blocks.locate(s.Engines, t.scratch.probes(n)) // for storeExtent
 	parent := uint32(0)
 	if s.HasParent {
 		parent = t.blocks.find(s.Parent)
@@ -79,7 +79,7 @@ func (t *Translator) storeBlocks(s *Store, out *Outcome) {
 	if placed && t.fastPathAllowed() && n <= indexer.MaxRunLength {
 		// Fast path: nearly always, all hashes are new. Only a hash that is already mapped or occurs twice can
 		// then contradict the map, and inserting the hashes detects both.
-		if _, ok := t.storeStretch(at, s.Tier, s.Engines, s.Content, 0, true); ok {
+		if _, ok := t.storeExtent(at, s.Tier, s.Engines, s.Content, 0, true); ok {
 			out.Stored = n
 			t.enforceMaxBlocks(out)
 			return
@@ -216,10 +216,10 @@ func (t *Translator) apply(s *Store, at place, ids []uint32, dropped []looseBloc
 				j++
 			}
 			if at.kind == atOrphan {
-				t.poolStretch(s, at.hash, i, j, out)
+				t.poolExtent(s, at.hash, i, j, out)
 				at.hash = s.Engines[j-1]
 			} else {
-				at, _ = t.storeStretch(at, s.Tier, s.Engines[i:j], s.Content, i, false)
+				at, _ = t.storeExtent(at, s.Tier, s.Engines[i:j], s.Content, i, false)
 				t.adoptPooled(s, i, j, out)
 			}
 			i = j
@@ -251,13 +251,13 @@ func (t *Translator) addTier(id uint32, tier indexer.Tier) {
 	t.addRange(indexer.OpClaim, tier, t.blocks.run(id), t.runOf(id), t.blocks.pos(id), 1)
 }
 
-// storeStretch maps hashes below at, adds the stores to the frame, and returns the place after the last hash.
+// storeExtent maps hashes below at, adds the stores to the frame, and returns the place after the last hash.
 // It extends the predecessor's run if possible. first is the index of the first block in c.
 //
 // whole selects the fast path. The hashes must then be located and fit in one run. If one is already mapped or
 // occurs twice, nothing changes and ok is false. Without whole, the caller must have checked that the hashes
 // are new.
-func (t *Translator) storeStretch(at place, tier indexer.Tier, engines []uint64, c blockhash.Content, first int, whole bool) (after place, ok bool) {
+func (t *Translator) storeExtent(at place, tier indexer.Tier, engines []uint64, c blockhash.Content, first int, whole bool) (after place, ok bool) {
 	seed := t.namespaces.seed(at.ns)
 	for done := 0; done < len(engines); {
 		tag := t.tagAt(at)

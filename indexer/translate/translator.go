@@ -59,8 +59,8 @@ func New(cfg Config) *Translator {
 	cfg.MaxOrphanBlocks = cmp.Or(max(cfg.MaxOrphanBlocks, 0), defaultMaxOrphanBlocks)
 	cfg.MaxTainted = cmp.Or(max(cfg.MaxTainted, 0), defaultMaxTainted)
 	cfg.MaxBlocks = min(cmp.Or(max(cfg.MaxBlocks, 0), maxHeld), maxHeld)
-	if cfg.OrphanRoom == nil {
-		cfg.OrphanRoom = NewRoom(defaultOrphanBytes, nil)
+	if cfg.OrphanHeadroom == nil {
+		cfg.OrphanHeadroom = NewHeadroom(defaultOrphanBytes, nil)
 	}
 	t := &Translator{cfg: cfg, scratch: cfg.Scratch, taint: map[uint64]struct{}{}}
 	if t.scratch == nil {
@@ -69,7 +69,7 @@ func New(cfg Config) *Translator {
 	t.blocks.init(cfg.Memory, t.scratch)
 	t.runs.init(cfg.Memory)
 	t.namespaces.init(cfg.Lora, cfg.Salt)
-	t.pool = newOrphanPool(cfg.MaxOrphanBlocks, cfg.OrphanRoom)
+	t.pool = newOrphanPool(cfg.MaxOrphanBlocks, cfg.OrphanHeadroom)
 	if cfg.PersistCounts {
 		t.ledger = newLedger()
 		t.copies.ledger = t.ledger

@@ -9,11 +9,11 @@ import (
 
 // Config configures a Translator. Only Partition is required, and a limit of 0 selects its default.
 type Config struct {
-	Group     indexer.GroupID
-	Slot      indexer.Slot
-	Life      uint64 // Life is the incarnation: the Raft index of the command that began it
-	Tenure    uint64 // Tenure is the assignment epoch: the Raft index that gave this node the stream
-	BlockSize int    // tokens per block in the group
+	Group           indexer.GroupID
+	Slot            indexer.Slot
+	Incarnation     uint64 // Incarnation is the incarnation: the Raft index of the command that began it
+	AssignmentEpoch uint64 // AssignmentEpoch is the assignment epoch: the Raft index that gave this node the stream
+	BlockSize       int    // tokens per block in the group
 	// Partition maps the first local hash of a chain to its partition.
 	Partition func(first uint64) indexer.PartitionID
 	// Lora and Salt are the default namespace, for root stores that do not name one.
@@ -36,9 +36,9 @@ type Config struct {
 	RetainLoose bool
 	// MaxOrphanBlocks limits the number of blocks that wait for an unknown parent. The default is 65,536.
 	MaxOrphanBlocks int
-	// OrphanRoom is the memory budget for those blocks, and may be shared. The default (nil) is a private
+	// OrphanHeadroom is the memory budget for those blocks, and may be shared. The default (nil) is a private
 	// budget of 64 MiB.
-	OrphanRoom *Room
+	OrphanHeadroom *Headroom
 	// MaxTainted limits the number of tainted hashes. Above it, the translator drops all blocks and rejects
 	// every store with ErrRefused. The default is 65,536.
 	MaxTainted int

@@ -63,7 +63,7 @@ func (c *captured) byLane(f func(l *Lane, i int)) func(yield func(int, func(*Lan
 
 func (c *captured) Blocks() int { return c.size }
 
-func (c *captured) Take(ctx context.Context, i int) ([]indexer.Stretch, error) {
+func (c *captured) Take(ctx context.Context, i int) ([]indexer.Extent, error) {
 	d := c.dumps[i]
 	for c.dumps[i] != nil {
 		err := c.x.do(ctx, c.lanes[i], func(l *Lane) {

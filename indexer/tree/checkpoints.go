@@ -10,13 +10,13 @@ type resumer struct {
 	own       hostRun // from the first block on
 }
 
-// hostRun is a stretch of consecutive blocks in host memory.
+// hostRun is an extent of consecutive blocks in host memory.
 type hostRun struct {
 	end        uint32
-	checkpoint uint32 // the last one in the stretch; 0 = none
+	checkpoint uint32 // the last one in the extent; 0 = none
 }
 
-// advance extends the stretch through one chain.
+// advance extends the extent through one chain.
 func (h *hostRun) advance(blocks, checkpoints spanList, p hop) {
 	if !p.contains(h.end) {
 		return

@@ -21,11 +21,11 @@ type dump struct {
 	early      map[uint32]bool // those among them that were copied early, or did not exist
 	work       int             // since the current step began; see dumpStep
 
-	stretches []indexer.Stretch
-	names     []dumpedNames
-	parents   []dumpedParent
-	contents  map[ref][]uint64     // local hashes by chain, copied once
-	paths     map[place]dumpedPath // paths already built, which stretches share
+	extents  []indexer.Extent
+	names    []dumpedNames
+	parents  []dumpedParent
+	contents map[ref][]uint64     // local hashes by chain, copied once
+	paths    map[place]dumpedPath // paths already built, which extents share
 }
 
 // dumpedNames holds the engine hashes of one piece.
@@ -35,10 +35,10 @@ type dumpedNames struct {
 	engines []uint64
 }
 
-// dumpedParent is the block before a stretch, if that block has no name in the stretch's own run.
+// dumpedParent is the block before an extent, if that block has no name in the extent's own run.
 type dumpedParent struct {
-	block   place
-	stretch int
+	block  place
+	extent int
 }
 
 type dumpedPath struct {
@@ -51,7 +51,7 @@ const pieceWork = 64
 
 // Dump returns the live names that a slot holds in a partition. Only the goroutine that applies frames may
 // call it. The result does not refer to the lane's memory.
-func (l *Lane) Dump(g indexer.GroupID, p indexer.PartitionID, s indexer.Slot) []indexer.Stretch {
+func (l *Lane) Dump(g indexer.GroupID, p indexer.PartitionID, s indexer.Slot) []indexer.Extent {
 	d := l.beginDump(g, p, s)
 	if d != nil {
 		l.advanceDump(d, math.MaxInt)
@@ -129,18 +129,18 @@ func (l *Lane) finishDumps(t *tree, slot uint32) {
 	}
 }
 
-// result returns the stretches of a dump that has ended, in the order of their runs. It does not use the lane.
-func (d *dump) result() []indexer.Stretch {
+// result returns the extents of a dump that has ended, in the order of their runs. It does not use the lane.
+func (d *dump) result() []indexer.Extent {
 	if d == nil {
 		return nil
 	}
 	d.nameParents()
 	if len(d.early) > 0 {
-		slices.SortFunc(d.stretches, func(a, b indexer.Stretch) int {
+		slices.SortFunc(d.extents, func(a, b indexer.Extent) int {
 			return cmp.Or(cmp.Compare(a.Run, b.Run), cmp.Compare(a.Start, b.Start))
 		})
 	}
-	return d.stretches
+	return d.extents
 }
 
 // nameParents gives each parent the engine hash of the slot's live name on it, from the lowest run that has one.
@@ -158,12 +158,12 @@ func (d *dump) nameParents() {
 			if p.block.chain != n.first.chain || i >= len(n.engines) {
 				break
 			}
-			d.stretches[p.stretch].Parent.Engine = n.engines[i]
+			d.extents[p.extent].Parent.Engine = n.engines[i]
 		}
 	}
 }
 
-// dumpRun appends the stretches of one run. It builds only the path to the run's last name, because the paths to
+// dumpRun appends the extents of one run. It builds only the path to the run's last name, because the paths to
 // all other names are prefixes of it.
 func (l *Lane) dumpRun(d *dump, run uint32, mark indexer.Mark, pieces []piece) {
 	last := pieces[len(pieces)-1]
@@ -184,7 +184,7 @@ func (l *Lane) dumpRun(d *dump, run uint32, mark indexer.Mark, pieces []piece) {
 			d.names = append(d.names, dumpedNames{place{q.chain(), q.off()}, run, engines[q.pos()-from : q.end()-from]})
 			d.work += pieceWork + int(q.n())
 		}
-		st := indexer.Stretch{
+		st := indexer.Extent{
 			Run: indexer.Run(run), Start: p.pos(), Tiers: p.tiers(), Anchor: anchor,
 			Path: indexer.NewPath(above, own[:from:from]), Locals: own[from:to:to], Engines: engines, Mark: mark,
 		}
@@ -197,7 +197,7 @@ func (l *Lane) dumpRun(d *dump, run uint32, mark indexer.Mark, pieces []piece) {
 		default:
 			st.Parent.Engine = l.engineAbove(d, place{p.chain(), p.off()})
 		}
-		d.stretches = append(d.stretches, st)
+		d.extents = append(d.extents, st)
 		before, i = pieces[j-1], j
 	}
 }
@@ -240,7 +240,7 @@ func (l *Lane) contentOf(d *dump, c ref) []uint64 {
 	return w
 }
 
-// engineAbove returns the chain's engine hash for the block before the next stretch, which begins at a place below
+// engineAbove returns the chain's engine hash for the block before the next extent, which begins at a place below
 // the root. It records that block for nameParents.
 func (l *Lane) engineAbove(d *dump, at place) uint64 {
 	h := l.arena.header(at.chain)
@@ -248,7 +248,7 @@ func (l *Lane) engineAbove(d *dump, at place) uint64 {
 		at = place{h.parent(), h.fork()}
 		h = l.arena.header(at.chain)
 	}
-	d.parents = append(d.parents, dumpedParent{place{at.chain, at.off - 1}, len(d.stretches)})
+	d.parents = append(d.parents, dumpedParent{place{at.chain, at.off - 1}, len(d.extents)})
 	return *l.arena.word(h.content(), int(h.capacity()+at.off-1))
 }
 

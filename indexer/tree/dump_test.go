@@ -62,7 +62,7 @@ func TestLargeDumpYieldsItsLane(t *testing.T) {
 	}
 	w.Close()
 	before, blocks := x.threads[0].steps.Load(), 0
-	err = x.Dump(t.Context(), 0, 0, 0, func(s indexer.Stretch) error { blocks += len(s.Locals); return nil })
+	err = x.Dump(t.Context(), 0, 0, 0, func(s indexer.Extent) error { blocks += len(s.Locals); return nil })
 	if steps := x.threads[0].steps.Load() - before; err != nil || blocks != runs*length || steps < 15 {
 		t.Errorf("%d blocks in %d steps: %v", blocks, steps, err)
 	}

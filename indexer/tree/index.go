@@ -195,18 +195,18 @@ func (x *Index) Purge(ctx context.Context, g indexer.GroupID, s indexer.Slot) er
 
 // Dump implements indexer.Index. The lane copies the replica in steps, and visit then runs on the caller's
 // goroutine.
-func (x *Index) Dump(ctx context.Context, g indexer.GroupID, p indexer.PartitionID, s indexer.Slot, visit func(indexer.Stretch) error) error {
+func (x *Index) Dump(ctx context.Context, g indexer.GroupID, p indexer.PartitionID, s indexer.Slot, visit func(indexer.Extent) error) error {
 	wrap := func(err error) error { return fmt.Errorf("dump slot %d of group %d, partition %d: %w", s, g, p, err) }
 	c, err := x.Capture(ctx, g, s, []indexer.PartitionID{p})
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	stretches, err := c.Take(ctx, 0)
+	extents, err := c.Take(ctx, 0)
 	if err != nil {
 		return wrap(err)
 	}
-	for _, st := range stretches {
+	for _, st := range extents {
 		if err := ctx.Err(); err != nil {
 			return wrap(err)
 		}

@@ -50,7 +50,7 @@ func TestMark(t *testing.T) {
 	var b indexer.FrameBuilder
 	write := func(lane int, run indexer.Run) {
 		t.Helper()
-		b.Reset(indexer.Header{Partition: parts[lane], Life: 1, Tenure: 1})
+		b.Reset(indexer.Header{Partition: parts[lane], Incarnation: 1, AssignmentEpoch: 1})
 		locals, engines := b.Store(indexer.Device, run, 0, indexer.Parent{}, 1)
 		locals[0], engines[0] = uint64(run)+1, 1
 		if err := w.Write(b.Frame()); err != nil {
@@ -88,9 +88,9 @@ func TestGatheredFramesAreAppliedWhenAnyoneWaits(t *testing.T) {
 		w, began := x.NewWriter().(*writer), time.Now()
 		defer w.Close()
 		var b indexer.FrameBuilder
-		b.Reset(indexer.Header{Life: 1, Tenure: 1})
+		b.Reset(indexer.Header{Incarnation: 1, AssignmentEpoch: 1})
 		b.Clear(indexer.AllTiers)
-		for i, wait := range []func(){w.Gather(), func() { _ = w.Flush(t.Context()) }, func() { w.Passed(w.AppendMark(nil)) }} {
+		for i, wait := range []func(){w.Coalesce(), func() { _ = w.Flush(t.Context()) }, func() { w.Passed(w.AppendMark(nil)) }} {
 			synctest.Wait()
 			if err := w.Write(b.Frame()); err != nil {
 				t.Fatal(err)

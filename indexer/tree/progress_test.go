@@ -27,7 +27,7 @@ func TestProgressOfAHungLane(t *testing.T) {
 		return indexer.Progress{}
 	}
 	var b indexer.FrameBuilder
-	b.Reset(indexer.Header{Life: 1})
+	b.Reset(indexer.Header{Incarnation: 1})
 	b.Drop(indexer.Device, indexer.MakeRange(1<<20, 0, 1))
 	if err := w.Write(b.Frame()); err != nil {
 		t.Fatal(err)

@@ -26,7 +26,7 @@ func TestLaneTimes(t *testing.T) {
 	release := holdLane(t, x, 0)
 	var b indexer.FrameBuilder
 	for run := range indexer.Run(2 * sampleFrames) {
-		b.Reset(indexer.Header{Life: 1, Tenure: 1})
+		b.Reset(indexer.Header{Incarnation: 1, AssignmentEpoch: 1})
 		locals, engines := b.Store(indexer.Device, run, 0, indexer.Parent{}, 1)
 		locals[0], engines[0] = uint64(run)+1, 1
 		if err := w.Write(b.Frame()); err != nil {
@@ -87,7 +87,7 @@ func TestPagesAreKeptWhileBusy(t *testing.T) {
 			defer w.Close()
 			var b indexer.FrameBuilder
 			write := func(build func()) {
-				b.Reset(indexer.Header{Life: 1, Tenure: 1})
+				b.Reset(indexer.Header{Incarnation: 1, AssignmentEpoch: 1})
 				build()
 				if err := w.Write(b.Frame()); err != nil {
 					t.Fatal(err)
@@ -134,7 +134,7 @@ func TestPartitionBlocksAfterCancel(t *testing.T) {
 	w := x.NewWriter().(*writer)
 	defer w.Close()
 	var b indexer.FrameBuilder
-	b.Reset(indexer.Header{Life: 1, Tenure: 1})
+	b.Reset(indexer.Header{Incarnation: 1, AssignmentEpoch: 1})
 	locals, engines := b.Store(indexer.Device, 0, 0, indexer.Parent{}, 1)
 	locals[0], engines[0] = 1, 1
 	if err := errors.Join(w.Write(b.Frame()), w.Flush(t.Context())); err != nil {
@@ -164,7 +164,7 @@ func TestStallsOutliveTheirWriter(t *testing.T) {
 	var writing sync.WaitGroup
 	writing.Go(func() {
 		var b indexer.FrameBuilder
-		b.Reset(indexer.Header{Life: 1, Tenure: 1})
+		b.Reset(indexer.Header{Incarnation: 1, AssignmentEpoch: 1})
 		b.Clear(indexer.AllTiers)
 		for range 64 {
 			if err := w.Write(b.Frame()); err != nil {

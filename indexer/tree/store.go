@@ -45,7 +45,7 @@ func (l *Lane) storeRun(t *tree, c *replicaRecord, op *indexer.Op) error {
 	}
 	locals, engines, pos := op.Locals, op.Engines, op.Start
 	for len(locals) > 0 {
-		from, n, engine := l.storeStretch(c, at, op.Tier, locals, engines)
+		from, n, engine := l.storeExtent(c, at, op.Tier, locals, engines)
 		l.addNames(p, from, uint32(n), pos, op.Tier.Mask(), engines[:n], engine)
 		locals, engines, pos = locals[n:], engines[n:], pos+uint32(n)
 		at = place{from.chain, from.off + uint32(n)}
@@ -89,10 +89,10 @@ func (l *Lane) moveUp(at place, n uint32) place {
 	return at
 }
 
-// storeStretch stores the longest prefix of the blocks that fits in one chain. In order, it tries to match
+// storeExtent stores the longest prefix of the blocks that fits in one chain. In order, it tries to match
 // existing blocks, to extend the chain, and to create a child. It returns the start and length of the stored
 // range, and whether the engine hashes agree with the chain's.
-func (l *Lane) storeStretch(c *replicaRecord, at place, tier indexer.Tier, locals, engines []uint64) (from place, n int, agree bool) {
+func (l *Lane) storeExtent(c *replicaRecord, at place, tier indexer.Tier, locals, engines []uint64) (from place, n int, agree bool) {
 	h := l.arena.header(at.chain)
 	length := h.length()
 	if at.off < length {
@@ -109,7 +109,7 @@ func (l *Lane) storeStretch(c *replicaRecord, at place, tier indexer.Tier, local
 	hash := l.childHash(at.chain, at.off, locals[0])
 	if h[hCoverage]&filterBit(hash) != 0 || h.isRoot() {
 		if child := l.findChild(at.chain, at.off, locals[0], hash); child != 0 {
-			return l.storeStretch(c, place{child, 0}, tier, locals, engines)
+			return l.storeExtent(c, place{child, 0}, tier, locals, engines)
 		}
 	}
 	if at.off == length && length > 0 && length < maxChain && tier == indexer.Device && l.mayAppend(at.chain, h, c.slot()) {

@@ -17,7 +17,7 @@ type writer struct {
 	rings   []*ring       // by lane; the slice is immutable
 	written atomic.Uint64 // frames written to all rings; any goroutine may load it
 
-	gathers  bool // see Gather
+	gathers  bool // see Coalesce
 	gathered int  // words since the lanes were last woken
 }
 
@@ -29,9 +29,9 @@ var (
 // gatherWords is about 60 frames of one block, or one prompt. Applying them takes longer than a wake-up.
 const gatherWords = 1024
 
-// Gather lets small frames wait for flush, which the caller must call soon after every Write. A lane applies a
+// Coalesce lets small frames wait for flush, which the caller must call soon after every Write. A lane applies a
 // frame faster than its writer makes the next, and would otherwise park and wake for each.
-func (w *writer) Gather() (flush func()) {
+func (w *writer) Coalesce() (flush func()) {
 	w.gathers = true
 	return w.wakeLanes
 }

@@ -25,13 +25,13 @@ const (
 // announcer brings discovery to the state that elect.go calls for. It belongs to one goroutine.
 type announcer struct {
 	*QueryServer
-	groups   map[string]*standing
+	groups   map[string]*condition
 	stopping bool
 }
 
 // announce keeps the fleet and the records current until ctx ends, and then leaves.
 func (q *QueryServer) announce(ctx context.Context) error {
-	a := &announcer{QueryServer: q, groups: map[string]*standing{}}
+	a := &announcer{QueryServer: q, groups: map[string]*condition{}}
 	writing := context.WithoutCancel(ctx) // so that no announcement takes effect after the withdrawal
 	for ctx.Err() == nil {
 		began := time.Now()
@@ -60,7 +60,7 @@ func (a *announcer) resurvey() {
 	}
 }
 
-// situation returns what this query server knows about a group in which it has a standing.
+// situation returns what this query server knows about a group in which it has a condition.
 func (a *announcer) situation(fleet *fleet, group string) situation {
 	s := a.groups[group]
 	x := fleet.indexers[group]
@@ -85,10 +85,10 @@ func (a *announcer) situation(fleet *fleet, group string) situation {
 	}
 }
 
-// observe updates the standings.
+// observe updates the conditions.
 func (a *announcer) observe(fleet *fleet, now time.Time) {
 	for group := range fleet.groups {
-		a.groups[group] = cmp.Or(a.groups[group], &standing{reach: registry.Unconfirmed, evictions: map[process]*registry.Record{}})
+		a.groups[group] = cmp.Or(a.groups[group], &condition{reach: registry.Unconfirmed, evictions: map[process]*registry.Record{}})
 		a.groups[group].seen = now
 	}
 	for group, s := range a.groups {
@@ -142,7 +142,7 @@ func (a *announcer) adoptChoice(group string, stored registry.Side, now time.Tim
 		s.choice = stored
 		s.recalled = stored == registry.Dynamo
 		s.lockOut = lockOut{}
-		if s.state != "" { // otherwise the choice is older than this standing
+		if s.state != "" { // otherwise the choice is older than this condition
 			s.switchedAt = now
 		}
 	}
@@ -208,7 +208,7 @@ func (a *announcer) isPredecessor(server entry) bool {
 }
 
 // noteEvictions skips the record with which this server announces itself, because the others of its holder remain.
-func (a *announcer) noteEvictions(s *standing, now situation, changes []change) {
+func (a *announcer) noteEvictions(s *condition, now situation, changes []change) {
 	for _, c := range changes {
 		if e := (entry{c.key, c.old}); s.announced && c.old != nil && c.old.Type == registry.Endpoint && now.fails(e) {
 			a.faults.note(faultPeer, "requests may have failed until this query server took the records of the indexer at %.80q, which failed its test or got no queries; see that indexer's log", e.address())

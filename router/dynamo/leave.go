@@ -63,7 +63,7 @@ func (a *announcer) leave(ctx context.Context) error {
 // awaitSuccessors delays a stop while this query server is queried, and another is not yet known to be queried or
 // locked out. Afterwards it could no longer take that one's record. Half of the time is left for the hand-over.
 func (a *announcer) awaitSuccessors(ctx context.Context) {
-	undecided := func(s *standing) bool { return s.undecided && time.Since(s.lastServed) < starveAfter }
+	undecided := func(s *condition) bool { return s.undecided && time.Since(s.lastServed) < starveAfter }
 	for began := time.Now(); len(a.groups) > 0 && time.Since(began) < a.cfg.HandOverTimeout/2; time.Sleep(surveyEvery) {
 		a.resurvey()
 		if _, err := a.step(ctx, time.Now()); err != nil || !slices.ContainsFunc(slices.Collect(maps.Values(a.groups)), undecided) {

@@ -207,7 +207,7 @@ func (r *registrar) expect(rank client.Registration, lasting map[indexGroup]uint
 
 func digestOf(r client.Registration) uint64 {
 	return catalog.Registration{
-		Instance: string(r.Instance), Rank: r.Rank, Group: catalog.GroupKey{Model: r.Model, RoutingGroup: r.Group}, BlockSize: r.BlockSize,
+		Worker: string(r.Instance), Rank: r.Rank, Group: catalog.GroupKey{Model: r.Model, RoutingGroup: r.Group}, BlockSize: r.BlockSize,
 		Endpoint: r.Endpoint, ReplayEndpoint: r.Replay, DynamoPublisher: r.DynamoPublisher, DynamoRecoveryPath: r.DynamoRecoveryPath,
 	}.Digest()
 }

@@ -33,7 +33,7 @@ type status struct {
 	lastServed  map[string]time.Time // by deployment; a change causes no report
 }
 
-func (s *standing) role(now situation) role {
+func (s *condition) role(now situation) role {
 	besideTheirs := slices.ContainsFunc(now.records, entry.theirs) // else a rollout could replace the last indexer
 	switch {
 	case s.announced:
@@ -54,7 +54,7 @@ func first[T comparable](ranking []T, a, b T) T {
 	return a
 }
 
-// assess returns the status that follows from the standings, and the first reason for an absence.
+// assess returns the status that follows from the conditions, and the first reason for an absence.
 func (a *announcer) assess(fleet *fleet) (now status, absence string) {
 	now = status{role: waiting, lastServed: map[string]time.Time{}}
 	deployments := map[string]api.DeploymentReport{}
@@ -118,7 +118,7 @@ func (a *announcer) describe(fleet *fleet, group string) api.DeploymentReport {
 }
 
 // unconfirmed says why the frontends may be unable to reach this query server, or returns "".
-func (a *announcer) unconfirmed(s *standing) string {
+func (a *announcer) unconfirmed(s *condition) string {
 	switch {
 	case s.state == registry.LockedOut:
 		return fmt.Sprintf("the query server at %s has lost its queries to other indexers; open that address to the frontends and "+

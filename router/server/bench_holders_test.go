@@ -42,7 +42,7 @@ func holdersServer(b *testing.B, workers int, tokens []uint32) string {
 	w := index.NewWriter()
 	var frame indexer.FrameBuilder
 	for slot := range indexer.Slot(workers) {
-		frame.Reset(indexer.Header{Group: q.Group, Partition: q.Partition, Slot: slot, Life: 1, Tenure: 1, Sequence: 1})
+		frame.Reset(indexer.Header{Group: q.Group, Partition: q.Partition, Slot: slot, Incarnation: 1, AssignmentEpoch: 1, Sequence: 1})
 		locals, engines := frame.Store(indexer.Device, 0, 0, indexer.Parent{Kind: indexer.ParentRoot}, len(q.Locals))
 		copy(locals, q.Locals)
 		copy(engines, q.Locals)

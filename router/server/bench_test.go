@@ -51,7 +51,7 @@ func newQuietCluster(b testing.TB, n int) *quietCluster {
 	for i := range n {
 		fake.index++
 		err := fake.catalog.Register(fake.index, catalog.Registration{
-			Instance: strconv.Itoa(i), Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://h:%d", i),
+			Worker: strconv.Itoa(i), Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://h:%d", i),
 		})
 		if err != nil {
 			b.Fatal(err)

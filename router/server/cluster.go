@@ -51,9 +51,9 @@ type Cluster interface {
 	PauseStream(ctx context.Context, instance string, rank uint32) error
 	ResumeStream(ctx context.Context, instance string, rank uint32) error
 
-	// DumpSlot calls visit for every stretch that an incarnation holds in its slot, partition by partition. It
+	// DumpSlot calls visit for every extent that an incarnation holds in its slot, partition by partition. It
 	// visits nothing once the slot belongs to another incarnation. visit must not retain the slices.
-	DumpSlot(ctx context.Context, group indexer.GroupID, slot indexer.Slot, incarnation uint64, visit func(indexer.Stretch) error) error
+	DumpSlot(ctx context.Context, group indexer.GroupID, slot indexer.Slot, incarnation uint64, visit func(indexer.Extent) error) error
 
 	// Ready reports whether this node may serve its part of the index. If not, wait describes what it is
 	// waiting for.

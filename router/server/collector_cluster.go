@@ -61,7 +61,7 @@ func collectCluster(e metrics.Emitter, node *NodeStatus) {
 	e.Gauge(descSlots, float64(s.DegradedSlots), "degraded")
 	e.Gauge(descSlots, float64(s.UnreadableSlots), "unreadable")
 	e.Gauge(descChanges, float64(s.Changes))
-	e.Gauge(descForeignNodes, float64(len(s.Strangers)))
+	e.Gauge(descForeignNodes, float64(len(s.ForeignNodes)))
 	for _, z := range s.Zones {
 		e.Gauge(descZoneCritical, metrics.Bool(z.Critical()), z.Name)
 	}
@@ -90,7 +90,7 @@ func collectCluster(e metrics.Emitter, node *NodeStatus) {
 		e.Counter(descFwdBlocks, p.Blocks, p.Peer)
 		e.Counter(descFwdBytes, p.Bytes, p.Peer)
 		e.Counter(descFwdKnown, p.Known, p.Peer)
-		e.Counter(descResyncBytes, p.FillBytes, p.Peer)
+		e.Counter(descResyncBytes, p.ResyncBytes, p.Peer)
 	}
 
 	e.Counter(descReads, r.Local, "local")

@@ -53,8 +53,8 @@ func (r *Router) collectStreams(e metrics.Emitter, self string) {
 	degraded := 0.0
 	for _, w := range survey.view.Workers() {
 		for _, rank := range w.Ranks {
-			states[streams.state(w.Instance, rank.Rank)]++
-			s := streams.of(w.Instance, rank.Rank)
+			states[streams.state(w.Name, rank.Rank)]++
+			s := streams.of(w.Name, rank.Rank)
 			if s == nil {
 				continue
 			}
@@ -62,7 +62,7 @@ func (r *Router) collectStreams(e metrics.Emitter, self string) {
 			for _, x := range r.warnings(w, rank, s) {
 				warned[x.kind]++
 			}
-			if !r.cfg.NoStreamMetrics && (s.Reader == "" || s.Reader == self) {
+			if !r.cfg.NoStreamMetrics && (s.IngestNode == "" || s.IngestNode == self) {
 				collectStream(e, w, rank, s)
 			}
 		}
@@ -77,7 +77,7 @@ func (r *Router) collectStreams(e metrics.Emitter, self string) {
 }
 
 func collectStream(e metrics.Emitter, w catalog.Worker, rank catalog.Rank, s *StreamStatus) {
-	id := []string{w.Instance, rankKey(rank.Rank), w.Group.Key.Model, w.Group.Key.RoutingGroup}
+	id := []string{w.Name, rankKey(rank.Rank), w.Group.Key.Model, w.Group.Key.RoutingGroup}
 	id = slices.Grow(id, 1)
 	with := func(more string) []string { return append(id, more) } // valid until the next call
 	age := s.LastEvent
@@ -90,14 +90,14 @@ func collectStream(e metrics.Emitter, w catalog.Worker, rank catalog.Rank, s *St
 	e.Counter(descGaps, s.Gaps, id...)
 	e.Counter(descLosses, s.Losses, id...)
 	e.Counter(descReplays, s.Replays, id...)
-	e.Counter(descIncarnations, s.Lives, id...)
+	e.Counter(descIncarnations, s.Incarnations, id...)
 	e.Counter(descInherited, s.Inherited-s.Loose, with("checked")...)
 	e.Counter(descInherited, s.Loose, with("loose")...)
-	e.Gauge(descCatchUp, metrics.Bool(rank.Filling), id...)
-	e.Gauge(descBehind, metrics.Bool(!rank.Standing.Follows() && rank.Standing != catalog.Dead), id...)
-	e.Gauge(descDead, metrics.Bool(rank.Standing == catalog.Dead), id...)
+	e.Gauge(descCatchUp, metrics.Bool(rank.CatchingUp), id...)
+	e.Gauge(descBehind, metrics.Bool(!rank.Condition.Follows() && rank.Condition != catalog.Dead), id...)
+	e.Gauge(descDead, metrics.Bool(rank.Condition == catalog.Dead), id...)
 	e.Counter(descHealed, s.Healed, id...)
-	if s.Life == rank.Life && s.Acknowledged >= 0 && s.Sequence >= s.Acknowledged {
+	if s.Incarnation == rank.Incarnation && s.Acknowledged >= 0 && s.Sequence >= s.Acknowledged {
 		e.Gauge(descUnacked, float64(s.Sequence-s.Acknowledged), id...)
 	}
 	for reason, n := range s.Rejected {

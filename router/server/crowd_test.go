@@ -60,7 +60,7 @@ func (f *drawnFleet) churn(t *testing.T) {
 		if f.rng.IntN(3) > 0 {
 			continue
 		}
-		retired, err := f.catalog.Unregister(f.next(), catalog.Unregistration{Instance: w.Instance, Model: "m"})
+		retired, err := f.catalog.Unregister(f.next(), catalog.Unregistration{Worker: w.Name, Model: "m"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -70,9 +70,9 @@ func (f *drawnFleet) churn(t *testing.T) {
 	}
 	ranks := 1 + f.rng.Uint32N(2)
 	for range 40 + f.rng.IntN(200) {
-		r := catalog.Registration{Instance: fmt.Sprint("w", f.rng.Uint64()), Group: f.view.Groups()[0].Key, BlockSize: fleetBlockSize}
+		r := catalog.Registration{Worker: fmt.Sprint("w", f.rng.Uint64()), Group: f.view.Groups()[0].Key, BlockSize: fleetBlockSize}
 		for r.Rank = range ranks {
-			r.Endpoint = fmt.Sprintf("tcp://%s:%d", r.Instance, 1+r.Rank)
+			r.Endpoint = fmt.Sprintf("tcp://%s:%d", r.Worker, 1+r.Rank)
 			if err := f.catalog.Register(f.next(), r); err != nil {
 				t.Fatal(err)
 			}
@@ -123,9 +123,9 @@ func (f *drawnFleet) holdings(group, slot uint32, seed uint64) indexer.Frame {
 	return b.Frame()
 }
 
-// setSome gives a standing to a random share of the workers.
-func (f *drawnFleet) setSome(t *testing.T, percent int, standing catalog.Standing) {
-	f.setStanding(t, slices.DeleteFunc(slices.Clone(f.view.Workers()), func(catalog.Worker) bool { return f.rng.IntN(100) >= percent }), standing)
+// setSome gives a condition to a random share of the workers.
+func (f *drawnFleet) setSome(t *testing.T, percent int, condition catalog.Condition) {
+	f.setCondition(t, slices.DeleteFunc(slices.Clone(f.view.Workers()), func(catalog.Worker) bool { return f.rng.IntN(100) >= percent }), condition)
 	f.fakeCluster.index = f.view.Index
 }
 
@@ -140,7 +140,7 @@ func (f *drawnFleet) limited(form queryForm) queryForm {
 	share := f.rng.IntN(100)
 	for _, w := range f.view.Workers() {
 		if f.rng.IntN(100) < share {
-			candidates = append(candidates, w.Instance)
+			candidates = append(candidates, w.Name)
 		}
 	}
 	form.fields["candidates"] = candidates
@@ -186,7 +186,7 @@ func TestDrawnFleetsGetTheResponsesOfTheRowPath(t *testing.T) {
 	}
 }
 
-// A stretch is one step in writing a compact response, and only the ranks outside the common ones were credited singly.
+// An extent is one step in writing a compact response, and only the ranks outside the common ones were credited singly.
 func TestStepsOfAQueryFollowItsDistinctScores(t *testing.T) {
 	const unusual = 5
 	crowds := 0
@@ -208,7 +208,7 @@ func TestStepsOfAQueryFollowItsDistinctScores(t *testing.T) {
 		q := request.Query{Prompt: request.Prompt{Kind: request.LocalHashes, Hashes: f.locals}}
 		found := s.Search(f.view.Groups()[0], &q, indexer.OwnPrefixes, nil)
 		steps, ranks := 0, 0
-		for first, end := range found.Stretches {
+		for first, end := range found.Extents {
 			steps++
 			ranks += int(end - first)
 		}

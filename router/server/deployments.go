@@ -17,7 +17,7 @@ func (r *Router) describeDeployments() []api.Deployment {
 
 // deploymentsWithWorkers returns those that have a live rank.
 func (r *Router) deploymentsWithWorkers() map[string]bool {
-	alive := func(rank catalog.Rank) bool { return rank.DynamoPublisher != 0 && rank.Standing != catalog.Dead }
+	alive := func(rank catalog.Rank) bool { return rank.DynamoPublisher != 0 && rank.Condition != catalog.Dead }
 	groups := map[string]bool{}
 	for _, w := range r.cluster.View().Workers() {
 		if slices.ContainsFunc(w.Ranks, alive) {

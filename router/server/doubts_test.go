@@ -22,7 +22,7 @@ import (
 // setDoubts reports doubts for the first rank of some workers, in one new view.
 func (f *fleet) setDoubts(t testing.TB, workers []catalog.Worker, d catalog.Doubts) {
 	for _, w := range workers {
-		if err := f.catalog.SetDoubts(f.view.Index+1, w.Instance, w.Ranks[0].Rank, w.Ranks[0].Life, d); err != nil {
+		if err := f.catalog.SetDoubts(f.view.Index+1, w.Name, w.Ranks[0].Rank, w.Ranks[0].Incarnation, d); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -75,12 +75,12 @@ func (f *fleet) doubtsIn(t *testing.T, form queryForm, body []byte) map[string][
 	}
 	for _, w := range f.view.Workers() {
 		for _, d := range top.Doubts {
-			if d.Concerns(w.Instance) {
-				got[w.Instance] = append(got[w.Instance], d.Reason)
+			if d.Concerns(w.Name) {
+				got[w.Name] = append(got[w.Name], d.Reason)
 			}
 		}
-		if reasons := top.Tenants[w.Instance].Doubts; reasons != nil {
-			got[w.Instance] = reasons
+		if reasons := top.Tenants[w.Name].Doubts; reasons != nil {
+			got[w.Name] = reasons
 		}
 	}
 	return got
@@ -105,19 +105,19 @@ func TestEveryDialectNamesTheWorkersInDoubt(t *testing.T) {
 		switch round % 5 {
 		case 0:
 			uncommitted = nil
-			f.setStanding(t, f.view.Workers(), catalog.Current)
+			f.setCondition(t, f.view.Workers(), catalog.Current)
 			f.setDoubts(t, f.view.Workers(), reasons[round%3])
 		case 1:
-			f.setStanding(t, some, catalog.Dead)
+			f.setCondition(t, some, catalog.Dead)
 		case 4:
-			uncommitted = &catalog.Uncommitted{ByInstance: map[string]catalog.Doubts{f.view.Workers()[round].Instance: catalog.DoubtExpired}}
+			uncommitted = &catalog.Uncommitted{ByWorker: map[string]catalog.Doubts{f.view.Workers()[round].Name: catalog.DoubtExpired}}
 		default:
 			f.setDoubts(t, some, reasons[rng.IntN(3)])
 		}
 		want := map[string][]string{}
 		for _, w := range f.view.Workers() {
 			if d := uncommitted.Doubts(w.Group, &w.Ranks[0]); d != 0 {
-				want[w.Instance] = d.Names()
+				want[w.Name] = d.Names()
 			}
 		}
 		for _, form := range queryForms {
@@ -144,7 +144,7 @@ func TestDoubtsInTheResponse(t *testing.T) {
 	f.setDoubts(t, f.view.Workers(), catalog.DoubtNoRemovals)
 	first := f.view.Workers()[0]
 	f.setDoubts(t, []catalog.Worker{first}, catalog.DoubtNoRemovals|catalog.DoubtEventsLost)
-	named := `"instances":[` + strconv.Quote(first.Instance) + `]}`
+	named := `"instances":[` + strconv.Quote(first.Name) + `]}`
 	want := `"events_lost":{"ranks":1,` + named + `,"doubts":[{"reason":"events_lost","too_low":true,` + named +
 		`,{"reason":"no_removals","too_high":true,"all":true}]}`
 	if got := string(f.query(t, r, queryForms[0]).response(t)); !strings.HasSuffix(got, want) {

@@ -30,15 +30,15 @@ func (c *call) changeDrain(undo bool) error {
 	if err != nil {
 		return err
 	}
-	if err := c.requireRightTo(d.Instance); err != nil {
+	if err := c.requireRightTo(d.Worker); err != nil {
 		return err
 	}
 	d.Undo = undo
 	if err := c.router.cluster.DrainWorker(c.r.Context(), d); err != nil {
 		return err
 	}
-	w, _ := c.router.cluster.View().Worker(d.Instance)
-	return c.respond(http.StatusOK, api.Drain{Instance: api.ID(d.Instance), Draining: w.Drainers != 0, DrainedBy: drainerNames(w.Drainers)})
+	w, _ := c.router.cluster.View().Worker(d.Worker)
+	return c.respond(http.StatusOK, api.Drain{Instance: api.ID(d.Worker), Draining: w.Drainers != 0, DrainedBy: drainerNames(w.Drainers)})
 }
 
 // endDrains undoes every drain of a worker.
@@ -47,7 +47,7 @@ func (c *call) endDrains(w catalog.Worker) error {
 		if w.Drainers&by == 0 {
 			continue
 		}
-		if err := c.router.cluster.DrainWorker(c.r.Context(), catalog.Drain{Instance: w.Instance, By: by, Undo: true}); err != nil {
+		if err := c.router.cluster.DrainWorker(c.r.Context(), catalog.Drain{Worker: w.Name, By: by, Undo: true}); err != nil {
 			return err
 		}
 	}

@@ -151,7 +151,7 @@ func (d *dumper) pass(t indexer.Tier) (seen indexer.TierMask, err error) {
 			continue
 		}
 		for _, r := range w.Ranks {
-			mask, err := d.slot(ctx, t, w.Instance, r)
+			mask, err := d.slot(ctx, t, w.Name, r)
 			seen |= mask
 			if err != nil {
 				return seen, err
@@ -163,22 +163,22 @@ func (d *dumper) pass(t indexer.Tier) (seen indexer.TierMask, err error) {
 
 func (d *dumper) slot(ctx context.Context, t indexer.Tier, instance string, r catalog.Rank) (seen indexer.TierMask, err error) {
 	d.event = 0
-	var stretches []indexer.Stretch
-	err = d.c.router.cluster.DumpSlot(ctx, indexer.GroupID(d.group.ID), indexer.Slot(r.Slot), r.Life, func(s indexer.Stretch) error {
+	var extents []indexer.Extent
+	err = d.c.router.cluster.DumpSlot(ctx, indexer.GroupID(d.group.ID), indexer.Slot(r.Slot), r.Incarnation, func(s indexer.Extent) error {
 		seen |= s.BlockTiers()
 		if s.BlockTiers().Has(t) {
 			s.Path = nil
 			s.Locals = slices.Clone(s.Locals)
 			s.Engines = slices.Clone(s.Engines)
-			stretches = append(stretches, s)
+			extents = append(extents, s)
 		}
 		return nil
 	})
-	return seen, errors.Join(err, parentsFirst(stretches, func(s indexer.Stretch) error { return d.stored(t, instance, r.Rank, s) }))
+	return seen, errors.Join(err, parentsFirst(extents, func(s indexer.Extent) error { return d.stored(t, instance, r.Rank, s) }))
 }
 
-// stored writes a stretch as one stored event.
-func (d *dumper) stored(t indexer.Tier, instance string, rank uint32, s indexer.Stretch) error {
+// stored writes an extent as one stored event.
+func (d *dumper) stored(t indexer.Tier, instance string, rank uint32, s indexer.Extent) error {
 	if d.lines {
 		d.buf = d.head(append(d.buf, '{'))
 		d.buf = append(d.buf, `,"event":`...)

@@ -117,7 +117,7 @@ func (f *fakeCluster) Streams() (out []StreamStatus) {
 	defer f.mu.Unlock()
 	for _, w := range f.catalog.View().Workers() {
 		for _, r := range w.Ranks {
-			if s := f.streams[streamKey{w.Instance, r.Rank}]; s != nil {
+			if s := f.streams[streamKey{w.Name, r.Rank}]; s != nil {
 				out = append(out, *s)
 			}
 		}
@@ -170,15 +170,15 @@ func (f *fakeCluster) Remove(_ context.Context, name string, force bool) error {
 	return f.member
 }
 
-// DumpSlot visits every block as a separate stretch.
-func (f *fakeCluster) DumpSlot(_ context.Context, g indexer.GroupID, slot indexer.Slot, _ uint64, visit func(indexer.Stretch) error) error {
+// DumpSlot visits every block as a separate extent.
+func (f *fakeCluster) DumpSlot(_ context.Context, g indexer.GroupID, slot indexer.Slot, _ uint64, visit func(indexer.Extent) error) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for k, tiers := range f.held {
 		if k.group != uint32(g) || k.slot != uint32(slot) {
 			continue
 		}
-		s := indexer.Stretch{Tiers: tiers}
+		s := indexer.Extent{Tiers: tiers}
 		locals := pathLocals(k.path)
 		last := len(locals) - 1
 		s.Locals, s.Engines = locals[last:], []uint64{engineHash(locals)}

@@ -145,7 +145,7 @@ const checkpointGap = 8
 func (f *fleet) frame(group uint32, slot indexer.Slot) indexer.Frame {
 	var b indexer.FrameBuilder
 	partition := indexer.PartitionID(f.layout.Partition(group, f.locals[0], 0))
-	b.Reset(indexer.Header{Group: indexer.GroupID(group), Partition: partition, Slot: slot, Life: 1, Tenure: 1, Sequence: 1})
+	b.Reset(indexer.Header{Group: indexer.GroupID(group), Partition: partition, Slot: slot, Incarnation: 1, AssignmentEpoch: 1, Sequence: 1})
 	root := indexer.Parent{Kind: indexer.ParentRoot}
 	if f.kind.traits.Hybrid {
 		root.Anchor = indexer.HybridAnchor

@@ -33,7 +33,7 @@ func (c *indexedCluster) NewSearcher() Searcher {
 	return NewLocalSearcher(c.index.NewReader(), func() uint64 { return c.View().Index })
 }
 
-func (c *indexedCluster) DumpSlot(ctx context.Context, g indexer.GroupID, s indexer.Slot, _ uint64, visit func(indexer.Stretch) error) error {
+func (c *indexedCluster) DumpSlot(ctx context.Context, g indexer.GroupID, s indexer.Slot, _ uint64, visit func(indexer.Extent) error) error {
 	for p := range c.layout.Partitions {
 		if err := c.index.Dump(ctx, g, indexer.PartitionID(p), s, visit); err != nil {
 			return err
@@ -47,7 +47,7 @@ func (c *indexedCluster) store(t *testing.T, instance string, rank uint32, path 
 	t.Helper()
 	g, s := c.rank(instance, rank)
 	slot := indexer.Slot(s)
-	c.frame.Reset(indexer.Header{Group: indexer.GroupID(g.ID), Slot: slot, Life: 1, Tenure: 1,
+	c.frame.Reset(indexer.Header{Group: indexer.GroupID(g.ID), Slot: slot, Incarnation: 1, AssignmentEpoch: 1,
 		Partition: indexer.PartitionID(c.layout.Partition(g.ID, path[0], s))})
 	run := c.runs[slot]
 	c.runs[slot]++
@@ -222,7 +222,7 @@ func TestQueriesWhileWorkersChange(t *testing.T) {
 		i := r.IntN(names)
 		name := strconv.Itoa(i)
 		if _, there := f.fake.View().Worker(name); there {
-			if err := f.fake.Unregister(t.Context(), catalog.Unregistration{Instance: name, Model: "m"}); err != nil {
+			if err := f.fake.Unregister(t.Context(), catalog.Unregistration{Worker: name, Model: "m"}); err != nil {
 				t.Fatal(err)
 			}
 			continue

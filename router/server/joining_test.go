@@ -23,11 +23,11 @@ func joiningFixture(t *testing.T) (f *fixture, prompt string) {
 	return f, prompt
 }
 
-// setStanding commits a standing of worker 2. No query may run meanwhile, except from onMatch.
-func (f *fixture) setStanding(s catalog.Standing) {
+// setCondition commits a condition of worker 2. No query may run meanwhile, except from onMatch.
+func (f *fixture) setCondition(s catalog.Condition) {
 	w, _ := f.fake.catalog.View().Worker("2")
 	f.fake.index++
-	if err := f.fake.catalog.SetStanding(f.fake.index, "2", 0, w.Ranks[0].Life, s); err != nil {
+	if err := f.fake.catalog.SetCondition(f.fake.index, "2", 0, w.Ranks[0].Incarnation, s); err != nil {
 		f.t.Error(err)
 	}
 }
@@ -36,7 +36,7 @@ func TestJoiningWorkerIsNeitherCreditedNorMarked(t *testing.T) {
 	newIncarnation := func(f *fixture) {
 		w, _ := f.fake.catalog.View().Worker("2")
 		f.fake.index++
-		old, err := f.fake.catalog.NewLife(f.fake.index, "2", 0, w.Ranks[0].Life)
+		old, err := f.fake.catalog.NewIncarnation(f.fake.index, "2", 0, w.Ranks[0].Incarnation)
 		if err != nil {
 			f.t.Fatal(err)
 		}
@@ -50,11 +50,11 @@ func TestJoiningWorkerIsNeitherCreditedNorMarked(t *testing.T) {
 		credited, marked bool
 	}{
 		"first replay":   {func(*fixture) {}, false, false},
-		"current":        {func(f *fixture) { f.setStanding(catalog.Current) }, true, false},
-		"engine restart": {func(f *fixture) { f.setStanding(catalog.Current); newIncarnation(f) }, false, false},
-		"later replay":   {func(f *fixture) { f.setStanding(catalog.Current); f.setStanding(catalog.Replaying) }, true, true},
+		"current":        {func(f *fixture) { f.setCondition(catalog.Current) }, true, false},
+		"engine restart": {func(f *fixture) { f.setCondition(catalog.Current); newIncarnation(f) }, false, false},
+		"later replay":   {func(f *fixture) { f.setCondition(catalog.Current); f.setCondition(catalog.Replaying) }, true, true},
 		"current only after the match": {func(f *fixture) {
-			f.fake.onMatch = func(*fakeCluster) { f.setStanding(catalog.Current) }
+			f.fake.onMatch = func(*fakeCluster) { f.setCondition(catalog.Current) }
 		}, false, false},
 		"started over in a failover": {func(f *fixture) {
 			f.fake.index++
@@ -62,7 +62,7 @@ func TestJoiningWorkerIsNeitherCreditedNorMarked(t *testing.T) {
 			newIncarnation(f)
 			w, _ := f.fake.catalog.View().Worker("2")
 			f.fake.index++
-			if err := f.fake.catalog.Filled(f.fake.index, "2", 0, w.Ranks[0].Life); err != nil {
+			if err := f.fake.catalog.CaughtUp(f.fake.index, "2", 0, w.Ranks[0].Incarnation); err != nil {
 				f.t.Fatal(err)
 			}
 		}, true, true},
@@ -88,7 +88,7 @@ func TestJoiningWorkerIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, prompt := joiningFixture(t)
 		s := f.fake.stream("2", 0)
-		s.Life, s.Batches, s.Events, s.Sequence, s.Acknowledged = f.fake.index, 8, 8, 7, 7
+		s.Incarnation, s.Batches, s.Events, s.Sequence, s.Acknowledged = f.fake.index, 8, 8, 7, 7
 		shows := func(a response, text string, want bool) {
 			t.Helper()
 			if strings.Contains(a.body, text) != want {
@@ -107,7 +107,7 @@ func TestJoiningWorkerIsReported(t *testing.T) {
 		check(true, false)
 		time.Sleep(slowJoin + time.Second)
 		check(true, true)
-		f.setStanding(catalog.Current)
+		f.setCondition(catalog.Current)
 		check(false, false)
 	})
 }

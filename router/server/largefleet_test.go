@@ -29,13 +29,13 @@ type surveyedCluster struct {
 func (c *surveyedCluster) Streams() (all []StreamStatus) {
 	c.surveys.Add(1)
 	for _, w := range c.view.Workers() {
-		all = append(all, StreamStatus{Instance: w.Instance, State: StreamActive})
+		all = append(all, StreamStatus{Instance: w.Name, State: StreamActive})
 	}
 	return all
 }
 
 func (c *surveyedCluster) add(t *testing.T, instance string) {
-	r := catalog.Registration{Instance: instance, Group: c.view.Groups()[0].Key, BlockSize: 16, Endpoint: "tcp://new:1"}
+	r := catalog.Registration{Worker: instance, Group: c.view.Groups()[0].Key, BlockSize: 16, Endpoint: "tcp://new:1"}
 	if err := c.catalog.Register(c.view.Index+1, r); err != nil {
 		t.Fatal(err)
 	}

@@ -41,7 +41,7 @@ func (c *call) control(done string, do func(context.Context, string, uint32) err
 		if rank.Rank != number {
 			continue
 		}
-		if s := c.router.streamsByRank().state(w.Instance, rank.Rank); !slices.Contains(from, s) {
+		if s := c.router.streamsByRank().state(w.Name, rank.Rank); !slices.Contains(from, s) {
 			return &apiError{
 				status: http.StatusConflict,
 				text:   fmt.Sprintf("instance %s dp_rank %d cannot be %s from status %s", instance, number, done, s),

@@ -48,9 +48,9 @@ func (r *Router) uncommittedDoubts() *catalog.Uncommitted {
 	if kept := r.doubtUnion.Load(); kept != nil && kept.ofNodes == u.ofNodes && kept.ofRouters == u.ofRouters {
 		return kept.sum
 	}
-	sum := &catalog.Uncommitted{ByInstance: maps.Clone(u.ofRouters.ByInstance)}
-	for instance, d := range u.ofNodes.ByInstance {
-		sum.ByInstance[instance] |= d
+	sum := &catalog.Uncommitted{ByWorker: maps.Clone(u.ofRouters.ByWorker)}
+	for instance, d := range u.ofNodes.ByWorker {
+		sum.ByWorker[instance] |= d
 	}
 	r.doubtUnion.Store(&doubtUnion{u.ofNodes, u.ofRouters, sum})
 	return sum

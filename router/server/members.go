@@ -128,7 +128,7 @@ func (c *call) snapshot() error {
 		Path:    res.Path,
 		Bytes:   res.Bytes,
 		Slots:   res.Slots,
-		Copies:  res.Copies,
+		Copies:  res.Replicas,
 		Blocks:  res.Blocks,
 		Seconds: fourDigits(res.Took.Seconds()),
 	})

@@ -40,7 +40,7 @@ func TestMembersAndShards(t *testing.T) {
 
 func TestSnapshot(t *testing.T) {
 	f := setup(t, Config{})
-	f.fake.snapshot = SnapshotResult{Path: "/data/copies.snap", Bytes: 1 << 40, Slots: 3, Copies: 768, Blocks: 1 << 36, Took: 1500 * time.Millisecond}
+	f.fake.snapshot = SnapshotResult{Path: "/data/copies.snap", Bytes: 1 << 40, Slots: 3, Replicas: 768, Blocks: 1 << 36, Took: 1500 * time.Millisecond}
 	f.do("POST", "/snapshot", "", "").want(t, 200, `{"path":"/data/copies.snap","bytes":1099511627776,"slots":3,"copies":768,"held_blocks":68719476736,"seconds":1.5}`)
 	if a := f.get("/snapshot"); a.status != 405 {
 		t.Errorf("GET: %d %s", a.status, a.body)
@@ -108,13 +108,13 @@ func TestClusterStatus(t *testing.T) {
 	f.fake.status.Cluster = ClusterStatus{
 		ID: "id", Leader: "a", MapIndex: 99, LeaseHeld: true, MapAge: 1250 * time.Millisecond, Members: 4, Alive: 3, Replicas: 2,
 		Balance: 1.0625, Striped: 2, OwnersPerQuery: 3.5, LogLag: 5, Unready: 7, Unowned: 1, DegradedSlots: 2, UnreadableSlots: 3, Changes: 1, Grace: time.Minute,
-		Disk: DiskStatus{Free: 4096, Low: true, Known: true}, Strangers: []string{"x (h:1) of cluster id2"},
+		Disk: DiskStatus{Free: 4096, Low: true, Known: true}, ForeignNodes: []string{"x (h:1) of cluster id2"},
 	}
 	f.fake.status.Search = SearchStatus{
 		Local: 10, Calls: 11, Served: 12, Hedges: 4, HedgesWon: 3, Replans: 2, Failed: map[string]uint64{"timeout": 6}, ServedFailed: map[string]uint64{"behind": 8},
 		Partial: map[string]uint64{"slots": 9}, Unreadable: 13, Stale: 5, Refused: 2, LeaseFailed: 14, HedgeDelay: 3 * time.Millisecond,
 	}
-	f.fake.status.Peers = []PeerTraffic{{Peer: "b", Up: true, BytesOut: 21, BytesIn: 22, Known: 29, WireOut: 27, CallsOut: 28, Frames: 23, Blocks: 24, Bytes: 25, FillBytes: 26}, {Peer: "c"}}
+	f.fake.status.Peers = []PeerTraffic{{Peer: "b", Up: true, BytesOut: 21, BytesIn: 22, Known: 29, WireOut: 27, CallsOut: 28, Frames: 23, Blocks: 24, Bytes: 25, ResyncBytes: 26}, {Peer: "c"}}
 	status := decode(t, f.get("/status").body).(map[string]any)["cluster"]
 	want := decode(t, `{"id":"id","leader":"a","map_index":99,"lease_held":true,"map_age_ms":1250,"members":4,"alive":3,"replicas":2,"balance":1.062,"striped_partitions":2,"owners_per_query":3.5,
 	  "log_lag":5,"unready_partitions":7,"unowned_partitions":1,"degraded_slots":2,"unreadable_slots":3,"changes":1,"grace_seconds":60,"strangers":["x (h:1) of cluster id2"],"disk":{"free_bytes":4096,"low":true}}`)

@@ -100,8 +100,8 @@ type PeerTraffic struct {
 	// their size, including removals. Bytes/Blocks is the cost of a new block.
 	Frames, Blocks, Bytes uint64
 	// Known counts the blocks sent as references because the session had carried them before. Each saves 16 bytes.
-	Known     uint64
-	FillBytes uint64 // bytes sent for resyncs
+	Known       uint64
+	ResyncBytes uint64 // bytes sent for resyncs
 }
 
 // DiskStatus describes the file system of a node's data directory.
@@ -152,12 +152,12 @@ type ClusterStatus struct {
 	Disk  DiskStatus
 	// Stalled names a lane or event loop of this node that makes no progress.
 	Stalled string
-	// Strangers lists the foreign nodes, which belong to another cluster with this cluster's name. Each entry
+	// ForeignNodes lists the foreign nodes, which belong to another cluster with this cluster's name. Each entry
 	// includes the node's address and cluster.
-	Strangers  []string
-	Zones      []api.Zone
-	Machines   []api.Machine
-	Shortfalls []api.Shortfall
+	ForeignNodes []string
+	Zones        []api.Zone
+	Machines     []api.Machine
+	Shortfalls   []api.Shortfall
 }
 
 // SearchStatus counts a node's index reads and their outcomes.
@@ -179,10 +179,10 @@ type SearchStatus struct {
 
 // SnapshotResult describes the snapshot that Cluster.Snapshot wrote.
 type SnapshotResult struct {
-	Path   string
-	Bytes  int64
-	Slots  int
-	Copies int    // replicas, one per slot and partition
-	Blocks uint64 // held blocks, summed over the replicas
-	Took   time.Duration
+	Path     string
+	Bytes    int64
+	Slots    int
+	Replicas int    // replicas, one per slot and partition
+	Blocks   uint64 // held blocks, summed over the replicas
+	Took     time.Duration
 }

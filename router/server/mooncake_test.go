@@ -46,10 +46,10 @@ func TestMooncakeRegistration(t *testing.T) {
 	group := catalog.GroupKey{Model: "deepseek", RoutingGroup: "default"}
 	for instance, want := range map[string]catalog.Registration{
 		"node2": {
-			Instance: "node2", Rank: 1, Group: group, BlockSize: 4, Endpoint: "tcp://1.1.1.1:5557", ReplayEndpoint: "tcp://1.1.1.1:5558",
+			Worker: "node2", Rank: 1, Group: group, BlockSize: 4, Endpoint: "tcp://1.1.1.1:5557", ReplayEndpoint: "tcp://1.1.1.1:5558",
 			Lora: "sql", Salt: "w8a8", EngineType: "SGLang",
 		},
-		"node3": {Instance: "node3", Group: group, BlockSize: 4, Endpoint: "tcp://1.1.1.1:5559", EngineType: "vLLM", HashSeed: "00"},
+		"node3": {Worker: "node3", Group: group, BlockSize: 4, Endpoint: "tcp://1.1.1.1:5559", EngineType: "vLLM", HashSeed: "00"},
 	} {
 		w, _ := f.fake.View().Worker(instance)
 		if d := cmp.Diff(want, w.Ranks[0].Registration); d != "" {

@@ -89,16 +89,16 @@ func fetchDump(ctx context.Context, peer string, access *Access) (*peerdump.Dump
 }
 
 // usefulHints drops the ranks that the index knows from their first batch, and those that
-// restarted or were cleared. incarnations records each rank's first incarnation (Life).
+// restarted or were cleared. incarnations records each rank's first incarnation.
 func usefulHints(h score.Hints, streams []StreamStatus, incarnations map[peerdump.RankID]uint64) score.Hints {
 	h = maps.Clone(h)
 	for _, s := range streams {
 		id := peerdump.RankID{Instance: s.Instance, Rank: s.Rank}
 		if incarnations[id] == 0 {
-			incarnations[id] = s.Life
+			incarnations[id] = s.Incarnation
 		}
 		complete := s.Sequence >= 0 && s.Batches == uint64(s.Sequence)+1
-		restarted := s.Lives > 1 || (s.Life != 0 && s.Life != incarnations[id])
+		restarted := s.Incarnations > 1 || (s.Incarnation != 0 && s.Incarnation != incarnations[id])
 		if complete || restarted {
 			delete(h, id)
 		}

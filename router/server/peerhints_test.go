@@ -54,10 +54,10 @@ func TestPeerDumpIsCreditedAsStaleUntilConfirmed(t *testing.T) {
 
 func TestHintsEndWithACompleteHistoryOrARestart(t *testing.T) {
 	streams := []StreamStatus{
-		{Rank: 0, Life: 5, Lives: 1, Sequence: 900, Batches: 100},
-		{Rank: 1, Life: 6, Lives: 1, Sequence: 99, Batches: 100},
-		{Rank: 2, Life: 7, Lives: 2, Sequence: 900, Batches: 100},
-		{Rank: 3, Life: 8, Lives: 1, Sequence: -1},
+		{Rank: 0, Incarnation: 5, Incarnations: 1, Sequence: 900, Batches: 100},
+		{Rank: 1, Incarnation: 6, Incarnations: 1, Sequence: 99, Batches: 100},
+		{Rank: 2, Incarnation: 7, Incarnations: 2, Sequence: 900, Batches: 100},
+		{Rank: 3, Incarnation: 8, Incarnations: 1, Sequence: -1},
 	}
 	hints, incarnations := score.Hints{}, map[peerdump.RankID]uint64{}
 	for rank := range uint32(5) {
@@ -72,6 +72,6 @@ func TestHintsEndWithACompleteHistoryOrARestart(t *testing.T) {
 		if slices.Sort(got); !slices.Equal(got, want) {
 			t.Errorf("ranks with hints: %v, want %v", got, want)
 		}
-		streams[3].Life = 9 // registered again
+		streams[3].Incarnation = 9 // registered again
 	}
 }

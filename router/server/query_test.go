@@ -109,7 +109,7 @@ func TestSlotReusedDuringQuery(t *testing.T) {
 		f.fake.onMatch = func(f *fakeCluster) {
 			f.onMatch = nil
 			f.index++
-			retired, err := f.catalog.Unregister(f.index, catalog.Unregistration{Instance: "old", Model: "m"})
+			retired, err := f.catalog.Unregister(f.index, catalog.Unregistration{Worker: "old", Model: "m"})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -118,7 +118,7 @@ func TestSlotReusedDuringQuery(t *testing.T) {
 			}
 			f.purge(retired[0])
 			f.index++
-			if err := f.catalog.Register(f.index, catalog.Registration{Instance: "new", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: 4, Endpoint: "tcp://h:1"}); err != nil {
+			if err := f.catalog.Register(f.index, catalog.Registration{Worker: "new", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: 4, Endpoint: "tcp://h:1"}); err != nil {
 				t.Fatal(err)
 			}
 			g, again := f.rank("new", 0)
@@ -229,7 +229,7 @@ func TestPin(t *testing.T) {
 		fake.onMatch = nil
 		fake.index++
 		err := fake.catalog.Register(fake.index, catalog.Registration{
-			Instance: "late", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: 4, Endpoint: "tcp://h:9",
+			Worker: "late", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: 4, Endpoint: "tcp://h:9",
 		})
 		if err != nil {
 			t.Error(err)

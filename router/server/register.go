@@ -27,7 +27,7 @@ func (c *call) register() error {
 	if reg.ServingURL != "" {
 		err = c.require(auth.Route, "setting serving_url")
 	} else {
-		err = c.requireRightTo(reg.Instance)
+		err = c.requireRightTo(reg.Worker)
 	}
 	if err != nil {
 		return err
@@ -40,7 +40,7 @@ func (c *call) register() error {
 	if err := c.router.cfg.Access.Engines.Check(&reg); err != nil {
 		return err
 	}
-	before, _ := c.router.cluster.View().Worker(reg.Instance)
+	before, _ := c.router.cluster.View().Worker(reg.Worker)
 	err = c.router.cluster.Register(c.r.Context(), reg)
 	if err == nil && reg.ServingURL != "" && !getsPrompts(before) {
 		err = c.endDrains(before) // the role register may have set them
@@ -71,7 +71,7 @@ func ParseRegistration(body []byte) (catalog.Registration, error) {
 // repeats reports whether a registration failed only because an identical one exists.
 // Mooncake's clients register their workers at every start and expect success.
 func (r *Router) repeats(reg catalog.Registration, err error) bool {
-	w, _ := r.cluster.View().Worker(reg.Instance)
+	w, _ := r.cluster.View().Worker(reg.Worker)
 	return errors.Is(err, catalog.ErrConflict) && slices.ContainsFunc(w.Ranks, func(have catalog.Rank) bool {
 		amended, err := reg.Over(have.Registration)
 		return err == nil && amended == have.Registration
@@ -82,13 +82,13 @@ func (r *Router) repeats(reg catalog.Registration, err error) bool {
 // A pool is registered once for each index group that shares it.
 func (r *Router) checkService(reg *catalog.Registration) error {
 	for _, s := range r.cluster.View().Sources() {
-		if s.Endpoint == reg.Endpoint && s.Instance != reg.Instance && s.Topic == reg.Topic {
+		if s.Endpoint == reg.Endpoint && s.Worker != reg.Worker && s.Topic == reg.Topic {
 			if reg.IsPool() && s.Ranks[0].IsPool() && (s.Group.Key != reg.Group || s.Ranks[0].PoolModel != reg.PoolModel) {
 				continue
 			}
 			return &apiError{
 				status: http.StatusConflict,
-				text:   fmt.Sprintf("endpoint %s already belongs to instance %s", reg.Endpoint, s.Instance),
+				text:   fmt.Sprintf("endpoint %s already belongs to instance %s", reg.Endpoint, s.Worker),
 				field:  "endpoint",
 			}
 		}
@@ -107,7 +107,7 @@ func (c *call) unregister() error {
 	if err != nil {
 		return err
 	}
-	if err := c.requireRightTo(u.Instance); err != nil {
+	if err := c.requireRightTo(u.Worker); err != nil {
 		return err
 	}
 	if q.Dialect.Mooncake() {
@@ -122,9 +122,9 @@ func (c *call) unregister() error {
 // unregisterService removes what Mooncake calls a service: (instance, tenant, rank), or
 // every rank of the instance when none is named. The model may be left out.
 func (c *call) unregisterService(u catalog.Unregistration) error {
-	w, ok := c.router.cluster.View().Worker(u.Instance)
+	w, ok := c.router.cluster.View().Worker(u.Worker)
 	if !ok {
-		return &apiError{status: http.StatusNotFound, text: fmt.Sprintf("instance %s not found", u.Instance), field: "instance_id"}
+		return &apiError{status: http.StatusNotFound, text: fmt.Sprintf("instance %s not found", u.Worker), field: "instance_id"}
 	}
 	if !c.req.NamesModel() {
 		u.Model = w.Group.Key.Model
@@ -132,7 +132,7 @@ func (c *call) unregisterService(u catalog.Unregistration) error {
 	removed := []string{}
 	for _, r := range w.Ranks {
 		if u.Rank == nil || r.Rank == *u.Rank {
-			removed = append(removed, fmt.Sprintf("%s|%s|%d", u.Instance, *u.Group, r.Rank))
+			removed = append(removed, fmt.Sprintf("%s|%s|%d", u.Worker, *u.Group, r.Rank))
 		}
 	}
 	if err := c.router.cluster.Unregister(c.r.Context(), u); err != nil {

@@ -98,11 +98,11 @@ func (c *call) routingView(params url.Values) error {
 func (c *call) workerChanges(view *catalog.View, streams map[streamKey]streamHealth, params url.Values, known *api.WorkerDigests) error {
 	var digests api.WorkerDigests
 	for w := range selectedWorkers(view, params) {
-		digests.Add(api.ID(w.Instance), routingDigest(w, streams))
+		digests.Add(api.ID(w.Name), routingDigest(w, streams))
 	}
 	changes := api.WorkerChanges{Digests: digests.String(), Workers: []api.Worker{}}
 	for w := range selectedWorkers(view, params) {
-		if known == nil || digests.Differ(known, api.ID(w.Instance)) {
+		if known == nil || digests.Differ(known, api.ID(w.Name)) {
 			changes.Workers = append(changes.Workers, c.router.describeForRouting(w, streams))
 		}
 	}
@@ -140,7 +140,7 @@ func (r *Router) describeForRouting(w catalog.Worker, streams map[streamKey]stre
 	for _, rank := range w.Ranks {
 		l := worker.Listeners[rankKey(rank.Rank)]
 		l.Doubts = nil // the view is cached; routers get them with the scores
-		if s, ok := streams[streamKey{w.Instance, rank.Rank}]; ok {
+		if s, ok := streams[streamKey{w.Name, rank.Rank}]; ok {
 			l.Status = string(s.state)
 			l.LastError = s.fault
 		}
@@ -156,7 +156,7 @@ func routingDigest(w catalog.Worker, streams map[streamKey]streamHealth) uint32 
 	h := uint64(w.Drainers)
 	for i := range w.Ranks {
 		r := &w.Ranks[i]
-		health := streams[streamKey{w.Instance, r.Rank}]
+		health := streams[streamKey{w.Name, r.Rank}]
 		h += r.Digest()
 		for _, text := range [...]string{
 			r.Topic, r.Lora, r.Salt, r.EngineType, r.ServingURL, r.HashSeed, r.HashStrategy, r.HashAlgorithm,
@@ -181,8 +181,8 @@ func (c *call) routingTag(view *catalog.View, streams map[streamKey]streamHealth
 			if r.DynamoPublisher != 0 {
 				b = binary.AppendUvarint(b, r.DynamoPublisher)
 			}
-			fault := streams[streamKey{w.Instance, r.Rank}].fault
-			for _, text := range [...]string{w.Instance, w.Group.Key.Model, w.Group.Key.RoutingGroup, r.ServingURL, r.EngineType, fault} {
+			fault := streams[streamKey{w.Name, r.Rank}].fault
+			for _, text := range [...]string{w.Name, w.Group.Key.Model, w.Group.Key.RoutingGroup, r.ServingURL, r.EngineType, fault} {
 				b = append(binary.AppendUvarint(b, uint64(len(text))), text...)
 			}
 			if r.Pool != "" { // without it, nodes of release 1.0 have the same tag

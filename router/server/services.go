@@ -14,7 +14,7 @@ func (c *call) services() error {
 	for _, w := range c.router.cluster.View().Workers() {
 		for _, r := range w.Ranks {
 			one := map[string]any{
-				"InstanceID":     w.Instance,
+				"InstanceID":     w.Name,
 				"DPRank":         r.Rank,
 				"TenantID":       r.Group.RoutingGroup,
 				"ModelName":      r.Group.Model,
@@ -67,7 +67,7 @@ func (c *call) globalView() error {
 					one["hash_profile"] = h.Fields()
 				}
 			}
-			instances[w.Instance] = ranks
+			instances[w.Name] = ranks
 		}
 		contexts = append(contexts, one)
 	}

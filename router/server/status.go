@@ -151,7 +151,7 @@ func describeCluster(s *ClusterStatus) *api.Cluster {
 		OwnersPerQuery: fourDigits(s.OwnersPerQuery),
 		Changes:        s.Changes,
 		Grace:          uint64(s.Grace.Seconds()),
-		Strangers:      s.Strangers,
+		Strangers:      s.ForeignNodes,
 		Stalled:        s.Stalled,
 		Zones:          s.Zones,
 		Machines:       s.Machines,

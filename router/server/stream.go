@@ -30,11 +30,11 @@ var streamStates = []StreamState{
 // StreamStatus describes the stream of one rank. Counters start when the current ingest node opens the stream,
 // and span the rank's incarnations since then.
 type StreamStatus struct {
-	Instance string      `msgpack:"Instance"`
-	Rank     uint32      `msgpack:"Rank"`
-	Group    uint32      `msgpack:"Group"`
-	Reader   string      `msgpack:"Reader"` // the ingest node; "" on a standalone node
-	State    StreamState `msgpack:"State"`
+	Instance   string      `msgpack:"Instance"`
+	Rank       uint32      `msgpack:"Rank"`
+	Group      uint32      `msgpack:"Group"`
+	IngestNode string      `msgpack:"Reader"` // the ingest node; "" on a standalone node
+	State      StreamState `msgpack:"State"`
 	// LastError is the stream's latest error, or "".
 	LastError string `msgpack:"LastError"`
 	ErrorKind string `msgpack:"ErrorKind"` // see api.Listener
@@ -43,18 +43,18 @@ type StreamStatus struct {
 	Registered time.Duration `msgpack:"Registered"`
 	LastEvent  time.Duration `msgpack:"LastEvent"`
 
-	Life uint64 `msgpack:"Life"` // the incarnation that the ingest node writes; 0 = none yet
+	Incarnation uint64 `msgpack:"Life"` // the incarnation that the ingest node writes; 0 = none yet
 	// Sequence is the latest batch. Acknowledged is the latest batch that all owners have applied, along with
 	// all earlier ones. -1 = none.
 	Sequence     int64 `msgpack:"Sequence"`
 	Acknowledged int64 `msgpack:"Acknowledged"`
 
-	Batches uint64 `msgpack:"Batches"`
-	Events  uint64 `msgpack:"Events"`
-	Gaps    uint64 `msgpack:"Gaps"`    // sequence gaps seen
-	Losses  uint64 `msgpack:"Losses"`  // gaps that replay did not recover
-	Replays uint64 `msgpack:"Replays"` // replay requests sent
-	Lives   uint64 `msgpack:"Lives"`   // incarnations of this rank at this ingest node; 1 = no restart
+	Batches      uint64 `msgpack:"Batches"`
+	Events       uint64 `msgpack:"Events"`
+	Gaps         uint64 `msgpack:"Gaps"`    // sequence gaps seen
+	Losses       uint64 `msgpack:"Losses"`  // gaps that replay did not recover
+	Replays      uint64 `msgpack:"Replays"` // replay requests sent
+	Incarnations uint64 `msgpack:"Lives"`   // incarnations of this rank at this ingest node; 1 = no restart
 	// Inherited counts the blocks taken over from a previous ingest node. Loose counts those of them that lie
 	// below a removed block, so that their engine hashes cannot be checked.
 	Inherited uint64 `msgpack:"Inherited"`

@@ -28,7 +28,7 @@ func byRank(all []StreamStatus, view *catalog.View) rankStreams {
 		shares := seen.conflict(source)
 		seen.add(source)
 		for _, rank := range source.Ranks {
-			s := streams.of(source.Instance, rank.Rank)
+			s := streams.of(source.Worker, rank.Rank)
 			if s == nil {
 				continue
 			}
@@ -75,7 +75,7 @@ type endpoints struct {
 }
 
 func (e endpoints) add(s catalog.Source) {
-	e.publishers[publisher{s.Endpoint, s.Topic}] = s.Instance
+	e.publishers[publisher{s.Endpoint, s.Topic}] = s.Worker
 	if s.ReplayEndpoint != "" && !s.IsDynamo() { // Dynamo's workers in one process share a port
 		e.replays[s.ReplayEndpoint] = s
 	}
@@ -83,12 +83,12 @@ func (e endpoints) add(s catalog.Source) {
 
 // conflict returns a warning about an earlier source that shares an endpoint with s, or "".
 func (e endpoints) conflict(s catalog.Source) string {
-	if other := e.publishers[publisher{s.Endpoint, s.Topic}]; other != "" && other != s.Instance && !s.Ranks[0].IsPool() { // models share a pool
+	if other := e.publishers[publisher{s.Endpoint, s.Topic}]; other != "" && other != s.Worker && !s.Ranks[0].IsPool() { // models share a pool
 		return fmt.Sprintf("worker %s is registered at the same endpoint: both get the same engine's blocks", other)
 	}
-	if other, ok := e.replays[s.ReplayEndpoint]; ok && other.Instance != s.Instance && other.Endpoint != s.Endpoint {
+	if other, ok := e.replays[s.ReplayEndpoint]; ok && other.Worker != s.Worker && other.Endpoint != s.Endpoint {
 		return fmt.Sprintf("worker %s has another endpoint and the same replay endpoint %s: one of them gets the other's blocks",
-			other.Instance, s.ReplayEndpoint)
+			other.Worker, s.ReplayEndpoint)
 	}
 	return ""
 }

@@ -84,10 +84,10 @@ func TestNoQueryAllocatesPerWorker(t *testing.T) {
 	}
 }
 
-// setStanding changes the standing of the first rank of some workers, in one new view.
-func (f *fleet) setStanding(t testing.TB, workers []catalog.Worker, standing catalog.Standing) {
+// setCondition changes the condition of the first rank of some workers, in one new view.
+func (f *fleet) setCondition(t testing.TB, workers []catalog.Worker, condition catalog.Condition) {
 	for _, w := range workers {
-		if err := f.catalog.SetStanding(f.view.Index+1, w.Instance, w.Ranks[0].Rank, w.Ranks[0].Life, standing); err != nil {
+		if err := f.catalog.SetCondition(f.view.Index+1, w.Name, w.Ranks[0].Rank, w.Ranks[0].Incarnation, condition); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -100,7 +100,7 @@ func TestMarksAddLittleToAnyResponse(t *testing.T) {
 		f := newFleet(t, fleetKinds[0], workers)
 		query := f.query(t, f.router(t), form)
 		bytes, allocations := len(query.response(t)), query.allocations(t)
-		f.setStanding(t, f.view.Workers(), catalog.Gap)
+		f.setCondition(t, f.view.Workers(), catalog.Gap)
 		marked := string(query.response(t))
 		if readsText := form.accept == ""; strings.Contains(marked, " rank 0: ") != readsText {
 			t.Errorf("%s: %.300q", form.name, marked)
@@ -115,15 +115,15 @@ func TestMarksAddLittleToAnyResponse(t *testing.T) {
 	}
 }
 
-// A failover makes a view for each change of a standing.
+// A failover makes a view for each change of a condition.
 func TestNewStandingsKeepTheRankTable(t *testing.T) {
 	f := newFleet(t, fleetKinds[0], 100)
 	r := f.router(t)
 	table := r.names.Table(f.view, f.view.Groups()[0])
 	random := rand.New(rand.NewPCG(1, 1))
-	standings := []catalog.Standing{catalog.Current, catalog.Gap, catalog.Dead, catalog.Replaying, catalog.Unindexed}
+	conditions := []catalog.Condition{catalog.Current, catalog.Gap, catalog.Dead, catalog.Replaying, catalog.Unindexed}
 	for range 40 {
-		f.setStanding(t, f.view.Workers()[random.IntN(70):][:30], standings[random.IntN(len(standings))])
+		f.setCondition(t, f.view.Workers()[random.IntN(70):][:30], conditions[random.IntN(len(conditions))])
 		form := queryForms[random.IntN(len(queryForms))]
 		if got, want := f.query(t, r, form).response(t), f.query(t, f.router(t), form).response(t); string(got) != string(want) {
 			t.Fatalf("%s: %q, but a new router responds with %q", form.name, got, want)

@@ -127,7 +127,7 @@ func (r *Router) describeCatalog(view *catalog.View, streams rankStreams) []api.
 
 func (r *Router) describeWorker(w catalog.Worker, streams rankStreams) api.Worker {
 	worker := api.Worker{
-		Instance:  api.ID(w.Instance),
+		Instance:  api.ID(w.Name),
 		Source:    "zmq",
 		Model:     w.Group.Key.Model,
 		Group:     w.Group.Key.RoutingGroup,
@@ -139,9 +139,9 @@ func (r *Router) describeWorker(w catalog.Worker, streams rankStreams) api.Worke
 	}
 	var states []StreamState
 	for _, rank := range w.Ranks {
-		states = append(states, streams.state(w.Instance, rank.Rank))
+		states = append(states, streams.state(w.Name, rank.Rank))
 		worker.Endpoints[rankKey(rank.Rank)] = rank.Endpoint
-		worker.Listeners[rankKey(rank.Rank)] = r.describeListener(w, rank, streams.of(w.Instance, rank.Rank))
+		worker.Listeners[rankKey(rank.Rank)] = r.describeListener(w, rank, streams.of(w.Name, rank.Rank))
 	}
 	worker.Status = string(aggregate(states))
 	return worker
@@ -182,7 +182,7 @@ func (r *Router) describeListener(w catalog.Worker, rank catalog.Rank, s *Stream
 		return l
 	}
 	l.Status = string(s.State)
-	l.Reader = s.Reader
+	l.Reader = s.IngestNode
 	l.LastError = s.LastError
 	l.ErrorKind = s.ErrorKind
 	l.Stream = describeStream(rank, s)
@@ -202,7 +202,7 @@ func describeStream(rank catalog.Rank, s *StreamStatus) *api.Stream {
 		Gaps:          s.Gaps,
 		Losses:        s.Losses,
 		Replays:       s.Replays,
-		Lives:         s.Lives,
+		Lives:         s.Incarnations,
 		Orphans:       s.Orphans,
 		OrphanBytes:   s.OrphanBytes,
 		Mismatches:    s.BlockSizeMismatches,
@@ -215,7 +215,7 @@ func describeStream(rank catalog.Rank, s *StreamStatus) *api.Stream {
 	if s.LastEvent >= 0 {
 		out.LastEventAgeMs = new(uint64(s.LastEvent.Milliseconds()))
 	}
-	if s.Life == rank.Life { // otherwise the sequences belong to an earlier incarnation
+	if s.Incarnation == rank.Incarnation { // otherwise the sequences belong to an earlier incarnation
 		out.Sequence = ifKnown(s.Sequence)
 		out.Acknowledged = ifKnown(s.Acknowledged)
 	}

@@ -76,7 +76,7 @@ const (
 
 // worker is the mutable state of an instance.
 type worker struct {
-	instance string               // the worker's ID
+	worker   string               // the worker's ID
 	group    *group               // the group of all its ranks
 	ranks    map[uint32]*Rank     // by rank number; never empty
 	sources  map[sourceKey]uint64 // source IDs
@@ -90,26 +90,26 @@ func New() *Catalog {
 	return &Catalog{groups: map[GroupKey]*group{}, workers: map[string]*worker{}, sources: map[uint64]sourceOwner{}, bound: map[sourceKey]*worker{}}
 }
 
-// Retired identifies a slot and its incarnation (Life). Commands return it for an incarnation that has ended:
+// Retired identifies a slot and its incarnation. Commands return it for an incarnation that has ended:
 // the slot's data must be cleared, and Purged then frees the slot.
 type Retired struct {
-	Group uint32 `msgpack:"Group"`
-	Slot  uint32 `msgpack:"Slot"`
-	Life  uint64 `msgpack:"Life"`
+	Group       uint32 `msgpack:"Group"`
+	Slot        uint32 `msgpack:"Slot"`
+	Incarnation uint64 `msgpack:"Life"`
 }
 
 // Register adds one rank. index must increase with every command. Registering a rank twice returns
 // ErrConflict and never replaces its stream.
 func (c *Catalog) Register(index uint64, r Registration) error {
-	if r.Instance == "" || r.Group.Model == "" || r.BlockSize == 0 || r.Endpoint == "" {
+	if r.Worker == "" || r.Group.Model == "" || r.BlockSize == 0 || r.Endpoint == "" {
 		return fmt.Errorf("%w: registration needs an instance, a model, a block size above 0 and an endpoint", ErrInvalid)
 	}
-	w := c.workers[r.Instance]
+	w := c.workers[r.Worker]
 	if w != nil && w.group.key != r.Group {
-		return conflict("instance %s is already registered for model=%s routing_group=%s", r.Instance, w.group.key.Model, w.group.key.RoutingGroup)
+		return conflict("instance %s is already registered for model=%s routing_group=%s", r.Worker, w.group.key.Model, w.group.key.RoutingGroup)
 	}
 	if w != nil && w.ranks[r.Rank] != nil && !w.ranks[r.Rank].Discovered {
-		return conflict("instance %s dp_rank %d already registered", r.Instance, r.Rank)
+		return conflict("instance %s dp_rank %d already registered", r.Worker, r.Rank)
 	}
 	g := c.groups[r.Group]
 	if g != nil && g.blockSize != r.BlockSize {
@@ -122,9 +122,9 @@ func (c *Catalog) Register(index uint64, r Registration) error {
 	if w != nil && w.ranks[r.Rank] != nil { // a discovered rank keeps its incarnation if the stream is the same
 		old := w.ranks[r.Rank]
 		if old.Endpoint != r.Endpoint || old.Topic != r.Topic {
-			return conflict("instance %s dp_rank %d is already fed by %s", r.Instance, r.Rank, old.Endpoint)
+			return conflict("instance %s dp_rank %d is already fed by %s", r.Worker, r.Rank, old.Endpoint)
 		}
-		c.changedWorker(index, r.Instance)
+		c.changedWorker(index, r.Worker)
 		old.Registration, old.Discovered = r, false
 		return nil
 	}
@@ -135,15 +135,15 @@ func (c *Catalog) Register(index uint64, r Registration) error {
 		c.nextGroup++
 		g = &group{id: c.nextGroup, key: r.Group, blockSize: r.BlockSize}
 	}
-	s, err := g.acquire(Holder{Instance: r.Instance, Rank: r.Rank, Life: index})
+	s, err := g.acquire(Holder{Worker: r.Worker, Rank: r.Rank, Incarnation: index})
 	if err != nil {
 		return err
 	}
-	c.changedWorker(index, r.Instance)
+	c.changedWorker(index, r.Worker)
 	c.groups[r.Group] = g
 	if w == nil {
-		w = &worker{instance: r.Instance, group: g, ranks: map[uint32]*Rank{}, sources: map[sourceKey]uint64{}}
-		c.workers[r.Instance] = w
+		w = &worker{worker: r.Worker, group: g, ranks: map[uint32]*Rank{}, sources: map[sourceKey]uint64{}}
+		c.workers[r.Worker] = w
 		g.workers++
 	}
 	c.addRank(index, w, r, s)
@@ -154,9 +154,9 @@ func (c *Catalog) Register(index uint64, r Registration) error {
 // incarnation with a new source, and the ranks that were discovered in its old source end. The worker keeps its drains.
 // Replace changes nothing if the rank has another incarnation, or another registered rank uses the new source.
 func (c *Catalog) Replace(index uint64, r Registration, incarnation uint64) ([]Retired, error) {
-	w := c.workers[r.Instance]
-	if w == nil || w.ranks[r.Rank] == nil || w.ranks[r.Rank].Life != incarnation {
-		return nil, conflict("instance %s dp_rank %d has changed meanwhile", r.Instance, r.Rank)
+	w := c.workers[r.Worker]
+	if w == nil || w.ranks[r.Rank] == nil || w.ranks[r.Rank].Incarnation != incarnation {
+		return nil, conflict("instance %s dp_rank %d has changed meanwhile", r.Worker, r.Rank)
 	}
 	if r.Group != w.group.key || r.BlockSize != w.group.blockSize || r.Endpoint == "" {
 		return nil, fmt.Errorf("%w: a replacement needs an endpoint, and the rank's model, routing group and block size", ErrInvalid)
@@ -171,14 +171,14 @@ func (c *Catalog) Replace(index uint64, r Registration, incarnation uint64) ([]R
 		case other.Rank == r.Rank || other.Discovered && other.source() == from:
 			ending = append(ending, other.Rank)
 		case other.source() == to: // the rank would miss what that source has read
-			return nil, conflict("instance %s dp_rank %d already uses %s", r.Instance, other.Rank, r.Endpoint)
+			return nil, conflict("instance %s dp_rank %d already uses %s", r.Worker, other.Rank, r.Endpoint)
 		}
 	}
-	s, err := w.group.acquire(Holder{Instance: r.Instance, Rank: r.Rank, Life: index})
+	s, err := w.group.acquire(Holder{Worker: r.Worker, Rank: r.Rank, Incarnation: index})
 	if err != nil {
 		return nil, err
 	}
-	c.changedWorker(index, r.Instance)
+	c.changedWorker(index, r.Worker)
 	var retired []Retired
 	for _, rank := range ending {
 		retired = append(retired, c.removeRank(w, rank))
@@ -190,7 +190,7 @@ func (c *Catalog) Replace(index uint64, r Registration, incarnation uint64) ([]R
 func (r Registration) source() sourceKey { return sourceKey{r.Endpoint, r.Topic} }
 
 func (c *Catalog) addRank(index uint64, w *worker, r Registration, slot uint32) {
-	w.ranks[r.Rank] = &Rank{Registration: r, Slot: slot, Life: index}
+	w.ranks[r.Rank] = &Rank{Registration: r, Slot: slot, Incarnation: index}
 	c.ranks++
 	if w.sources[r.source()] == 0 {
 		c.addSource(w, r.source(), index)
@@ -207,8 +207,8 @@ func (c *Catalog) addSource(w *worker, k sourceKey, id uint64) {
 // checkBound refuses a second instance with the same topic on one bound socket, because their messages would
 // be indistinguishable.
 func (c *Catalog) checkBound(r Registration) error {
-	if w := c.bound[sourceKey{r.Endpoint, r.Topic}]; w != nil && w.instance != r.Instance {
-		return conflict("endpoint %s with topic %q already belongs to instance %s: give each pushing engine its own topic", r.Endpoint, r.Topic, w.instance)
+	if w := c.bound[sourceKey{r.Endpoint, r.Topic}]; w != nil && w.worker != r.Worker {
+		return conflict("endpoint %s with topic %q already belongs to instance %s: give each pushing engine its own topic", r.Endpoint, r.Topic, w.worker)
 	}
 	return nil
 }
@@ -231,12 +231,12 @@ func (c *Catalog) Discover(index uint64, source uint64, rank uint32) error {
 	}
 	reg := template.Registration
 	reg.Rank = rank
-	s, err := w.group.acquire(Holder{Instance: w.instance, Rank: rank, Life: index})
+	s, err := w.group.acquire(Holder{Worker: w.worker, Rank: rank, Incarnation: index})
 	if err != nil {
 		return err
 	}
-	c.changedWorker(index, w.instance)
-	w.ranks[rank] = &Rank{Registration: reg, Slot: s, Life: index, Discovered: true}
+	c.changedWorker(index, w.worker)
+	w.ranks[rank] = &Rank{Registration: reg, Slot: s, Incarnation: index, Discovered: true}
 	c.ranks++
 	return nil
 }
@@ -256,61 +256,61 @@ func (c *Catalog) Bigram(index uint64, id uint32) error {
 	return fmt.Errorf("%w: group %d", ErrNotFound, id)
 }
 
-// NewLife ends the given incarnation of a rank, begins a new one in a fresh slot (rule G1), and returns the
+// NewIncarnation ends the given incarnation of a rank, begins a new one in a fresh slot (rule G1), and returns the
 // retired slot. It does nothing if the rank has another incarnation, because the command is then late or
 // repeated. A rank that is catching up after a failover continues to do so in the new incarnation.
-func (c *Catalog) NewLife(index uint64, instance string, rank uint32, incarnation uint64) (Retired, error) {
-	w := c.workers[instance]
+func (c *Catalog) NewIncarnation(index uint64, worker string, rank uint32, incarnation uint64) (Retired, error) {
+	w := c.workers[worker]
 	if w == nil || w.ranks[rank] == nil {
-		return Retired{}, fmt.Errorf("%w: instance %s dp_rank %d", ErrNotFound, instance, rank)
+		return Retired{}, fmt.Errorf("%w: instance %s dp_rank %d", ErrNotFound, worker, rank)
 	}
 	r := w.ranks[rank]
-	if r.Life != incarnation {
+	if r.Incarnation != incarnation {
 		return Retired{}, nil
 	}
-	h := Holder{Instance: instance, Rank: rank, Life: index}
-	if r.Filling {
+	h := Holder{Worker: worker, Rank: rank, Incarnation: index}
+	if r.CatchingUp {
 		h.Whole = NotYet
 	}
 	s, err := w.group.acquire(h)
 	if err != nil {
 		return Retired{}, err
 	}
-	c.changedWorker(index, instance)
+	c.changedWorker(index, worker)
 	out := w.group.retire(r.Slot)
-	r.Slot, r.Life = s, index
+	r.Slot, r.Incarnation = s, index
 	return out, nil
 }
 
-// TakenOver records a failover of a source and marks its ranks as catching up (Rank.Filling) until Filled.
+// TakenOver records a failover of a source and marks its ranks as catching up (Rank.CatchingUp) until CaughtUp.
 // Their slots may lack events that only the previous ingest node had received.
 func (c *Catalog) TakenOver(index uint64, source uint64) {
 	w, k := c.findSource(source)
 	if w == nil {
 		return
 	}
-	c.changedWorker(index, w.instance)
+	c.changedWorker(index, w.worker)
 	for _, r := range w.ranks {
 		if r.Endpoint == k.endpoint && r.Topic == k.topic {
-			r.Filling = true
+			r.CatchingUp = true
 			w.group.slots[r.Slot].holder.Whole = NotYet
 		}
 	}
 }
 
-// Filled records that an incarnation has caught up after a failover and is complete from index on. It does
+// CaughtUp records that an incarnation has caught up after a failover and is complete from index on. It does
 // nothing for another incarnation or for a rank that is not catching up.
-func (c *Catalog) Filled(index uint64, instance string, rank uint32, incarnation uint64) error {
-	w := c.workers[instance]
+func (c *Catalog) CaughtUp(index uint64, worker string, rank uint32, incarnation uint64) error {
+	w := c.workers[worker]
 	if w == nil || w.ranks[rank] == nil {
-		return fmt.Errorf("%w: instance %s dp_rank %d", ErrNotFound, instance, rank)
+		return fmt.Errorf("%w: instance %s dp_rank %d", ErrNotFound, worker, rank)
 	}
 	r := w.ranks[rank]
-	if r.Life != incarnation || !r.Filling {
+	if r.Incarnation != incarnation || !r.CatchingUp {
 		return nil
 	}
-	c.changedWorker(index, instance)
-	r.Filling = false
+	c.changedWorker(index, worker)
+	r.CatchingUp = false
 	w.group.slots[r.Slot].holder.Whole = index
 	return nil
 }
@@ -319,36 +319,36 @@ func (c *Catalog) Filled(index uint64, instance string, rank uint32, incarnation
 // and ignores Rank. With Group alone, it removes the whole worker. With Group and Rank, it removes that rank,
 // and the worker if that was its last rank.
 type Unregistration struct {
-	Instance string  `msgpack:"Instance"`
-	Model    string  `msgpack:"Model"`
-	Group    *string `msgpack:"Group"` // routing group
-	Rank     *uint32 `msgpack:"Rank"`
+	Worker string  `msgpack:"Instance"`
+	Model  string  `msgpack:"Model"`
+	Group  *string `msgpack:"Group"` // routing group
+	Rank   *uint32 `msgpack:"Rank"`
 }
 
 // Unregister removes a worker or a rank and returns the retired slots.
 func (c *Catalog) Unregister(index uint64, u Unregistration) ([]Retired, error) {
-	w := c.workers[u.Instance]
+	w := c.workers[u.Worker]
 	if w == nil || w.group.key.Model != u.Model && u.Group == nil {
-		return nil, notFound("instance %s not found", u.Instance)
+		return nil, notFound("instance %s not found", u.Worker)
 	}
 	if u.Group != nil && (GroupKey{u.Model, *u.Group}) != w.group.key {
-		return nil, notFound("instance %s is registered for model=%s routing_group=%s", u.Instance, w.group.key.Model, w.group.key.RoutingGroup)
+		return nil, notFound("instance %s is registered for model=%s routing_group=%s", u.Worker, w.group.key.Model, w.group.key.RoutingGroup)
 	}
 	if u.Group != nil && u.Rank != nil {
 		if w.ranks[*u.Rank] == nil {
-			return nil, notFound("instance %s dp_rank %d not found", u.Instance, *u.Rank)
+			return nil, notFound("instance %s dp_rank %d not found", u.Worker, *u.Rank)
 		}
 		if len(w.ranks) > 1 {
-			c.changedWorker(index, w.instance)
+			c.changedWorker(index, w.worker)
 			return []Retired{c.removeRank(w, *u.Rank)}, nil
 		}
 	}
-	c.changedWorker(index, w.instance)
+	c.changedWorker(index, w.worker)
 	var out []Retired
 	for _, r := range w.sorted() {
 		out = append(out, c.removeRank(w, r.Rank))
 	}
-	delete(c.workers, w.instance)
+	delete(c.workers, w.worker)
 	w.group.workers--
 	if w.group.workers == 0 {
 		delete(c.groups, w.group.key)
@@ -359,7 +359,7 @@ func (c *Catalog) Unregister(index uint64, u Unregistration) ([]Retired, error) 
 // Purged frees a retired slot for reuse. The caller must know that every member has dropped its data.
 func (c *Catalog) Purged(index uint64, r Retired) {
 	for _, g := range c.groups {
-		if g.id == r.Group && int(r.Slot) < len(g.slots) && g.slots[r.Slot].state == slotRetired && g.slots[r.Slot].holder.Life == r.Life {
+		if g.id == r.Group && int(r.Slot) < len(g.slots) && g.slots[r.Slot].state == slotRetired && g.slots[r.Slot].holder.Incarnation == r.Incarnation {
 			c.index, c.view = index, nil // views do not show retired slots
 			g.slots[r.Slot] = slot{}
 			g.firstFree = min(g.firstFree, int(r.Slot))
@@ -378,7 +378,7 @@ func (c *Catalog) Feeds(source uint64) (endpoint string, incarnations []Retired)
 	}
 	for _, r := range w.sorted() {
 		if r.Endpoint == k.endpoint && r.Topic == k.topic {
-			incarnations = append(incarnations, Retired{Group: w.group.id, Slot: r.Slot, Life: r.Life})
+			incarnations = append(incarnations, Retired{Group: w.group.id, Slot: r.Slot, Incarnation: r.Incarnation})
 		}
 	}
 	return k.endpoint, incarnations
@@ -388,8 +388,8 @@ func (c *Catalog) Feeds(source uint64) (endpoint string, incarnations []Retired)
 func (c *Catalog) NumRanks() int { return c.ranks }
 
 // SourceOf returns the source that feeds a rank; 0 = there is none.
-func (c *Catalog) SourceOf(instance string, rank uint32) uint64 {
-	w := c.workers[instance]
+func (c *Catalog) SourceOf(worker string, rank uint32) uint64 {
+	w := c.workers[worker]
 	if w == nil || w.ranks[rank] == nil {
 		return 0
 	}
@@ -397,13 +397,13 @@ func (c *Catalog) SourceOf(instance string, rank uint32) uint64 {
 	return w.sources[sourceKey{r.Endpoint, r.Topic}]
 }
 
-// InstanceOf returns the worker of a source.
-func (c *Catalog) InstanceOf(source uint64) (instance string, ok bool) {
+// WorkerOf returns the worker of a source.
+func (c *Catalog) WorkerOf(source uint64) (worker string, ok bool) {
 	w, _ := c.findSource(source)
 	if w == nil {
 		return "", false
 	}
-	return w.instance, true
+	return w.worker, true
 }
 
 func (c *Catalog) findSource(id uint64) (*worker, sourceKey) {
@@ -462,7 +462,7 @@ func (g *group) exhausted() error {
 func (g *group) retire(s uint32) Retired {
 	g.slots[s].state = slotRetired
 	g.retired++
-	return Retired{Group: g.id, Slot: s, Life: g.slots[s].holder.Life}
+	return Retired{Group: g.id, Slot: s, Incarnation: g.slots[s].holder.Incarnation}
 }
 
 // commandError has the exact message that the HTTP contract requires, and wraps a sentinel error.

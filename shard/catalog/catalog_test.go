@@ -14,9 +14,9 @@ import (
 
 func init() { testtier.SeedRapid() }
 
-func reg(instance string, rank uint32, edit ...func(*Registration)) Registration {
+func reg(worker string, rank uint32, edit ...func(*Registration)) Registration {
 	r := Registration{
-		Instance: instance, Rank: rank, Group: GroupKey{"llama", "default"}, BlockSize: 16,
+		Worker: worker, Rank: rank, Group: GroupKey{"llama", "default"}, BlockSize: 16,
 		Endpoint: "tcp://127.0.0.1:5557",
 	}
 	for _, e := range edit {
@@ -88,16 +88,16 @@ func TestUnregister(t *testing.T) {
 			t.Errorf("%+v: retired %v, error %v", u, got, err)
 		}
 	}
-	f(Unregistration{Instance: "7", Model: "llama", Group: &model, Rank: &rank1}, 1, "")
-	f(Unregistration{Instance: "7", Model: "llama", Group: &model}, 2, "")
-	f(Unregistration{Instance: "7", Model: "llama", Rank: &rank5}, 2, "") // without a group, the rank is ignored
-	f(Unregistration{Instance: "8", Model: "llama"}, 0, "instance 8 not found")
-	f(Unregistration{Instance: "7", Model: "qwen"}, 0, "instance 7 not found")
-	f(Unregistration{Instance: "7", Model: "llama", Group: &model, Rank: &rank5}, 0, "instance 7 dp_rank 5 not found")
-	f(Unregistration{Instance: "7", Model: "llama", Group: &other}, 0, "instance 7 is registered for model=llama routing_group=default")
+	f(Unregistration{Worker: "7", Model: "llama", Group: &model, Rank: &rank1}, 1, "")
+	f(Unregistration{Worker: "7", Model: "llama", Group: &model}, 2, "")
+	f(Unregistration{Worker: "7", Model: "llama", Rank: &rank5}, 2, "") // without a group, the rank is ignored
+	f(Unregistration{Worker: "8", Model: "llama"}, 0, "instance 8 not found")
+	f(Unregistration{Worker: "7", Model: "qwen"}, 0, "instance 7 not found")
+	f(Unregistration{Worker: "7", Model: "llama", Group: &model, Rank: &rank5}, 0, "instance 7 dp_rank 5 not found")
+	f(Unregistration{Worker: "7", Model: "llama", Group: &other}, 0, "instance 7 is registered for model=llama routing_group=default")
 
 	c := setup()
-	if _, err := c.Unregister(3, Unregistration{Instance: "7", Model: "llama"}); err != nil {
+	if _, err := c.Unregister(3, Unregistration{Worker: "7", Model: "llama"}); err != nil {
 		t.Fatal(err)
 	}
 	if _, ok := c.View().Group(GroupKey{"llama", "default"}); ok {
@@ -114,26 +114,26 @@ func TestUnregister(t *testing.T) {
 func TestIncarnations(t *testing.T) {
 	c := New()
 	must(t, c.Register(1, reg("7", 0)))
-	old, err := c.NewLife(2, "7", 0, 1)
+	old, err := c.NewIncarnation(2, "7", 0, 1)
 	must(t, err)
 	g, _ := c.View().Group(GroupKey{"llama", "default"})
-	if old != (Retired{Group: g.ID, Slot: 0, Life: 1}) {
+	if old != (Retired{Group: g.ID, Slot: 0, Incarnation: 1}) {
 		t.Fatalf("retired %+v", old)
 	}
 	if _, live := g.Holder(0); live {
 		t.Error("a retired slot still has a holder")
 	}
-	if h, live := g.Holder(1); !live || h.Life != 2 || h.Instance != "7" {
+	if h, live := g.Holder(1); !live || h.Incarnation != 2 || h.Worker != "7" {
 		t.Errorf("holder of the fresh slot: %+v, %v", h, live)
 	}
-	if again, err := c.NewLife(3, "7", 0, 1); err != nil || again != (Retired{}) {
+	if again, err := c.NewIncarnation(3, "7", 0, 1); err != nil || again != (Retired{}) {
 		t.Errorf("a repeated restart retired %+v, %v", again, err)
 	}
 	must(t, c.Register(4, reg("8", 0)))
 	if w, _ := c.View().Worker("8"); w.Ranks[0].Slot != 2 {
 		t.Errorf("slot %d was given while 0 waits for its purge", w.Ranks[0].Slot)
 	}
-	c.Purged(5, Retired{Group: g.ID, Slot: 0, Life: 99}) // another incarnation: ignored
+	c.Purged(5, Retired{Group: g.ID, Slot: 0, Incarnation: 99}) // another incarnation: ignored
 	c.Purged(6, old)
 	must(t, c.Register(7, reg("9", 0)))
 	if w, _ := c.View().Worker("9"); w.Ranks[0].Slot != 0 {
@@ -141,8 +141,8 @@ func TestIncarnations(t *testing.T) {
 	}
 }
 
-// After a failover, the source's slots are incomplete until Filled, as are incarnations that begin meanwhile.
-// Unwhole still lists a slot for indices before its Filled.
+// After a failover, the source's slots are incomplete until CaughtUp, as are incarnations that begin meanwhile.
+// Unwhole still lists a slot for indices before its CaughtUp.
 func TestCatchUpAfterFailover(t *testing.T) {
 	c := New()
 	must(t, c.Register(1, reg("7", 0)))
@@ -154,8 +154,8 @@ func TestCatchUpAfterFailover(t *testing.T) {
 		g, _ := c.View().Group(GroupKey{"llama", "default"})
 		var got []uint32
 		for _, h := range g.Unwhole(index) {
-			if h.Instance != "7" {
-				t.Errorf("instance %s is not whole", h.Instance)
+			if h.Worker != "7" {
+				t.Errorf("instance %s is not whole", h.Worker)
 			}
 			got = append(got, h.Rank)
 		}
@@ -167,21 +167,21 @@ func TestCatchUpAfterFailover(t *testing.T) {
 	c.TakenOver(5, 1)
 	check(5, 0, 1)
 	check(1000, 0, 1)
-	_, err := c.NewLife(6, "7", 0, 1)
+	_, err := c.NewIncarnation(6, "7", 0, 1)
 	must(t, err)
 	check(1000, 0, 1)
-	must(t, c.Filled(7, "7", 0, 1)) // an incarnation that has ended
+	must(t, c.CaughtUp(7, "7", 0, 1)) // an incarnation that has ended
 	check(1000, 0, 1)
-	must(t, c.Filled(8, "7", 1, 3))
-	must(t, c.Filled(9, "7", 0, 6))
-	must(t, c.Filled(10, "7", 0, 6)) // a duplicate changes nothing
+	must(t, c.CaughtUp(8, "7", 1, 3))
+	must(t, c.CaughtUp(9, "7", 0, 6))
+	must(t, c.CaughtUp(10, "7", 0, 6)) // a duplicate changes nothing
 	check(7, 0, 1)
 	check(8, 0)
 	check(9)
-	_, err = c.NewLife(11, "7", 0, 6)
+	_, err = c.NewIncarnation(11, "7", 0, 6)
 	must(t, err)
 	check(9)
-	if err := c.Filled(12, "9", 0, 4); !errors.Is(err, ErrNotFound) {
+	if err := c.CaughtUp(12, "9", 0, 4); !errors.Is(err, ErrNotFound) {
 		t.Errorf("filled %v", err)
 	}
 }
@@ -195,9 +195,9 @@ func TestDiscover(t *testing.T) {
 	if len(s) != 1 || len(s[0].Ranks) != 2 || !s[0].Ranks[1].Discovered || s[0].Ranks[1].Rank != 3 || s[0].ReplayEndpoint == "" {
 		t.Fatalf("sources %+v", s)
 	}
-	incarnation := s[0].Ranks[1].Life
+	incarnation := s[0].Ranks[1].Incarnation
 	must(t, c.Register(4, reg("7", 3))) // registering it later keeps the incarnation
-	if r := c.View().Sources()[0].Ranks[1]; r.Discovered || r.Life != incarnation {
+	if r := c.View().Sources()[0].Ranks[1]; r.Discovered || r.Incarnation != incarnation {
 		t.Errorf("rank %+v", r)
 	}
 	if err := c.Register(5, reg("7", 3)); !errors.Is(err, ErrConflict) {
@@ -224,12 +224,12 @@ func TestInvariants(t *testing.T) {
 				_ = c.Register(index, reg(inst, rank))
 			case 2:
 				if w, ok := c.View().Worker(inst); ok {
-					if r, err := c.NewLife(index, inst, w.Ranks[0].Rank, w.Ranks[0].Life); err == nil {
+					if r, err := c.NewIncarnation(index, inst, w.Ranks[0].Rank, w.Ranks[0].Incarnation); err == nil {
 						waiting[r] = true
 					}
 				}
 			case 3:
-				rs, _ := c.Unregister(index, Unregistration{Instance: inst, Model: "llama"})
+				rs, _ := c.Unregister(index, Unregistration{Worker: inst, Model: "llama"})
 				for _, r := range rs {
 					waiting[r] = true
 				}
@@ -241,14 +241,14 @@ func TestInvariants(t *testing.T) {
 				}
 			case 5:
 				for _, s := range c.View().Sources() {
-					if s.Instance == inst {
+					if s.Worker == inst {
 						c.TakenOver(index, s.ID)
 						break
 					}
 				}
 			case 6:
 				if w, ok := c.View().Worker(inst); ok {
-					_ = c.Filled(index, inst, w.Ranks[0].Rank, w.Ranks[0].Life)
+					_ = c.CaughtUp(index, inst, w.Ranks[0].Rank, w.Ranks[0].Incarnation)
 				}
 			}
 			if restored := FromImage(c.Image()); !reflect.DeepEqual(restored.Image(), c.Image()) || !reflect.DeepEqual(contents(restored.View()), contents(c.View())) {
@@ -268,7 +268,7 @@ func TestInvariants(t *testing.T) {
 					}
 					seen[k] = true
 					h, ok := w.Group.Holder(r.Slot)
-					if !ok || h.Instance != w.Instance || h.Rank != r.Rank || h.Life != r.Life || r.Filling != (h.Whole == NotYet) {
+					if !ok || h.Worker != w.Name || h.Rank != r.Rank || h.Incarnation != r.Incarnation || r.CatchingUp != (h.Whole == NotYet) {
 						t.Fatalf("holder of %v is %+v, its rank %+v", k, h, r)
 					}
 					incomplete := map[uint32]Holder{}

@@ -6,7 +6,7 @@ import "github.com/zeebo/xxh3"
 // the formula would cost a complete worker list per poll until all are upgraded.
 func (r Registration) Digest() uint64 {
 	h := uint64(r.Rank)<<32 | uint64(r.BlockSize)
-	for _, text := range [...]string{r.Instance, r.Group.Model, r.Group.RoutingGroup, r.Endpoint, r.ReplayEndpoint, r.DynamoRecoveryPath} {
+	for _, text := range [...]string{r.Worker, r.Group.Model, r.Group.RoutingGroup, r.Endpoint, r.ReplayEndpoint, r.DynamoRecoveryPath} {
 		h = xxh3.HashStringSeed(text, h+r.DynamoPublisher)
 	}
 	return h

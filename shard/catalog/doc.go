@@ -9,7 +9,7 @@
 //
 // # Invariants
 //
-//   - An incarnation (Life) is one run of a rank. It is identified by the log index of the command that began
+//   - An incarnation is one run of a rank. It is identified by the log index of the command that began
 //     it, so a rank never has the same one twice.
 //   - Every incarnation has a fresh slot (rule G1). A slot ID is reused only after Purged was applied for it
 //     (rule G2).

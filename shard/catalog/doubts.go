@@ -127,19 +127,19 @@ func (d Doubts) String() string { return strings.Join(d.Names(), ", ") }
 
 // SetDoubts replaces the doubts that an incarnation's ingest node reports. It does nothing for another incarnation.
 // A new incarnation keeps them until they are replaced, so that no view has a cleared rank without its doubt.
-func (c *Catalog) SetDoubts(index uint64, instance string, rank uint32, incarnation uint64, d Doubts) error {
-	w := c.workers[instance]
+func (c *Catalog) SetDoubts(index uint64, worker string, rank uint32, incarnation uint64, d Doubts) error {
+	w := c.workers[worker]
 	if w == nil || w.ranks[rank] == nil {
-		return fmt.Errorf("%w: instance %s dp_rank %d", ErrNotFound, instance, rank)
+		return fmt.Errorf("%w: instance %s dp_rank %d", ErrNotFound, worker, rank)
 	}
-	if r := w.ranks[rank]; r.Life == incarnation && r.Reported != d {
-		c.changedWorker(index, instance)
+	if r := w.ranks[rank]; r.Incarnation == incarnation && r.Reported != d {
+		c.changedWorker(index, worker)
 		r.Reported = d
 	}
 	return nil
 }
 
-// Doubts returns all doubts of a rank: those that its ingest node reports, and those that its registration and standing imply.
+// Doubts returns all doubts of a rank: those that its ingest node reports, and those that its registration and condition imply.
 func (g *Group) Doubts(r *Rank) Doubts { return g.doubts(r, r.Reported) }
 
 func (g *Group) doubts(r *Rank, reported Doubts) Doubts {
@@ -147,15 +147,15 @@ func (g *Group) doubts(r *Rank, reported Doubts) Doubts {
 		reported |= DoubtUntrackedGroup
 	}
 	switch {
-	case r.Standing == Current:
+	case r.Condition == Current:
 		return reported
-	case r.Standing == Dead:
+	case r.Condition == Dead:
 		return DoubtDead // nothing is credited, so no other reason matters
 	case g.Joining(r.Slot):
 		return DoubtJoining | reported&DoubtEventsLost
-	case r.Standing == Untracked:
+	case r.Condition == Untracked:
 		return reported | DoubtUntrackedGroup
-	case r.Standing == Unindexed:
+	case r.Condition == Unindexed:
 		return reported | DoubtUnusableStores
 	}
 	return reported | DoubtBehind
@@ -164,7 +164,7 @@ func (g *Group) doubts(r *Rank, reported Doubts) Doubts {
 // Uncommitted holds the doubts that routers report, and those of ingest nodes while the cluster's protocol keeps them out of the catalog.
 // It is immutable, so a pointer identifies its content. A nil pointer has none.
 type Uncommitted struct {
-	ByInstance map[string]Doubts
+	ByWorker map[string]Doubts
 }
 
 // Doubts is Group.Doubts with those of the rank's worker in u.
@@ -172,5 +172,5 @@ func (u *Uncommitted) Doubts(g *Group, r *Rank) Doubts {
 	if u == nil {
 		return g.Doubts(r)
 	}
-	return g.doubts(r, r.Reported|u.ByInstance[r.Instance])
+	return g.doubts(r, r.Reported|u.ByWorker[r.Worker])
 }

@@ -12,23 +12,23 @@ const (
 
 // Drain adds parties to a worker's Drainers, or removes them.
 type Drain struct {
-	Instance string   `msgpack:"Instance"`
-	By       Drainers `msgpack:"By"`
-	Undo     bool     `msgpack:"Undo,omitempty"`
+	Worker string   `msgpack:"Instance"`
+	By     Drainers `msgpack:"By"`
+	Undo   bool     `msgpack:"Undo,omitempty"`
 }
 
 // Drain changes a worker's Drainers. Its slots and sources are not affected.
 func (c *Catalog) Drain(index uint64, d Drain) error {
-	w := c.workers[d.Instance]
+	w := c.workers[d.Worker]
 	if w == nil {
-		return notFound("instance %s not found", d.Instance)
+		return notFound("instance %s not found", d.Worker)
 	}
 	drainers := w.drainers | d.By
 	if d.Undo {
 		drainers = w.drainers &^ d.By
 	}
 	if drainers != w.drainers {
-		c.changedWorker(index, w.instance)
+		c.changedWorker(index, w.worker)
 		w.drainers = drainers
 	}
 	return nil

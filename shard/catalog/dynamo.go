@@ -9,8 +9,8 @@ import (
 
 // DynamoWorkerID returns the number by which Dynamo knows an instance. The instance is that number in decimal. If
 // one process serves several groups, a slash and any text may follow.
-func DynamoWorkerID(instance string) (id uint64, ok bool) {
-	number, _, _ := strings.Cut(instance, "/")
+func DynamoWorkerID(worker string) (id uint64, ok bool) {
+	number, _, _ := strings.Cut(worker, "/")
 	id, err := strconv.ParseUint(number, 10, 64)
 	return id, err == nil
 }
@@ -20,7 +20,7 @@ func (s *Source) IsDynamo() bool { return len(s.Ranks) > 0 && s.Ranks[0].DynamoP
 
 // checkDynamo checks the Dynamo fields of a registration for a worker, which may be nil.
 func (w *worker) checkDynamo(r Registration) error {
-	_, numbered := DynamoWorkerID(r.Instance)
+	_, numbered := DynamoWorkerID(r.Worker)
 	switch dynamo := r.DynamoPublisher != 0; {
 	case !dynamo && r.DynamoRecoveryPath != "":
 		return fmt.Errorf("%w: dynamo_recovery_path needs dynamo_publisher_id", ErrInvalid)
@@ -33,7 +33,7 @@ func (w *worker) checkDynamo(r Registration) error {
 	}
 	for _, other := range w.ranks {
 		if other.Endpoint == r.Endpoint && other.DynamoPublisher|r.DynamoPublisher != 0 {
-			return conflict("endpoint %s already belongs to a rank of instance %s: each Dynamo rank has its own", r.Endpoint, r.Instance)
+			return conflict("endpoint %s already belongs to a rank of instance %s: each Dynamo rank has its own", r.Endpoint, r.Worker)
 		}
 	}
 	return nil

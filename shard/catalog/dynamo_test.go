@@ -7,7 +7,7 @@ import (
 
 func TestDynamoRegistration(t *testing.T) {
 	c := New()
-	first := Registration{Instance: "7/a", Group: GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://a:1", DynamoPublisher: 1, ReplayEndpoint: "tcp://a:2", DynamoRecoveryPath: "p"}
+	first := Registration{Worker: "7/a", Group: GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://a:1", DynamoPublisher: 1, ReplayEndpoint: "tcp://a:2", DynamoRecoveryPath: "p"}
 	if err := c.Register(1, first); err != nil || !FromImage(c.Image()).View().Sources()[0].IsDynamo() || !c.Image().HasDynamoWorkers() {
 		t.Fatalf("%v: %+v", err, c.Image())
 	}
@@ -16,7 +16,7 @@ func TestDynamoRegistration(t *testing.T) {
 		want   error
 	}{
 		"the same socket":   {func(r *Registration) { r.Endpoint = first.Endpoint }, ErrConflict},
-		"a name":            {func(r *Registration) { r.Instance = "w" }, ErrInvalid},
+		"a name":            {func(r *Registration) { r.Worker = "w" }, ErrInvalid},
 		"a bound socket":    {func(r *Registration) { r.Endpoint = "tcp://*:1" }, ErrInvalid},
 		"no path":           {func(r *Registration) { r.DynamoRecoveryPath = "" }, ErrInvalid},
 		"no replay address": {func(r *Registration) { r.ReplayEndpoint = "" }, ErrInvalid},

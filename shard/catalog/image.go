@@ -31,7 +31,7 @@ type SlotImage struct {
 
 // WorkerImage is one worker of an Image.
 type WorkerImage struct {
-	Instance string        `msgpack:"Instance"`
+	Worker   string        `msgpack:"Instance"`
 	Group    GroupKey      `msgpack:"Group"`
 	Ranks    []Rank        `msgpack:"Ranks"` // ordered by number
 	Sources  []SourceImage `msgpack:"Sources"`
@@ -56,7 +56,7 @@ func (c *Catalog) Image() Image {
 		im.Groups = append(im.Groups, gi)
 	}
 	for _, w := range c.workers {
-		wi := WorkerImage{Instance: w.instance, Group: w.group.key, Drainers: w.drainers}
+		wi := WorkerImage{Worker: w.worker, Group: w.group.key, Drainers: w.drainers}
 		for _, r := range w.sorted() {
 			wi.Ranks = append(wi.Ranks, *r)
 		}
@@ -67,7 +67,7 @@ func (c *Catalog) Image() Image {
 		im.Workers = append(im.Workers, wi)
 	}
 	slices.SortFunc(im.Groups, func(a, b GroupImage) int { return cmp.Compare(a.ID, b.ID) })
-	slices.SortFunc(im.Workers, func(a, b WorkerImage) int { return cmp.Compare(a.Instance, b.Instance) })
+	slices.SortFunc(im.Workers, func(a, b WorkerImage) int { return cmp.Compare(a.Worker, b.Worker) })
 	return im
 }
 
@@ -88,7 +88,7 @@ func FromImage(im Image) *Catalog {
 	for _, wi := range im.Workers {
 		g := c.groups[wi.Group]
 		g.workers++
-		w := &worker{instance: wi.Instance, group: g, ranks: map[uint32]*Rank{}, sources: map[sourceKey]uint64{}, drainers: wi.Drainers}
+		w := &worker{worker: wi.Worker, group: g, ranks: map[uint32]*Rank{}, sources: map[sourceKey]uint64{}, drainers: wi.Drainers}
 		for _, r := range wi.Ranks {
 			w.ranks[r.Rank] = &r
 		}
@@ -96,7 +96,7 @@ func FromImage(im Image) *Catalog {
 		for _, s := range wi.Sources {
 			c.addSource(w, sourceKey{s.Endpoint, s.Topic}, s.ID)
 		}
-		c.workers[wi.Instance] = w
+		c.workers[wi.Worker] = w
 	}
 	return c
 }

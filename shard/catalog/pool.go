@@ -67,7 +67,7 @@ func (r Registration) WithoutProtocol15() Registration {
 // that engines report. The rank keeps its incarnation, and the fields that r leaves empty, except those in Unset.
 // Amend returns false if r is no such change, and then does nothing.
 func (c *Catalog) Amend(index uint64, r Registration) (amended bool, err error) {
-	w := c.workers[r.Instance]
+	w := c.workers[r.Worker]
 	if w == nil || w.ranks[r.Rank] == nil || w.ranks[r.Rank].Discovered {
 		return false, nil
 	}
@@ -81,7 +81,7 @@ func (c *Catalog) Amend(index uint64, r Registration) (amended bool, err error) 
 	if err := r.checkPool(); err != nil {
 		return false, err
 	}
-	c.changedWorker(index, r.Instance)
+	c.changedWorker(index, r.Worker)
 	for _, other := range w.ranks {
 		if r.Pool != "" && other.Pool != "" { // all ranks of a worker use one pool
 			other.Pool = r.Pool
@@ -169,7 +169,7 @@ func (w *worker) checkSamePool(r Registration) error {
 	}
 	for _, other := range w.sorted() {
 		if other.Pool != "" && other.Pool != r.Pool && !other.Discovered {
-			return conflict("instance %s dp_rank %d has pool %s: all ranks of a worker use one pool", r.Instance, other.Rank, other.Pool)
+			return conflict("instance %s dp_rank %d has pool %s: all ranks of a worker use one pool", r.Worker, other.Rank, other.Pool)
 		}
 	}
 	return nil

@@ -20,7 +20,7 @@ const (
 // workerEntry is a worker as views share it. Its Group pointers are nil, because a Group
 // belongs to one view.
 type workerEntry struct {
-	instance string
+	worker   string
 	group    uint32
 	ranks    []Rank
 	sources  []Source
@@ -36,7 +36,7 @@ type sourceEntry struct {
 
 // holders is a chunk of consecutive slots of a group. It is immutable once published.
 type holders struct {
-	slots    [holderChunk]Holder // Life 0 = the slot is not live
+	slots    [holderChunk]Holder // Incarnation 0 = the slot is not live
 	ranks    [holderChunk]*Rank  // in the workers' entries; nil = the slot is not live
 	maxWhole uint64              // the highest Whole in slots
 }
@@ -53,10 +53,10 @@ type published struct {
 func (c *Catalog) changed(index uint64) { c.index, c.view, c.published = index, nil, published{} }
 
 // changedWorker records a change of one worker's ranks, sources or live slots.
-func (c *Catalog) changedWorker(index uint64, instance string) {
+func (c *Catalog) changedWorker(index uint64, worker string) {
 	c.index, c.view = index, nil
 	if c.published.view != nil {
-		c.published.dirty[instance] = true
+		c.published.dirty[worker] = true
 	}
 }
 
@@ -72,11 +72,11 @@ func (c *Catalog) View() *View {
 		v.follows, v.digest = previous.id, previous.digest
 	} else {
 		previous = &View{}
-		p.workers = btree.NewG(treeDegree, func(a, b *workerEntry) bool { return a.instance < b.instance })
+		p.workers = btree.NewG(treeDegree, func(a, b *workerEntry) bool { return a.worker < b.worker })
 		p.sources = btree.NewG(treeDegree, func(a, b sourceEntry) bool { return a.id < b.id })
 		p.dirty = map[string]bool{}
-		for instance := range c.workers {
-			p.dirty[instance] = true
+		for worker := range c.workers {
+			p.dirty[worker] = true
 		}
 	}
 	stale := map[uint32][]uint32{} // by group: chunks of holders
@@ -90,14 +90,14 @@ func (c *Catalog) View() *View {
 		}
 	}
 	var entries []*workerEntry // the new ones
-	for instance := range p.dirty {
-		if old, ok := p.workers.Delete(&workerEntry{instance: instance}); ok {
+	for worker := range p.dirty {
+		if old, ok := p.workers.Delete(&workerEntry{worker: worker}); ok {
 			note(old)
 			for _, s := range old.sources {
 				p.sources.Delete(sourceEntry{id: s.ID})
 			}
 		}
-		if w := c.workers[instance]; w != nil {
+		if w := c.workers[worker]; w != nil {
 			e := w.entry()
 			note(e)
 			entries = append(entries, e)
@@ -125,12 +125,12 @@ func (c *Catalog) View() *View {
 }
 
 func (w *worker) entry() *workerEntry {
-	e := &workerEntry{instance: w.instance, group: w.group.id, ranks: make([]Rank, 0, len(w.ranks)), drainers: w.drainers}
+	e := &workerEntry{worker: w.worker, group: w.group.id, ranks: make([]Rank, 0, len(w.ranks)), drainers: w.drainers}
 	for _, r := range w.sorted() {
 		e.ranks = append(e.ranks, *r)
 	}
 	for k, id := range w.sources {
-		s := Source{ID: id, Instance: w.instance, Endpoint: k.endpoint, Topic: k.topic}
+		s := Source{ID: id, Worker: w.worker, Endpoint: k.endpoint, Topic: k.topic}
 		for _, r := range e.ranks {
 			if r.Endpoint == k.endpoint && r.Topic == k.topic {
 				s.Ranks = append(s.Ranks, r)
@@ -191,8 +191,8 @@ func (c *Catalog) SourceIDs() []uint64 { return slices.Collect(maps.Keys(c.sourc
 func (c *Catalog) NumSources() int { return len(c.sources) }
 
 // SourcesOf returns the IDs of a worker's sources, in no order.
-func (c *Catalog) SourcesOf(instance string) []uint64 {
-	if w := c.workers[instance]; w != nil {
+func (c *Catalog) SourcesOf(worker string) []uint64 {
+	if w := c.workers[worker]; w != nil {
 		return slices.Collect(maps.Values(w.sources))
 	}
 	return nil

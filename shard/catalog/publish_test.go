@@ -19,30 +19,30 @@ func TestIncrementalViews(t *testing.T) {
 	previous, previousWant := c.View(), New().View()
 	for index := uint64(1); index <= 2500; index++ {
 		n := r.IntN(150)
-		instance, model, rank := fmt.Sprint(n), fmt.Sprint("m", min(n, 2)), r.Uint32N(3)
+		worker, model, rank := fmt.Sprint(n), fmt.Sprint("m", min(n, 2)), r.Uint32N(3)
 		var incarnation uint64
-		if w := c.workers[instance]; w != nil && w.ranks[rank] != nil {
-			incarnation = w.ranks[rank].Life
+		if w := c.workers[worker]; w != nil && w.ranks[rank] != nil {
+			incarnation = w.ranks[rank].Incarnation
 		}
 		switch r.IntN(12) { // commands may be refused
 		case 0:
-			u := Unregistration{Instance: instance, Model: model}
+			u := Unregistration{Worker: worker, Model: model}
 			if rank > 0 {
 				u.Group, u.Rank = new(string), &rank
 			}
 			gone, _ := c.Unregister(index, u)
 			retired = append(retired, gone...)
 		case 1:
-			gone, _ := c.NewLife(index, instance, rank, incarnation)
+			gone, _ := c.NewIncarnation(index, worker, rank, incarnation)
 			retired = append(retired, gone)
 		case 2:
-			c.TakenOver(index, c.SourceOf(instance, rank))
+			c.TakenOver(index, c.SourceOf(worker, rank))
 		case 3:
-			_ = c.Filled(index, instance, rank, incarnation)
+			_ = c.CaughtUp(index, worker, rank, incarnation)
 		case 4:
-			_ = c.SetStanding(index, instance, rank, incarnation, Gap)
+			_ = c.SetCondition(index, worker, rank, incarnation, Gap)
 		case 5:
-			_ = c.Discover(index, c.SourceOf(instance, 0), rank)
+			_ = c.Discover(index, c.SourceOf(worker, 0), rank)
 		case 6:
 			for _, gone := range retired {
 				c.Purged(index, gone)
@@ -51,7 +51,7 @@ func TestIncrementalViews(t *testing.T) {
 		case 7:
 			_ = c.Learn(index, r.Uint32N(9), Traits{Chunk: r.Uint32N(9)})
 		default:
-			_ = c.Register(index, Registration{Instance: instance, Rank: rank, Group: GroupKey{Model: model}, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://e%d:%d", n, rank/2)})
+			_ = c.Register(index, Registration{Worker: worker, Rank: rank, Group: GroupKey{Model: model}, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://e%d:%d", n, rank/2)})
 		}
 		if r.IntN(8) > 0 {
 			continue

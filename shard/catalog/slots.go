@@ -13,7 +13,7 @@ func (g *Group) Rank(slot uint32) *Rank {
 // Joining is View.Joining for a slot of this group.
 func (g *Group) Joining(slot uint32) bool {
 	r := g.Rank(slot)
-	if r == nil || r.Standing != Replaying || r.StandingSince != r.Life {
+	if r == nil || r.Condition != Replaying || r.ConditionSince != r.Incarnation {
 		return false
 	}
 	h, _ := g.Holder(slot)

@@ -8,7 +8,7 @@ import (
 func TestTraitsGrowAndSurviveAnImage(t *testing.T) {
 	c := New()
 	key := GroupKey{Model: "m", RoutingGroup: "default"}
-	if err := c.Register(1, Registration{Instance: "w", Group: key, BlockSize: 16, Endpoint: "tcp://h:1"}); err != nil {
+	if err := c.Register(1, Registration{Worker: "w", Group: key, BlockSize: 16, Endpoint: "tcp://h:1"}); err != nil {
 		t.Fatal(err)
 	}
 	g, _ := c.View().Group(key)

@@ -17,7 +17,7 @@ type GroupKey struct {
 
 // Registration describes one rank, as submitted by an operator or an engine.
 type Registration struct {
-	Instance       string   `msgpack:"Instance"` // identity as text; a JSON number 7 and the string "7" are one worker
+	Worker         string   `msgpack:"Instance"` // identity as text; a JSON number 7 and the string "7" are one worker
 	Rank           uint32   `msgpack:"Rank"`
 	Group          GroupKey `msgpack:"Group"`
 	BlockSize      uint32   `msgpack:"BlockSize"`      // tokens per block
@@ -79,9 +79,9 @@ type Group struct {
 
 // Holder identifies the incarnation of a rank that occupies a slot.
 type Holder struct {
-	Instance string `msgpack:"Instance"`
-	Rank     uint32 `msgpack:"Rank"`
-	Life     uint64 `msgpack:"Life"` // the incarnation: the log index at which it began; 0 = the slot is free or retired
+	Worker      string `msgpack:"Instance"`
+	Rank        uint32 `msgpack:"Rank"`
+	Incarnation uint64 `msgpack:"Life"` // the incarnation: the log index at which it began; 0 = the slot is free or retired
 	// Whole is the log index from which the slot is complete, having caught up after a failover. It is NotYet
 	// during the catch-up, and 0 if the incarnation has never had to catch up.
 	Whole uint64 `msgpack:"Whole"`
@@ -97,7 +97,7 @@ func (g *Group) Holder(slot uint32) (h Holder, ok bool) {
 		return Holder{}, false
 	}
 	h = g.holders[slot/holderChunk].slots[slot%holderChunk]
-	return h, h.Life != 0
+	return h, h.Incarnation != 0
 }
 
 // Unwhole yields the live slots that finished catching up after index, or have not finished. It returns in
@@ -109,7 +109,7 @@ func (g *Group) Unwhole(index uint64) iter.Seq2[uint32, Holder] {
 		}
 		for i, chunk := range g.holders {
 			for j := 0; j < holderChunk && chunk.maxWhole > index; j++ {
-				if h := chunk.slots[j]; h.Life != 0 && h.Whole > index && !yield(uint32(i*holderChunk+j), h) {
+				if h := chunk.slots[j]; h.Incarnation != 0 && h.Whole > index && !yield(uint32(i*holderChunk+j), h) {
 					return
 				}
 			}
@@ -123,20 +123,20 @@ func (g *Group) NumSlots() int { return g.slots }
 // Rank is one rank of a worker in a View.
 type Rank struct {
 	Registration
-	Slot       uint32 `msgpack:"Slot"`
-	Life       uint64 `msgpack:"Life"`       // the incarnation: the log index at which this run of the rank began
-	Discovered bool   `msgpack:"Discovered"` // seen in a stream, not registered
-	Filling    bool   `msgpack:"Filling"`    // catching up after a failover; its holder's Whole is NotYet
-	// Standing is the state of the rank's stream, and StandingSince the log index at which it was set.
-	Standing      Standing `msgpack:"Standing,omitempty"`
-	StandingSince uint64   `msgpack:"StandingSince,omitempty"`
+	Slot        uint32 `msgpack:"Slot"`
+	Incarnation uint64 `msgpack:"Life"`       // the incarnation: the log index at which this run of the rank began
+	Discovered  bool   `msgpack:"Discovered"` // seen in a stream, not registered
+	CatchingUp  bool   `msgpack:"Filling"`    // catching up after a failover; its holder's Whole is NotYet
+	// Condition is the state of the rank's stream, and ConditionSince the log index at which it was set.
+	Condition      Condition `msgpack:"Standing,omitempty"`
+	ConditionSince uint64    `msgpack:"StandingSince,omitempty"`
 	// Reported has the doubts that the rank's ingest node reports, from protocol 15 on. Group.Doubts returns all.
 	Reported Doubts `msgpack:"Reported,omitempty"`
 }
 
 // Worker is one instance in a View. Ranks are ordered by number.
 type Worker struct {
-	Instance string
+	Name     string
 	Group    *Group
 	Ranks    []Rank
 	Drainers Drainers // 0 = routable
@@ -145,7 +145,7 @@ type Worker struct {
 // Source is one publisher address of one instance.
 type Source struct {
 	ID             uint64 // log index of the registration that began it
-	Instance       string
+	Worker         string
 	Group          *Group
 	Endpoint       string
 	ReplayEndpoint string
@@ -226,9 +226,9 @@ func (v *View) NumWorkers() int {
 func (v *View) NumRanks() int { return v.ranks }
 
 // Worker returns one worker.
-func (v *View) Worker(instance string) (Worker, bool) {
+func (v *View) Worker(worker string) (Worker, bool) {
 	if v.workers != nil {
-		if e, ok := v.workers.Get(&workerEntry{instance: instance}); ok {
+		if e, ok := v.workers.Get(&workerEntry{worker: worker}); ok {
 			return v.worker(e), true
 		}
 	}
@@ -236,7 +236,7 @@ func (v *View) Worker(instance string) (Worker, bool) {
 }
 
 func (v *View) worker(e *workerEntry) Worker {
-	return Worker{Instance: e.instance, Group: v.byID[e.group], Ranks: e.ranks, Drainers: e.drainers}
+	return Worker{Name: e.worker, Group: v.byID[e.group], Ranks: e.ranks, Drainers: e.drainers}
 }
 
 // Sources returns all sources ordered by ID. The slice belongs to the view.
@@ -296,7 +296,7 @@ func (v *View) SlotSource(group, slot uint32) (Source, bool) {
 		return Source{}, false
 	}
 	h, _ := g.Holder(slot)
-	if e, ok := v.workers.Get(&workerEntry{instance: h.Instance}); ok {
+	if e, ok := v.workers.Get(&workerEntry{worker: h.Worker}); ok {
 		for _, s := range e.sources {
 			if slices.ContainsFunc(s.Ranks, func(r Rank) bool { return r.Slot == slot }) {
 				return v.Source(s.ID)

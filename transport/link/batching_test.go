@@ -107,7 +107,7 @@ func TestQueueAndFlush(t *testing.T) {
 		defer f.stopAll()
 		a := f.nodes[0]
 		to := []Session{a.session("b", Session{}), a.session("c", Session{})}
-		time.Sleep(a.cfg.Idle + 3*a.cfg.GatherDelay)
+		time.Sleep(a.cfg.Idle + 3*a.cfg.CoalesceDelay)
 		synctest.Wait()
 		messages := func() (n uint64) {
 			for _, st := range a.PeerStats() {
@@ -145,7 +145,7 @@ func TestQueueAndFlush(t *testing.T) {
 			}
 		}
 		for _, urgent := range []bool{false, true} {
-			time.Sleep(30*a.cfg.GatherDelay + time.Millisecond)
+			time.Sleep(30*a.cfg.CoalesceDelay + time.Millisecond)
 			queue() // is transmitted immediately, and starts the window in which the rate is measured
 			synctest.Wait()
 			// One Flush for the burst: Run would otherwise choose its delay from part of it.
@@ -156,7 +156,7 @@ func TestQueueAndFlush(t *testing.T) {
 			}
 			a.Flush()
 			time.Sleep(time.Microsecond)
-			want := a.cfg.GatherDelay - time.Duration(time.Now().UnixNano())%a.cfg.GatherDelay
+			want := a.cfg.CoalesceDelay - time.Duration(time.Now().UnixNano())%a.cfg.CoalesceDelay
 			if urgent { // the transmission for Send includes the queued frames
 				want = a.cfg.FlushDelay
 				if _, err := a.Send(to[1], []byte("x")); err != nil {
@@ -234,7 +234,7 @@ func TestAckPiggybacking(t *testing.T) {
 	})
 }
 
-// FlushGathered transmits immediately in the first half of a period, and waits for the next period in the
+// FlushCoalesced transmits immediately in the first half of a period, and waits for the next period in the
 // second.
 func TestFlushGathered(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -242,7 +242,7 @@ func TestFlushGathered(t *testing.T) {
 		f.startAll()
 		defer f.stopAll()
 		a := f.nodes[0]
-		to, period := a.session("b", Session{}), a.cfg.GatherDelay
+		to, period := a.session("b", Session{}), a.cfg.CoalesceDelay
 		sentAtOnce := func(offset time.Duration) bool {
 			time.Sleep(period - time.Duration(time.Now().UnixNano())%period + offset)
 			before := a.PeerStats()["b"].Sent
@@ -251,13 +251,13 @@ func TestFlushGathered(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			a.FlushGathered()
+			a.FlushCoalesced()
 			return a.PeerStats()["b"].Sent > before
 		}
 		for range 10 {
 			sentAtOnce(0)
 		}
-		if got := a.GatherPeriod(); got != period {
+		if got := a.CoalescePeriod(); got != period {
 			t.Fatalf("period %v, want %v", got, period)
 		}
 		if early, late := sentAtOnce(period/4), sentAtOnce(period*3/4); !early || late {

@@ -71,10 +71,10 @@ type Config struct {
 	// FlushDelay is the minimum interval between the hub's previous transmission and one that Send triggers.
 	// Frames sent within it are batched. 0 = 5 ms.
 	FlushDelay time.Duration
-	// GatherDelay is the longest interval at which a busy hub transmits the frames of Queue. All hubs transmit
+	// CoalesceDelay is the longest interval at which a busy hub transmits the frames of Queue. All hubs transmit
 	// at the same wall-clock times, so a receiver wakes once for all peers. 0 = the longer of 20 ms and
 	// FlushDelay.
-	GatherDelay time.Duration
+	CoalesceDelay time.Duration
 	// MaxPayload limits the size of a frame, request or response, in bytes; 0 = 16 MiB.
 	MaxPayload int
 	// CallsPerPeer limits the RPCs of one peer that are served concurrently; 0 = 256.
@@ -119,7 +119,7 @@ func (c Config) withDefaults() Config {
 	set(&c.Idle, max(c.Heartbeat, c.Timeout/6))
 	set(&c.AckDelay, 25*time.Millisecond)
 	set(&c.FlushDelay, 5*time.Millisecond)
-	set(&c.GatherDelay, max(20*time.Millisecond, c.FlushDelay))
+	set(&c.CoalesceDelay, max(20*time.Millisecond, c.FlushDelay))
 	if c.MaxPayload == 0 {
 		c.MaxPayload = 16 << 20
 	}
@@ -147,7 +147,7 @@ func (c Config) Validate() error {
 	if c.Boot == 0 {
 		bad("Boot is 0")
 	}
-	if c.Window < 0 || c.Retention < 0 || c.RetentionAge < 0 || c.Heartbeat < 0 || c.Timeout < 0 || c.Margin < 0 || c.Idle < 0 || c.AckDelay < 0 || c.FlushDelay < 0 || c.GatherDelay < 0 || c.CallsPerPeer < 0 {
+	if c.Window < 0 || c.Retention < 0 || c.RetentionAge < 0 || c.Heartbeat < 0 || c.Timeout < 0 || c.Margin < 0 || c.Idle < 0 || c.AckDelay < 0 || c.FlushDelay < 0 || c.CoalesceDelay < 0 || c.CallsPerPeer < 0 {
 		bad("negative limit or time")
 	}
 	if c.MaxPayload < 0 || c.MaxPayload > math.MaxInt32 {
@@ -160,8 +160,8 @@ func (c Config) Validate() error {
 	if d.Timeout < 2*d.Idle {
 		bad("Timeout %v must be at least twice Idle, which is %v", d.Timeout, d.Idle)
 	}
-	if d.GatherDelay < d.FlushDelay {
-		bad("GatherDelay %v is less than FlushDelay %v", d.GatherDelay, d.FlushDelay)
+	if d.CoalesceDelay < d.FlushDelay {
+		bad("GatherDelay %v is less than FlushDelay %v", d.CoalesceDelay, d.FlushDelay)
 	}
 	if int64(d.MaxPayload)+retainedOverhead > d.Retention {
 		bad("MaxPayload %d does not fit into Retention %d", d.MaxPayload, d.Retention)

@@ -32,8 +32,8 @@ type Hub struct {
 	tag        uint32                           // clusterTag of the cluster's name
 	start      time.Time                        // origin of the hub's clock
 	frames     atomic.Uint64                    // frames accepted so far
-	load       batching.Load                    // derives GatherPeriod from the rate of frames
-	wake       chan struct{}                    // wakes Run for work that can wait for the next batch; see GatherDelay
+	load       batching.Load                    // derives CoalescePeriod from the rate of frames
+	wake       chan struct{}                    // wakes Run for work that can wait for the next batch; see CoalesceDelay
 	wakeUrgent chan struct{}                    // wakes Run for work that waits only for FlushDelay
 	ready      chan struct{}                    // closed when Run starts
 	running    atomic.Bool                      // Run is in its loop; messages are dropped after that
@@ -229,7 +229,7 @@ func (h *Hub) Run(ctx context.Context) error {
 		if h.sent.Swap(false) { // tick soon, in case the transmission is lost
 			next = min(next, soon)
 		}
-		if every := h.GatherPeriod(); every > 0 && due != farFuture { // delay acknowledgements until the next batch, when the node wakes anyway
+		if every := h.CoalescePeriod(); every > 0 && due != farFuture { // delay acknowledgements until the next batch, when the node wakes anyway
 			due += every - due%every
 		}
 		due = min(next, due)
@@ -286,16 +286,16 @@ func (h *Hub) awaitFlush(ctx context.Context, timer *time.Timer, left time.Durat
 // untilBatchTick returns the time until all hubs transmit their queued frames. It returns 0 if this hub's frame
 // rate is too low for batching.
 func (h *Hub) untilBatchTick() time.Duration {
-	every := h.GatherPeriod()
+	every := h.CoalescePeriod()
 	if every == 0 {
 		return 0
 	}
 	return transport.UntilTogether(time.Now(), every)
 }
 
-// GatherPeriod returns how often queued frames are transmitted at the current rate; 0 = at once.
-func (h *Hub) GatherPeriod() time.Duration {
-	return h.load.Delay(time.Now(), h.frames.Load(), h.cfg.GatherDelay)
+// CoalescePeriod returns how often queued frames are transmitted at the current rate; 0 = at once.
+func (h *Hub) CoalescePeriod() time.Duration {
+	return h.load.Delay(time.Now(), h.frames.Load(), h.cfg.CoalesceDelay)
 }
 
 // flushWait returns the time until least has passed since the last flush. The result may be negative.
@@ -356,7 +356,7 @@ func (h *Hub) Send(s Session, payload []byte) (uint64, error) {
 }
 
 // Flush transmits the queued frames. At low frame rates it does so immediately, on the caller's goroutine.
-// Otherwise Run transmits them with the next batch; see Config.GatherDelay.
+// Otherwise Run transmits them with the next batch; see Config.CoalesceDelay.
 func (h *Hub) Flush() {
 	switch {
 	case !h.queued.Load():
@@ -367,10 +367,10 @@ func (h *Hub) Flush() {
 	}
 }
 
-// FlushGathered is Flush for a caller that reads its input once per GatherPeriod. Frames queued in the first
+// FlushCoalesced is Flush for a caller that reads its input once per CoalescePeriod. Frames queued in the first
 // half of a period have already waited in that input, so they are transmitted immediately.
-func (h *Hub) FlushGathered() {
-	every := h.GatherPeriod()
+func (h *Hub) FlushCoalesced() {
+	every := h.CoalescePeriod()
 	switch {
 	case !h.queued.Load():
 	case every == 0 || transport.UntilTogether(time.Now(), every) < every/2:

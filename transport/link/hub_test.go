@@ -645,7 +645,7 @@ func TestSlowPeer(t *testing.T) {
 			worst = max(worst, time.Since(start))
 			time.Sleep(20 * time.Millisecond)
 		}
-		if most := a.cfg.GatherDelay; worst > most {
+		if most := a.cfg.CoalesceDelay; worst > most {
 			t.Errorf("a frame to the quick peer took %v, at most %v wanted", worst, most)
 		}
 		if len(sessions) != 1 {
@@ -700,7 +700,7 @@ func TestRefused(t *testing.T) {
 		}
 		raw.Send("a", []byte("who is that"))
 		synctest.Wait()
-		if s := a.Stats(); s.Strangers != 1 {
+		if s := a.Stats(); s.UnknownPeers != 1 {
 			t.Errorf("stranger: %+v", s)
 		}
 		if err := a.SetPeers(map[string]string{"c": "mem://c", "stranger": "mem://stranger"}); err != nil {

@@ -5,7 +5,7 @@ import "github.com/kvcluster/kvcluster/indexer/metric"
 // CollectMetrics implements metric.Source.
 func (h *Hub) CollectMetrics(out metric.Sink) {
 	s := h.Stats()
-	for reason, n := range map[string]uint64{"unknown_peer": s.Strangers, "refused": s.Refused, "malformed": s.Malformed} {
+	for reason, n := range map[string]uint64{"unknown_peer": s.UnknownPeers, "refused": s.Refused, "malformed": s.Malformed} {
 		out.Counter("kvcluster_link_dropped_messages_total", "Messages from other nodes that were dropped.", n, "reason", reason)
 	}
 	for kind, n := range map[string]uint64{"made": s.Calls, "served": s.Served, "late": s.Late, "busy": s.Busy} {

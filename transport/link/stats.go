@@ -46,20 +46,20 @@ type PeerStats struct {
 
 // Stats holds the counters that are not specific to a peer.
 type Stats struct {
-	Strangers uint64 // messages from unknown peers
-	Refused   uint64 // messages from other clusters or protocol versions
-	Malformed uint64
-	Calls     uint64 // RPCs made
-	Served    uint64 // RPCs served
-	Late      uint64 // responses to RPCs that had already ended
-	Busy      uint64 // RPCs rejected with ErrBusy
-	Relayed   uint64 // bytes forwarded between other nodes
+	UnknownPeers uint64 // messages from unknown peers
+	Refused      uint64 // messages from other clusters or protocol versions
+	Malformed    uint64
+	Calls        uint64 // RPCs made
+	Served       uint64 // RPCs served
+	Late         uint64 // responses to RPCs that had already ended
+	Busy         uint64 // RPCs rejected with ErrBusy
+	Relayed      uint64 // bytes forwarded between other nodes
 }
 
 // Stats returns the hub's counters.
 func (h *Hub) Stats() Stats {
 	return Stats{
-		Strangers: h.count.unknownPeers.Load(), Refused: h.count.refused.Load(), Malformed: h.count.malformed.Load(),
+		UnknownPeers: h.count.unknownPeers.Load(), Refused: h.count.refused.Load(), Malformed: h.count.malformed.Load(),
 		Calls: h.calls.made.Load(), Served: h.calls.served.Load(), Late: h.calls.late.Load(), Busy: h.calls.busy.Load(),
 		Relayed: h.count.relayed.Load(),
 	}

@@ -45,7 +45,7 @@ func (l *laneUnderTest) liveBytes() float64 {
 
 // beginFrame starts l.frame, for rows that do without a translator.
 func (l *laneUnderTest) beginFrame(slot int, part indexer.PartitionID) {
-	l.frame.Reset(indexer.Header{Partition: part, Slot: indexer.Slot(slot), Life: 1, Tenure: 1})
+	l.frame.Reset(indexer.Header{Partition: part, Slot: indexer.Slot(slot), Incarnation: 1, AssignmentEpoch: 1})
 }
 
 // addRun adds a new run to l.frame, and returns its number.
@@ -143,7 +143,7 @@ func newIndexArm(workers int) *indexArm {
 	scratch := translate.NewScratch()
 	for w := range a.workers {
 		a.workers[w] = translate.New(translate.Config{
-			Slot: indexer.Slot(w), Life: 1, Tenure: 1, BlockSize: 16, Memory: a.memory, Scratch: scratch,
+			Slot: indexer.Slot(w), Incarnation: 1, AssignmentEpoch: 1, BlockSize: 16, Memory: a.memory, Scratch: scratch,
 			Partition: partitionOf,
 		})
 	}

@@ -34,14 +34,14 @@ const (
 // runHoles builds the same chains in two trees, one intact and one with holes. It queries the chains
 // in random order, alternating between the trees.
 func runHoles(b *bencher) {
-	const stretch = 100 // queries in a row of one tree
+	const extent = 100 // queries in a row of one tree
 	chains, rnd := b.choose(3000, 300), rand.New(rand.NewPCG(42, 78))
 	whole, holed := newHolesTree(chains, rnd, 0), newHolesTree(chains, rnd, 2)
 	b.set("build", holed.rate)
 	b.inputs("%d chains of %d blocks, %d holders, %d holes; random order", chains, holesBlocks, holesHolders, holed.holes)
 	b.profiled(func() {
 		for range 8 {
-			for part := range slices.Chunk(rnd.Perm(chains), stretch) {
+			for part := range slices.Chunk(rnd.Perm(chains), extent) {
 				whole.check(part)
 				holed.check(part)
 			}

@@ -22,11 +22,11 @@ func TestOwnerMutants(t *testing.T) {
 		pkg, test string
 	}{
 		{Edit{"refusedStaysReadable", dir + "fence.go", "v == RefusedEpoch", "!MUTANT && OLD"},
-			"owner", "TestHandoverRefusesAReplicaThatMissedAMessage"},
+			"replication/receive", "TestHandoverRefusesAReplicaThatMissedAMessage"},
 		{Edit{"earlyFenceForgotten", dir + "fence.go", "g = g.Fenced(g.Fence)", "if !MUTANT { OLD }"},
-			"owner", "TestFenceHoldsForAnIncarnationThatArrivesLater"},
+			"replication/receive", "TestFenceHoldsForAnIncarnationThatArrivesLater"},
 		{Edit{"untoldOwnerConfirms", dir + "hold.go", "Told: c.Told()", "OLD || MUTANT && c.Connected"},
-			"fanout", "TestHandoverWaitsForUnnotifiedOwner"},
+			"replication/send", "TestHandoverWaitsForUnnotifiedOwner"},
 	}
 	var edits []Edit
 	for _, m := range mutants {

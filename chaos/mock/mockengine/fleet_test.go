@@ -109,7 +109,7 @@ func TestPayloadsSayWhatTheRecordsSay(t *testing.T) {
 func checkPayloads(t *testing.T, f *Fleet, n *fakeNetwork, i int, at Endpoint, records []Record) {
 	t.Helper()
 	dec := event.NewDecoder(event.DecoderConfig{})
-	records = slices.DeleteFunc(slices.Clone(records), func(r Record) bool { return r.Kind == RecordLife })
+	records = slices.DeleteFunc(slices.Clone(records), func(r Record) bool { return r.Kind == RecordIncarnation })
 	seeds := map[uint64]uint64{} // engine hash -> namespace seed
 	k := 0
 	for _, m := range n.sockets(at.Publish)[0].messages {

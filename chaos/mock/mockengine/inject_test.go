@@ -26,7 +26,7 @@ func faulty(t *testing.T, format Format, fault Fault) (*Fleet, *fakeNetwork, []R
 // incarnations splits records at each restart.
 func incarnations(records []Record) (out [][]Record) {
 	for _, r := range records {
-		if r.Kind == RecordLife {
+		if r.Kind == RecordIncarnation {
 			out = append(out, nil)
 		}
 		out[len(out)-1] = append(out[len(out)-1], r)
@@ -40,7 +40,7 @@ func TestRestart(t *testing.T) {
 			f, n, records := faulty(t, format, Fault{Kind: kind})
 			name := string(kind) + " of " + string(format)
 			l := incarnations(records)
-			if len(l) != 2 || f.Stats().Lives != 2 || f.Stats().Aborted == 0 {
+			if len(l) != 2 || f.Stats().Incarnations != 2 || f.Stats().Aborted == 0 {
 				t.Fatalf("%s: %d lives, %+v", name, len(l), f.Stats())
 			}
 			first := l[1][0].Sequence
@@ -90,8 +90,8 @@ func TestRestartWaitsForItsPort(t *testing.T) {
 		if err := f.Run(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if n.mu.busy != 0 || f.Stats().Lives != 2 {
-			t.Errorf("%d refusals left, %d lives", n.mu.busy, f.Stats().Lives)
+		if n.mu.busy != 0 || f.Stats().Incarnations != 2 {
+			t.Errorf("%d refusals left, %d lives", n.mu.busy, f.Stats().Incarnations)
 		}
 	})
 }
@@ -285,8 +285,8 @@ func TestInject(t *testing.T) {
 		if err := f.Inject(ctx, Fault{Kind: Restart, Worker: 0}); err != nil {
 			t.Error(err)
 		}
-		if a, b := f.PublisherStats(0), f.PublisherStats(1); a.Lives != 2 || b.Lives != 1 || a.Held[0] != 0 {
-			t.Errorf("lives %d and %d, %d blocks held after a restart", a.Lives, b.Lives, a.Held[0])
+		if a, b := f.PublisherStats(0), f.PublisherStats(1); a.Incarnations != 2 || b.Incarnations != 1 || a.Held[0] != 0 {
+			t.Errorf("lives %d and %d, %d blocks held after a restart", a.Incarnations, b.Incarnations, a.Held[0])
 		}
 		<-f.Done()
 		if err := f.Inject(ctx, Fault{Kind: Clear, Worker: -1}); err != nil {

@@ -14,9 +14,9 @@ const (
 	RecordStored RecordKind = 1 + iota
 	RecordRemoved
 	RecordCleared // every tier
-	// RecordLife: the publisher has restarted; it holds no earlier block, whether or not it
+	// RecordIncarnation: the publisher has restarted; it holds no earlier block, whether or not it
 	// announced that. Sequence is the first of the new incarnation.
-	RecordLife
+	RecordIncarnation
 )
 
 // Fate says what became of the batch of a record.

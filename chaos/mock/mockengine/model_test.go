@@ -20,7 +20,7 @@ func (m *model) apply(r Record) error {
 		m.held = make(map[uint64]Holding)
 	}
 	switch r.Kind {
-	case RecordLife, RecordCleared:
+	case RecordIncarnation, RecordCleared:
 		clear(m.held)
 	case RecordStored:
 		path, root := uint64(0), true

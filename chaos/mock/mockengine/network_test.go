@@ -118,14 +118,14 @@ func TestOverMemoryNetwork(t *testing.T) {
 		for i, l := range listeners {
 			var incarnation []Record
 			for _, r := range log.Records(i) {
-				if r.Kind == RecordLife {
+				if r.Kind == RecordIncarnation {
 					incarnation = nil // only the last incarnation can be replayed
 				}
 				incarnation = append(incarnation, r)
 			}
 			first, events, sent := incarnation[0].Sequence, 0, 0
 			for _, r := range log.Records(i) {
-				if r.Kind == RecordLife {
+				if r.Kind == RecordIncarnation {
 					continue
 				}
 				events++
@@ -155,7 +155,7 @@ func TestOverMemoryNetwork(t *testing.T) {
 				delete(lost, l.live[k])
 			}
 			for _, r := range incarnation {
-				if r.Kind != RecordLife && lost[r.Sequence] && r.Fate == Sent && r.Sequence > first+20 {
+				if r.Kind != RecordIncarnation && lost[r.Sequence] && r.Fate == Sent && r.Sequence > first+20 {
 					t.Errorf("publisher %d: batch %d was sent and not heard", i, r.Sequence)
 				}
 			}

@@ -335,10 +335,10 @@ func (p *publisher) beginIncarnation() error {
 		p.sequence = uint64(time.Now().UnixNano())
 	}
 	p.mu.Lock()
-	p.mu.stats.Lives++
+	p.mu.stats.Incarnations++
 	p.mu.Unlock()
 	if p.cfg.Sink != nil {
-		p.cfg.Sink.Append(Record{Publisher: p.index, Kind: RecordLife, Sequence: p.sequence})
+		p.cfg.Sink.Append(Record{Publisher: p.index, Kind: RecordIncarnation, Sequence: p.sequence})
 	}
 	if !p.prof.clearFirst {
 		return nil

@@ -81,14 +81,14 @@ type Stats struct {
 	// Held are the resident blocks, per tier: a gauge.
 	Held [indexer.NumTiers]uint64
 
-	Batches  uint64 // made, whatever became of them
-	Bytes    uint64 // payload bytes of the batches that were sent
-	Withheld uint64 // batches kept for replay only
-	Lost     uint64 // batches neither sent nor kept
-	Garbage  uint64 // messages that are no batches
-	Lives    uint64 // 1 + restarts, of each publisher
-	Stopped  int    // publishers that a fault has stopped
-	Done     int    // publishers that have played their part of the trace
+	Batches      uint64 // made, whatever became of them
+	Bytes        uint64 // payload bytes of the batches that were sent
+	Withheld     uint64 // batches kept for replay only
+	Lost         uint64 // batches neither sent nor kept
+	Garbage      uint64 // messages that are no batches
+	Incarnations uint64 // 1 + restarts, of each publisher
+	Stopped      int    // publishers that a fault has stopped
+	Done         int    // publishers that have played their part of the trace
 
 	TraceTime time.Duration // how far the trace has been played (fleet: the slowest)
 	Lag       time.Duration // behind the schedule, in wall time (fleet: the largest)
@@ -106,7 +106,7 @@ func (s *Stats) merge(t *Stats) {
 	s.Withheld += t.Withheld
 	s.Lost += t.Lost
 	s.Garbage += t.Garbage
-	s.Lives += t.Lives
+	s.Incarnations += t.Incarnations
 	s.Stopped += t.Stopped
 	s.Done += t.Done
 	s.Lag = max(s.Lag, t.Lag)

@@ -12,15 +12,15 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 )
 
-// Folder is one process's handle to a Disk. It mirrors the methods of disk.Folder. Its fields are immutable.
-type Folder struct {
+// Dir is one process's handle to a Disk. It mirrors the methods of disk.Dir. Its fields are immutable.
+type Dir struct {
 	disk      *Disk
 	dead      chan struct{} // closed by Kill or Close
 	writeLock chan struct{} // serializes writes; a channel, because it is held during the sync delay
 }
 
 // read calls fn under the disk's lock, or returns ErrKilled if the process has ended.
-func (f *Folder) read(fn func(*content) error) error {
+func (f *Dir) read(fn func(*content) error) error {
 	f.disk.mu.Lock()
 	defer f.disk.mu.Unlock()
 	if f.disk.mu.dir != f {
@@ -31,7 +31,7 @@ func (f *Folder) read(fn func(*content) error) error {
 
 // write is like read, but first waits for earlier writes and the sync delay. With needsSpace, it fails on a
 // full disk.
-func (f *Folder) write(needsSpace bool, fn func(*content) error) error {
+func (f *Dir) write(needsSpace bool, fn func(*content) error) error {
 	select {
 	case f.writeLock <- struct{}{}:
 	case <-f.dead:
@@ -72,7 +72,7 @@ func (f *Folder) write(needsSpace bool, fn func(*content) error) error {
 
 // interruptedLocked decides whether a write that Kill interrupted survives. The write is lost if a new process
 // has opened the disk, because it must not take effect after that process has started.
-func (f *Folder) interruptedLocked(delay time.Duration, fn func(*content) error) error {
+func (f *Dir) interruptedLocked(delay time.Duration, fn func(*content) error) error {
 	d := f.disk
 	if delay == 0 || d.mu.dir != nil || d.mu.lying || d.mu.full || d.mu.rng.IntN(2) == 0 {
 		d.mu.stats.Lost++
@@ -91,20 +91,20 @@ func (d *Disk) putLocked(fn func(*content) error) error {
 	return fn(&d.mu.content)
 }
 
-// Identity mirrors disk.Folder.Identity.
-func (f *Folder) Identity() (id disk.Identity) {
+// Identity mirrors disk.Dir.Identity.
+func (f *Dir) Identity() (id disk.Identity) {
 	f.disk.mu.Lock()
 	defer f.disk.mu.Unlock()
 	return f.disk.mu.id
 }
 
-// SetName mirrors disk.Folder.SetName.
-func (f *Folder) SetName(name string) error {
+// SetName mirrors disk.Dir.SetName.
+func (f *Dir) SetName(name string) error {
 	return f.write(false, func(c *content) error { return setOnce(&c.id.Name, name) })
 }
 
-// SetClusterID mirrors disk.Folder.SetClusterID.
-func (f *Folder) SetClusterID(id string) error {
+// SetClusterID mirrors disk.Dir.SetClusterID.
+func (f *Dir) SetClusterID(id string) error {
 	return f.write(false, func(c *content) error { return setOnce(&c.id.ClusterID, id) })
 }
 
@@ -116,8 +116,8 @@ func setOnce(v *string, to string) error {
 	return nil
 }
 
-// Stores mirrors disk.Folder.Stores.
-func (f *Folder) Stores() (raftlog.Stores, error) {
+// Stores mirrors disk.Dir.Stores.
+func (f *Dir) Stores() (raftlog.Stores, error) {
 	used := f.HasData()
 	err := f.write(false, func(c *content) error {
 		c.id.HasLog = true
@@ -132,38 +132,38 @@ func (f *Folder) Stores() (raftlog.Stores, error) {
 	return raftlog.Stores{Log: logStore{f}, Stable: stableStore{f}, Snapshots: snapshotStore{f}}, nil
 }
 
-// HasData mirrors disk.Folder.HasData.
-func (f *Folder) HasData() bool {
+// HasData mirrors disk.Dir.HasData.
+func (f *Dir) HasData() bool {
 	has, err := raft.HasExistingState(logStore{f}, stableStore{f}, snapshotStore{f})
 	return err == nil && has
 }
 
-// LowSpace mirrors disk.Folder.LowSpace.
-func (f *Folder) LowSpace() bool {
+// LowSpace mirrors disk.Dir.LowSpace.
+func (f *Dir) LowSpace() bool {
 	f.disk.mu.Lock()
 	defer f.disk.mu.Unlock()
 	return f.disk.mu.low || f.disk.mu.full
 }
 
-// Peers mirrors disk.Folder.Peers.
-func (f *Folder) Peers() (addrs []string) {
+// Peers mirrors disk.Dir.Peers.
+func (f *Dir) Peers() (addrs []string) {
 	_ = f.read(func(c *content) error { addrs = slices.Clone(c.peers); return nil })
 	return addrs
 }
 
-// SavePeers mirrors disk.Folder.SavePeers.
-func (f *Folder) SavePeers(addrs []string) error {
+// SavePeers mirrors disk.Dir.SavePeers.
+func (f *Dir) SavePeers(addrs []string) error {
 	return f.write(true, func(c *content) error { c.peers = slices.Clone(addrs); return nil })
 }
 
 // Run blocks until ctx is done. Unlike a real directory, the fake has no free space to poll.
-func (f *Folder) Run(ctx context.Context) error {
+func (f *Dir) Run(ctx context.Context) error {
 	<-ctx.Done()
 	return ctx.Err()
 }
 
 // Close simulates a clean shutdown, after which all writes are durable, even on a lying disk.
-func (f *Folder) Close() error {
+func (f *Dir) Close() error {
 	d := f.disk
 	d.mu.Lock()
 	defer d.mu.Unlock()

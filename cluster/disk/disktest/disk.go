@@ -28,7 +28,7 @@ type Disk struct {
 		sync.Mutex
 		content
 		synced    *content      // on a lying disk, the state that Kill restores; nil = same as content
-		dir       *Folder       // the running process's handle; nil = none
+		dir       *Dir          // the running process's handle; nil = none
 		rng       *rand.Rand    // decides whether an interrupted write survives
 		syncDelay time.Duration // see SetSyncDelay
 		fileDelay time.Duration // see SetFileDelay
@@ -82,13 +82,13 @@ func New(serverID string, seed uint64) *Disk {
 }
 
 // Open opens the disk for a new process. It fails with disk.ErrInUse while another process has it open.
-func (d *Disk) Open() (*Folder, error) {
+func (d *Disk) Open() (*Dir, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.mu.dir != nil {
 		return nil, fmt.Errorf("memory disk %s: %w", d.mu.id.ServerID, disk.ErrInUse)
 	}
-	f := &Folder{disk: d, dead: make(chan struct{}), writeLock: make(chan struct{}, 1)}
+	f := &Dir{disk: d, dead: make(chan struct{}), writeLock: make(chan struct{}, 1)}
 	d.mu.dir = f
 	d.mu.stats.Opened++
 	return f, nil

@@ -13,14 +13,14 @@ import (
 )
 
 // files gives one process access to the disk's index snapshot files.
-type files struct{ dir *Folder }
+type files struct{ dir *Dir }
 
 // Files returns the directory in which the node keeps its index snapshot.
-func (f *Folder) Files() snapshot.Folder { return files{f} }
+func (f *Dir) Files() snapshot.Dir { return files{f} }
 
 func missing(op, name string) error { return &fs.PathError{Op: op, Path: name, Err: fs.ErrNotExist} }
 
-// Open implements snapshot.Folder.
+// Open implements snapshot.Dir.
 func (x files) Open(name string) (in io.ReadSeekCloser, err error) {
 	err = x.dir.read(func(c *content) error {
 		data, ok := c.files[name]
@@ -37,7 +37,7 @@ type fileReader struct{ *bytes.Reader }
 
 func (fileReader) Close() error { return nil }
 
-// Create implements snapshot.Folder.
+// Create implements snapshot.Dir.
 func (x files) Create(name string) (snapshot.File, error) {
 	err := x.dir.write(true, func(c *content) error { c.files[name] = nil; return nil })
 	if err != nil {
@@ -48,7 +48,7 @@ func (x files) Create(name string) (snapshot.File, error) {
 
 // fileWriter buffers a file's data, which becomes visible only with Sync. It belongs to one goroutine.
 type fileWriter struct {
-	dir  *Folder
+	dir  *Dir
 	name string
 	data []byte
 }
@@ -73,7 +73,7 @@ func (w *fileWriter) Sync() error {
 
 func (w *fileWriter) Close() error { return nil }
 
-// Rename implements snapshot.Folder.
+// Rename implements snapshot.Dir.
 func (x files) Rename(from, to string) error {
 	return x.dir.write(false, func(c *content) error {
 		data, ok := c.files[from]
@@ -86,7 +86,7 @@ func (x files) Rename(from, to string) error {
 	})
 }
 
-// Remove implements snapshot.Folder.
+// Remove implements snapshot.Dir.
 func (x files) Remove(name string) error {
 	return x.dir.write(false, func(c *content) error {
 		if _, ok := c.files[name]; !ok {
@@ -97,7 +97,7 @@ func (x files) Remove(name string) error {
 	})
 }
 
-// Path implements snapshot.Folder.
+// Path implements snapshot.Dir.
 func (x files) Path(name string) string {
 	return fmt.Sprintf("%s/%s", x.dir.Identity().ServerID, name)
 }

@@ -15,11 +15,11 @@ import (
 )
 
 // save writes a snapshot of empty slots.
-func save(f snapshot.Folder, slots int) error {
+func save(f snapshot.Dir, slots int) error {
 	_, err := snapshot.Save(context.Background(), f, snapshot.Header{ClusterID: "c", ServerID: "s", Partitions: 1}, func(emit func(snapshot.Slot) error) error {
 		for i := range slots {
 			e := wire.NewEncoder(nil, 0)
-			if err := emit(snapshot.Slot{SlotLife: wire.SlotLife{Group: 1, Slot: 1, Life: uint64(i) + 1}, Copies: 1, Dump: e.Open(1, 1)}); err != nil {
+			if err := emit(snapshot.Slot{SlotIncarnation: wire.SlotIncarnation{Group: 1, Slot: 1, Incarnation: uint64(i) + 1}, Replicas: 1, Dump: e.Open(1, 1)}); err != nil {
 				return err
 			}
 		}
@@ -29,7 +29,7 @@ func save(f snapshot.Folder, slots int) error {
 }
 
 // load loads the snapshot and returns its number of slots.
-func load(t *testing.T, f snapshot.Folder) int {
+func load(t *testing.T, f snapshot.Dir) int {
 	t.Helper()
 	x := reference.New(reference.Config{})
 	defer x.Close()
@@ -44,7 +44,7 @@ func load(t *testing.T, f snapshot.Folder) int {
 // The fake and a real directory behave the same for index snapshots.
 func TestFiles(t *testing.T) {
 	f, _ := mustOpen(t, New("s", 1))
-	for name, dir := range map[string]snapshot.Folder{"memory": f.Files(), "files": snapshot.Dir(t.TempDir())} {
+	for name, dir := range map[string]snapshot.Dir{"memory": f.Files(), "files": snapshot.OSDir(t.TempDir())} {
 		t.Run(name, func(t *testing.T) {
 			if _, err := dir.Open("x"); !errors.Is(err, fs.ErrNotExist) {
 				t.Error(err)

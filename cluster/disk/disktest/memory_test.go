@@ -36,8 +36,8 @@ type dataDir interface {
 }
 
 var (
-	_ dataDir = (*Folder)(nil)
-	_ dataDir = (*disk.Folder)(nil)
+	_ dataDir = (*Dir)(nil)
+	_ dataDir = (*disk.Dir)(nil)
 )
 
 // Each history syncs real files, so the default is only 30 of them. Pass -rapid.checks for more.
@@ -224,7 +224,7 @@ func stateOf(t *rapid.T, s raftlog.Stores, id string) string {
 
 func entry(i uint64) *raft.Log { return &raft.Log{Index: i, Term: 1, Data: []byte{byte(i)}} }
 
-func mustOpen(t *testing.T, d *Disk) (*Folder, raftlog.Stores) {
+func mustOpen(t *testing.T, d *Disk) (*Dir, raftlog.Stores) {
 	t.Helper()
 	f, err := d.Open()
 	if err != nil {

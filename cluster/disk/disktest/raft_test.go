@@ -83,7 +83,7 @@ func (r *raftCluster) Forward(ctx context.Context, leader raft.ServerID, raw []b
 
 func register(n int) state.Command {
 	return state.Command{ID: [16]byte{byte(n), byte(n >> 8), 3}, Register: &state.Registration{Registration: catalog.Registration{
-		Instance: fmt.Sprint(n), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://127.0.0.1:%d", n)}}}
+		Worker: fmt.Sprint(n), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://127.0.0.1:%d", n)}}}
 }
 
 // propose retries a command on all running servers, and reports whether it was committed.
@@ -121,8 +121,8 @@ func run(t *testing.T, seed uint64, lying bool) (lost int) {
 		}
 		time.Sleep(time.Minute)
 	}()
-	first := state.Command{ID: [16]byte{1}, Found: &state.Founding{ClusterID: "c", Partitions: 4, Replicas: 1}}
-	if err := r.running()["a"].Found(t.Context(), "a", first); err != nil {
+	first := state.Command{ID: [16]byte{1}, Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 4, Replicas: 1}}
+	if err := r.running()["a"].Bootstrap(t.Context(), "a", first); err != nil {
 		t.Fatal(err)
 	}
 	for _, id := range ids[1:] {
@@ -169,7 +169,7 @@ func run(t *testing.T, seed uint64, lying bool) (lost int) {
 	for _, l := range r.running() {
 		have := map[string]bool{}
 		for _, w := range l.View().Catalog.Workers() {
-			have[w.Instance] = true
+			have[w.Name] = true
 		}
 		for _, n := range confirmed {
 			if !have[fmt.Sprint(n)] {

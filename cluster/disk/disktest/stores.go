@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-type logStore struct{ f *Folder }
+type logStore struct{ f *Dir }
 
 // Full implements raftlog.SpaceReporter.
 func (s logStore) Full() bool {
@@ -86,7 +86,7 @@ func (s logStore) DeleteRange(first, last uint64) error {
 	})
 }
 
-type stableStore struct{ f *Folder }
+type stableStore struct{ f *Dir }
 
 // errNotFound has the text by which Raft recognizes a missing key.
 var errNotFound = errors.New("not found")
@@ -133,7 +133,7 @@ func (s stableStore) GetUint64(key []byte) (val uint64, err error) {
 	return val, err
 }
 
-type snapshotStore struct{ f *Folder }
+type snapshotStore struct{ f *Dir }
 
 // List implements raft.SnapshotStore.
 func (s snapshotStore) List() (out []*raft.SnapshotMeta, err error) {
@@ -176,7 +176,7 @@ func (s snapshotStore) Create(version raft.SnapshotVersion, index, term uint64, 
 
 // sink buffers a Raft snapshot until Close. It belongs to one goroutine.
 type sink struct {
-	f        *Folder
+	f        *Dir
 	meta     raft.SnapshotMeta
 	buf      bytes.Buffer
 	finished bool // closed or canceled

@@ -75,12 +75,12 @@ func TestOlderIndexDividesItsBlocksAmongStripes(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	apply(state.Command{Found: &state.Founding{ClusterID: "c", Partitions: 1, Replicas: 1}})
+	apply(state.Command{Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 1, Replicas: 1}})
 	apply(state.Command{Introduce: &state.Member{Name: "a", ServerID: "a", Boot: 1}})
 	apply(state.Command{Begin: &state.Begin{Moves: []state.Move{{To: "a"}}}})
 	for _, worker := range []string{"w1", "w2"} {
 		apply(state.Command{Register: &state.Registration{Node: "a", Registration: catalog.Registration{
-			Instance: worker, Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://" + worker + ":1",
+			Worker: worker, Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://" + worker + ":1",
 		}}})
 	}
 	sizes, err := MemberIndex(partitionCounter{}, "a", s.View).ReplicaBlocks(t.Context())

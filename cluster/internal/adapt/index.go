@@ -95,19 +95,19 @@ func Reader(r indexer.Reader) indexer.SetReader { return indexer.SetReaderOf(r) 
 // Writer completes a writer of an index.
 func Writer(w indexer.Writer) indexer.CompleteWriter {
 	return Or[indexer.CompleteWriter](w, &olderWriter{
-		Writer:   w,
-		gatherer: Or[gatherer](w, oneLane{w}),
-		marker:   Or[marker](w, oneLane{w}),
+		Writer:    w,
+		coalescer: Or[coalescer](w, oneLane{w}),
+		marker:    Or[marker](w, oneLane{w}),
 	})
 }
 
 type olderWriter struct {
 	indexer.Writer
-	gatherer
+	coalescer
 	marker
 }
 
-type gatherer interface{ Gather() func() }
+type coalescer interface{ Coalesce() func() }
 
 type marker interface {
 	AppendMark(dst []uint64) []uint64
@@ -117,6 +117,6 @@ type marker interface {
 // oneLane stands in for a writer whose frames are applied in order, and without a flush.
 type oneLane struct{ w indexer.Writer }
 
-func (oneLane) Gather() func()                     { return func() {} }
+func (oneLane) Coalesce() func()                   { return func() {} }
 func (l oneLane) AppendMark(dst []uint64) []uint64 { return append(dst, l.w.Written()) }
 func (l oneLane) Passed(mark []uint64) bool        { return l.w.Applied() >= mark[0] }

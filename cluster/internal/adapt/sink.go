@@ -21,7 +21,7 @@ func Sink(w indexer.Writer) sink.Writer {
 	}
 }
 
-type pacer interface{ GatherPeriod() time.Duration }
+type pacer interface{ CoalescePeriod() time.Duration }
 
 type holder interface{ Holding() bool }
 
@@ -36,7 +36,7 @@ type olderSink struct {
 	holder  holder
 }
 
-func (s *olderSink) GatherPeriod() time.Duration { return s.pacer.GatherPeriod() }
+func (s *olderSink) CoalescePeriod() time.Duration { return s.pacer.CoalescePeriod() }
 
 func (s *olderSink) Holding() bool { return s.holder.Holding() }
 

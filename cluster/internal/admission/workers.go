@@ -13,9 +13,9 @@ import (
 type WorkerSet string
 
 // NewWorkerSet returns the set of the given instance IDs.
-func NewWorkerSet(instances []string) WorkerSet {
-	hashes := make([]uint32, len(instances))
-	for i, id := range instances {
+func NewWorkerSet(workers []string) WorkerSet {
+	hashes := make([]uint32, len(workers))
+	for i, id := range workers {
 		hashes[i] = uint32(xxh3.HashString(id))
 	}
 	slices.Sort(hashes)
@@ -27,8 +27,8 @@ func NewWorkerSet(instances []string) WorkerSet {
 }
 
 // MayHold reports false only for a worker that is not in the set.
-func (s WorkerSet) MayHold(instance string) bool {
-	want := uint32(xxh3.HashString(instance))
+func (s WorkerSet) MayHold(worker string) bool {
+	want := uint32(xxh3.HashString(worker))
 	at := func(i int) uint32 { return binary.BigEndian.Uint32([]byte(s[4*i : 4*i+4])) }
 	i := sort.Search(len(s)/4, func(i int) bool { return at(i) >= want })
 	return len(s) < 4 || i < len(s)/4 && at(i) == want

@@ -96,7 +96,7 @@ func withTwoNodes(t *testing.T, test func(t *testing.T, a, b *fakeNode)) {
 				t.Fatal(r.Err())
 			}
 		}
-		commit(state.Command{Found: &state.Founding{ClusterID: "c", Partitions: 1, Replicas: 1}})
+		commit(state.Command{Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 1, Replicas: 1}})
 		nodes := []*fakeNode{{name: "a", log: log}, {name: "b", log: log}}
 		for i, n := range nodes {
 			commit(state.Command{Introduce: &state.Member{Name: n.name, ServerID: n.name, Boot: 1}})
@@ -112,7 +112,7 @@ func withTwoNodes(t *testing.T, test func(t *testing.T, a, b *fakeNode)) {
 			})
 		}
 		for i := range int64(engines) {
-			worker := catalog.Registration{Instance: fmt.Sprint(i), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: endpoint(i)}
+			worker := catalog.Registration{Worker: fmt.Sprint(i), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: endpoint(i)}
 			commit(state.Command{Register: &state.Registration{Node: nodes[i%2].name, Registration: worker}})
 		}
 		for _, n := range nodes {

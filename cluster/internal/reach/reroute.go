@@ -100,7 +100,7 @@ func (m *Monitor) reroute(ctx context.Context, ids []uint64, outages map[uint64]
 			continue // it is only offered to this node, and the leader withdraws the offer
 		}
 		to := reachedBy[id][i%len(reachedBy[id])]
-		batch = append(batch, state.Command{Reroute: &state.Reroute{Source: id, Tenure: a.Tenure, Node: to}})
+		batch = append(batch, state.Command{Reroute: &state.Reroute{Source: id, AssignmentEpoch: a.AssignmentEpoch, Node: to}})
 	}
 	if len(batch) == 0 {
 		return

@@ -30,7 +30,7 @@ func Encode(orders ...Order) []byte {
 	for _, order := range orders {
 		data = binary.LittleEndian.AppendUint32(data, order.Group)
 		data = binary.LittleEndian.AppendUint32(data, order.Slot)
-		data = binary.LittleEndian.AppendUint64(data, order.Life)
+		data = binary.LittleEndian.AppendUint64(data, order.ID)
 		data = binary.LittleEndian.AppendUint64(data, uint64(len(order.Runs)))
 		for _, run := range order.Runs {
 			data = binary.LittleEndian.AppendUint64(data, run)

@@ -15,7 +15,7 @@ const keptFor = 10 * time.Minute
 // Incarnation is the key of an order.
 type Incarnation struct {
 	Group, Slot uint32
-	Life        uint64
+	ID          uint64
 }
 
 // Order is the result of translate.Translator.OrderOfUse for one incarnation.

@@ -14,8 +14,8 @@ import (
 )
 
 var recorded = []Order{
-	{Incarnation{Group: 1, Slot: 2, Life: 3}, []uint64{7<<32 | 1, 5}},
-	{Incarnation{Group: 1, Slot: 4, Life: 1 << 40}, []uint64{9}},
+	{Incarnation{Group: 1, Slot: 2, ID: 3}, []uint64{7<<32 | 1, 5}},
+	{Incarnation{Group: 1, Slot: 4, ID: 1 << 40}, []uint64{9}},
 }
 
 func TestFormat1(t *testing.T) {

@@ -50,7 +50,7 @@ func speedEvents(c *cluster) []event {
 // allEvents has every kind of event. They also strike the leader.
 func allEvents(c *cluster) []event {
 	out := c.speedChanges(healthy, full, slow, dead)
-	out = append(out, event{fmt.Sprint("room is ", c.noRoom), func(c *cluster) { c.noRoom = !c.noRoom }})
+	out = append(out, event{fmt.Sprint("room is ", c.noHeadroom), func(c *cluster) { c.noHeadroom = !c.noHeadroom }})
 	if !c.heavyLead {
 		out = append(out, event{"leading overloads", func(c *cluster) { c.heavyLead = true }})
 	}

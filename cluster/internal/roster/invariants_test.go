@@ -26,7 +26,7 @@ func (c *cluster) checkQuarantine(name string, begins bool) {
 	if begins {
 		c.require(c.second-c.node(name).behindAt < Rounds, "a member that keeps up is quarantined")
 		c.require(working >= 2, "too few members remain for two replicas")
-		c.require(!c.noRoom, "a member is quarantined although its streams fit nowhere")
+		c.require(!c.noHeadroom, "a member is quarantined although its streams fit nowhere")
 	}
 }
 
@@ -50,7 +50,7 @@ func (c *cluster) checkReplicas() {
 // checkBacklogs checks the members that have been behind for 15 s without a new event. A dead member may leave them a
 // last replica until its grace period ends.
 func (c *cluster) checkBacklogs() {
-	if c.noRoom || c.heavyLead || c.impaired() > 0 {
+	if c.noHeadroom || c.heavyLead || c.impaired() > 0 {
 		return // a slow member may have to keep its work
 	}
 	limit := 15 + 70*min(1, c.count(dead))
@@ -108,7 +108,7 @@ func (c *cluster) checkReturn() {
 			c.restart(i)
 		}
 	}
-	c.noRoom = false
+	c.noHeadroom = false
 	c.heavyLead = false
 	c.beginEvent("all recover")
 	c.run(2, 1)

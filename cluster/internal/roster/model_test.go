@@ -35,12 +35,12 @@ type cluster struct {
 	leader   *Roster
 	follower *Roster // has seen the views, but no reports
 	// own has each member's roster, of which leader is one. If it is nil, the leader is no member, and has no faults.
-	own       []*Roster
-	nodes     []modelNode
-	noRoom    bool // no member has the memory for another's streams
-	heavyLead bool // its duties put any leader behind
-	trace     []string
-	reached   *coverage
+	own        []*Roster
+	nodes      []modelNode
+	noHeadroom bool // no member has the memory for another's streams
+	heavyLead  bool // its duties put any leader behind
+	trace      []string
+	reached    *coverage
 
 	touched   int  // members that an event has named; the others are interchangeable
 	lastEvent int  // its second
@@ -306,10 +306,10 @@ func (c *cluster) placeReplicas(rights []Rights) {
 }
 
 func (c *cluster) fits(string) bool {
-	if c.noRoom {
+	if c.noHeadroom {
 		c.reached.outcomes["no room"] = true
 	}
-	return !c.noRoom
+	return !c.noHeadroom
 }
 
 func (c *cluster) decide() {

@@ -33,7 +33,7 @@ func (d *decision) deservesQuarantine(member *record) bool {
 		peers.read += displaced.workload.read
 		peers.utilization += displaced.workload.utilization
 	}
-	return d.isSlower(member, peers, displaced != nil) && peers.haveRoom() && d.fits(member.Name)
+	return d.isSlower(member, peers, displaced != nil) && peers.haveHeadroom() && d.fits(member.Name)
 }
 
 // isSlower reports whether a member is behind because of its own speed, and not because of the cluster's load.
@@ -64,8 +64,8 @@ func (d *decision) placeFor(member *record) (displaced *record, found bool) {
 	if member.inQuarantine() {
 		return nil, true
 	}
-	waitsForRoom := d.isOverloaded(member) && !d.peersOf(member).haveRoom()
-	if d.isMinority(d.countInQuarantine()+1) && !waitsForRoom {
+	waitsForHeadroom := d.isOverloaded(member) && !d.peersOf(member).haveHeadroom()
+	if d.isMinority(d.countInQuarantine()+1) && !waitsForHeadroom {
 		return nil, true
 	}
 	var holders []*record
@@ -155,8 +155,8 @@ func (r *Roster) peersOf(of *record) (s peers) {
 	return s
 }
 
-// haveRoom reports whether the peers that keep up are a majority, and can take one more share as far as their utilization shows.
-func (s peers) haveRoom() bool {
+// haveHeadroom reports whether the peers that keep up are a majority, and can take one more share as far as their utilization shows.
+func (s peers) haveHeadroom() bool {
 	if 2*s.shares <= float64(s.live) {
 		return false
 	}

@@ -61,9 +61,9 @@ func (m *model) nodeSteps(w *world, try stepper) {
 		try(names[5], n.incarnation != 0, func(w *world) {
 			incarnation, epoch := uint64(n.incarnation), uint64(n.epoch)
 			if n.slot.Proposes() {
-				w.log = m.raft.commit(w.log, command{newIncarnation: state.NewLife{Instance: "w", Life: incarnation, Tenure: epoch}})
+				w.log = m.raft.commit(w.log, command{newIncarnation: state.NewIncarnation{Worker: "w", Incarnation: incarnation, AssignmentEpoch: epoch}})
 			} else if n.slot == write.Active && n.connected && w.applied(i) {
-				w.log = m.raft.commit(w.log, command{caughtUp: state.Filled{Instance: "w", Life: incarnation, Tenure: epoch}})
+				w.log = m.raft.commit(w.log, command{caughtUp: state.CaughtUp{Worker: "w", Incarnation: incarnation, AssignmentEpoch: epoch}})
 			}
 		})
 	}
@@ -90,7 +90,7 @@ func (m *model) follow(w *world, i int, id logID) {
 	n, before, v, name := &w.nodes[i], m.view(w.nodes[i].view), m.view(id), string(rune('a'+i))
 	mine, h := v.Node == name, v.Handover
 	standby := n.epoch == 0 && n.subscribed && h.ID == before.Handover.ID
-	if !standby && (!mine || uint64(n.epoch) != v.Tenure) {
+	if !standby && (!mine || uint64(n.epoch) != v.AssignmentEpoch) {
 		*n = node{subscribed: mine || h.To == name, holds: n.holds, holdView: n.holdView}
 	}
 	if n.view = id; !n.subscribed {
@@ -103,9 +103,9 @@ func (m *model) follow(w *world, i int, id logID) {
 	if !mine {
 		return
 	}
-	switch n.epoch = uint8(v.Tenure); {
+	switch n.epoch = uint8(v.AssignmentEpoch); {
 	case uint64(n.incarnation) == v.incarnation:
-	case v.incarnation >= v.Tenure:
+	case v.incarnation >= v.AssignmentEpoch:
 		m.begin(w, i, v.incarnation)
 	default:
 		n.incarnation = uint8(v.incarnation)
@@ -141,7 +141,7 @@ func (m *model) poll(w *world, i int) {
 		}
 		act := n.source.Poll(v.Handover, p)
 		if act.Step != 0 {
-			w.log = m.raft.commit(w.log, command{step: state.AdvanceHandover{Source: m.raft.source, Tenure: v.Tenure, ID: v.Handover.ID, Step: act.Step, Position: act.At}})
+			w.log = m.raft.commit(w.log, command{step: state.AdvanceHandover{Source: m.raft.source, AssignmentEpoch: v.AssignmentEpoch, ID: v.Handover.ID, Step: act.Step, Position: act.At}})
 		}
 		if !act.Moves {
 			return

@@ -118,7 +118,7 @@ func (w *world) send(from, to int, msg message) {
 
 func (o *owner) admit(kind MessageKind, incarnation, epoch uint8) bool {
 	gate, verdict := o.gate.Admit(kind, uint64(incarnation), uint64(epoch))
-	if gate.Life != o.gate.Life {
+	if gate.Incarnation != o.gate.Incarnation {
 		o.whole, o.inSync, o.applied = false, false, batch{}
 	}
 	o.gate, o.inSync = gate, o.inSync && !verdict.Outdates(uint64(o.epoch), uint64(epoch))
@@ -153,7 +153,7 @@ func (o *owner) current() bool { return o.inSync && !o.links[o.carrier].silent }
 
 func (m *model) readsUnmarked(o *owner) bool {
 	l := &m.raft.logs[o.view]
-	return o.current() && o.gate.Readable(uint64(o.epoch)) && uint64(o.epoch) <= l.index && o.gate.Life == l.incarnation && !l.catchingUp
+	return o.current() && o.gate.Readable(uint64(o.epoch)) && uint64(o.epoch) <= l.index && o.gate.Incarnation == l.incarnation && !l.catchingUp
 }
 
 // adopt fences the owners that respond, and continues from the most advanced replica (rules T1, T2, H3).
@@ -230,7 +230,7 @@ func (m *model) acknowledge(w *world) {
 	}
 	head := m.view(w.log)
 	for i := range w.nodes {
-		if n := &w.nodes[i]; uint64(n.epoch) == head.Tenure && n.slot == write.Active && n.holds == [2]Hold{} && w.applied(i) {
+		if n := &w.nodes[i]; uint64(n.epoch) == head.AssignmentEpoch && n.slot == write.Active && n.holds == [2]Hold{} && w.applied(i) {
 			w.acked, w.ackedIncarnation = n.cursor, n.incarnation
 		}
 	}

@@ -106,7 +106,7 @@ func (m *model) view(id logID) *view { return &m.raft.logs[id].view }
 func (m *model) Start() (w world) {
 	v := m.view(0)
 	w.published[0], w.count, w.next = batch{1, 0}, 1, batch{1, 1}
-	w.nodes[a] = node{subscribed: true, connected: true, read: 1, epoch: uint8(v.Tenure)}
+	w.nodes[a] = node{subscribed: true, connected: true, read: 1, epoch: uint8(v.AssignmentEpoch)}
 	m.begin(&w, a, v.incarnation)
 	m.pump(&w, a)
 	w.deliver(a, y)
@@ -155,7 +155,7 @@ func (m *model) environmentSteps(w *world, try stepper) {
 	head := m.view(w.log)
 	lead := func(step state.HandoverStep) func(*world) {
 		return func(w *world) {
-			w.log = m.raft.commit(w.log, command{step: state.AdvanceHandover{Source: m.raft.source, Tenure: head.Tenure, ID: head.Handover.ID, Step: step, To: "b"}})
+			w.log = m.raft.commit(w.log, command{step: state.AdvanceHandover{Source: m.raft.source, AssignmentEpoch: head.AssignmentEpoch, ID: head.Handover.ID, Step: step, To: "b"}})
 		}
 	}
 	try("the leader offers the stream", w.log == 0, lead(state.HandoverOffer))
@@ -169,7 +169,7 @@ func (m *model) Check(w world) protocol.Fault {
 	}
 	for i := range w.owners {
 		o := &w.owners[i]
-		if m.readsUnmarked(o) && uint8(o.gate.Life) == w.ackedIncarnation && w.acked.run != 0 && (o.applied.run == 0 || o.applied.seq < w.acked.seq) {
+		if m.readsUnmarked(o) && uint8(o.gate.Incarnation) == w.ackedIncarnation && w.acked.run != 0 && (o.applied.run == 0 || o.applied.seq < w.acked.seq) {
 			return staleRead
 		}
 	}

@@ -3,37 +3,37 @@ package transfer
 import "testing"
 
 func TestGateAdmit(t *testing.T) {
-	active := Gate{Life: 5, Epoch: 7, Retired: 3}
-	early := Gate{}.Fenced(Fence{Life: 5, Epoch: 7})
+	active := Gate{Incarnation: 5, Epoch: 7, Retired: 3}
+	early := Gate{}.Fenced(Fence{Incarnation: 5, Epoch: 7})
 	for name, c := range map[string]struct {
 		gate               Gate
 		kind               MessageKind
 		incarnation, epoch uint64
 		want               Verdict
-		after              [2]uint64 // Life and Epoch
+		after              [2]uint64 // Incarnation and Epoch
 	}{
 		"current frame":               {active, MessageFrame, 5, 7, Admitted, [2]uint64{5, 7}},
 		"frame raises the epoch":      {active, MessageFrame, 5, 8, Admitted, [2]uint64{5, 8}},
 		"sequel raises nothing":       {active, MessageSequel, 5, 8, Admitted, [2]uint64{5, 7}},
 		"old epoch":                   {active, MessageClaim, 5, 6, RefusedEpoch, [2]uint64{5, 7}},
-		"old incarnation":             {active, MessageClaim, 4, 9, RefusedLife, [2]uint64{5, 7}},
-		"frame begins no incarnation": {active, MessageFrame, 6, 9, RefusedLife, [2]uint64{5, 7}},
+		"old incarnation":             {active, MessageClaim, 4, 9, RefusedIncarnation, [2]uint64{5, 7}},
+		"frame begins no incarnation": {active, MessageFrame, 6, 9, RefusedIncarnation, [2]uint64{5, 7}},
 		"claim begins one":            {active, MessageClaim, 6, 2, Admitted, [2]uint64{6, 2}},
-		"retired":                     {active.Retire(5), MessageClaim, 5, 7, RefusedLife, [2]uint64{}},
+		"retired":                     {active.Retire(5), MessageClaim, 5, 7, RefusedIncarnation, [2]uint64{}},
 		"an older one retired":        {active.Retire(4), MessageFrame, 5, 7, Admitted, [2]uint64{5, 7}},
-		"no incarnation":              {Gate{}, MessageClaim, 0, 0, RefusedLife, [2]uint64{}},
+		"no incarnation":              {Gate{}, MessageClaim, 0, 0, RefusedIncarnation, [2]uint64{}},
 		"fenced before it arrived":    {early, MessageClaim, 5, 6, RefusedEpoch, [2]uint64{5, 7}},
 		"another one was fenced":      {early, MessageClaim, 6, 6, Admitted, [2]uint64{6, 6}},
-		"a late fence lowers nothing": {early.Fenced(Fence{Life: 5, Epoch: 6}), MessageClaim, 5, 6, RefusedEpoch, [2]uint64{5, 7}},
+		"a late fence lowers nothing": {early.Fenced(Fence{Incarnation: 5, Epoch: 6}), MessageClaim, 5, 6, RefusedEpoch, [2]uint64{5, 7}},
 	} {
-		if g, v := c.gate.Admit(c.kind, c.incarnation, c.epoch); v != c.want || [2]uint64{g.Life, g.Epoch} != c.after {
+		if g, v := c.gate.Admit(c.kind, c.incarnation, c.epoch); v != c.want || [2]uint64{g.Incarnation, g.Epoch} != c.after {
 			t.Errorf("%s: verdict %d and %+v, want %d and %v", name, v, g, c.want, c.after)
 		}
 	}
 }
 
 func TestGateReadable(t *testing.T) {
-	released := Gate{Life: 5, Epoch: 6}.Fenced(Fence{5, 8, 6})
+	released := Gate{Incarnation: 5, Epoch: 6}.Fenced(Fence{5, 8, 6})
 	overtaken, _ := released.Admit(MessageClaim, 5, 9)
 	for name, c := range map[string]struct {
 		gate Gate

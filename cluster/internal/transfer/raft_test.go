@@ -34,8 +34,8 @@ type view struct {
 // command is a comparable state.Command. One field is set.
 type command struct {
 	step           state.AdvanceHandover
-	newIncarnation state.NewLife
-	caughtUp       state.Filled
+	newIncarnation state.NewIncarnation
+	caughtUp       state.CaughtUp
 }
 
 type logEdge struct {
@@ -45,11 +45,11 @@ type logEdge struct {
 
 func newLogTree() *logTree {
 	commands := []state.Command{
-		{Found: &state.Founding{ClusterID: "c", Partitions: 1, Replicas: 2}, Protocol: state.Protocol8},
+		{Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 1, Replicas: 2}, Protocol: state.Protocol8},
 		{Introduce: &state.Member{Name: "a", ServerID: "a", Boot: 1}},
 		{Introduce: &state.Member{Name: "b", ServerID: "b", Boot: 1}},
 		{Register: &state.Registration{Node: "a", Registration: catalog.Registration{
-			Instance: "w", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://w:1",
+			Worker: "w", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://w:1",
 		}}},
 	}
 	return &logTree{logs: []raftLog{evaluate(0, commands)}, next: map[logEdge]logID{}, source: uint64(len(commands))}
@@ -63,7 +63,7 @@ func evaluate(prefix logID, commands []state.Command) raftLog {
 		}
 	}
 	source := s.View().Catalog.Sources()[0]
-	return raftLog{prefix, commands, s.Index(), view{s.View().Assignments[source.ID], source.Ranks[0].Life, source.Ranks[0].Filling}}
+	return raftLog{prefix, commands, s.Index(), view{s.View().Assignments[source.ID], source.Ranks[0].Incarnation, source.Ranks[0].CatchingUp}}
 }
 
 // commit returns the log after a command. A command without effect leaves no entry.
@@ -76,10 +76,10 @@ func (t *logTree) commit(from logID, c command) logID {
 	switch {
 	case c.step.Step != 0:
 		cmd.Handover = &c.step
-	case c.newIncarnation.Life != 0:
-		cmd.NewLife = &c.newIncarnation
+	case c.newIncarnation.Incarnation != 0:
+		cmd.NewIncarnation = &c.newIncarnation
 	default:
-		cmd.Filled = &c.caughtUp
+		cmd.CaughtUp = &c.caughtUp
 	}
 	to = from
 	if l := evaluate(from, append(slices.Clone(t.logs[from].commands), cmd)); l.view != t.logs[from].view {

@@ -11,7 +11,7 @@ import (
 
 // gate loads the slot's gate. Even without sl.mu, the fence that it returns is no older than the epoch.
 func (sl *slot) gate() transfer.Gate {
-	g := transfer.Gate{Life: sl.incarnation.Load(), Epoch: sl.epoch.Load(), Retired: sl.retired.Load()}
+	g := transfer.Gate{Incarnation: sl.incarnation.Load(), Epoch: sl.epoch.Load(), Retired: sl.retired.Load()}
 	if f := sl.fence.Load(); f != nil {
 		g.Fence = *f
 	}
@@ -26,7 +26,7 @@ func (sl *slot) become(next transfer.Gate) {
 		sl.fence.Store(new(next.Fence))
 	}
 	sl.retired.Store(next.Retired)
-	if next.Life != old.Life {
+	if next.Incarnation != old.Incarnation {
 		sl.incarnation.Store(sl, 0)
 		for _, r := range sl.group.ofSlot(sl.number) {
 			r.state.Store(sl, 0)
@@ -36,18 +36,18 @@ func (sl *slot) become(next transfer.Gate) {
 		sl.mu.cursor = wire.Cursor{}
 	}
 	sl.epoch.Store(sl, next.Epoch)
-	if next.Life != old.Life || old.Epoch == 0 {
+	if next.Incarnation != old.Incarnation || old.Epoch == 0 {
 		sl.quiescedEpoch.Store(next.Epoch)
 	} else if next.Epoch != old.Epoch {
 		sl.mayHaveKept.Store(true)
 	}
-	sl.incarnation.Store(sl, next.Life)
+	sl.incarnation.Store(sl, next.Incarnation)
 }
 
 // current reports whether admit would accept h without changing the gate. It is the inlined fast path for
 // frames.
 func (sl *slot) current(h *indexer.Header) bool {
-	return sl.incarnation.Load() == h.Life && sl.epoch.Load() == h.Tenure
+	return sl.incarnation.Load() == h.Incarnation && sl.epoch.Load() == h.AssignmentEpoch
 }
 
 // admit checks a message from carrier for the replica that h names. Pass noCarrier for a message about the
@@ -59,7 +59,7 @@ func (o *Owner) admit(kind transfer.MessageKind, h indexer.Header, carrier uint3
 	}
 	if sl == nil {
 		o.count.ignored[ignoredIncarnation].Add(1)
-		return nil, transfer.RefusedLife
+		return nil, transfer.RefusedIncarnation
 	}
 	sl.mu.Lock()
 	defer sl.mu.Unlock()
@@ -73,7 +73,7 @@ func (o *Owner) admit(kind transfer.MessageKind, h indexer.Header, carrier uint3
 // replica, that replica stays intact, so that a failover can adopt it. The caller holds sl.mu.
 func (o *Owner) admitLocked(sl *slot, kind transfer.MessageKind, h indexer.Header, carrier uint32) transfer.Verdict {
 	old := sl.gate()
-	next, v := old.Admit(kind, h.Life, h.Tenure)
+	next, v := old.Admit(kind, h.Incarnation, h.AssignmentEpoch)
 	if next != old {
 		sl.become(next)
 	}
@@ -83,7 +83,7 @@ func (o *Owner) admitLocked(sl *slot, kind transfer.MessageKind, h indexer.Heade
 	o.count.ignored[ignoredFor[v]].Add(1)
 	// Local replicas stay open: this node releases a stream only after it has applied its own writes.
 	r := sl.group.record(h.Partition, h.Slot)
-	if carrier != localCarrier && phase(r.load()) >= resynced && v.Outdates(r.epoch.Load(), h.Tenure) && r.close(sl, carrier, true) {
+	if carrier != localCarrier && phase(r.load()) >= resynced && v.Outdates(r.epoch.Load(), h.AssignmentEpoch) && r.close(sl, carrier, true) {
 		sl.mayHaveKept.Store(true)
 	}
 	return v
@@ -94,7 +94,7 @@ func (o *Owner) admitLocked(sl *slot, kind transfer.MessageKind, h indexer.Heade
 // A nil slot means that the message must not be applied.
 func (w *sessionWorker) admit(ctx context.Context, kind transfer.MessageKind, h indexer.Header, carrier uint32) (*slot, error) {
 	sl, _ := w.o.admit(kind, h, carrier)
-	if sl == nil || sl.quiescedEpoch.Load() == h.Tenure || kind == transfer.MessageFrame && w.o.cfg.broken.oldEpoch {
+	if sl == nil || sl.quiescedEpoch.Load() == h.AssignmentEpoch || kind == transfer.MessageFrame && w.o.cfg.broken.oldEpoch {
 		return sl, nil
 	}
 	return w.awaitTurn(ctx, h, carrier)
@@ -104,46 +104,46 @@ func (w *sessionWorker) admit(ctx context.Context, kind transfer.MessageKind, h 
 // meanwhile and may raise the epoch, so h is admitted again afterwards.
 func (w *sessionWorker) awaitTurn(ctx context.Context, h indexer.Header, carrier uint32) (*slot, error) {
 	if err := w.quiesce(ctx, h.Group, h.Slot); err != nil {
-		return nil, fmt.Errorf("assignment epoch %d of slot %d of group %d: %w", h.Tenure, h.Slot, h.Group, err)
+		return nil, fmt.Errorf("assignment epoch %d of slot %d of group %d: %w", h.AssignmentEpoch, h.Slot, h.Group, err)
 	}
 	sl, _ := w.o.admit(transfer.MessageSequel, h, carrier)
 	if sl != nil {
-		sl.quiescedEpoch.Store(h.Tenure)
+		sl.quiescedEpoch.Store(h.AssignmentEpoch)
 	}
 	return sl, nil
 }
 
-func header(l wire.SlotLife, epoch uint64, p indexer.PartitionID) indexer.Header {
-	return indexer.Header{Group: l.Group, Slot: l.Slot, Life: l.Life, Tenure: epoch, Partition: p}
+func header(l wire.SlotIncarnation, epoch uint64, p indexer.PartitionID) indexer.Header {
+	return indexer.Header{Group: l.Group, Slot: l.Slot, Incarnation: l.Incarnation, AssignmentEpoch: epoch, Partition: p}
 }
 
 // SetFence refuses all assignment epochs below epoch for an incarnation, even if the incarnation's first
 // message arrives later. Replicas of those epochs are unreadable until they are carried into a later epoch.
 // Replicas of the epoch readable are exempt (rule H3); 0 exempts none. SetFence does not block.
-func (o *Owner) SetFence(l wire.SlotLife, epoch, readable uint64) {
+func (o *Owner) SetFence(l wire.SlotIncarnation, epoch, readable uint64) {
 	o.fence(l, func(transfer.Fence) transfer.Fence {
-		return transfer.Fence{Life: l.Life, Epoch: epoch, Readable: readable}
+		return transfer.Fence{Incarnation: l.Incarnation, Epoch: epoch, Readable: readable}
 	})
 }
 
 // Fence is SetFence without a readable epoch, but does not end a handover to the same epoch.
-func (o *Owner) Fence(l wire.SlotLife, epoch uint64) {
+func (o *Owner) Fence(l wire.SlotIncarnation, epoch uint64) {
 	o.fence(l, func(f transfer.Fence) transfer.Fence {
-		if f.Life != l.Life || f.Epoch != epoch {
-			f = transfer.Fence{Life: l.Life, Epoch: epoch}
+		if f.Incarnation != l.Incarnation || f.Epoch != epoch {
+			f = transfer.Fence{Incarnation: l.Incarnation, Epoch: epoch}
 		}
 		return f
 	})
 }
 
 // BeginHandover is SetFence(l, to, from). The returned function ends the handover.
-func (o *Owner) BeginHandover(l wire.SlotLife, from, to uint64) (end func()) {
+func (o *Owner) BeginHandover(l wire.SlotIncarnation, from, to uint64) (end func()) {
 	o.SetFence(l, to, from)
 	return func() { o.SetFence(l, to, 0) }
 }
 
-func (o *Owner) fence(l wire.SlotLife, next func(transfer.Fence) transfer.Fence) {
-	if inBounds(l.Group, l.Slot) && l.Life != 0 {
+func (o *Owner) fence(l wire.SlotIncarnation, next func(transfer.Fence) transfer.Fence) {
+	if inBounds(l.Group, l.Slot) && l.Incarnation != 0 {
 		o.table.slot(l.Group, l.Slot).update(func(g transfer.Gate) transfer.Gate { return g.Fenced(next(g.Fence)) })
 	}
 }

@@ -15,7 +15,7 @@ func TestHandoverRefusesAReplicaThatMissedAMessage(t *testing.T) {
 	const successor = 9
 	for name, last := range map[string]func(*stream) []byte{
 		"frame": func(s *stream) []byte { return wire.AppendFrame(nil, s.drop(0, 2)) },
-		"close": func(s *stream) []byte { return wire.AppendClose(nil, s.SlotLife, s.epoch, list(0)) },
+		"close": func(s *stream) []byte { return wire.AppendClose(nil, s.SlotIncarnation, s.epoch, list(0)) },
 		"fill":  func(s *stream) []byte { return s.resyncPayloads(0)[0] },
 	} {
 		for _, fenceFirst := range []bool{false, true} {
@@ -24,11 +24,11 @@ func TestHandoverRefusesAReplicaThatMissedAMessage(t *testing.T) {
 				if err != nil {
 					return err
 				}
-				begin := func() { w.owner.BeginHandover(s.SlotLife, s.epoch, successor) }
+				begin := func() { w.owner.BeginHandover(s.SlotIncarnation, s.epoch, successor) }
 				if !fenceFirst {
 					begin()
 				}
-				w.owner.Fence(s.SlotLife, successor)
+				w.owner.Fence(s.SlotIncarnation, successor)
 				a.send(last(s))
 				if err := a.awaitAcks(); err != nil {
 					return err
@@ -37,7 +37,7 @@ func TestHandoverRefusesAReplicaThatMissedAMessage(t *testing.T) {
 					begin()
 				}
 				var current []bool
-				for _, l := range w.owner.Labels(s.SlotLife).Copies {
+				for _, l := range w.owner.AppliedPositions(s.SlotIncarnation).Replicas {
 					current = append(current, l.Current)
 				}
 				if !slices.Equal(current, []bool{false, true}) {

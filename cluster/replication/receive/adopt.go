@@ -15,17 +15,17 @@ import (
 
 // Adopt fences all assignment epochs of a slot below epoch and returns the applied positions of the slot's
 // replicas (rule T1). On return, all frames admitted under older epochs are applied, and no more will be
-// admitted. The error wraps ErrTenure if a higher epoch is known, and ErrLife if the incarnation has ended.
-func (o *Owner) Adopt(ctx context.Context, l wire.SlotLife, epoch uint64) (wire.Labels, error) {
-	fail := func(err error) (wire.Labels, error) {
-		return wire.Labels{}, fmt.Errorf("adopt %v under assignment epoch %d: %w", l, epoch, err)
+// admitted. The error wraps ErrAssignmentEpoch if a higher epoch is known, and ErrIncarnation if the incarnation has ended.
+func (o *Owner) Adopt(ctx context.Context, l wire.SlotIncarnation, epoch uint64) (wire.AppliedPositions, error) {
+	fail := func(err error) (wire.AppliedPositions, error) {
+		return wire.AppliedPositions{}, fmt.Errorf("adopt %v under assignment epoch %d: %w", l, epoch, err)
 	}
 	sl, v := o.admit(transfer.MessageClaim, header(l, epoch, 0), noCarrier)
 	switch v {
-	case transfer.RefusedLife:
-		return fail(ErrLife)
+	case transfer.RefusedIncarnation:
+		return fail(ErrIncarnation)
 	case transfer.RefusedEpoch:
-		return fail(ErrTenure)
+		return fail(ErrAssignmentEpoch)
 	}
 	if !o.cfg.broken.adoptNoWait {
 		if err := o.quiesce(ctx, l.Group, l.Slot, nil); err != nil {
@@ -34,34 +34,34 @@ func (o *Owner) Adopt(ctx context.Context, l wire.SlotLife, epoch uint64) (wire.
 	}
 	sl.quiescedEpoch.Store(epoch)
 	sl.reportedEpoch.Store(epoch)
-	positions := o.Labels(l)
+	positions := o.AppliedPositions(l)
 	if sl.epoch.Load() != epoch {
-		return fail(ErrTenure)
+		return fail(ErrAssignmentEpoch)
 	}
 	return positions, nil
 }
 
 // reported reports whether the slot's ingest node got the positions from this process. Those of an earlier process
 // may have described other content at a position that repeats.
-func (o *Owner) reported(l wire.SlotLife) bool {
+func (o *Owner) reported(l wire.SlotIncarnation) bool {
 	sl := o.table.lookup(l.Group, l.Slot)
 	return sl != nil && sl.reportedEpoch.Load() == sl.epoch.Load()
 }
 
-// Labels returns the applied positions (Label) of the slot's intact replicas, and its last cursor. The
+// AppliedPositions returns the applied positions of the slot's intact replicas, and its last cursor. The
 // positions are exact after Adopt. Before that, they may include frames that are in flight to the index.
-func (o *Owner) Labels(l wire.SlotLife) wire.Labels {
-	var out wire.Labels
+func (o *Owner) AppliedPositions(l wire.SlotIncarnation) wire.AppliedPositions {
+	var out wire.AppliedPositions
 	sl := o.table.lookup(l.Group, l.Slot)
-	if sl == nil || sl.incarnation.Load() != l.Life {
+	if sl == nil || sl.incarnation.Load() != l.Incarnation {
 		return out
 	}
 	check := o.newReadCheck(^uint64(0), ^uint64(0))
-	out.Copies = slices.Grow(out.Copies, len(elements(&sl.group.columns)))
+	out.Replicas = slices.Grow(out.Replicas, len(elements(&sl.group.columns)))
 	for p, r := range sl.group.ofSlot(l.Slot) {
 		if s := r.state.Load(); intact(s) {
-			out.Copies = append(out.Copies, wire.Label{
-				Partition: p, Current: phase(s) == open && check.current(carrierOf(s)), Tenure: r.epoch.Load(), Sequence: r.sequence.Load(),
+			out.Replicas = append(out.Replicas, wire.AppliedPosition{
+				Partition: p, Current: phase(s) == open && check.current(carrierOf(s)), AssignmentEpoch: r.epoch.Load(), Sequence: r.sequence.Load(),
 			})
 		}
 	}
@@ -76,7 +76,7 @@ func (o *Owner) serveAdopt(ctx context.Context, _ string, req []byte) ([]byte, e
 	if err != nil {
 		return nil, err
 	}
-	positions, err := o.Adopt(ctx, r.SlotLife, r.Tenure)
+	positions, err := o.Adopt(ctx, r.SlotIncarnation, r.AssignmentEpoch)
 	if err != nil {
 		return nil, err
 	}
@@ -120,7 +120,7 @@ func (o *Owner) retire(ctx context.Context, all []retirement) {
 		g, s := indexer.GroupID(r.slot.Group), indexer.Slot(r.slot.Slot)
 		if inBounds(g, s) {
 			// Do not purge if the slot already has a newer incarnation.
-			purge[i] = o.table.slot(g, s).update(func(g transfer.Gate) transfer.Gate { return g.Retire(r.slot.Life) }).Life == 0
+			purge[i] = o.table.slot(g, s).update(func(g transfer.Gate) transfer.Gate { return g.Retire(r.slot.Incarnation) }).Incarnation == 0
 		}
 	}
 	var err error
@@ -137,10 +137,10 @@ func (o *Owner) retire(ctx context.Context, all []retirement) {
 			failed = o.index.Purge(ctx, indexer.GroupID(r.slot.Group), indexer.Slot(r.slot.Slot))
 		}
 		if failed != nil && !errors.Is(failed, context.Canceled) {
-			o.log.Error("slot not purged", "group", r.slot.Group, "slot", r.slot.Slot, "life", r.slot.Life, "error", failed)
+			o.log.Error("slot not purged", "group", r.slot.Group, "slot", r.slot.Slot, "life", r.slot.Incarnation, "error", failed)
 		}
 		if failed != nil {
-			failed = fmt.Errorf("retire slot %d of group %d, incarnation %d: %w", r.slot.Slot, r.slot.Group, r.slot.Life, failed)
+			failed = fmt.Errorf("retire slot %d of group %d, incarnation %d: %w", r.slot.Slot, r.slot.Group, r.slot.Incarnation, failed)
 		}
 		r.done(failed)
 	}

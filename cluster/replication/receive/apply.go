@@ -26,7 +26,7 @@ func (w *sessionWorker) frame(ctx context.Context, m *wire.Message) error {
 		return nil
 	}
 	r.markWritten(sl, s)
-	r.epoch.Store(sl, h.Tenure)
+	r.epoch.Store(sl, h.AssignmentEpoch)
 	r.sequence.Store(h.Sequence)
 	w.o.count.frames.Add(1)
 	return w.write(sl, r, h, m.Frame)
@@ -69,7 +69,7 @@ func (o *Owner) quiesce(ctx context.Context, g indexer.GroupID, s indexer.Slot, 
 	return nil
 }
 
-// resync handles one Fill message. The first part makes this session the replica's carrier. After the last
+// resync handles one Resync message. The first part makes this session the replica's carrier. After the last
 // part the replica accepts frames, and it opens once the index has applied that part.
 func (w *sessionWorker) resync(ctx context.Context, m *wire.Message) error {
 	h := m.Frame.Header()
@@ -87,14 +87,14 @@ func (w *sessionWorker) resync(ctx context.Context, m *wire.Message) error {
 	}
 	r := sl.group.record(h.Partition, h.Slot)
 	s := r.load()
-	if phase(s) != resyncing || carrierOf(s) != w.id || r.epoch.Load() != h.Tenure {
+	if phase(s) != resyncing || carrierOf(s) != w.id || r.epoch.Load() != h.AssignmentEpoch {
 		w.o.count.ignored[ignoredClosed].Add(1)
 		return nil
 	}
 	if err := w.write(sl, r, h, m.Frame); err != nil || !m.Last {
 		return err
 	}
-	sl.dropOlderCursor(h.Tenure)
+	sl.dropOlderCursor(h.AssignmentEpoch)
 	r.sequence.Store(h.Sequence)
 	if w.o.cfg.broken.openFaulty {
 		r.state.Store(sl, makeState(resynced, w.id, 0)|written)
@@ -123,7 +123,7 @@ func (w *sessionWorker) claimForResync(ctx context.Context, h indexer.Header) (b
 			return false, err
 		}
 	}
-	for !w.o.beginResync(sl, r, w.id, h.Tenure) {
+	for !w.o.beginResync(sl, r, w.id, h.AssignmentEpoch) {
 		if err := w.o.sweeping.await(ctx); err != nil {
 			return false, err
 		}
@@ -139,10 +139,10 @@ func (w *sessionWorker) openFresh(ctx context.Context, m *wire.Message) error {
 	}
 	for _, h.Partition = range m.Partitions {
 		if h.Partition >= maxPartitions {
-			return fmt.Errorf("%w: open of %v, partition %d", wire.ErrMessage, m.SlotLife, h.Partition)
+			return fmt.Errorf("%w: open of %v, partition %d", wire.ErrMessage, m.SlotIncarnation, h.Partition)
 		}
 		r := w.o.table.ensureRecord(sl.group, h.Partition, m.Slot)
-		if !w.o.openRecord(sl, r, w.id, m.Tenure) {
+		if !w.o.openRecord(sl, r, w.id, m.AssignmentEpoch) {
 			// The sender does not know that the replica has had content, so request a resync.
 			w.o.count.ignored[ignoredReopen].Add(1)
 			w.o.report(h, w.carrier, "opened as new, but it has had content")
@@ -154,9 +154,9 @@ func (w *sessionWorker) openFresh(ctx context.Context, m *wire.Message) error {
 // claim admits a message that may begin an incarnation or raise the epoch, and returns its slot.
 // A nil slot means that the message must not be applied.
 func (w *sessionWorker) claim(ctx context.Context, m *wire.Message) (*slot, indexer.Header, error) {
-	h := header(m.SlotLife, m.Tenure, 0)
+	h := header(m.SlotIncarnation, m.AssignmentEpoch, 0)
 	if !inBounds(m.Group, m.Slot) {
-		return nil, h, fmt.Errorf("%w: %v of %v", wire.ErrMessage, m.Kind, m.SlotLife)
+		return nil, h, fmt.Errorf("%w: %v of %v", wire.ErrMessage, m.Kind, m.SlotIncarnation)
 	}
 	sl, err := w.admit(ctx, transfer.MessageClaim, h, noCarrier)
 	return sl, h, err
@@ -177,7 +177,7 @@ func (o *Owner) openRecord(sl *slot, r *record, carrier uint32, epoch uint64) bo
 }
 
 // close closes those of the given replicas that carrier writes.
-func (o *Owner) close(l wire.SlotLife, epoch uint64, partitions []indexer.PartitionID, carrier uint32) {
+func (o *Owner) close(l wire.SlotIncarnation, epoch uint64, partitions []indexer.PartitionID, carrier uint32) {
 	var sl *slot
 	for _, p := range partitions {
 		if sl == nil { // a refusal concerns each replica, and an admission the whole slot
@@ -201,10 +201,10 @@ func (o *Owner) noteCursor(c wire.Cursor) bool {
 	}
 	sl.mu.Lock()
 	defer sl.mu.Unlock()
-	if o.admitLocked(sl, transfer.MessageSequel, header(c.SlotLife, c.Tenure, 0), noCarrier) == transfer.Admitted {
-		if old := sl.mu.cursor; (old.Life != c.Life || c.Sequence > old.Sequence) && sl.mayHaveKept.Swap(false) && !o.cfg.broken.cursorForKept {
+	if o.admitLocked(sl, transfer.MessageSequel, header(c.SlotIncarnation, c.AssignmentEpoch, 0), noCarrier) == transfer.Admitted {
+		if old := sl.mu.cursor; (old.Incarnation != c.Incarnation || c.Sequence > old.Sequence) && sl.mayHaveKept.Swap(false) && !o.cfg.broken.cursorForKept {
 			for _, r := range sl.group.ofSlot(c.Slot) {
-				r.abandon(sl, c.Tenure)
+				r.abandon(sl, c.AssignmentEpoch)
 			}
 		}
 		sl.mu.cursor = c
@@ -218,7 +218,7 @@ func (o *Owner) noteCursor(c wire.Cursor) bool {
 func (sl *slot) dropOlderCursor(epoch uint64) {
 	sl.mu.Lock()
 	defer sl.mu.Unlock()
-	if sl.mu.cursor.Tenure < epoch {
+	if sl.mu.cursor.AssignmentEpoch < epoch {
 		sl.mu.cursor = wire.Cursor{}
 	}
 }

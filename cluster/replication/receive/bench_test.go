@@ -43,11 +43,11 @@ func cpu() (d time.Duration) {
 func benchFrames(slots, blocks int) (open, frames [][]byte) {
 	var b indexer.FrameBuilder
 	for s := range slots {
-		l := wire.SlotLife{Group: 1, Slot: indexer.Slot(s), Life: 1}
+		l := wire.SlotIncarnation{Group: 1, Slot: indexer.Slot(s), Incarnation: 1}
 		var parts []indexer.PartitionID
 		for p := range indexer.PartitionID(4) {
 			parts = append(parts, p)
-			h := indexer.Header{Group: 1, Slot: l.Slot, Partition: p, Life: 1, Tenure: 1, Sequence: 1}
+			h := indexer.Header{Group: 1, Slot: l.Slot, Partition: p, Incarnation: 1, AssignmentEpoch: 1, Sequence: 1}
 			b.Reset(h)
 			locals, engines := b.Store(indexer.Device, 0, 0, indexer.Parent{}, blocks)
 			for i := range locals {

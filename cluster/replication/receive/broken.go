@@ -9,7 +9,7 @@ func (c *Config) Break(rule string) bool {
 		"oldTenure":    &b.oldEpoch,
 		"earlyAck":     &b.earlyAck,
 		"lateDump":     &b.lateDump,
-		"keepCopies":   &b.keepCopies,
+		"keepCopies":   &b.keepReplicas,
 		"earlyResume":  &b.earlyResume,
 		"noMark":       &b.noMark,
 		"earlyOpen":    &b.earlyOpen,

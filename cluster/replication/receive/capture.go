@@ -22,12 +22,12 @@ type observedReplica struct {
 
 // observe loads the positions of replicas. A later capture contains at least the frames up to them, once those
 // are applied.
-func (o *Owner) observe(l wire.SlotLife, partitions []indexer.PartitionID) []observedReplica {
+func (o *Owner) observe(l wire.SlotIncarnation, partitions []indexer.PartitionID) []observedReplica {
 	sl, out := o.table.lookup(l.Group, l.Slot), make([]observedReplica, len(partitions))
 	for i, p := range partitions {
 		x := &out[i]
 		x.partition = p
-		if sl != nil && sl.incarnation.Load() == l.Life {
+		if sl != nil && sl.incarnation.Load() == l.Incarnation {
 			x.record = sl.group.record(p, l.Slot)
 		}
 		if r := x.record; r != nil {
@@ -40,11 +40,11 @@ func (o *Owner) observe(l wire.SlotLife, partitions []indexer.PartitionID) []obs
 // captured is the content of some replicas of a slot at one moment. It must be closed.
 type captured struct {
 	indexer.Captured
-	slot     wire.SlotLife
+	slot     wire.SlotIncarnation
 	replicas []observedReplica
 }
 
-func (o *Owner) capture(ctx context.Context, l wire.SlotLife, replicas []observedReplica) (captured, error) {
+func (o *Owner) capture(ctx context.Context, l wire.SlotIncarnation, replicas []observedReplica) (captured, error) {
 	partitions := make([]indexer.PartitionID, len(replicas))
 	for i, x := range replicas {
 		partitions[i] = x.partition
@@ -70,14 +70,14 @@ func (c captured) reserve(dst []byte) []byte {
 // appendReplica encodes the i-th replica, and returns its number of blocks.
 func (c captured) appendReplica(ctx context.Context, dst []byte, i int) (_ []byte, blocks uint64, err error) {
 	x := &c.replicas[i]
-	stretches, err := c.Take(ctx, i)
+	extents, err := c.Take(ctx, i)
 	if err != nil {
 		return nil, 0, err
 	}
-	for i := range stretches {
-		blocks += uint64(len(stretches[i].Locals))
+	for i := range extents {
+		blocks += uint64(len(extents[i].Locals))
 	}
-	return wire.AppendCopy(dst, wire.Copy{Partition: x.partition, Open: true, Tenure: x.epoch, Sequence: x.sequence, Stretches: stretches}), blocks, nil
+	return wire.AppendReplica(dst, wire.Replica{Partition: x.partition, Open: true, AssignmentEpoch: x.epoch, Sequence: x.sequence, Extents: extents}), blocks, nil
 }
 
 // dump encodes and closes a capture. Replicas that are not intact are encoded as closed, without content.
@@ -104,7 +104,7 @@ func (o *Owner) dump(ctx context.Context, c captured, peek bool) (out []byte, er
 		// A closed replica may have missed a frame, which a position that repeats does not show.
 		doubtful := phase(x.state) == closed && transfer.Repeats(x.sequence) && !adopting
 		if !intact(x.state) || !x.stable || doubtful {
-			out = wire.AppendCopy(out, wire.Copy{Partition: x.partition})
+			out = wire.AppendReplica(out, wire.Replica{Partition: x.partition})
 			continue
 		}
 		out, _, err = c.appendReplica(ctx, out, i)

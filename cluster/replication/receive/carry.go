@@ -17,16 +17,16 @@ func (w *sessionWorker) carry(ctx context.Context, m *wire.Message) error {
 	if sl == nil {
 		return err
 	}
-	for _, l := range m.Labels {
+	for _, l := range m.AppliedPositions {
 		if l.Partition >= maxPartitions {
-			return fmt.Errorf("%w: carry of %v, partition %d", wire.ErrMessage, m.SlotLife, l.Partition)
+			return fmt.Errorf("%w: carry of %v, partition %d", wire.ErrMessage, m.SlotIncarnation, l.Partition)
 		}
 		// The record may not exist: the sender may have got the position from this node's previous process.
 		r := w.o.table.ensureRecord(sl.group, l.Partition, m.Slot)
-		if transfer.Repeats(l.Sequence) && !w.o.reported(m.SlotLife) || !w.o.carryRecord(sl, r, l, w.id, m.Tenure) {
+		if transfer.Repeats(l.Sequence) && !w.o.reported(m.SlotIncarnation) || !w.o.carryRecord(sl, r, l, w.id, m.AssignmentEpoch) {
 			h.Partition = l.Partition
 			// This is no fault: the process that reported the position may have restarted since.
-			w.o.log.Info("a copy is not as its new reader has seen it, and is filled again", "slot", m.SlotLife.String(), "partition", l.Partition, "reader", w.carrier.session.Peer)
+			w.o.log.Info("a copy is not as its new reader has seen it, and is filled again", "slot", m.SlotIncarnation.String(), "partition", l.Partition, "reader", w.carrier.session.Peer)
 			w.o.requestResync(h, w.carrier)
 		}
 	}
@@ -34,9 +34,9 @@ func (w *sessionWorker) carry(ctx context.Context, m *wire.Message) error {
 }
 
 // carryRecord opens a replica for carrier in epoch if it is intact and at position l. It reports success.
-func (o *Owner) carryRecord(sl *slot, r *record, l wire.Label, carrier uint32, epoch uint64) bool {
+func (o *Owner) carryRecord(sl *slot, r *record, l wire.AppliedPosition, carrier uint32, epoch uint64) bool {
 	before := r.state.Load()
-	if !intact(before) || r.epoch.Load() != l.Tenure || r.sequence.Load() != l.Sequence {
+	if !intact(before) || r.epoch.Load() != l.AssignmentEpoch || r.sequence.Load() != l.Sequence {
 		return false
 	}
 	if !r.state.CompareAndSwap(sl, before, makeState(open, carrier, o.version.Add(1))|before&written) {
@@ -49,7 +49,7 @@ func (o *Owner) carryRecord(sl *slot, r *record, l wire.Label, carrier uint32, e
 // CarryLocal makes this node the carrier of replicas that another node, or this node in an earlier epoch,
 // wrote before. The caller must have called Adopt. CarryLocal returns the partitions whose replicas were
 // intact and at the given positions. The caller must resync the others.
-func (o *Owner) CarryLocal(l wire.SlotLife, epoch uint64, positions []wire.Label) (out []indexer.PartitionID) {
+func (o *Owner) CarryLocal(l wire.SlotIncarnation, epoch uint64, positions []wire.AppliedPosition) (out []indexer.PartitionID) {
 	for _, x := range positions {
 		if sl, r := o.local(l, epoch, x.Partition); r != nil && o.carryRecord(sl, r, x, localCarrier, epoch) {
 			out = append(out, x.Partition)

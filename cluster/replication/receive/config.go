@@ -22,10 +22,10 @@ var (
 	ErrBusy = errors.New("too many dumps")
 	// ErrNoDump means that the requested part of a dump does not exist.
 	ErrNoDump = errors.New("no such dump")
-	// ErrTenure means that a higher assignment epoch (Tenure) is known for the slot.
-	ErrTenure = errors.New("older assignment epoch")
-	// ErrLife means that the incarnation (Life) is retired or is not the slot's current one here.
-	ErrLife = errors.New("not the incarnation of the slot")
+	// ErrAssignmentEpoch means that a higher assignment epoch is known for the slot.
+	ErrAssignmentEpoch = errors.New("older assignment epoch")
+	// ErrIncarnation means that the incarnation is retired or is not the slot's current one here.
+	ErrIncarnation = errors.New("not the incarnation of the slot")
 	// ErrClosed means that Run has ended.
 	ErrClosed = errors.New("owner is closed")
 )
@@ -33,7 +33,7 @@ var (
 // Errors maps wire codes to the sentinel errors of this package's RPCs, for link.Config.Errors.
 func Errors() map[string]error {
 	return map[string]error{
-		"owner-busy": ErrBusy, "owner-nodump": ErrNoDump, "owner-tenure": ErrTenure, "owner-life": ErrLife, "owner-closed": ErrClosed,
+		"owner-busy": ErrBusy, "owner-nodump": ErrNoDump, "owner-tenure": ErrAssignmentEpoch, "owner-life": ErrIncarnation, "owner-closed": ErrClosed,
 	}
 }
 
@@ -51,7 +51,7 @@ type Config struct {
 	Index indexer.Index
 	Links Links
 	// Broken notifies a slot's ingest node that a replica here went out of sync and needs a resync. It
-	// calls wire.MethodRefill, or notifies this process if peer equals Name. The owner retries until
+	// calls wire.MethodResyncRequest, or notifies this process if peer equals Name. The owner retries until
 	// Broken returns nil, the replica no longer needs the resync, or the peer's session ends.
 	Broken func(ctx context.Context, peer string, h indexer.Header) error
 	// FlushLocal blocks until the index has applied every frame of the slot that NoteLocal admitted.
@@ -82,7 +82,7 @@ type mutant struct {
 	oldEpoch     bool // accept frames of older epochs
 	earlyAck     bool // acknowledge before frames are applied
 	lateDump     bool // dump before the frames that precede the fence are applied
-	keepCopies   bool // leave the old session's replicas open when a peer begins a new session
+	keepReplicas bool // leave the old session's replicas open when a peer begins a new session
 	earlyResume  bool // resume reads when the link resumes, before the backlog is applied
 	noMark       bool // let a query read replicas that became readable while it ran
 	earlyOpen    bool // open a resynced replica before its content is applied

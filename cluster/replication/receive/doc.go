@@ -3,8 +3,8 @@
 //
 // A replica is this node's data for one incarnation of one slot in one partition. It has one writer at a
 // time, called its carrier: either a link session or this node's own fanout. ARCHITECTURE.md defines the
-// other terms. Exported names and wire messages use older ones: Life is the incarnation, Tenure the
-// assignment epoch, Copy a replica, Label its applied position, and Fill a resync.
+// other terms. Exported names and wire messages use older ones: Incarnation is the incarnation, AssignmentEpoch the
+// assignment epoch, Copy a replica, AppliedPosition its applied position, and Resync a resync.
 //
 // # Scope
 //
@@ -19,7 +19,7 @@
 // An open replica is in sync, and a closed one is out of sync.
 //
 //	closed --- Open: a new incarnation, which is empty -------------------------------> open
-//	closed --- first Fill --> resyncing --- last Fill --> resynced --- applied -------> open
+//	closed --- first Resync --> resyncing --- last Resync --> resynced --- applied -------> open
 //	intact --- Carry: its position is the one that the new ingest node saw -----------> open
 //	any ------ Close, a rejected frame, the peer's next session, the incarnation ends -> closed
 //
@@ -93,7 +93,7 @@
 //
 // The frames of a slot pass through one index writer at a time. A session's goroutine starts working only
 // after the goroutine of the peer's previous session has exited. Once a slot has a higher epoch (Fence, Adopt,
-// Open, Fill), frames of older epochs are refused. Regardless of what raised the epoch, the new carrier gets a
+// Open, Resync), frames of older epochs are refused. Regardless of what raised the epoch, the new carrier gets a
 // replica only after older frames in flight to the index are applied. For this, each goroutine has a counter
 // that is odd while it may have unapplied writes (applyBarrier). A goroutine flushes its own writes before it
 // waits for the others, so two goroutines never wait for each other.

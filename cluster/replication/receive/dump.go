@@ -202,7 +202,7 @@ func (w *sessionWorker) fence(ctx context.Context, m *wire.Message) error {
 			w.o.dumps.finish(k, w.carrier.session, bytes, err, time.Now().Add(w.o.cfg.DumpTTL))
 		}
 	}
-	switch c, err := w.o.capture(ctx, m.SlotLife, w.o.observe(m.SlotLife, m.Partitions)); {
+	switch c, err := w.o.capture(ctx, m.SlotIncarnation, w.o.observe(m.SlotIncarnation, m.Partitions)); {
 	case err != nil:
 		finish(nil, err)
 	case c.Blocks()*buffers.Encoding <= buffers.Piece:
@@ -260,7 +260,7 @@ func (o *Owner) servePeek(ctx context.Context, peer string, req []byte) ([]byte,
 	if err != nil {
 		return nil, err
 	}
-	bytes, err := o.Peek(ctx, r.SlotLife, r.Partitions)
+	bytes, err := o.Peek(ctx, r.SlotIncarnation, r.Partitions)
 	if err != nil {
 		return nil, err
 	}
@@ -274,10 +274,10 @@ func (o *Owner) servePeek(ctx context.Context, peer string, req []byte) ([]byte,
 	return o.chunk(k, bytes, 0)
 }
 
-// Peek dumps replicas without a fence, in the format that wire.DecodeCopies reads. Empty partitions
+// Peek dumps replicas without a fence, in the format that wire.DecodeReplicas reads. Empty partitions
 // selects all open replicas of the slot. Peek first waits for frames in flight to the index, so that the
 // dump contains all that was admitted before the call.
-func (o *Owner) Peek(ctx context.Context, l wire.SlotLife, partitions []indexer.PartitionID) ([]byte, error) {
+func (o *Owner) Peek(ctx context.Context, l wire.SlotIncarnation, partitions []indexer.PartitionID) ([]byte, error) {
 	if err := o.quiesce(ctx, l.Group, l.Slot, nil); err != nil {
 		return nil, fmt.Errorf("dump %v: %w", l, err)
 	}

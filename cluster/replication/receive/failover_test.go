@@ -16,7 +16,7 @@ func oldEpoch(w *world) error {
 	if err != nil {
 		return err
 	}
-	if _, err := w.owner.Adopt(context.Background(), s.SlotLife, 7); err != nil {
+	if _, err := w.owner.Adopt(context.Background(), s.SlotIncarnation, 7); err != nil {
 		return err
 	}
 	if err := errors.Join(w.wantUnreadable("fenced off", s, 0), w.wantUnreadable("fenced off", s, 5)); err != nil {
@@ -28,37 +28,37 @@ func oldEpoch(w *world) error {
 	for _, p := range old.resyncPayloads(0) {
 		a.send(p)
 	}
-	a.send(wire.AppendClose(nil, old.SlotLife, 4, list(0)))
-	a.send(wire.AppendOpen(nil, old.SlotLife, 4, list(6)))
-	a.send(wire.AppendCursor(nil, wire.Cursor{SlotLife: old.SlotLife, Tenure: 4, Sequence: 1 << 40}))
+	a.send(wire.AppendClose(nil, old.SlotIncarnation, 4, list(0)))
+	a.send(wire.AppendOpen(nil, old.SlotIncarnation, 4, list(6)))
+	a.send(wire.AppendCursor(nil, wire.Cursor{SlotIncarnation: old.SlotIncarnation, AssignmentEpoch: 4, Sequence: 1 << 40}))
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
-	l := w.owner.Labels(s.SlotLife)
+	l := w.owner.AppliedPositions(s.SlotIncarnation)
 	switch {
 	case w.have(s, 0) != want:
 		return fmt.Errorf("copy has %s, want %s", w.have(s, 0), want)
-	case len(l.Copies) != 2 || l.Cursor.Sequence != 0:
+	case len(l.Replicas) != 2 || l.Cursor.Sequence != 0:
 		return fmt.Errorf("labels %+v", l)
 	case w.owner.Stats().Ignored["tenure"] == 0:
 		return errors.New("nothing was counted")
 	}
-	if _, err := w.owner.Adopt(context.Background(), s.SlotLife, 6); !errors.Is(err, ErrTenure) {
+	if _, err := w.owner.Adopt(context.Background(), s.SlotIncarnation, 6); !errors.Is(err, ErrAssignmentEpoch) {
 		return fmt.Errorf("adopted under an older tenure: %v", err)
 	}
-	if _, err := w.owner.Adopt(context.Background(), newStream(3, 9, 1).SlotLife, 9); !errors.Is(err, ErrLife) {
+	if _, err := w.owner.Adopt(context.Background(), newStream(3, 9, 1).SlotIncarnation, 9); !errors.Is(err, ErrIncarnation) {
 		return fmt.Errorf("adopted an older life: %v", err)
 	}
 	// The sentinel error also survives an RPC.
-	_, err = a.call(context.Background(), wire.MethodAdopt, wire.AdoptRequest{SlotLife: s.SlotLife, Tenure: 6}.Append(nil))
-	if !errors.Is(err, ErrTenure) {
+	_, err = a.call(context.Background(), wire.MethodAdopt, wire.AdoptRequest{SlotIncarnation: s.SlotIncarnation, AssignmentEpoch: 6}.Append(nil))
+	if !errors.Is(err, ErrAssignmentEpoch) {
 		return fmt.Errorf("call: %v", err)
 	}
-	b, err := a.call(context.Background(), wire.MethodAdopt, wire.AdoptRequest{SlotLife: s.SlotLife, Tenure: 8}.Append(nil))
+	b, err := a.call(context.Background(), wire.MethodAdopt, wire.AdoptRequest{SlotIncarnation: s.SlotIncarnation, AssignmentEpoch: 8}.Append(nil))
 	if err != nil {
 		return err
 	}
-	if l, err = wire.DecodeLabels(b); err != nil || len(l.Copies) != 2 || l.Copies[1].Sequence != 2 {
+	if l, err = wire.DecodeAppliedPositions(b); err != nil || len(l.Replicas) != 2 || l.Replicas[1].Sequence != 2 {
 		return fmt.Errorf("labels %+v, %v", l, err)
 	}
 	return nil
@@ -71,18 +71,18 @@ func adoptWaits(w *world) error {
 	}
 	w.index.shut()
 	a.send(wire.AppendFrame(nil, s.frame(0, 1)))
-	a.send(wire.AppendCursor(nil, wire.Cursor{SlotLife: s.SlotLife, Tenure: 4, Sequence: s.seq, Digest: 5}))
+	a.send(wire.AppendCursor(nil, wire.Cursor{SlotIncarnation: s.SlotIncarnation, AssignmentEpoch: 4, Sequence: s.seq, Digest: 5}))
 	time.Sleep(50 * time.Millisecond)
 	opening := time.AfterFunc(100*time.Millisecond, w.index.open)
 	defer opening.Stop()
-	l, err := w.owner.Adopt(context.Background(), s.SlotLife, 9)
+	l, err := w.owner.Adopt(context.Background(), s.SlotIncarnation, 9)
 	if err != nil {
 		return err
 	}
 	if have, want := w.have(s, 0), s.want(0); have != want {
 		return fmt.Errorf("adopted with %s in the copy; of its label it has %s", have, want)
 	}
-	if len(l.Copies) != 2 || l.Copies[0].Sequence != 3 || l.Copies[1].Sequence != 2 || l.Cursor.Sequence != 3 || l.Cursor.Digest != 5 {
+	if len(l.Replicas) != 2 || l.Replicas[0].Sequence != 3 || l.Replicas[1].Sequence != 2 || l.Cursor.Sequence != 3 || l.Cursor.Digest != 5 {
 		return fmt.Errorf("labels %+v", l)
 	}
 	return nil
@@ -118,7 +118,7 @@ func (w *world) localWrite(f indexer.Frame) bool {
 }
 
 func (w *world) localResync(s *stream, p indexer.PartitionID) bool {
-	if !w.owner.BeginLocal(s.SlotLife, s.epoch, p) {
+	if !w.owner.BeginLocal(s.SlotIncarnation, s.epoch, p) {
 		return false
 	}
 	for _, b := range s.resyncPayloads(p) {
@@ -133,19 +133,19 @@ func (w *world) localResync(s *stream, p indexer.PartitionID) bool {
 	if err := w.local.Flush(context.Background()); err != nil {
 		panic(err)
 	}
-	return w.owner.EndLocal(s.SlotLife, s.epoch, p, s.seq)
+	return w.owner.EndLocal(s.SlotIncarnation, s.epoch, p, s.seq)
 }
 
 func localReplicas(w *world) error {
 	s := newStream(6, 10, 2)
-	w.owner.OpenLocal(s.SlotLife, 2, list(0, 1))
+	w.owner.OpenLocal(s.SlotIncarnation, 2, list(0, 1))
 	ok := w.localWrite(s.frame(0, 2)) && w.localWrite(s.frame(1, 1)) && w.localWrite(s.drop(0, 1))
-	w.owner.CursorLocal(wire.Cursor{SlotLife: s.SlotLife, Tenure: 2, Sequence: 3, Digest: 8})
+	w.owner.CursorLocal(wire.Cursor{SlotIncarnation: s.SlotIncarnation, AssignmentEpoch: 2, Sequence: 3, Digest: 8})
 	if err := w.local.Flush(context.Background()); err != nil || !ok {
 		return fmt.Errorf("written: %t, %v", ok, err)
 	}
-	l := w.owner.Labels(s.SlotLife)
-	if err := errors.Join(w.wantReadable("local", s, 0), w.wantReadable("local", s, 1)); err != nil || len(l.Copies) != 2 || l.Copies[0].Sequence != 3 || !l.Copies[0].Current || l.Cursor.Digest != 8 {
+	l := w.owner.AppliedPositions(s.SlotIncarnation)
+	if err := errors.Join(w.wantReadable("local", s, 0), w.wantReadable("local", s, 1)); err != nil || len(l.Replicas) != 2 || l.Replicas[0].Sequence != 3 || !l.Replicas[0].Current || l.Cursor.Digest != 8 {
 		return fmt.Errorf("labels %+v, %v", l, err)
 	}
 	// A closed replica, another incarnation and an older epoch are refused.
@@ -168,31 +168,31 @@ func localReplicas(w *world) error {
 	if err := w.wantReadable("filled", s, 0); err != nil || w.readable(s, 0, mark) {
 		return fmt.Errorf("filled during a query: %v", err)
 	}
-	if !w.owner.BeginLocal(s.SlotLife, 2, 1) {
+	if !w.owner.BeginLocal(s.SlotIncarnation, 2, 1) {
 		return errors.New("fill refused")
 	}
 	if err := w.local.Write(bad.bad(1)); err != nil {
 		return err
 	}
-	if err := w.local.Flush(context.Background()); err != nil || w.owner.EndLocal(s.SlotLife, 2, 1, 9) {
+	if err := w.local.Flush(context.Background()); err != nil || w.owner.EndLocal(s.SlotIncarnation, 2, 1, 9) {
 		return fmt.Errorf("faulty fill is open (%v)", err)
 	}
-	w.owner.OpenLocal(s.SlotLife, 2, list(1)) // it has had content
+	w.owner.OpenLocal(s.SlotIncarnation, 2, list(1)) // it has had content
 	if err := w.wantUnreadable("opened as new", s, 1); err != nil {
 		return err
 	}
-	w.owner.CloseLocal(s.SlotLife, 1, list(0)) // an older epoch
+	w.owner.CloseLocal(s.SlotIncarnation, 1, list(0)) // an older epoch
 	if err := w.wantReadable("not closed", s, 0); err != nil {
 		return err
 	}
-	w.owner.CloseLocal(s.SlotLife, 2, list(0))
+	w.owner.CloseLocal(s.SlotIncarnation, 2, list(0))
 	return w.wantUnreadable("closed", s, 0)
 }
 
 // failoverFromThisNode has another node take over a slot that this node ingested.
 func failoverFromThisNode(w *world) error {
 	s := newStream(6, 10, 2)
-	w.owner.OpenLocal(s.SlotLife, 2, list(0))
+	w.owner.OpenLocal(s.SlotIncarnation, 2, list(0))
 	c := w.start("c")
 	w.index.shut()
 	if !w.localWrite(s.frame(0, 2)) {
@@ -205,7 +205,7 @@ func failoverFromThisNode(w *world) error {
 		c.send(p)
 	}
 	time.Sleep(100 * time.Millisecond)
-	if w.localWrite(s.frame(0, 1)) || w.owner.BeginLocal(s.SlotLife, 2, 0) {
+	if w.localWrite(s.frame(0, 1)) || w.owner.BeginLocal(s.SlotIncarnation, 2, 0) {
 		return errors.New("this node goes on")
 	}
 	w.index.open()
@@ -215,22 +215,22 @@ func failoverFromThisNode(w *world) error {
 // fencedByTheLog has the log reassign a local slot to a node that then sends nothing.
 func fencedByTheLog(w *world) error {
 	s := newStream(6, 10, 2)
-	w.owner.OpenLocal(s.SlotLife, 2, list(0))
+	w.owner.OpenLocal(s.SlotIncarnation, 2, list(0))
 	if ok := w.localWrite(s.frame(0, 2)); !ok || w.local.Flush(context.Background()) != nil {
 		return errors.New("not written")
 	}
-	for _, other := range []wire.SlotLife{{Group: 99, Slot: 6, Life: 10}, {Group: s.Group, Slot: s.Slot, Life: s.Life + 1}} {
+	for _, other := range []wire.SlotIncarnation{{Group: 99, Slot: 6, Incarnation: 10}, {Group: s.Group, Slot: s.Slot, Incarnation: s.Incarnation + 1}} {
 		w.owner.Fence(other, 9)
 	}
-	w.owner.Fence(s.SlotLife, 2)
+	w.owner.Fence(s.SlotIncarnation, 2)
 	if err := w.wantReadable("not fenced", s, 0); err != nil {
 		return err
 	}
-	w.owner.Fence(s.SlotLife, 3)
+	w.owner.Fence(s.SlotIncarnation, 3)
 	if w.readable(s, 0, w.owner.Mark()) || w.localWrite(s.frame(0, 1)) {
 		return errors.New("this node goes on")
 	}
-	if l := w.owner.Labels(s.SlotLife); len(l.Copies) != 1 {
+	if l := w.owner.AppliedPositions(s.SlotIncarnation); len(l.Replicas) != 1 {
 		return fmt.Errorf("the next reader finds %+v", l)
 	}
 	return nil
@@ -247,8 +247,8 @@ func failoverToThisNode(w *world) error {
 	time.Sleep(50 * time.Millisecond)
 	opening := time.AfterFunc(50*time.Millisecond, w.index.open)
 	defer opening.Stop()
-	l, err := w.owner.Adopt(context.Background(), s.SlotLife, 9)
-	if err != nil || len(l.Copies) != 2 {
+	l, err := w.owner.Adopt(context.Background(), s.SlotIncarnation, 9)
+	if err != nil || len(l.Replicas) != 2 {
 		return fmt.Errorf("labels %+v, %v", l, err)
 	}
 	old := *s
@@ -265,8 +265,8 @@ func failoverToThisNode(w *world) error {
 func swapIngestNodes(w *world) error {
 	a, c := w.start("a"), w.start("c")
 	x, y := newStream(1, 10, 4), newStream(2, 11, 4)
-	a.send(wire.AppendOpen(nil, x.SlotLife, 4, list(0)))
-	c.send(wire.AppendOpen(nil, y.SlotLife, 4, list(0)))
+	a.send(wire.AppendOpen(nil, x.SlotIncarnation, 4, list(0)))
+	c.send(wire.AppendOpen(nil, y.SlotIncarnation, 4, list(0)))
 	if err := errors.Join(a.awaitAcks(), c.awaitAcks()); err != nil {
 		return err
 	}
@@ -302,23 +302,23 @@ func carriedOn(w *world) error {
 	c := w.start("c")
 	a.stop()
 	w.owner.Forget("a") // ends the session; its replicas are kept but unreadable
-	if !w.await(func() bool { return w.owner.Stats().Copies == 0 }) {
+	if !w.await(func() bool { return w.owner.Stats().Replicas == 0 }) {
 		return fmt.Errorf("stats %+v", w.owner.Stats())
 	}
-	l, err := w.owner.Adopt(context.Background(), s.SlotLife, 6)
-	if err != nil || len(l.Copies) != 2 || l.Copies[0].Current || l.Copies[0].Sequence != 1 || l.Copies[1].Sequence != 2 {
+	l, err := w.owner.Adopt(context.Background(), s.SlotIncarnation, 6)
+	if err != nil || len(l.Replicas) != 2 || l.Replicas[0].Current || l.Replicas[0].Sequence != 1 || l.Replicas[1].Sequence != 2 {
 		return fmt.Errorf("labels %+v, %v", l, err)
 	}
-	c.send(wire.AppendFence(nil, 9, s.SlotLife, list(0)))
-	if d, err := fetch(c, 9); err != nil || !d[0].Open || d[0].Tenure != 4 || d[0].Sequence != 1 || text(d[0].Stretches) != s.want(0) {
+	c.send(wire.AppendFence(nil, 9, s.SlotIncarnation, list(0)))
+	if d, err := fetch(c, 9); err != nil || !d[0].Open || d[0].AssignmentEpoch != 4 || d[0].Sequence != 1 || text(d[0].Extents) != s.want(0) {
 		return fmt.Errorf("dump %+v, %v", d, err)
 	}
 	if err := errors.Join(w.wantUnreadable("nobody's", s, 0), w.wantUnreadable("nobody's", s, 5)); err != nil {
 		return err
 	}
 	mark := w.owner.Mark()
-	l.Copies[1].Sequence++ // does not match the replica
-	c.send(wire.AppendCarry(nil, s.SlotLife, 6, l.Copies))
+	l.Replicas[1].Sequence++ // does not match the replica
+	c.send(wire.AppendCarry(nil, s.SlotIncarnation, 6, l.Replicas))
 	s.epoch = 6
 	c.send(wire.AppendFrame(nil, s.frame(0, 1)))
 	if err := errors.Join(c.awaitAcks(), w.wantReadable("carried on", s, 0), w.wantUnreadable("other label", s, 5), w.wantReported("c", s, 5)); err != nil {
@@ -328,12 +328,12 @@ func carriedOn(w *world) error {
 		return errors.New("carried on during a query, and readable for it")
 	}
 	// Then this node takes the replicas over.
-	if l, err = w.owner.Adopt(context.Background(), s.SlotLife, 7); err != nil {
+	if l, err = w.owner.Adopt(context.Background(), s.SlotIncarnation, 7); err != nil {
 		return err
 	}
 	s.epoch = 7
-	if got := w.owner.CarryLocal(s.SlotLife, 7, l.Copies); !slices.Equal(got, list(0)) && !slices.Equal(got, list(0, 5)) {
-		return fmt.Errorf("carried %v of %+v", got, l.Copies)
+	if got := w.owner.CarryLocal(s.SlotIncarnation, 7, l.Replicas); !slices.Equal(got, list(0)) && !slices.Equal(got, list(0, 5)) {
+		return fmt.Errorf("carried %v of %+v", got, l.Replicas)
 	}
 	if !w.localWrite(s.frame(0, 1)) {
 		return errors.New("this node may not write")
@@ -350,18 +350,18 @@ func cursorOfNewIngestNode(w *world) error {
 		return err
 	}
 	c := w.start("c")
-	l, err := w.owner.Adopt(context.Background(), s.SlotLife, 6)
-	if err != nil || len(l.Copies) != 2 {
+	l, err := w.owner.Adopt(context.Background(), s.SlotIncarnation, 6)
+	if err != nil || len(l.Replicas) != 2 {
 		return fmt.Errorf("labels %+v, %v", l, err)
 	}
-	c.send(wire.AppendCarry(nil, s.SlotLife, 6, l.Copies[:1]))
+	c.send(wire.AppendCarry(nil, s.SlotIncarnation, 6, l.Replicas[:1]))
 	s.epoch = 6
 	c.send(wire.AppendFrame(nil, s.frame(0, 1)))
-	c.send(wire.AppendCursor(nil, wire.Cursor{SlotLife: s.SlotLife, Tenure: 6, Sequence: s.seq, Digest: 1 << 20}))
+	c.send(wire.AppendCursor(nil, wire.Cursor{SlotIncarnation: s.SlotIncarnation, AssignmentEpoch: 6, Sequence: s.seq, Digest: 1 << 20}))
 	if err := c.awaitAcks(); err != nil {
 		return err
 	}
-	if l := w.owner.Labels(s.SlotLife); len(l.Copies) != 1 || l.Copies[0].Partition != 0 || l.Cursor.Sequence != s.seq {
+	if l := w.owner.AppliedPositions(s.SlotIncarnation); len(l.Replicas) != 1 || l.Replicas[0].Partition != 0 || l.Cursor.Sequence != s.seq {
 		return fmt.Errorf("one is carried on: labels %+v", l)
 	}
 	return w.wantReadable("carried on", s, 0)
@@ -371,7 +371,7 @@ func cursorOfNewIngestNode(w *world) error {
 // has no such replicas and requests their resync.
 func carryToRestartedOwner(w *world) error {
 	a, s := w.start("a"), newStream(3, 5, 6)
-	a.send(wire.AppendCarry(nil, s.SlotLife, 6, []wire.Label{{Partition: 0, Tenure: 4, Sequence: 1}, {Partition: 5, Tenure: 4}}))
+	a.send(wire.AppendCarry(nil, s.SlotIncarnation, 6, []wire.AppliedPosition{{Partition: 0, AssignmentEpoch: 4, Sequence: 1}, {Partition: 5, AssignmentEpoch: 4}}))
 	return errors.Join(a.awaitAcks(), w.wantUnreadable("never there", s, 0), w.wantReported("a", s, 0, 5))
 }
 
@@ -383,7 +383,7 @@ func cursorAfterLapse(w *world) error {
 		return err
 	}
 	cursor := func() wire.Cursor {
-		return wire.Cursor{SlotLife: s.SlotLife, Tenure: s.epoch, Sequence: s.seq, Digest: 1 << 20}
+		return wire.Cursor{SlotIncarnation: s.SlotIncarnation, AssignmentEpoch: s.epoch, Sequence: s.seq, Digest: 1 << 20}
 	}
 	a.send(wire.AppendCursor(nil, cursor()))
 	if err := a.awaitAcks(); err != nil {
@@ -394,7 +394,7 @@ func cursorAfterLapse(w *world) error {
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
-	if l := w.owner.Labels(s.SlotLife); len(l.Copies) != 2 || l.Cursor.Sequence != s.seq {
+	if l := w.owner.AppliedPositions(s.SlotIncarnation); len(l.Replicas) != 2 || l.Cursor.Sequence != s.seq {
 		return fmt.Errorf("after the session: labels %+v", l)
 	}
 	s.frame(5, 1) // buffered, not sent
@@ -406,14 +406,14 @@ func cursorAfterLapse(w *world) error {
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
-	if l := w.owner.Labels(s.SlotLife); len(l.Copies) != 1 || l.Copies[0].Partition != 0 || l.Cursor.Sequence != s.seq {
+	if l := w.owner.AppliedPositions(s.SlotIncarnation); len(l.Replicas) != 1 || l.Replicas[0].Partition != 0 || l.Cursor.Sequence != s.seq {
 		return fmt.Errorf("one is filled: labels %+v", l)
 	}
 	for _, p := range s.resyncPayloads(5) {
 		a.send(p)
 	}
 	err = errors.Join(a.awaitAcks(), w.wantReadable("filled", s, 0), w.wantReadable("filled", s, 5))
-	if l := w.owner.Labels(s.SlotLife); err != nil || len(l.Copies) != 2 {
+	if l := w.owner.AppliedPositions(s.SlotIncarnation); err != nil || len(l.Replicas) != 2 {
 		return fmt.Errorf("both are filled: labels %+v, %v", l, err)
 	}
 	return nil
@@ -427,14 +427,14 @@ func cursorDuringResync(w *world) error {
 		var b indexer.FrameBuilder
 		b.Reset(s.header(6))
 		b.Clear(indexer.AllTiers)
-		a.send(wire.AppendFill(nil, !last, last, b.Frame()))
+		a.send(wire.AppendResync(nil, !last, last, b.Frame()))
 		return a.awaitAcks()
 	})
 }
 
 func cursorDuringLocalResync(w *world) error {
 	return wantCursorUntilResynced(w, func(s *stream, last bool) error {
-		if !last && w.owner.BeginLocal(s.SlotLife, s.epoch, 6) || last && w.owner.EndLocal(s.SlotLife, s.epoch, 6, s.seq) {
+		if !last && w.owner.BeginLocal(s.SlotIncarnation, s.epoch, 6) || last && w.owner.EndLocal(s.SlotIncarnation, s.epoch, 6, s.seq) {
 			return nil
 		}
 		return errors.New("the local resync was refused")
@@ -448,11 +448,11 @@ func wantCursorUntilResynced(w *world, resyncPart func(s *stream, last bool) err
 	}
 	s.epoch = 6
 	err = resyncPart(s, false)
-	if l := w.owner.Labels(s.SlotLife); err != nil || len(l.Copies) != 1 || l.Cursor.Sequence != 9 {
+	if l := w.owner.AppliedPositions(s.SlotIncarnation); err != nil || len(l.Replicas) != 1 || l.Cursor.Sequence != 9 {
 		return fmt.Errorf("during the resync: labels %+v, %v", l, err)
 	}
 	err = resyncPart(s, true)
-	if l := w.owner.Labels(s.SlotLife); err != nil || l.Cursor.Life != 0 {
+	if l := w.owner.AppliedPositions(s.SlotIncarnation); err != nil || l.Cursor.Incarnation != 0 {
 		return fmt.Errorf("after the resync: labels %+v, %v", l, err)
 	}
 	return nil

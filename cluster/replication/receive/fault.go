@@ -68,7 +68,7 @@ func (o *Owner) fault(sl *slot, r *record, h indexer.Header, err error) {
 
 // report logs why a replica was closed and requests its resync.
 func (o *Owner) report(h indexer.Header, c *carrier, why string) {
-	o.log.Error("copy closed, to be filled again", "slot", wire.LifeOf(h).String(), "partition", h.Partition, "batch", indexer.LastBatch(h.Sequence), "from", o.peerName(c), "why", why)
+	o.log.Error("copy closed, to be filled again", "slot", wire.IncarnationOf(h).String(), "partition", h.Partition, "batch", indexer.LastBatch(h.Sequence), "from", o.peerName(c), "why", why)
 	o.requestResync(h, c)
 }
 
@@ -132,7 +132,7 @@ func (o *Owner) reportFaults(ctx context.Context, peer string) {
 			}
 			err := o.cfg.Broken(ctx, peer, h)
 			if err != nil && ctx.Err() == nil {
-				o.log.Warn("ingest node not told of a closed copy", "peer", peer, "slot", wire.LifeOf(h).String(), "partition", h.Partition, "error", err)
+				o.log.Warn("ingest node not told of a closed copy", "peer", peer, "slot", wire.IncarnationOf(h).String(), "partition", h.Partition, "error", err)
 			}
 			return err == nil || o.cfg.broken.forgetBroken
 		})
@@ -157,5 +157,5 @@ func (o *Owner) reportFaults(ctx context.Context, peer string) {
 // Otherwise the report is obsolete.
 func (o *Owner) stillBroken(h indexer.Header) bool {
 	sl, r := o.table.find(h.Group, h.Partition, h.Slot)
-	return r != nil && sl.incarnation.Load() == h.Life && sl.epoch.Load() == h.Tenure && phase(r.state.Load()) == closed
+	return r != nil && sl.incarnation.Load() == h.Incarnation && sl.epoch.Load() == h.AssignmentEpoch && phase(r.state.Load()) == closed
 }

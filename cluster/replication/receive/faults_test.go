@@ -72,7 +72,7 @@ func faultDuringResync(w *world) error {
 	parts := s.resyncPayloads(0)
 	a.send(parts[0])
 	bad := *s
-	a.send(wire.AppendFill(nil, false, false, bad.bad(0)))
+	a.send(wire.AppendResync(nil, false, false, bad.bad(0)))
 	for _, p := range parts[1:] {
 		a.send(p)
 	}
@@ -101,7 +101,7 @@ func faultOfOpenReplica(w *world) error {
 	if err := errors.Join(w.wantUnreadable("faulty", s, 5), w.wantReadable("the other one", s, 0), w.wantReported("a", s, 5)); err != nil {
 		return err
 	}
-	if h := w.reported()[0].h; h.Sequence != 3 || h.Tenure != 4 {
+	if h := w.reported()[0].h; h.Sequence != 3 || h.AssignmentEpoch != 4 {
 		return fmt.Errorf("reported as %+v", h)
 	}
 	// The fault is reported only once.
@@ -125,13 +125,13 @@ func reopen(w *world) error {
 	if err != nil {
 		return err
 	}
-	a.send(wire.AppendOpen(nil, s.SlotLife, 4, list(0, 6)))
+	a.send(wire.AppendOpen(nil, s.SlotIncarnation, 4, list(0, 6)))
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
 	// Empty replicas may be opened again, even by a new session.
 	b := w.start("a")
-	b.send(wire.AppendOpen(nil, s.SlotLife, 4, list(6)))
+	b.send(wire.AppendOpen(nil, s.SlotIncarnation, 4, list(6)))
 	return errors.Join(w.wantUnreadable("has content", s, 0), w.wantReported("a", s, 0), b.awaitAcks(), w.wantReadable("empty", s, 6))
 }
 
@@ -194,12 +194,12 @@ func malformedMessage(w *world) error {
 	}
 	c := w.start("c")
 	other := newStream(4, 11, 4)
-	c.send(wire.AppendOpen(nil, other.SlotLife, 4, list(0)))
+	c.send(wire.AppendOpen(nil, other.SlotIncarnation, 4, list(0)))
 	c.send(wire.AppendFrame(nil, other.frame(0, 1)))
 	if err := c.awaitAcks(); err != nil {
 		return err
 	}
-	far := wire.SlotLife{Group: 1 << 30, Slot: 1, Life: 1}
+	far := wire.SlotIncarnation{Group: 1 << 30, Slot: 1, Incarnation: 1}
 	p := wire.NewPacker(0)
 	p.AppendFrame(nil, s.frame(0, 1))
 	p.Sent()
@@ -207,9 +207,9 @@ func malformedMessage(w *world) error {
 		"no message":                  []byte("what is this"),
 		"nothing":                     nil,
 		"group out of bounds":         wire.AppendOpen(nil, far, 1, list(0)),
-		"slot out of bounds":          wire.AppendOpen(nil, wire.SlotLife{Group: 1, Slot: 1 << 30, Life: 1}, 1, list(0)),
-		"partition out of bounds":     wire.AppendOpen(nil, wire.SlotLife{Group: 1, Slot: 9, Life: 1}, 1, list(1<<20)),
-		"fill out of bounds":          wire.AppendFill(nil, true, true, clearFrame(newStream(1<<30, 1, 1).header(1<<30))),
+		"slot out of bounds":          wire.AppendOpen(nil, wire.SlotIncarnation{Group: 1, Slot: 1 << 30, Incarnation: 1}, 1, list(0)),
+		"partition out of bounds":     wire.AppendOpen(nil, wire.SlotIncarnation{Group: 1, Slot: 9, Incarnation: 1}, 1, list(1<<20)),
+		"fill out of bounds":          wire.AppendResync(nil, true, true, clearFrame(newStream(1<<30, 1, 1).header(1<<30))),
 		"relies on what never came":   p.AppendFrame(nil, s.frame(0, 1)),
 		"packed, and it is cut short": wire.NewPacker(0).AppendFrame(nil, s.frame(0, 1))[:20],
 	} {
@@ -232,8 +232,8 @@ func malformedMessage(w *world) error {
 		}
 	}
 	// Out-of-range IDs are ignored in messages that allocate no records.
-	a.send(wire.AppendFence(nil, 1, wire.SlotLife{Group: 1 << 30, Slot: 1 << 30, Life: 1}, list(1<<30)))
-	a.send(wire.AppendCursor(nil, wire.Cursor{SlotLife: wire.SlotLife{Group: 1 << 30, Slot: 1 << 30, Life: 1}}))
+	a.send(wire.AppendFence(nil, 1, wire.SlotIncarnation{Group: 1 << 30, Slot: 1 << 30, Incarnation: 1}, list(1<<30)))
+	a.send(wire.AppendCursor(nil, wire.Cursor{SlotIncarnation: wire.SlotIncarnation{Group: 1 << 30, Slot: 1 << 30, Incarnation: 1}}))
 	a.send(wire.AppendFrame(nil, newStream(1<<30, 1, 1).frame(1<<30, 1)))
 	return errors.Join(a.awaitAcks(), w.wantReadable("the session goes on", s, 0))
 }

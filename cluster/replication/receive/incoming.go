@@ -36,7 +36,7 @@ func (o *Owner) OnSession(s link.Session) {
 
 // endSession makes a session's replicas unreadable, stops its worker and drops its dumps. The caller holds mu.
 func (o *Owner) endSession(w *sessionWorker) {
-	if !o.cfg.broken.keepCopies {
+	if !o.cfg.broken.keepReplicas {
 		w.carrier.superseded.Store(true)
 	}
 	close(w.ended)

@@ -75,7 +75,7 @@ func (x *lagIndex) NewWriter() indexer.Writer {
 		defer close(w.done)
 		for f := range w.frames {
 			x.pass()
-			if f.Header().Tenure == x.slowEpoch.Load() {
+			if f.Header().AssignmentEpoch == x.slowEpoch.Load() {
 				time.Sleep(10 * time.Millisecond)
 			}
 			if err := w.inner.Write(f); err != nil {

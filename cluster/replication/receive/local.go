@@ -13,7 +13,7 @@ import (
 
 // OpenLocal opens the empty replicas of a new incarnation. Replicas that have had content in this
 // incarnation, or whose epoch is fenced, are not opened. NoteLocal then returns false for them.
-func (o *Owner) OpenLocal(l wire.SlotLife, epoch uint64, partitions []indexer.PartitionID) {
+func (o *Owner) OpenLocal(l wire.SlotIncarnation, epoch uint64, partitions []indexer.PartitionID) {
 	for _, p := range partitions {
 		if sl, r := o.local(l, epoch, p); r != nil && !o.openRecord(sl, r, localCarrier, epoch) {
 			o.count.ignored[ignoredReopen].Add(1)
@@ -22,7 +22,7 @@ func (o *Owner) OpenLocal(l wire.SlotLife, epoch uint64, partitions []indexer.Pa
 }
 
 // local admits a claim by this node and returns the replica's slot and record, or nil if the claim is refused.
-func (o *Owner) local(l wire.SlotLife, epoch uint64, p indexer.PartitionID) (*slot, *record) {
+func (o *Owner) local(l wire.SlotIncarnation, epoch uint64, p indexer.PartitionID) (*slot, *record) {
 	if !inBounds(l.Group, l.Slot) || p >= maxPartitions {
 		o.count.ignored[ignoredMalformed].Add(1)
 		return nil, nil
@@ -35,14 +35,14 @@ func (o *Owner) local(l wire.SlotLife, epoch uint64, p indexer.PartitionID) (*sl
 
 // BeginLocal begins the resync of a local replica, which is out of sync until EndLocal. It reports whether
 // the resync may proceed.
-func (o *Owner) BeginLocal(l wire.SlotLife, epoch uint64, p indexer.PartitionID) bool {
+func (o *Owner) BeginLocal(l wire.SlotIncarnation, epoch uint64, p indexer.PartitionID) bool {
 	sl, r := o.local(l, epoch, p)
 	return r != nil && o.beginResync(sl, r, localCarrier, epoch)
 }
 
 // EndLocal opens a local replica at sequence, after the index has applied its whole resync. It reports false
 // if the replica stays closed, because the index rejected a frame or another carrier has taken it over.
-func (o *Owner) EndLocal(l wire.SlotLife, epoch uint64, p indexer.PartitionID, sequence uint64) bool {
+func (o *Owner) EndLocal(l wire.SlotIncarnation, epoch uint64, p indexer.PartitionID, sequence uint64) bool {
 	sl, r := o.local(l, epoch, p)
 	if r == nil {
 		return false
@@ -62,7 +62,7 @@ func (o *Owner) EndLocal(l wire.SlotLife, epoch uint64, p indexer.PartitionID, s
 }
 
 // CloseLocal closes replicas that this node writes.
-func (o *Owner) CloseLocal(l wire.SlotLife, epoch uint64, partitions []indexer.PartitionID) {
+func (o *Owner) CloseLocal(l wire.SlotIncarnation, epoch uint64, partitions []indexer.PartitionID) {
 	o.close(l, epoch, partitions, localCarrier)
 }
 
@@ -85,7 +85,7 @@ func (o *Owner) NoteLocal(h indexer.Header) bool {
 		}
 	}
 	s := r.load()
-	if phase(s) != open || carrierOf(s) != localCarrier || r.epoch.Load() != h.Tenure {
+	if phase(s) != open || carrierOf(s) != localCarrier || r.epoch.Load() != h.AssignmentEpoch {
 		o.count.ignored[ignoredClosed].Add(1)
 		return false
 	}

@@ -21,7 +21,7 @@ func (w *world) stallFrames(a *sender, s *stream) {
 
 // failOver acts as a new ingest node: it resyncs partition 0 of s with different content in a new epoch.
 func (c *sender) failOver(s *stream, epoch uint64) *stream {
-	next := newStream(s.Slot, s.Life, epoch)
+	next := newStream(s.Slot, s.Incarnation, epoch)
 	next.seq = 100 * epoch
 	next.frame(0, 4)
 	for _, p := range next.resyncPayloads(0) {
@@ -37,11 +37,11 @@ func TestResyncWaitsForOlderFrames(t *testing.T) {
 	const epoch = 6
 	for name, announce := range map[string]func(*world, *stream){
 		"by the fill": func(*world, *stream) {},
-		"by the log":  func(w *world, s *stream) { w.owner.Fence(s.SlotLife, epoch) },
+		"by the log":  func(w *world, s *stream) { w.owner.Fence(s.SlotIncarnation, epoch) },
 		"by an adoption that gave up": func(w *world, s *stream) {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Millisecond)
 			defer cancel()
-			_, _ = w.owner.Adopt(ctx, s.SlotLife, epoch) // times out, because the gate is shut
+			_, _ = w.owner.Adopt(ctx, s.SlotIncarnation, epoch) // times out, because the gate is shut
 		},
 	} {
 		for _, shut := range []bool{false, true} {
@@ -81,7 +81,7 @@ func TestFenceHoldsForAnIncarnationThatArrivesLater(t *testing.T) {
 	} {
 		for incarnation, fenced := range map[uint64]bool{10: true, 9: false} {
 			err := inWorld(t, mutant{}, func(w *world) error {
-				w.owner.Fence(newStream(3, incarnation, 4).SlotLife, 6)
+				w.owner.Fence(newStream(3, incarnation, 4).SlotIncarnation, 6)
 				s, err := arrive(w)
 				if !fenced {
 					return errors.Join(err, w.wantReadable("another incarnation is fenced", s, 0))
@@ -108,12 +108,12 @@ func TestReplacedWhileWaiting(t *testing.T) {
 		c := w.start("c")
 		w.stallFrames(a, s)
 		c.failOver(s, 6)
-		w.owner.Fence(s.SlotLife, 7)
+		w.owner.Fence(s.SlotIncarnation, 7)
 		w.index.open()
 		if err := errors.Join(a.awaitAcks(), c.awaitAcks()); err != nil {
 			return err
 		}
-		if len(w.owner.Labels(s.SlotLife).Copies) != 2 {
+		if len(w.owner.AppliedPositions(s.SlotIncarnation).Replicas) != 2 {
 			return errors.New("the next reader finds a copy closed")
 		}
 		return nil

@@ -65,7 +65,7 @@ func TestRandomMutants(t *testing.T) {
 		"open before apply":             {earlyOpen: true},
 		"closed frame applied":          {closedFrame: true},
 		"dump not at the fence":         {lateDump: true},
-		"session change closes nothing": {keepCopies: true},
+		"session change closes nothing": {keepReplicas: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for seed := range uint64(60) {
@@ -175,15 +175,15 @@ func (s *schedule) fence(x *scheduled) {
 	f := &fenced{want: x.want(0), got: make(chan error, 1)}
 	s.fetches = append(s.fetches, f)
 	token := s.token
-	s.send(x, wire.AppendFence(nil, token, x.SlotLife, list(0)), x.want(0))
+	s.send(x, wire.AppendFence(nil, token, x.SlotIncarnation, list(0)), x.want(0))
 	go func() {
 		d, err := fetch(p, token)
 		if err != nil || !d[0].Open {
 			f.got <- nil // lost with its session or timed out; a real sender would repeat the fence
 			return
 		}
-		if have := text(d[0].Stretches); have != f.want {
-			f.got <- fmt.Errorf("dump of %v has %s, want %s", x.SlotLife, have, f.want)
+		if have := text(d[0].Extents); have != f.want {
+			f.got <- fmt.Errorf("dump of %v has %s, want %s", x.SlotIncarnation, have, f.want)
 			return
 		}
 		f.got <- nil
@@ -208,14 +208,14 @@ func (s *schedule) failover(x *scheduled) error {
 	s.lastEpoch++
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	l, err := s.owner.Adopt(ctx, x.SlotLife, s.lastEpoch)
+	l, err := s.owner.Adopt(ctx, x.SlotIncarnation, s.lastEpoch)
 	if err != nil {
 		return err
 	}
 	// No replica may report a position beyond the last frame of the stream.
-	for _, c := range l.Copies {
+	for _, c := range l.Replicas {
 		if c.Sequence > x.seq {
-			return fmt.Errorf("label %+v of %v, which has come to %d", c, x.SlotLife, x.seq)
+			return fmt.Errorf("label %+v of %v, which has come to %d", c, x.SlotIncarnation, x.seq)
 		}
 	}
 	x.epoch = s.lastEpoch
@@ -246,7 +246,7 @@ func (s *schedule) checkReads() error {
 			continue
 		}
 		if x.states == nil {
-			return fmt.Errorf("%v is readable, of a sender that has said nothing", x.SlotLife)
+			return fmt.Errorf("%v is readable, of a sender that has said nothing", x.SlotIncarnation)
 		}
 		ok := false
 		for i, k := range x.states {
@@ -254,7 +254,7 @@ func (s *schedule) checkReads() error {
 			ok = ok || !behind && k.text == have
 		}
 		if !ok {
-			return fmt.Errorf("%v has %q, acknowledged up to payload %d (lapsed %t), states %+v", x.SlotLife, have, least, p.lapsed(), x.states)
+			return fmt.Errorf("%v has %q, acknowledged up to payload %d (lapsed %t), states %+v", x.SlotIncarnation, have, least, p.lapsed(), x.states)
 		}
 	}
 	return nil

@@ -22,9 +22,9 @@ func TestLateResyncCreatesNoRecords(t *testing.T) {
 		tab.drop(g)
 		var b indexer.FrameBuilder
 		for p := range indexer.PartitionID(256) {
-			b.Reset(indexer.Header{Group: 9, Partition: p, Life: 5, Tenure: 5})
+			b.Reset(indexer.Header{Group: 9, Partition: p, Incarnation: 5, AssignmentEpoch: 5})
 			b.Clear(indexer.AllTiers)
-			a.send(wire.AppendFill(nil, true, false, b.Frame()))
+			a.send(wire.AppendResync(nil, true, false, b.Frame()))
 		}
 		if err := a.awaitAcks(); err != nil {
 			return err
@@ -45,20 +45,20 @@ func TestLateResyncCreatesNoRecords(t *testing.T) {
 // An incarnation ends while frames of a local resync are in flight to the index.
 func TestRetireWaitsForLocalResync(t *testing.T) {
 	if err := inWorld(t, mutant{}, func(w *world) error {
-		l := wire.SlotLife{Group: testGroup, Slot: 3, Life: 5}
+		l := wire.SlotIncarnation{Group: testGroup, Slot: 3, Incarnation: 5}
 		if !w.owner.BeginLocal(l, 5, 0) {
 			t.Fatal("not begun")
 		}
 		w.index.shut()
 		var b indexer.FrameBuilder
-		b.Reset(indexer.Header{Group: l.Group, Slot: l.Slot, Life: l.Life, Tenure: 5})
+		b.Reset(indexer.Header{Group: l.Group, Slot: l.Slot, Incarnation: l.Incarnation, AssignmentEpoch: 5})
 		lo, en := b.Store(indexer.Device, 0, 0, indexer.Parent{}, 1)
 		lo[0], en[0] = 1, 1
 		if err := w.local.Write(b.Frame()); err != nil {
 			return err
 		}
 		done := make(chan error, 1)
-		w.owner.Retire(catalog.Retired{Group: uint32(l.Group), Slot: uint32(l.Slot), Life: l.Life}, func(err error) { done <- err })
+		w.owner.Retire(catalog.Retired{Group: uint32(l.Group), Slot: uint32(l.Slot), Incarnation: l.Incarnation}, func(err error) { done <- err })
 		time.Sleep(time.Second)
 		w.index.open()
 		if err := <-done; err != nil {

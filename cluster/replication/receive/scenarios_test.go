@@ -74,7 +74,7 @@ func TestMutants(t *testing.T) {
 		"fenced by the log, and read":      {mutant{fencedOpen: true}, "fenced by the log"},
 		"ack before apply":                 {mutant{earlyAck: true}, "ack after apply"},
 		"dump not at the fence":            {mutant{lateDump: true}, "dump at the fence"},
-		"session change closes nothing":    {mutant{keepCopies: true}, "session change"},
+		"session change closes nothing":    {mutant{keepReplicas: true}, "session change"},
 		"resume before apply":              {mutant{earlyResume: true}, "silence"},
 		"silence ended during a query":     {mutant{noMark: true}, "silence"},
 		"fill ended during a query":        {mutant{noMark: true}, "fill during a query"},
@@ -105,7 +105,7 @@ func TestMutants(t *testing.T) {
 func opened(w *world) (*sender, *stream, error) {
 	a := w.start("a")
 	s := newStream(3, 10, 4)
-	a.send(wire.AppendOpen(nil, s.SlotLife, s.epoch, list(0, 5)))
+	a.send(wire.AppendOpen(nil, s.SlotIncarnation, s.epoch, list(0, 5)))
 	a.send(wire.AppendFrame(nil, s.frame(0, 3)))
 	a.send(wire.AppendFrame(nil, s.frame(5, 2)))
 	return a, s, a.awaitAcks()
@@ -123,7 +123,7 @@ func openAndWrite(w *world) error {
 	for range 100 {
 		a.send(wire.AppendFrame(nil, s.frame(5, 1)))
 	}
-	a.send(wire.AppendCursor(nil, wire.Cursor{SlotLife: s.SlotLife, Tenure: 4, Sequence: s.seq, Digest: 99}))
+	a.send(wire.AppendCursor(nil, wire.Cursor{SlotIncarnation: s.SlotIncarnation, AssignmentEpoch: 4, Sequence: s.seq, Digest: 99}))
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
@@ -133,17 +133,17 @@ func openAndWrite(w *world) error {
 	if w.readable(newStream(3, 11, 4), 0, w.owner.Mark()) {
 		return errors.New("another life is readable")
 	}
-	a.send(wire.AppendClose(nil, s.SlotLife, 4, list(5, 77)))
+	a.send(wire.AppendClose(nil, s.SlotIncarnation, 4, list(5, 77)))
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
-	l := w.owner.Labels(s.SlotLife)
-	want := wire.Label{Partition: 0, Current: true, Tenure: 4, Sequence: 3}
-	if len(l.Copies) != 1 || l.Copies[0] != want || l.Cursor.Sequence != s.seq || l.Cursor.Digest != 99 {
+	l := w.owner.AppliedPositions(s.SlotIncarnation)
+	want := wire.AppliedPosition{Partition: 0, Current: true, AssignmentEpoch: 4, Sequence: 3}
+	if len(l.Replicas) != 1 || l.Replicas[0] != want || l.Cursor.Sequence != s.seq || l.Cursor.Digest != 99 {
 		return fmt.Errorf("labels %+v, want %+v and the cursor at %d", l, want, s.seq)
 	}
 	st := w.owner.Stats()
-	if st.Open != 1 || st.Copies != 1 || st.Readable != 1 || st.Frames != 103 || st.Sessions != 1 || st.Bytes == 0 {
+	if st.Open != 1 || st.Replicas != 1 || st.Readable != 1 || st.Frames != 103 || st.Sessions != 1 || st.Bytes == 0 {
 		return fmt.Errorf("stats %+v", st)
 	}
 	return errors.Join(w.wantReadable("other closed", s, 0), w.wantUnreadable("closed", s, 5))
@@ -158,13 +158,13 @@ func closedReplicas(w *world) error {
 	a.send(wire.AppendFrame(nil, other.frame(0, 1)))               // an unknown slot
 	a.send(wire.AppendFrame(nil, newStream(3, 10, 4).frame(9, 1))) // a partition that is not open
 	a.send(wire.AppendFrame(nil, newStream(3, 9, 4).frame(0, 1)))  // another incarnation
-	a.send(wire.AppendClose(nil, s.SlotLife, 4, list(5)))
-	a.send(wire.AppendFrame(nil, newStream(3, 10, 4).frame(5, 1)))                     // a closed replica
-	a.send(wire.AppendFill(nil, false, true, newStream(3, 10, 4).frame(5, 1)))         // the end of a resync that never began
-	a.send(wire.AppendClose(nil, newStream(3, 9, 4).SlotLife, 4, list(0)))             // another incarnation
-	a.send(wire.AppendCursor(nil, wire.Cursor{SlotLife: other.SlotLife}))              // an unknown slot
-	a.send(wire.AppendOpen(nil, newStream(3, 9, 4).SlotLife, 4, list(0)))              // an older incarnation
-	a.send(wire.AppendFill(nil, true, true, clearFrame(newStream(3, 9, 4).header(0)))) // an older incarnation
+	a.send(wire.AppendClose(nil, s.SlotIncarnation, 4, list(5)))
+	a.send(wire.AppendFrame(nil, newStream(3, 10, 4).frame(5, 1)))                       // a closed replica
+	a.send(wire.AppendResync(nil, false, true, newStream(3, 10, 4).frame(5, 1)))         // the end of a resync that never began
+	a.send(wire.AppendClose(nil, newStream(3, 9, 4).SlotIncarnation, 4, list(0)))        // another incarnation
+	a.send(wire.AppendCursor(nil, wire.Cursor{SlotIncarnation: other.SlotIncarnation}))  // an unknown slot
+	a.send(wire.AppendOpen(nil, newStream(3, 9, 4).SlotIncarnation, 4, list(0)))         // an older incarnation
+	a.send(wire.AppendResync(nil, true, true, clearFrame(newStream(3, 9, 4).header(0)))) // an older incarnation
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}

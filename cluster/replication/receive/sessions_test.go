@@ -52,8 +52,8 @@ func sessionChange(w *world) error {
 	if w.have(s, 0) != have {
 		return errors.New("a frame of the new session was applied to a copy of the old one")
 	}
-	if l := w.owner.Labels(s.SlotLife); slices.ContainsFunc(l.Copies, func(c wire.Label) bool { return c.Current }) {
-		return fmt.Errorf("current copies %+v", l.Copies)
+	if l := w.owner.AppliedPositions(s.SlotIncarnation); slices.ContainsFunc(l.Replicas, func(c wire.AppliedPosition) bool { return c.Current }) {
+		return fmt.Errorf("current copies %+v", l.Replicas)
 	}
 	for _, p := range s.resyncPayloads(0) {
 		a.send(p)
@@ -62,7 +62,7 @@ func sessionChange(w *world) error {
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
-	if st := w.owner.Stats(); st.Sessions != 1 || st.Copies != 1 {
+	if st := w.owner.Stats(); st.Sessions != 1 || st.Replicas != 1 {
 		return fmt.Errorf("stats %+v", st)
 	}
 	w.index.mu.Lock()
@@ -89,8 +89,8 @@ func silence(w *world) error {
 	if err := w.wantUnreadable("cut off", s, 0); err != nil {
 		return err
 	}
-	if l := w.owner.Labels(s.SlotLife); len(l.Copies) != 2 || l.Copies[0].Current {
-		return fmt.Errorf("labels of lapsed copies: %+v", l.Copies)
+	if l := w.owner.AppliedPositions(s.SlotIncarnation); len(l.Replicas) != 2 || l.Replicas[0].Current {
+		return fmt.Errorf("labels of lapsed copies: %+v", l.Replicas)
 	}
 	old := w.have(s, 0)
 	a.send(wire.AppendFrame(nil, s.drop(0, 2))) // counts as acknowledged, because the sender does not wait for the owner
@@ -138,13 +138,13 @@ func purgeWaits(w *world) error {
 	a.send(wire.AppendFrame(nil, s.frame(0, 3)))
 	time.Sleep(50 * time.Millisecond)
 	done := make(chan error, 1)
-	w.owner.Retire(catalog.Retired{Group: uint32(s.Group), Slot: uint32(s.Slot), Life: s.Life}, func(err error) { done <- err })
+	w.owner.Retire(catalog.Retired{Group: uint32(s.Group), Slot: uint32(s.Slot), Incarnation: s.Incarnation}, func(err error) { done <- err })
 	time.Sleep(50 * time.Millisecond)
 	if err := errors.Join(w.wantUnreadable("retired", s, 0), w.wantUnreadable("retired", s, 5)); err != nil {
 		return err
 	}
 	a.send(wire.AppendFrame(nil, s.frame(0, 3)))
-	a.send(wire.AppendOpen(nil, s.SlotLife, 4, list(9)))
+	a.send(wire.AppendOpen(nil, s.SlotIncarnation, 4, list(9)))
 	w.index.open()
 	if err := errors.Join(<-done, a.awaitAcks()); err != nil {
 		return err
@@ -152,7 +152,7 @@ func purgeWaits(w *world) error {
 	if have := w.have(s, 0) + w.have(s, 5); have != "" {
 		return fmt.Errorf("purged, but has %s", have)
 	}
-	if _, err := w.owner.Adopt(context.Background(), s.SlotLife, 99); !errors.Is(err, ErrLife) {
+	if _, err := w.owner.Adopt(context.Background(), s.SlotIncarnation, 99); !errors.Is(err, ErrIncarnation) {
 		return fmt.Errorf("adopt of a retired life: %v", err)
 	}
 	return w.wantUnreadable("retired", s, 9)
@@ -164,19 +164,19 @@ func successiveIncarnations(w *world) error {
 		return err
 	}
 	done := make(chan error, 1)
-	w.owner.Retire(catalog.Retired{Group: uint32(s.Group), Slot: uint32(s.Slot), Life: s.Life}, func(err error) { done <- err })
+	w.owner.Retire(catalog.Retired{Group: uint32(s.Group), Slot: uint32(s.Slot), Incarnation: s.Incarnation}, func(err error) { done <- err })
 	if err := <-done; err != nil {
 		return err
 	}
 	next := newStream(3, 20, 1) // epochs are compared only within an incarnation
-	a.send(wire.AppendOpen(nil, next.SlotLife, 1, list(0)))
+	a.send(wire.AppendOpen(nil, next.SlotIncarnation, 1, list(0)))
 	a.send(wire.AppendFrame(nil, next.frame(0, 2)))
 	a.send(wire.AppendFrame(nil, s.frame(0, 2)))
 	if err := errors.Join(a.awaitAcks(), w.wantReadable("next life", next, 0), w.wantUnreadable("old life", s, 0)); err != nil {
 		return err
 	}
 	// A late retirement of the old incarnation does not affect the new one.
-	w.owner.Retire(catalog.Retired{Group: uint32(s.Group), Slot: uint32(s.Slot), Life: s.Life}, func(err error) { done <- err })
+	w.owner.Retire(catalog.Retired{Group: uint32(s.Group), Slot: uint32(s.Slot), Incarnation: s.Incarnation}, func(err error) { done <- err })
 	return errors.Join(<-done, w.wantReadable("still", next, 0))
 }
 
@@ -187,7 +187,7 @@ func peerForgotten(w *world) error {
 	}
 	w.owner.Forget("a")
 	w.owner.Forget("nobody")
-	if !w.await(func() bool { st := w.owner.Stats(); return st.Copies == 0 && st.Sessions == 0 }) {
+	if !w.await(func() bool { st := w.owner.Stats(); return st.Replicas == 0 && st.Sessions == 0 }) {
 		return fmt.Errorf("stats %+v", w.owner.Stats())
 	}
 	return errors.Join(w.wantUnreadable("forgotten", s, 0), w.wantUnreadable("forgotten", s, 5))

@@ -23,14 +23,14 @@ const maxSaveAttempts = 12
 // are the digest of a batch (see cluster/stream).
 const noteMask = 1<<16 - 1
 
-// Lives yields the current incarnation (Life) of every slot that has one here.
-func (o *Owner) Lives(yield func(wire.SlotLife) bool) {
+// Incarnations yields the current incarnation of every slot that has one here.
+func (o *Owner) Incarnations(yield func(wire.SlotIncarnation) bool) {
 	for _, g := range elements(&o.table.groups) {
 		if g == nil {
 			continue
 		}
 		for sl := range g.allSlots {
-			if incarnation := sl.incarnation.Load(); incarnation != 0 && !yield(wire.SlotLife{Group: g.id, Slot: sl.number, Life: incarnation}) {
+			if incarnation := sl.incarnation.Load(); incarnation != 0 && !yield(wire.SlotIncarnation{Group: g.id, Slot: sl.number, Incarnation: incarnation}) {
 				return
 			}
 		}
@@ -39,9 +39,9 @@ func (o *Owner) Lives(yield func(wire.SlotLife) bool) {
 
 // Saved is the result of Save.
 type Saved struct {
-	Dump   []byte // dst, followed by the replicas in the format of wire.DecodeCopies
-	Copies int    // number of replicas saved
-	Blocks uint64 // number of live block names in them
+	Dump     []byte // dst, followed by the replicas in the format of wire.DecodeReplicas
+	Replicas int    // number of replicas saved
+	Blocks   uint64 // number of live block names in them
 	// Cursor is valid for all saved replicas. It is zero if no cursor is.
 	Cursor wire.Cursor
 }
@@ -53,12 +53,12 @@ type Saved struct {
 // after maxSaveAttempts. A replica that stops being intact is omitted. So are partitions for which held
 // returns false: a former owner's leftover lacks later batches, which the cursor includes.
 //
-// The error wraps ErrLarge if the dump would exceed limit bytes, and ErrLife if the incarnation has ended.
-func (o *Owner) Save(ctx context.Context, dst []byte, l wire.SlotLife, limit int, held func(indexer.PartitionID) bool) (Saved, error) {
+// The error wraps ErrLarge if the dump would exceed limit bytes, and ErrIncarnation if the incarnation has ended.
+func (o *Owner) Save(ctx context.Context, dst []byte, l wire.SlotIncarnation, limit int, held func(indexer.PartitionID) bool) (Saved, error) {
 	fail := func(err error) (Saved, error) { return Saved{}, fmt.Errorf("save %v: %w", l, err) }
 	sl := o.table.lookup(l.Group, l.Slot)
 	if sl == nil {
-		return fail(ErrLife)
+		return fail(ErrIncarnation)
 	}
 	// Read the cursor first, so that the dumps made afterwards contain all batches up to it.
 	sl.mu.Lock()
@@ -78,14 +78,14 @@ func (o *Owner) Save(ctx context.Context, dst []byte, l wire.SlotLife, limit int
 			return fail(ErrLarge)
 		}
 	}
-	if sl.incarnation.Load() != l.Life {
-		return fail(ErrLife)
+	if sl.incarnation.Load() != l.Incarnation {
+		return fail(ErrIncarnation)
 	}
 	// Discard the cursor if its incarnation, epoch or state bits have changed: the newer state describes frames
 	// that may be in the dump.
 	sl.mu.Lock()
 	defer sl.mu.Unlock()
-	if now := sl.mu.cursor; c.Life != l.Life || now.Life != c.Life || now.Tenure != c.Tenure || (now.Digest^c.Digest)&noteMask != 0 {
+	if now := sl.mu.cursor; c.Incarnation != l.Incarnation || now.Incarnation != c.Incarnation || now.AssignmentEpoch != c.AssignmentEpoch || (now.Digest^c.Digest)&noteMask != 0 {
 		c = wire.Cursor{}
 	}
 	out.Cursor = c
@@ -93,7 +93,7 @@ func (o *Owner) Save(ctx context.Context, dst []byte, l wire.SlotLife, limit int
 }
 
 // saveUnchanged makes one attempt of Save, and returns the partitions that need another.
-func (o *Owner) saveUnchanged(ctx context.Context, out *Saved, l wire.SlotLife, partitions []indexer.PartitionID, limit int, held func(indexer.PartitionID) bool) (again []indexer.PartitionID, err error) {
+func (o *Owner) saveUnchanged(ctx context.Context, out *Saved, l wire.SlotIncarnation, partitions []indexer.PartitionID, limit int, held func(indexer.PartitionID) bool) (again []indexer.PartitionID, err error) {
 	replicas := o.observe(l, partitions)
 	// Wait until the index has applied the frames up to the loaded positions.
 	if err := o.quiesce(ctx, l.Group, l.Slot, nil); err != nil {
@@ -123,7 +123,7 @@ func (o *Owner) saveUnchanged(ctx context.Context, out *Saved, l wire.SlotLife, 
 			if err != nil {
 				return nil, err
 			}
-			out.Dump, out.Copies, out.Blocks = dump, out.Copies+1, out.Blocks+blocks
+			out.Dump, out.Replicas, out.Blocks = dump, out.Replicas+1, out.Blocks+blocks
 		}
 	}
 	return again, nil
@@ -133,10 +133,10 @@ func (o *Owner) saveUnchanged(ctx context.Context, out *Saved, l wire.SlotLife, 
 // this process. All other incarnations up to that index have ended, and Retire will not be called for them.
 // The owner must refuse them: an ingest node that has not seen the end may still send their frames, while
 // the slot ID may be about to be reused. Call Enter before Keep and Run.
-func (o *Owner) Enter(index uint64, incarnations iter.Seq[wire.SlotLife]) {
+func (o *Owner) Enter(index uint64, incarnations iter.Seq[wire.SlotIncarnation]) {
 	for l := range incarnations {
 		if inBounds(l.Group, l.Slot) {
-			o.table.slot(l.Group, l.Slot).retired.Store(l.Life - 1)
+			o.table.slot(l.Group, l.Slot).retired.Store(l.Incarnation - 1)
 		}
 	}
 	o.table.initialRetired.Store(index)
@@ -149,15 +149,15 @@ func (o *Owner) Enter(index uint64, incarnations iter.Seq[wire.SlotLife]) {
 // c is the cursor that is valid for them, or zero. empty lists the partitions without content. If the
 // incarnation has ended or the slot has a newer one, Keep does nothing and reports false, and the caller must
 // purge the content. Call Keep before Run.
-func (o *Owner) Keep(l wire.SlotLife, positions []wire.Label, empty map[indexer.PartitionID]bool, c wire.Cursor) bool {
-	if c.Life != l.Life {
+func (o *Owner) Keep(l wire.SlotIncarnation, positions []wire.AppliedPosition, empty map[indexer.PartitionID]bool, c wire.Cursor) bool {
+	if c.Incarnation != l.Incarnation {
 		c = wire.Cursor{}
 	}
-	epoch := c.Tenure
+	epoch := c.AssignmentEpoch
 	for _, x := range positions {
-		epoch = max(epoch, x.Tenure)
+		epoch = max(epoch, x.AssignmentEpoch)
 	}
-	if _, v := o.admit(transfer.MessageClaim, header(l, epoch, 0), noCarrier); v == transfer.RefusedLife {
+	if _, v := o.admit(transfer.MessageClaim, header(l, epoch, 0), noCarrier); v == transfer.RefusedIncarnation {
 		return false
 	}
 	sl := o.table.slot(l.Group, l.Slot)
@@ -166,7 +166,7 @@ func (o *Owner) Keep(l wire.SlotLife, positions []wire.Label, empty map[indexer.
 			continue
 		}
 		r := o.table.ensureRecord(sl.group, x.Partition, l.Slot)
-		r.epoch.Store(sl, x.Tenure)
+		r.epoch.Store(sl, x.AssignmentEpoch)
 		r.sequence.Store(x.Sequence)
 		s := state(closed | kept)
 		if !empty[x.Partition] {

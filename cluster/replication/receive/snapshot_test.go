@@ -32,10 +32,10 @@ func TestKeep(t *testing.T) {
 func TestEnter(t *testing.T) {
 	err := inWorld(t, mutant{}, func(w *world) error {
 		there, older, unknown, later := newStream(3, 20, 20), newStream(3, 10, 10), newStream(4, 10, 10), newStream(5, 60, 60)
-		w.owner.Enter(50, slices.Values([]wire.SlotLife{there.SlotLife}))
+		w.owner.Enter(50, slices.Values([]wire.SlotIncarnation{there.SlotIncarnation}))
 		a := w.start("a")
 		for _, s := range []*stream{older, unknown, there, later} {
-			a.send(wire.AppendOpen(nil, s.SlotLife, s.epoch, list(0)))
+			a.send(wire.AppendOpen(nil, s.SlotIncarnation, s.epoch, list(0)))
 			a.send(wire.AppendFrame(nil, s.frame(0, 1)))
 			s.frame(6, 1)
 			for _, part := range s.resyncPayloads(6) {
@@ -70,8 +70,8 @@ func keepTwo(w *world) (*stream, error) {
 	if err := w.local.Flush(context.Background()); err != nil {
 		return nil, err
 	}
-	positions := []wire.Label{{Partition: 0, Tenure: 4, Sequence: s.seq}, {Partition: 6, Tenure: 4}}
-	if !w.owner.Keep(s.SlotLife, positions, map[indexer.PartitionID]bool{6: true}, wire.Cursor{SlotLife: s.SlotLife, Tenure: 4, Sequence: 9, Digest: 7}) {
+	positions := []wire.AppliedPosition{{Partition: 0, AssignmentEpoch: 4, Sequence: s.seq}, {Partition: 6, AssignmentEpoch: 4}}
+	if !w.owner.Keep(s.SlotIncarnation, positions, map[indexer.PartitionID]bool{6: true}, wire.Cursor{SlotIncarnation: s.SlotIncarnation, AssignmentEpoch: 4, Sequence: 9, Digest: 7}) {
 		return nil, errors.New("not kept")
 	}
 	if have, want := w.have(s, 0), s.want(0); have != want {
@@ -88,7 +88,7 @@ func keptCarried(w *world) error {
 	a := w.start("a")
 	// No message of the old epoch opens the replica with content.
 	a.send(wire.AppendFrame(nil, s.frame(0, 1)))
-	a.send(wire.AppendOpen(nil, s.SlotLife, 4, list(0)))
+	a.send(wire.AppendOpen(nil, s.SlotIncarnation, 4, list(0)))
 	if err := errors.Join(a.awaitAcks(), w.wantUnreadable("opened as new", s, 0)); err != nil {
 		return err
 	}
@@ -97,14 +97,14 @@ func keptCarried(w *world) error {
 	if err != nil {
 		return err
 	}
-	l, err := w.owner.Adopt(context.Background(), s.SlotLife, 20)
+	l, err := w.owner.Adopt(context.Background(), s.SlotIncarnation, 20)
 	if err != nil {
 		return err
 	}
-	if len(l.Copies) != 2 || l.Copies[0] != (wire.Label{Partition: 0, Tenure: 4, Sequence: 1}) || l.Cursor.Sequence != 9 || l.Cursor.Digest != 7 {
+	if len(l.Replicas) != 2 || l.Replicas[0] != (wire.AppliedPosition{Partition: 0, AssignmentEpoch: 4, Sequence: 1}) || l.Cursor.Sequence != 9 || l.Cursor.Digest != 7 {
 		return fmt.Errorf("labels %+v", l)
 	}
-	a.send(wire.AppendCarry(nil, s.SlotLife, 20, l.Copies))
+	a.send(wire.AppendCarry(nil, s.SlotIncarnation, 20, l.Replicas))
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
@@ -126,8 +126,8 @@ func keptAgain(w *world, old *stream) (*stream, error) {
 	if err := w.local.Flush(context.Background()); err != nil {
 		return nil, err
 	}
-	positions := []wire.Label{{Partition: 0, Tenure: 4, Sequence: s.seq}, {Partition: 6, Tenure: 4}}
-	if !w.owner.Keep(s.SlotLife, positions, map[indexer.PartitionID]bool{6: true}, wire.Cursor{SlotLife: s.SlotLife, Tenure: 4, Sequence: 9, Digest: 7}) {
+	positions := []wire.AppliedPosition{{Partition: 0, AssignmentEpoch: 4, Sequence: s.seq}, {Partition: 6, AssignmentEpoch: 4}}
+	if !w.owner.Keep(s.SlotIncarnation, positions, map[indexer.PartitionID]bool{6: true}, wire.Cursor{SlotIncarnation: s.SlotIncarnation, AssignmentEpoch: 4, Sequence: 9, Digest: 7}) {
 		return nil, errors.New("not kept")
 	}
 	return s, nil
@@ -147,11 +147,11 @@ func keptResynced(w *world) error {
 		a.send(p)
 	}
 	// The empty replica can still be opened as new.
-	a.send(wire.AppendOpen(nil, s.SlotLife, 6, list(6)))
+	a.send(wire.AppendOpen(nil, s.SlotIncarnation, 6, list(6)))
 	if err := errors.Join(a.awaitAcks(), w.wantReadable("filled", next, 0), w.wantReadable("opened", next, 6)); err != nil {
 		return err
 	}
-	if l := w.owner.Labels(s.SlotLife); l.Cursor.Life != 0 {
+	if l := w.owner.AppliedPositions(s.SlotIncarnation); l.Cursor.Incarnation != 0 {
 		return fmt.Errorf("the cursor of another tenure is left: %+v", l.Cursor)
 	}
 	return nil
@@ -163,19 +163,19 @@ func keptPurged(w *world) error {
 		return err
 	}
 	done := make(chan error, 1)
-	w.owner.Retire(catalog.Retired{Group: uint32(s.Group), Slot: uint32(s.Slot), Life: s.Life}, func(err error) { done <- err })
+	w.owner.Retire(catalog.Retired{Group: uint32(s.Group), Slot: uint32(s.Slot), Incarnation: s.Incarnation}, func(err error) { done <- err })
 	if err := <-done; err != nil {
 		return err
 	}
 	if have := w.have(s, 0); have != "" {
 		return fmt.Errorf("the index still has %s", have)
 	}
-	if l := w.owner.Labels(s.SlotLife); len(l.Copies) != 0 {
+	if l := w.owner.AppliedPositions(s.SlotIncarnation); len(l.Replicas) != 0 {
 		return fmt.Errorf("labels %+v", l)
 	}
 	// The slot ID is reused and begins empty.
 	a, next := w.start("a"), newStream(3, 30, 30)
-	a.send(wire.AppendOpen(nil, next.SlotLife, 30, list(0)))
+	a.send(wire.AppendOpen(nil, next.SlotIncarnation, 30, list(0)))
 	a.send(wire.AppendFrame(nil, next.frame(0, 1)))
 	return errors.Join(a.awaitAcks(), w.wantReadable("the next life", next, 0))
 }
@@ -185,8 +185,8 @@ func keptOld(w *world) error {
 	if err != nil {
 		return err
 	}
-	old := newStream(s.Slot, s.Life-1, 1)
-	if w.owner.Keep(old.SlotLife, []wire.Label{{Partition: 0, Tenure: 1, Sequence: 1}}, nil, wire.Cursor{}) {
+	old := newStream(s.Slot, s.Incarnation-1, 1)
+	if w.owner.Keep(old.SlotIncarnation, []wire.AppliedPosition{{Partition: 0, AssignmentEpoch: 1, Sequence: 1}}, nil, wire.Cursor{}) {
 		return errors.New("an older life was kept")
 	}
 	return errors.Join(a.awaitAcks(), w.wantReadable("untouched", s, 0))
@@ -197,16 +197,16 @@ func allPartitions(indexer.PartitionID) bool { return true }
 // checkSaved compares each saved replica with its expected content at its applied position. The keys of at
 // are partition<<32 | sequence.
 func checkSaved(sv Saved, at map[uint64]string) error {
-	replicas, err := wire.DecodeCopies(sv.Dump)
+	replicas, err := wire.DecodeReplicas(sv.Dump)
 	if err != nil {
 		return err
 	}
-	if len(replicas) != sv.Copies {
-		return fmt.Errorf("%d copies, said to be %d", len(replicas), sv.Copies)
+	if len(replicas) != sv.Replicas {
+		return fmt.Errorf("%d copies, said to be %d", len(replicas), sv.Replicas)
 	}
 	for _, c := range replicas {
-		if want, ok := at[uint64(c.Partition)<<32|c.Sequence]; !ok || text(c.Stretches) != want {
-			return fmt.Errorf("partition %d at %d has %s, want %s", c.Partition, c.Sequence, text(c.Stretches), want)
+		if want, ok := at[uint64(c.Partition)<<32|c.Sequence]; !ok || text(c.Extents) != want {
+			return fmt.Errorf("partition %d at %d has %s, want %s", c.Partition, c.Sequence, text(c.Extents), want)
 		}
 	}
 	return nil
@@ -217,36 +217,36 @@ func saveOpened(w *world) error {
 	if err != nil {
 		return err
 	}
-	a.send(wire.AppendCursor(nil, wire.Cursor{SlotLife: s.SlotLife, Tenure: 4, Sequence: 2, Digest: 7 << 16}))
+	a.send(wire.AppendCursor(nil, wire.Cursor{SlotIncarnation: s.SlotIncarnation, AssignmentEpoch: 4, Sequence: 2, Digest: 7 << 16}))
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
-	sv, err := w.owner.Save(context.Background(), nil, s.SlotLife, 1<<20, allPartitions)
+	sv, err := w.owner.Save(context.Background(), nil, s.SlotIncarnation, 1<<20, allPartitions)
 	if err != nil {
 		return err
 	}
-	if sv.Copies != 2 || sv.Blocks != 10 || sv.Cursor.Sequence != 2 {
-		return fmt.Errorf("saved %d copies, %d blocks, cursor %+v", sv.Copies, sv.Blocks, sv.Cursor)
+	if sv.Replicas != 2 || sv.Blocks != 10 || sv.Cursor.Sequence != 2 {
+		return fmt.Errorf("saved %d copies, %d blocks, cursor %+v", sv.Replicas, sv.Blocks, sv.Cursor)
 	}
 	if err := checkSaved(sv, map[uint64]string{1: s.want(0), 5<<32 | 2: s.want(5)}); err != nil {
 		return err
 	}
-	sv, err = w.owner.Save(context.Background(), nil, s.SlotLife, 1<<20, func(p indexer.PartitionID) bool { return p == 5 })
-	if err != nil || sv.Copies != 1 || sv.Blocks != 4 {
+	sv, err = w.owner.Save(context.Background(), nil, s.SlotIncarnation, 1<<20, func(p indexer.PartitionID) bool { return p == 5 })
+	if err != nil || sv.Replicas != 1 || sv.Blocks != 4 {
 		return fmt.Errorf("of partition 5 alone: %+v, %w", sv, err)
 	}
 	if err := checkSaved(sv, map[uint64]string{5<<32 | 2: s.want(5)}); err != nil {
 		return err
 	}
-	if _, err := w.owner.Save(context.Background(), nil, s.SlotLife, 100, allPartitions); !errors.Is(err, ErrLarge) {
+	if _, err := w.owner.Save(context.Background(), nil, s.SlotIncarnation, 100, allPartitions); !errors.Is(err, ErrLarge) {
 		return fmt.Errorf("with a bound of 100 bytes: %v", err)
 	}
-	if _, err := w.owner.Save(context.Background(), nil, newStream(3, 11, 4).SlotLife, 1<<20, allPartitions); !errors.Is(err, ErrLife) {
+	if _, err := w.owner.Save(context.Background(), nil, newStream(3, 11, 4).SlotIncarnation, 1<<20, allPartitions); !errors.Is(err, ErrIncarnation) {
 		return fmt.Errorf("of another life: %v", err)
 	}
 	n := 0
-	for l := range w.owner.Lives {
-		if n++; l != s.SlotLife {
+	for l := range w.owner.Incarnations {
+		if n++; l != s.SlotIncarnation {
 			return fmt.Errorf("life of %v", l)
 		}
 	}
@@ -267,12 +267,12 @@ func saveWaits(w *world) error {
 	time.Sleep(50 * time.Millisecond)
 	opening := time.AfterFunc(100*time.Millisecond, w.index.open)
 	defer opening.Stop()
-	sv, err := w.owner.Save(context.Background(), nil, s.SlotLife, 1<<20, allPartitions)
+	sv, err := w.owner.Save(context.Background(), nil, s.SlotIncarnation, 1<<20, allPartitions)
 	if err != nil {
 		return err
 	}
-	if sv.Copies != 2 {
-		return fmt.Errorf("%d copies", sv.Copies)
+	if sv.Replicas != 2 {
+		return fmt.Errorf("%d copies", sv.Replicas)
 	}
 	return checkSaved(sv, map[uint64]string{3: s.want(0), 5<<32 | 2: s.want(5)})
 }
@@ -281,7 +281,7 @@ func saveWaits(w *world) error {
 func saveBusy(w *world) error {
 	a := w.start("a")
 	s := newStream(3, 10, 4)
-	a.send(wire.AppendOpen(nil, s.SlotLife, 4, list(0, 5)))
+	a.send(wire.AppendOpen(nil, s.SlotIncarnation, 4, list(0, 5)))
 	at := map[uint64]string{0: "", 5 << 32: ""}
 	rng := rand.New(rand.NewPCG(1, 2))
 	found := 0
@@ -291,7 +291,7 @@ func saveBusy(w *world) error {
 		var err error
 		go func() {
 			defer close(ended)
-			sv, err = w.owner.Save(context.Background(), nil, s.SlotLife, 1<<20, allPartitions)
+			sv, err = w.owner.Save(context.Background(), nil, s.SlotIncarnation, 1<<20, allPartitions)
 		}()
 		for range rng.IntN(6) {
 			p := list(0, 5)[rng.IntN(2)]
@@ -308,13 +308,13 @@ func saveBusy(w *world) error {
 			}
 		}
 		<-ended
-		if err != nil && !errors.Is(err, ErrLife) {
+		if err != nil && !errors.Is(err, ErrIncarnation) {
 			return err
 		}
 		if err := checkSaved(sv, at); err != nil {
 			return err
 		}
-		found += sv.Copies
+		found += sv.Replicas
 	}
 	if found < 60 {
 		return fmt.Errorf("only %d copies were saved in 60 rounds", found)

@@ -19,7 +19,7 @@ const (
 
 var ignoredReasons = [numIgnored]string{"closed", "life", "tenure", "reopen", "malformed"}
 
-var ignoredFor = [...]int{transfer.RefusedLife: ignoredIncarnation, transfer.RefusedEpoch: ignoredEpoch}
+var ignoredFor = [...]int{transfer.RefusedIncarnation: ignoredIncarnation, transfer.RefusedEpoch: ignoredEpoch}
 
 // counters are the atomic totals behind Stats. changes counts begun resyncs and ended sessions, for Changes.
 type counters struct {
@@ -31,13 +31,13 @@ type counters struct {
 // Stats reports an owner's current state and cumulative counters.
 type Stats struct {
 	Sessions int
-	Copies   int // replicas that are in sync or in a resync
+	Replicas int // replicas that are in sync or in a resync
 	Open     int // replicas that are in sync
 	Readable int // in sync, and carried by this node or a current session
 
 	Bytes     uint64 // payload bytes received
 	Frames    uint64 // frames from sessions that were written to the index
-	Fills     uint64 // completed resyncs
+	Resyncs   uint64 // completed resyncs
 	Dumps     uint64
 	DumpBytes uint64
 	DumpsKept int    // dumps currently retained or awaited
@@ -56,7 +56,7 @@ type Stats struct {
 // Stats scans all replicas, which takes a few milliseconds per million.
 func (o *Owner) Stats() Stats {
 	s := Stats{
-		Bytes: o.count.bytes.Load(), Frames: o.count.frames.Load(), Fills: o.count.resyncs.Load(),
+		Bytes: o.count.bytes.Load(), Frames: o.count.frames.Load(), Resyncs: o.count.resyncs.Load(),
 		Dumps: o.count.dumps.Load(), DumpBytes: o.count.dumpBytes.Load(), Faults: o.count.faults.Load(), Swept: o.count.swept.Load(),
 		Ignored: make(map[string]uint64, numIgnored),
 	}
@@ -78,7 +78,7 @@ func (o *Owner) Stats() Stats {
 				}
 				fallthrough
 			case resyncing, resynced:
-				s.Copies++
+				s.Replicas++
 			}
 		}
 	}

@@ -52,7 +52,7 @@ func newSummarized(slots int) *summarized {
 
 func (x *summarized) reopen(s indexer.Slot, carrier uint32) {
 	sl := x.table.slot(0, s)
-	sl.update(func(transfer.Gate) transfer.Gate { return transfer.Gate{Life: 1, Epoch: 5} })
+	sl.update(func(transfer.Gate) transfer.Gate { return transfer.Gate{Incarnation: 1, Epoch: 5} })
 	x.openRecord(sl, x.table.ensureRecord(sl.group, 0, s), carrier, 5)
 }
 
@@ -69,9 +69,9 @@ func (x *summarized) change(rng *rand.Rand, s indexer.Slot) {
 	case 0:
 		r.close(sl, carrierOf(r.load()), rng.IntN(2) == 0)
 	case 1:
-		sl.update(func(transfer.Gate) transfer.Gate { return transfer.Gate{Life: 2, Epoch: 5} })
+		sl.update(func(transfer.Gate) transfer.Gate { return transfer.Gate{Incarnation: 2, Epoch: 5} })
 	case 2:
-		fence := transfer.Fence{Life: 1, Epoch: 6, Readable: 5 * rng.Uint64N(2)}
+		fence := transfer.Fence{Incarnation: 1, Epoch: 6, Readable: 5 * rng.Uint64N(2)}
 		sl.update(func(g transfer.Gate) transfer.Gate { return g.Fenced(fence) })
 	case 3:
 		r.epoch.Store(sl, 5+rng.Uint64N(2))

@@ -29,7 +29,7 @@ const sweepBatch = 1024
 
 // leftover is a replica that has content although this node no longer receives its partition and stripe.
 type leftover struct {
-	wire.SlotLife
+	wire.SlotIncarnation
 	partition indexer.PartitionID
 	slot      *slot
 	record    *record
@@ -54,12 +54,12 @@ func (o *Owner) Sweep(ctx context.Context, local Placement, confirm func(context
 	}
 	// The unique version shows later that no writer has touched the replica since.
 	closedState := makeState(closed, 0, o.version.Add(1)) | written
-	slots := map[wire.SlotLife]bool{}
+	slots := map[wire.SlotIncarnation]bool{}
 	found = slices.DeleteFunc(found, func(x leftover) bool {
 		if !x.unwanted(current, current.Received(x.partition)) || !x.record.state.CompareAndSwap(x.slot, x.state, closedState) {
 			return true
 		}
-		slots[x.SlotLife] = true
+		slots[x.SlotIncarnation] = true
 		return false
 	})
 	// Frames accepted before the replicas closed must be applied before the clears.
@@ -93,7 +93,7 @@ func (o *Owner) leftovers(p Placement) (out []leftover) {
 		if sl == nil {
 			continue
 		}
-		x := leftover{wire.SlotLife{Group: k.group, Slot: k.slot, Life: sl.incarnation.Load()}, k.partition, sl, r, s}
+		x := leftover{wire.SlotIncarnation{Group: k.group, Slot: k.slot, Incarnation: sl.incarnation.Load()}, k.partition, sl, r, s}
 		if x.unwanted(p, received[k.partition]) {
 			out = append(out, x)
 		}
@@ -105,8 +105,8 @@ func (o *Owner) leftovers(p Placement) (out []leftover) {
 // writes: that node frees them itself, and would not notice that they were closed. It also excludes ended
 // incarnations, which Retire frees.
 func (x *leftover) unwanted(p Placement, received shard.StripeSet) bool {
-	stripe, epoch, live := p.Slot(x.Group, x.Slot, x.Life)
-	return live && !received.Has(stripe) && x.slot.incarnation.Load() == x.Life && (phase(x.state) == closed || x.record.epoch.Load() < epoch)
+	stripe, epoch, live := p.Slot(x.Group, x.Slot, x.Incarnation)
+	return live && !received.Has(stripe) && x.slot.incarnation.Load() == x.Incarnation && (phase(x.state) == closed || x.record.epoch.Load() < epoch)
 }
 
 // free clears the replicas that are still in the state in which Sweep left them. It never waits for another
@@ -119,7 +119,7 @@ func (o *Owner) free(batch []leftover, closedState state) error {
 	var err error
 	for _, x := range batch {
 		if err == nil && x.record.state.CompareAndSwap(x.slot, closedState, freeing) {
-			b.Reset(indexer.Header{Group: x.Group, Partition: x.partition, Slot: x.Slot, Life: x.Life, Tenure: x.slot.epoch.Load()})
+			b.Reset(indexer.Header{Group: x.Group, Partition: x.partition, Slot: x.Slot, Incarnation: x.Incarnation, AssignmentEpoch: x.slot.epoch.Load()})
 			b.Clear(indexer.AllTiers)
 			err = w.Write(b.Frame())
 		}

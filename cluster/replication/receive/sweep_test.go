@@ -71,8 +71,8 @@ func TestSweep(t *testing.T) {
 			if c.freed {
 				want, swept = "", 1
 			}
-			if got := w.owner.Stats().Swept; w.have(s, 0) != want || got != swept || len(w.owner.Labels(s.SlotLife).Copies) != 1-int(swept) {
-				return fmt.Errorf("swept %d, content %q, labels %v", got, w.have(s, 0), w.owner.Labels(s.SlotLife))
+			if got := w.owner.Stats().Swept; w.have(s, 0) != want || got != swept || len(w.owner.AppliedPositions(s.SlotIncarnation).Replicas) != 1-int(swept) {
+				return fmt.Errorf("swept %d, content %q, labels %v", got, w.have(s, 0), w.owner.AppliedPositions(s.SlotIncarnation))
 			}
 			return nil
 		}); err != nil {
@@ -104,7 +104,7 @@ func TestResyncDuringSweep(t *testing.T) {
 			}()
 			time.Sleep(time.Second)
 			if !beforeClear {
-				if w.owner.BeginLocal(s.SlotLife, 5, 0) {
+				if w.owner.BeginLocal(s.SlotIncarnation, 5, 0) {
 					t.Error("a local resync began while the clear was not applied")
 				}
 				sendResync(b, s)

@@ -32,7 +32,7 @@ func TestRecordsAreFreedWithTheirGroup(t *testing.T) {
 		return incarnation == sl.update(func(g transfer.Gate) transfer.Gate {
 			g, _ = g.Admit(transfer.MessageClaim, incarnation, 1)
 			return g
-		}).Life
+		}).Incarnation
 	}
 	dropped := 0
 	for incarnation := uint64(1); incarnation <= incarnations; incarnation++ {
@@ -44,7 +44,7 @@ func TestRecordsAreFreedWithTheirGroup(t *testing.T) {
 		if _, found := tab.find(7, 5, 3); found != r {
 			t.Fatalf("the record of life %d is lost", incarnation)
 		}
-		if sl.update(func(g transfer.Gate) transfer.Gate { return g.Retire(incarnation) }).Life != 0 {
+		if sl.update(func(g transfer.Gate) transfer.Gate { return g.Retire(incarnation) }).Incarnation != 0 {
 			t.Fatalf("life %d does not end", incarnation)
 		}
 		if g.columns.Load() == nil {
@@ -70,7 +70,7 @@ func TestRemovedGroupRefusesEveryIncarnation(t *testing.T) {
 		return incarnation == sl.update(func(g transfer.Gate) transfer.Gate {
 			g, _ = g.Admit(transfer.MessageClaim, incarnation, 1)
 			return g
-		}).Life
+		}).Incarnation
 	}
 	last := tab.slot(7, 3)
 	begins(last, 5)

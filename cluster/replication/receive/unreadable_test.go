@@ -35,7 +35,7 @@ func TestUnreadableInAgreesWithUnreadable(t *testing.T) {
 			sl.incarnation.Store(sl, rarely(1, 3))
 			sl.epoch.Store(sl, 5+r.Uint64N(2))
 			if r.IntN(4) == 0 {
-				sl.fence.Store(&transfer.Fence{Life: 1, Epoch: sl.epoch.Load(), Readable: 4})
+				sl.fence.Store(&transfer.Fence{Incarnation: 1, Epoch: sl.epoch.Load(), Readable: 4})
 			}
 			for p := range indexer.PartitionID(4) {
 				rec := o.table.ensureRecord(sl.group, p, s)

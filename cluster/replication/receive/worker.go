@@ -68,7 +68,7 @@ func (w *sessionWorker) run(ctx context.Context) {
 		w.previous = nil
 	}
 	w.writer = adapt.Writer(w.o.index.NewWriter())
-	w.writer.Gather() // every batch ends with Flush
+	w.writer.Coalesce() // every batch ends with Flush
 	ctx, cancel := context.WithCancel(ctx)
 	defer w.dumping.Wait()
 	defer cancel()
@@ -96,7 +96,7 @@ func (w *sessionWorker) run(ctx context.Context) {
 func (w *sessionWorker) end() {
 	w.writer.Close()
 	w.markApplied()
-	if w.o.cfg.broken.keepCopies {
+	if w.o.cfg.broken.keepReplicas {
 		return
 	}
 	for k, r := range w.o.table.all() {
@@ -202,12 +202,12 @@ func (w *sessionWorker) handle(ctx context.Context, payload []byte) bool {
 	switch m.Kind {
 	case wire.KindFrame:
 		err = w.frame(ctx, &m)
-	case wire.KindFill:
+	case wire.KindResync:
 		err = w.resync(ctx, &m)
 	case wire.KindOpen:
 		err = w.openFresh(ctx, &m)
 	case wire.KindClose:
-		w.o.close(m.SlotLife, m.Tenure, m.Partitions, w.id)
+		w.o.close(m.SlotIncarnation, m.AssignmentEpoch, m.Partitions, w.id)
 	case wire.KindFence:
 		err = w.fence(ctx, &m)
 	case wire.KindCursor:

@@ -251,7 +251,7 @@ func (w *world) await(cond func() bool) bool {
 
 // stream generates the frames of one incarnation of a slot and tracks the expected content of its replicas.
 type stream struct {
-	wire.SlotLife
+	wire.SlotIncarnation
 	epoch    uint64
 	seq      uint64
 	replicas map[indexer.PartitionID]*expectedReplica
@@ -265,7 +265,7 @@ type expectedReplica struct {
 }
 
 func newStream(slot indexer.Slot, incarnation, epoch uint64) *stream {
-	return &stream{SlotLife: wire.SlotLife{Group: testGroup, Slot: slot, Life: incarnation}, epoch: epoch, replicas: map[indexer.PartitionID]*expectedReplica{}}
+	return &stream{SlotIncarnation: wire.SlotIncarnation{Group: testGroup, Slot: slot, Incarnation: incarnation}, epoch: epoch, replicas: map[indexer.PartitionID]*expectedReplica{}}
 }
 
 func (s *stream) replica(p indexer.PartitionID) *expectedReplica {
@@ -276,7 +276,7 @@ func (s *stream) replica(p indexer.PartitionID) *expectedReplica {
 }
 
 func (s *stream) header(p indexer.PartitionID) indexer.Header {
-	return indexer.Header{Group: s.Group, Partition: p, Slot: s.Slot, Life: s.Life, Tenure: s.epoch, Sequence: s.seq}
+	return indexer.Header{Group: s.Group, Partition: p, Slot: s.Slot, Incarnation: s.Incarnation, AssignmentEpoch: s.epoch, Sequence: s.seq}
 }
 
 // frame returns a frame that stores n new runs.
@@ -292,7 +292,7 @@ func (s *stream) frame(p indexer.PartitionID, n int) indexer.Frame {
 		}
 		c.free = run + 1
 		c.next += 2
-		c.live[run] = s.Life<<32 | c.next
+		c.live[run] = s.Incarnation<<32 | c.next
 		l, e := b.Store(indexer.Device, run, 0, indexer.Parent{}, 2)
 		l[0], l[1], e[0], e[1] = c.live[run], c.live[run]+1, c.next, c.next+1
 	}
@@ -323,23 +323,23 @@ func (s *stream) bad(p indexer.PartitionID) indexer.Frame {
 	return slices.Clone(b.Frame())
 }
 
-// stretches returns the expected dump of a replica.
-func (s *stream) stretches(p indexer.PartitionID) (out []indexer.Stretch) {
+// extents returns the expected dump of a replica.
+func (s *stream) extents(p indexer.PartitionID) (out []indexer.Extent) {
 	c := s.replica(p)
 	for _, run := range slices.Sorted(maps.Keys(c.live)) {
 		l := c.live[run]
-		st := indexer.Stretch{Run: run, Tiers: 1, Locals: []uint64{l, l + 1}, Engines: []uint64{l & 0xffffffff, l&0xffffffff + 1}}
+		st := indexer.Extent{Run: run, Tiers: 1, Locals: []uint64{l, l + 1}, Engines: []uint64{l & 0xffffffff, l&0xffffffff + 1}}
 		st.Parent.Root = true
 		out = append(out, st)
 	}
 	return out
 }
 
-// resyncPayloads returns the Fill messages that resync a replica to its expected content.
+// resyncPayloads returns the Resync messages that resync a replica to its expected content.
 func (s *stream) resyncPayloads(p indexer.PartitionID) (out [][]byte) {
 	var b indexer.FrameBuilder
-	if err := wire.Rebuild(&b, s.header(p), s.stretches(p), 64, func(first, last bool, f indexer.Frame) error {
-		out = append(out, wire.AppendFill(nil, first, last, f))
+	if err := wire.Rebuild(&b, s.header(p), s.extents(p), 64, func(first, last bool, f indexer.Frame) error {
+		out = append(out, wire.AppendResync(nil, first, last, f))
 		return nil
 	}); err != nil {
 		panic(err)
@@ -347,9 +347,9 @@ func (s *stream) resyncPayloads(p indexer.PartitionID) (out [][]byte) {
 	return out
 }
 
-func (s *stream) want(p indexer.PartitionID) string { return text(s.stretches(p)) }
+func (s *stream) want(p indexer.PartitionID) string { return text(s.extents(p)) }
 
-func text(d []indexer.Stretch) string {
+func text(d []indexer.Extent) string {
 	var out strings.Builder
 	for _, s := range d {
 		fmt.Fprintf(&out, "%d:%x ", s.Run, s.Locals)
@@ -359,8 +359,8 @@ func text(d []indexer.Stretch) string {
 
 // have returns the replica's content in the index, formatted like want.
 func (w *world) have(s *stream, p indexer.PartitionID) string {
-	var d []indexer.Stretch
-	if err := w.index.Dump(context.Background(), s.Group, p, s.Slot, func(st indexer.Stretch) error {
+	var d []indexer.Extent
+	if err := w.index.Dump(context.Background(), s.Group, p, s.Slot, func(st indexer.Extent) error {
 		d = append(d, st)
 		return nil
 	}); err != nil {
@@ -374,7 +374,7 @@ func (w *world) readable(s *stream, p indexer.PartitionID, since uint64) bool {
 	var wanted, unreadable indexer.SlotSet
 	wanted.Add(s.Slot)
 	list := make([]*Incarnations, len(wanted))
-	list[len(list)-1] = onlyIncarnation(s.Slot, s.Life)
+	list[len(list)-1] = onlyIncarnation(s.Slot, s.Incarnation)
 	w.owner.UnreadableOf(&unreadable, since, ^uint64(0), s.Group, p, wanted, list)
 	return unreadable.Empty()
 }
@@ -419,7 +419,7 @@ func (w *world) wantReported(peer string, s *stream, partitions ...indexer.Parti
 	match := func() bool {
 		got := w.reported()
 		return len(got) == len(partitions) && !slices.ContainsFunc(got, func(b broken) bool {
-			return b.peer != peer || b.h.Slot != s.Slot || b.h.Life != s.Life || !slices.Contains(partitions, b.h.Partition)
+			return b.peer != peer || b.h.Slot != s.Slot || b.h.Incarnation != s.Incarnation || !slices.Contains(partitions, b.h.Partition)
 		})
 	}
 	if !w.await(match) {

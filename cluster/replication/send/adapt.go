@@ -18,5 +18,5 @@ func adaptLinks(l Links) completeLinks { return adapt.Or[completeLinks](l, older
 
 type olderLinks struct{ Links }
 
-func (olderLinks) GatherPeriod() time.Duration { return 0 }
-func (l olderLinks) FlushGathered()            { l.Flush() }
+func (olderLinks) CoalescePeriod() time.Duration { return 0 }
+func (l olderLinks) FlushCoalesced()             { l.Flush() }

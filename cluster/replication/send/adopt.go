@@ -35,7 +35,7 @@ func (f *Fanout) RespondingBoot(peer string) uint64 {
 //
 // Adopt fails with ErrAdopt if some partition has no matching replica on a reachable node, or if the slot
 // is not waiting for adoption on this node.
-func (f *Fanout) Adopt(l wire.SlotLife, epoch uint64, have map[string][]wire.Label, at []uint64) error {
+func (f *Fanout) Adopt(l wire.SlotIncarnation, epoch uint64, have map[string][]wire.AppliedPosition, at []uint64) error {
 	t := f.table.Load()
 	s := t.slots.get(l.Group, l.Slot)
 	if s == nil || s.name != l || s.epoch != epoch || len(at) != t.partitions {
@@ -92,7 +92,7 @@ func (f *Fanout) Adopt(l wire.SlotLife, epoch uint64, have map[string][]wire.Lab
 
 // closeUnadopted clears and closes the replicas that Adopt did not keep. It adds a hold for each owner that
 // may still serve reads from them. The caller holds s.mu.
-func (f *Fanout) closeUnadopted(t *table, s *slot, fenced map[string][]wire.Label) {
+func (f *Fanout) closeUnadopted(t *table, s *slot, fenced map[string][]wire.AppliedPosition) {
 	released := s.released(t)
 	for _, pe := range f.peers.all() {
 		unadopted := t.routed(s, pe).clone()

@@ -14,16 +14,16 @@ import (
 )
 
 // failOver makes c an owner of all partitions, registers a stream on c and reassigns it to a.
-func (p *fixture) failOver() (l wire.SlotLife, epoch uint64) {
+func (p *fixture) failOver() (l wire.SlotIncarnation, epoch uint64) {
 	for q := range uint32(2) {
 		p.do(state.Command{Begin: &state.Begin{Moves: []state.Move{{Partition: q, To: "c"}}}})
 	}
 	p.do(state.Command{Register: &state.Registration{Node: "c", Registration: catalog.Registration{
-		Instance: "i0", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://e:1"}}})
+		Worker: "i0", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://e:1"}}})
 	src := p.state.View().Catalog.Sources()[0]
 	p.do(state.Command{Assign: &state.Assign{Source: src.ID, Node: "a"}})
-	epoch = p.state.View().Assignments[src.ID].Tenure
-	l = wire.SlotLife{Group: 1, Slot: 0, Life: src.Ranks[0].Life}
+	epoch = p.state.View().Assignments[src.ID].AssignmentEpoch
+	l = wire.SlotIncarnation{Group: 1, Slot: 0, Incarnation: src.Ranks[0].Incarnation}
 	return l, epoch
 }
 
@@ -34,8 +34,8 @@ func TestAdopt(t *testing.T) {
 	l, epoch := p.failOver()
 	b, c := sessionTo("b", 1), sessionTo("c", 2)
 	p.fan.OnPeer(b, true)
-	equal := []wire.Label{{Partition: 0, Tenure: l.Life, Sequence: 7}, {Partition: 1, Tenure: l.Life, Sequence: 9}}
-	have := map[string][]wire.Label{"b": equal[:1], "c": equal}
+	equal := []wire.AppliedPosition{{Partition: 0, AssignmentEpoch: l.Incarnation, Sequence: 7}, {Partition: 1, AssignmentEpoch: l.Incarnation, Sequence: 9}}
+	have := map[string][]wire.AppliedPosition{"b": equal[:1], "c": equal}
 	for name, err := range map[string]error{
 		"nobody can be reached who has partition 1": p.fan.Adopt(l, epoch, have, []uint64{7, 9}),
 		"another tenure": p.fan.Adopt(l, epoch+1, have, []uint64{7, 9}),
@@ -54,7 +54,7 @@ func TestAdopt(t *testing.T) {
 	sent := p.mu.sent[b]
 	p.mu.Unlock()
 	last := sent[len(sent)-1]
-	if h := last.Frame.Header(); last.Kind != wire.KindFill || !last.First || last.Last || h.Partition != 1 || h.Tenure != epoch {
+	if h := last.Frame.Header(); last.Kind != wire.KindResync || !last.First || last.Last || h.Partition != 1 || h.AssignmentEpoch != epoch {
 		t.Errorf("b, whose copy of partition 1 is another, got %v at last: %+v", p.kinds(b), last)
 	}
 	w := p.fan.NewWriter()
@@ -96,7 +96,7 @@ func TestAdoptWithoutAnOwner(t *testing.T) {
 			p := newFixture(t, nil)
 			c := sessionTo("c", 2)
 			l, epoch := p.failOver()
-			have := map[string][]wire.Label{"a": nil, "c": {{Partition: 0, Tenure: l.Life, Sequence: 7}, {Partition: 1, Tenure: l.Life, Sequence: 9}}}
+			have := map[string][]wire.AppliedPosition{"a": nil, "c": {{Partition: 0, AssignmentEpoch: l.Incarnation, Sequence: 7}, {Partition: 1, AssignmentEpoch: l.Incarnation, Sequence: 9}}}
 			switch b {
 			case "fenced off":
 				have["b"] = nil
@@ -153,8 +153,8 @@ func TestChangeWaitsForFailover(t *testing.T) {
 		}
 	}
 	done(false)
-	all := []wire.Label{{Partition: 0, Tenure: l.Life, Sequence: 7}, {Partition: 1, Tenure: l.Life, Sequence: 9}}
-	must(t, p.fan.Adopt(l, epoch, map[string][]wire.Label{"d": all}, []uint64{7, 9}))
+	all := []wire.AppliedPosition{{Partition: 0, AssignmentEpoch: l.Incarnation, Sequence: 7}, {Partition: 1, AssignmentEpoch: l.Incarnation, Sequence: 9}}
+	must(t, p.fan.Adopt(l, epoch, map[string][]wire.AppliedPosition{"d": all}, []uint64{7, 9}))
 	done(true)
 }
 
@@ -165,8 +165,8 @@ func TestResyncDoesNotWaitForCatchUp(t *testing.T) {
 	b, c := sessionTo("b", 1), sessionTo("c", 2)
 	p.fan.OnPeer(b, true)
 	p.fan.OnPeer(c, true)
-	must(t, p.fan.Adopt(l, epoch, map[string][]wire.Label{
-		"c": {{Partition: 0, Tenure: l.Life, Sequence: 7}, {Partition: 1, Tenure: l.Life, Sequence: 9}},
+	must(t, p.fan.Adopt(l, epoch, map[string][]wire.AppliedPosition{
+		"c": {{Partition: 0, AssignmentEpoch: l.Incarnation, Sequence: 7}, {Partition: 1, AssignmentEpoch: l.Incarnation, Sequence: 9}},
 	}, []uint64{7, 9}))
 	needs, idle := p.fan.scan(p.fan.table.Load(), time.Now(), nil)
 	var targets []string
@@ -185,10 +185,10 @@ func TestFailoverSendsNothingToTheDead(t *testing.T) {
 	b := sessionTo("b", 1)
 	p.fan.OnPeer(b, true)
 	p.fan.OnPeer(sessionTo("c", 2), true)
-	must(t, p.fan.Adopt(l, epoch, map[string][]wire.Label{
-		"c": {{Partition: 0, Tenure: l.Life, Sequence: 7}, {Partition: 1, Tenure: l.Life, Sequence: 9}},
+	must(t, p.fan.Adopt(l, epoch, map[string][]wire.AppliedPosition{
+		"c": {{Partition: 0, AssignmentEpoch: l.Incarnation, Sequence: 7}, {Partition: 1, AssignmentEpoch: l.Incarnation, Sequence: 9}},
 	}, []uint64{7, 9}))
-	p.do(state.Command{Filled: &state.Filled{Instance: "i0", Life: l.Life}})
+	p.do(state.Command{CaughtUp: &state.CaughtUp{Worker: "i0", Incarnation: l.Incarnation}})
 	if got := p.kinds(b); len(got) != 0 {
 		t.Errorf("b got %v", got)
 	}
@@ -216,18 +216,18 @@ func TestStartsOverWithoutTheDead(t *testing.T) {
 	b, c := sessionTo("b", 1), sessionTo("c", 2)
 	p.fan.OnPeer(b, true)
 	p.fan.OnPeer(c, true)
-	p.do(state.Command{NewLife: &state.NewLife{Instance: "i0", Life: l.Life}})
+	p.do(state.Command{NewIncarnation: &state.NewIncarnation{Worker: "i0", Incarnation: l.Incarnation}})
 	wk, _ := p.state.View().Catalog.Worker("i0")
 	r := wk.Ranks[0]
-	l = wire.SlotLife{Group: 1, Slot: indexer.Slot(r.Slot), Life: r.Life}
-	epoch := p.state.View().Assignments[p.state.View().Catalog.Sources()[0].ID].Tenure
+	l = wire.SlotIncarnation{Group: 1, Slot: indexer.Slot(r.Slot), Incarnation: r.Incarnation}
+	epoch := p.state.View().Assignments[p.state.View().Catalog.Sources()[0].ID].AssignmentEpoch
 	if got := p.kinds(b); len(got) != 0 {
 		t.Errorf("b, which is dead, got %v", got)
 	}
 	if got := p.kinds(c); !slices.Contains(got, "open") {
 		t.Errorf("c got %v", got)
 	}
-	p.fan.AppendCursor(wire.Cursor{SlotLife: l, Tenure: epoch, Sequence: 7})
+	p.fan.AppendCursor(wire.Cursor{SlotIncarnation: l, AssignmentEpoch: epoch, Sequence: 7})
 	dead["b"] = false
 	p.fan.scan(p.fan.table.Load(), time.Now(), nil)
 	if got := p.kinds(b); !slices.Equal(got, []string{"open", "cursor"}) {
@@ -239,15 +239,15 @@ func TestStartsOverWithoutTheDead(t *testing.T) {
 // failed node in between would keep the rank marked until that node's session lapses. The same holds for a worker
 // that registers soon after the failure.
 func TestNewSlotDoesNotWaitForTheDead(t *testing.T) {
-	for name, begin := range map[string]func(*fixture) wire.SlotLife{
-		"registered": func(p *fixture) wire.SlotLife { return p.register("i1") },
-		"started over": func(p *fixture) wire.SlotLife {
+	for name, begin := range map[string]func(*fixture) wire.SlotIncarnation{
+		"registered": func(p *fixture) wire.SlotIncarnation { return p.register("i1") },
+		"started over": func(p *fixture) wire.SlotIncarnation {
 			l, _ := p.failOver()
-			p.do(state.Command{NewLife: &state.NewLife{Instance: "i0", Life: l.Life}})
+			p.do(state.Command{NewIncarnation: &state.NewIncarnation{Worker: "i0", Incarnation: l.Incarnation}})
 			wk, _ := p.state.View().Catalog.Worker("i0")
 			r := wk.Ranks[0]
-			p.do(state.Command{Filled: &state.Filled{Instance: "i0", Life: r.Life}})
-			return wire.SlotLife{Group: 1, Slot: indexer.Slot(r.Slot), Life: r.Life}
+			p.do(state.Command{CaughtUp: &state.CaughtUp{Worker: "i0", Incarnation: r.Incarnation}})
+			return wire.SlotIncarnation{Group: 1, Slot: indexer.Slot(r.Slot), Incarnation: r.Incarnation}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

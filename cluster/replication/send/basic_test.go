@@ -23,8 +23,8 @@ func threeNodes(t *testing.T, broken mutant, tune func(*Config)) *world {
 		w.begin(state.Move{Partition: p, To: "a"})
 		w.begin(state.Move{Partition: p, To: "b"})
 	}
-	for _, instance := range []string{"i0", "i1", "i2", "i3"} {
-		w.register(instance, "a")
+	for _, worker := range []string{"i0", "i1", "i2", "i3"} {
+		w.register(worker, "a")
 	}
 	w.node("a").startFeed(1, 2*time.Millisecond)
 	return w
@@ -97,7 +97,7 @@ func TestDualWriteAndMove(t *testing.T) {
 				t.Errorf("c does not own partition %d", p)
 			}
 		}
-		if st := w.node("a").fan.Stats(); st.Peers["c"].Fills == 0 {
+		if st := w.node("a").fan.Stats(); st.Peers["c"].Resyncs == 0 {
 			t.Errorf("nothing was filled: %+v", st)
 		}
 		w.end(10 * time.Second)

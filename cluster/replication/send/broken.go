@@ -15,7 +15,7 @@ func (c *Config) Break(rule string) bool {
 		"earlyDump":  &b.earlyDump,
 		"beside":     &b.beside,
 		"localLate":  &b.localLate,
-		"anyLabel":   &b.anyLabel,
+		"anyLabel":   &b.anyAppliedPosition,
 	}[rule]
 	if field != nil {
 		*field = true

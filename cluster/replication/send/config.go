@@ -20,20 +20,20 @@ import (
 
 // Owner is the part of this node's replica table (cluster/replication/receive) that the node's own ingest writes.
 // Its methods are called with a slot's lock held, so they must not block or call back into the Fanout.
-// A SlotLife names one incarnation of a slot, and epoch is the assignment epoch of its stream.
+// A SlotIncarnation names one incarnation of a slot, and epoch is the assignment epoch of its stream.
 type Owner interface {
 	// OpenLocal marks empty replicas as in sync.
-	OpenLocal(l wire.SlotLife, epoch uint64, partitions []indexer.PartitionID)
+	OpenLocal(l wire.SlotIncarnation, epoch uint64, partitions []indexer.PartitionID)
 	// BeginLocal takes a replica out of sync before a resync. It returns false if this node may not write it.
-	BeginLocal(l wire.SlotLife, epoch uint64, p indexer.PartitionID) bool
+	BeginLocal(l wire.SlotIncarnation, epoch uint64, p indexer.PartitionID) bool
 	// EndLocal marks a replica as in sync after its content has been applied up to sequence. It returns
 	// false, and the replica stays out of sync, if the index rejected content or another node writes the slot.
-	EndLocal(l wire.SlotLife, epoch uint64, p indexer.PartitionID, sequence uint64) bool
+	EndLocal(l wire.SlotIncarnation, epoch uint64, p indexer.PartitionID, sequence uint64) bool
 	// CloseLocal takes replicas out of sync.
-	CloseLocal(l wire.SlotLife, epoch uint64, partitions []indexer.PartitionID)
+	CloseLocal(l wire.SlotIncarnation, epoch uint64, partitions []indexer.PartitionID)
 	// CarryLocal moves the replicas that are at the given applied positions into epoch, and returns their
 	// partitions. Older epochs have already been fenced.
-	CarryLocal(l wire.SlotLife, epoch uint64, positions []wire.Label) []indexer.PartitionID
+	CarryLocal(l wire.SlotIncarnation, epoch uint64, positions []wire.AppliedPosition) []indexer.PartitionID
 	// NoteLocal is called before a frame is written to a replica. It returns false if the replica is out of sync.
 	NoteLocal(h indexer.Header) bool
 	// CursorLocal stores the cursor of a slot's stream.
@@ -58,8 +58,8 @@ type Links interface {
 // completeLinks has every method that the fan-out calls on its Links.
 type completeLinks interface {
 	Links
-	GatherPeriod() time.Duration
-	FlushGathered()
+	CoalescePeriod() time.Duration
+	FlushCoalesced()
 }
 
 var (
@@ -71,7 +71,7 @@ var (
 var ErrConfig = errors.New("invalid fan-out configuration")
 
 // Config configures a Fanout. Name, Index, Owner, Links, Report and Renew are required. For the other
-// fields, the zero value selects the default. "Fill" in a field name means resync.
+// fields, the zero value selects the default.
 type Config struct {
 	Name  string // this node's name
 	Boot  uint64 // this process's boot ID; 0 = the one that the view lists for this node
@@ -102,11 +102,11 @@ type Config struct {
 	// Throttle limits the dump content that resyncs send, in bytes per second; 0 = unlimited. It does not
 	// apply to buffered frames.
 	Throttle int64
-	// FillWindow limits the unacknowledged bytes per concurrent resync; 0 = 2 MiB. The limit is lower while
+	// ResyncWindow limits the unacknowledged bytes per concurrent resync; 0 = 2 MiB. The limit is lower while
 	// acknowledgements are slow. It should be small compared with the link's window (8 MiB), which live frames share.
-	FillWindow int64
-	// FillFrame limits the size of one frame built from a dump, in bytes; 0 = 32 KiB.
-	FillFrame int
+	ResyncWindow int64
+	// ResyncFrame limits the size of one frame built from a dump, in bytes; 0 = 32 KiB.
+	ResyncFrame int
 	// DumpBytes limits the size of the dump that one resync fetches; 0 = 512 MiB.
 	DumpBytes int
 	// CallTimeout limits each RPC of a resync and each call of Report; 0 = 10 s.
@@ -128,25 +128,25 @@ type Config struct {
 
 // mutant disables protocol rules, so that tests can show that they detect the violation.
 type mutant struct {
-	noHold     bool // do not buffer frames that arrive during a resync
-	uncounted  bool // Applied does not wait for the targets of layout changes
-	noClear    bool // a resync adds to the replica instead of replacing it
-	sendClosed bool // send frames to out-of-sync replicas
-	early      bool // report a layout change before its targets have acknowledged
-	keepOpen   bool // replicas stay open across sessions
-	openFirst  bool // a resync opens the replica before sending the buffered frames
-	earlyDump  bool // dump local replicas before their frames are applied
-	beside     bool // a local resync overlaps the writes of the ingest loop
-	localLate  bool // Applied does not wait for the local index
-	anyLabel   bool // accept a peer's dump at any applied position
+	noHold             bool // do not buffer frames that arrive during a resync
+	uncounted          bool // Applied does not wait for the targets of layout changes
+	noClear            bool // a resync adds to the replica instead of replacing it
+	sendClosed         bool // send frames to out-of-sync replicas
+	early              bool // report a layout change before its targets have acknowledged
+	keepOpen           bool // replicas stay open across sessions
+	openFirst          bool // a resync opens the replica before sending the buffered frames
+	earlyDump          bool // dump local replicas before their frames are applied
+	beside             bool // a local resync overlaps the writes of the ingest loop
+	localLate          bool // Applied does not wait for the local index
+	anyAppliedPosition bool // accept a peer's dump at any applied position
 }
 
 func (c Config) withDefaults() Config {
 	c.HoldBytes = cmp.Or(c.HoldBytes, 32<<20)
 	c.HoldTotal = cmp.Or(c.HoldTotal, 256<<20)
-	c.FillWindow = cmp.Or(c.FillWindow, 2<<20)
+	c.ResyncWindow = cmp.Or(c.ResyncWindow, 2<<20)
 	c.Workers = cmp.Or(c.Workers, 4)
-	c.FillFrame = cmp.Or(c.FillFrame, 32<<10)
+	c.ResyncFrame = cmp.Or(c.ResyncFrame, 32<<10)
 	c.DumpBytes = cmp.Or(c.DumpBytes, 512<<20)
 	c.CallTimeout = cmp.Or(c.CallTimeout, 10*time.Second)
 	c.Linger = cmp.Or(c.Linger, 6*time.Second)
@@ -164,7 +164,7 @@ func (c Config) withDefaults() Config {
 		c.Alive = func(string) bool { return true }
 	}
 	if c.Fresh == nil {
-		c.Fresh = func(a state.Assignment, r catalog.Rank) bool { return r.Life >= a.Tenure }
+		c.Fresh = func(a state.Assignment, r catalog.Rank) bool { return r.Incarnation >= a.AssignmentEpoch }
 	}
 	return c
 }
@@ -181,7 +181,7 @@ func (c Config) Validate() error {
 	if c.Index == nil || c.Owner == nil || c.Links == nil || c.Report == nil || c.Renew == nil {
 		bad("Index, Owner, Links, Report and Renew are required")
 	}
-	if c.HoldBytes < 0 || c.HoldTotal < 0 || c.Workers < 0 || c.Throttle < 0 || c.FillWindow < 0 || c.FillFrame < 0 || c.DumpBytes < 0 {
+	if c.HoldBytes < 0 || c.HoldTotal < 0 || c.Workers < 0 || c.Throttle < 0 || c.ResyncWindow < 0 || c.ResyncFrame < 0 || c.DumpBytes < 0 {
 		bad("negative limit")
 	}
 	if c.CallTimeout < 0 || c.Linger < 0 || c.RetryMin < 0 || c.RetryMax < 0 || c.RenewEvery < 0 || c.CloseTimeout < 0 {
@@ -190,8 +190,8 @@ func (c Config) Validate() error {
 	if d := c.withDefaults(); d.RetryMin > d.RetryMax {
 		bad("RetryMin %v above RetryMax %v", d.RetryMin, d.RetryMax)
 	}
-	if c.FillFrame != 0 && c.FillFrame < 1024 {
-		bad("FillFrame %d, at least 1024", c.FillFrame)
+	if c.ResyncFrame != 0 && c.ResyncFrame < 1024 {
+		bad("FillFrame %d, at least 1024", c.ResyncFrame)
 	}
 	return errors.Join(errs...)
 }

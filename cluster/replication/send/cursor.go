@@ -14,7 +14,7 @@ func (f *Fanout) AppendCursor(c wire.Cursor) {
 func (f *Fanout) QueueCursor(c wire.Cursor) {
 	t := f.table.Load()
 	s := t.slots.get(c.Group, c.Slot)
-	if s == nil || s.name != c.SlotLife || s.epoch != c.Tenure {
+	if s == nil || s.name != c.SlotIncarnation || s.epoch != c.AssignmentEpoch {
 		return
 	}
 	s.mu.Lock()
@@ -44,7 +44,7 @@ func (f *Fanout) QueueCursor(c wire.Cursor) {
 // not resume from that peer until the stream produced another cursor. The caller holds s.mu.
 func (s *slot) sendCursor(pe *peer, sess *session) {
 	switch {
-	case s.cursor.Life == 0:
+	case s.cursor.Incarnation == 0:
 	case pe.self():
 		s.f.owner.CursorLocal(s.cursor)
 	default:

@@ -50,7 +50,7 @@
 //
 // A resync follows a lost session, a restart or a fault, and is part of every layout change. It transfers some
 // partitions of one slot from one in-sync source to one target. The content always passes through the slot's
-// ingest node. Its messages are of kind wire.KindFill.
+// ingest node. Its messages are of kind wire.KindResync.
 //
 //  1. With the slot locked, send a fence to the source and start buffering the target's frames. The other
 //     receivers keep getting frames.

@@ -132,9 +132,9 @@ func (f *Fanout) signalRun() {
 	}
 }
 
-// Refill schedules a resync of the replica that h identifies, after its owner took it out of sync. For a
+// ResyncRequest schedules a resync of the replica that h identifies, after its owner took it out of sync. For a
 // local replica, peer is this node's name. Refill does not block.
-func (f *Fanout) Refill(peer string, h indexer.Header) {
+func (f *Fanout) ResyncRequest(peer string, h indexer.Header) {
 	f.resyncRequests.mu.Lock()
 	f.resyncRequests.list = append(f.resyncRequests.list, resyncRequest{peer, h})
 	f.resyncRequests.mu.Unlock()
@@ -142,19 +142,19 @@ func (f *Fanout) Refill(peer string, h indexer.Header) {
 	f.signalRun()
 }
 
-// ServeRefill handles the RPC wire.MethodRefill, with which an owner requests a resync.
-func (f *Fanout) ServeRefill(_ context.Context, peer string, req []byte) ([]byte, error) {
-	h, err := wire.DecodeRefill(req)
+// ServeResyncRequest handles the RPC wire.MethodResyncRequest, with which an owner requests a resync.
+func (f *Fanout) ServeResyncRequest(_ context.Context, peer string, req []byte) ([]byte, error) {
+	h, err := wire.DecodeResyncRequest(req)
 	if err != nil {
 		return nil, fmt.Errorf("refill for %s: %w", peer, err)
 	}
-	f.Refill(peer, h)
+	f.ResyncRequest(peer, h)
 	return nil, nil
 }
 
 // is reports whether h names a valid partition of this incarnation and epoch.
 func (s *slot) is(h indexer.Header) bool {
-	return s.name.Group == h.Group && s.name.Slot == h.Slot && s.name.Life == h.Life && s.epoch == h.Tenure && int(h.Partition) < len(s.position)
+	return s.name.Group == h.Group && s.name.Slot == h.Slot && s.name.Incarnation == h.Incarnation && s.epoch == h.AssignmentEpoch && int(h.Partition) < len(s.position)
 }
 
 // handleResyncRequests closes the replicas that their owners reported as out of sync. scan then resyncs them.

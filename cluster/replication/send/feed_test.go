@@ -26,9 +26,9 @@ type feed struct {
 	cancel           context.CancelFunc
 	done             sync.WaitGroup
 	wake             chan struct{}
-	incarnations     map[wire.SlotLife]*history
+	incarnations     map[wire.SlotIncarnation]*history
 	left             map[catalog.Retired]bool // incarnations whose stream was reassigned
-	renewalRequested map[wire.SlotLife]bool
+	renewalRequested map[wire.SlotIncarnation]bool
 	purges           []purge
 
 	batches sync.Mutex // held while a batch is written
@@ -51,8 +51,8 @@ type purge struct {
 func (n *node) startFeed(seed uint64, pause time.Duration) *feed {
 	f := &feed{
 		n: n, w: n.fan.NewWriter(), truth: n.w.truth.NewWriter(), rng: rand.New(rand.NewPCG(seed, 77)),
-		wake: make(chan struct{}, 1), incarnations: map[wire.SlotLife]*history{},
-		left: map[catalog.Retired]bool{}, renewalRequested: map[wire.SlotLife]bool{},
+		wake: make(chan struct{}, 1), incarnations: map[wire.SlotIncarnation]*history{},
+		left: map[catalog.Retired]bool{}, renewalRequested: map[wire.SlotIncarnation]bool{},
 	}
 	f.mu.mine, f.mu.pause = map[catalog.Retired]bool{}, pause
 	n.fed.Store(f)
@@ -130,23 +130,23 @@ func (f *feed) follow(v *state.View) {
 	if v == nil {
 		return
 	}
-	now := map[wire.SlotLife]bool{}
+	now := map[wire.SlotIncarnation]bool{}
 	for _, src := range v.Catalog.Sources() {
 		a := v.Assignments[src.ID]
 		if a.Node != f.n.name {
 			continue
 		}
 		for _, r := range src.Ranks {
-			l := wire.SlotLife{Group: indexer.GroupID(src.Group.ID), Slot: indexer.Slot(r.Slot), Life: r.Life}
-			if r.Life < a.Tenure {
-				f.requestRenewal(l, src.Instance, r.Rank)
+			l := wire.SlotIncarnation{Group: indexer.GroupID(src.Group.ID), Slot: indexer.Slot(r.Slot), Incarnation: r.Incarnation}
+			if r.Incarnation < a.AssignmentEpoch {
+				f.requestRenewal(l, src.Worker, r.Rank)
 				continue
 			}
 			now[l] = true
 			if f.incarnations[l] != nil {
 				continue
 			}
-			h := newHistory(l, a.Tenure, int(f.n.w.partitions), f.rng.Uint64())
+			h := newHistory(l, a.AssignmentEpoch, int(f.n.w.partitions), f.rng.Uint64())
 			f.incarnations[l] = h
 			f.mu.Lock()
 			f.mu.mine[retiredOf(l)] = true
@@ -162,7 +162,7 @@ func (f *feed) follow(v *state.View) {
 		}
 		delete(f.incarnations, l)
 		if g, ok := v.Catalog.GroupByID(uint32(l.Group)); ok {
-			if h, _ := g.Holder(uint32(l.Slot)); h.Life == l.Life {
+			if h, _ := g.Holder(uint32(l.Slot)); h.Incarnation == l.Incarnation {
 				f.left[retiredOf(l)] = true // the new ingest node ends it
 				continue
 			}
@@ -181,15 +181,15 @@ func (f *feed) follow(v *state.View) {
 }
 
 // requestRenewal proposes, once, to replace an incarnation that another node may have written.
-func (f *feed) requestRenewal(l wire.SlotLife, instance string, rank uint32) {
+func (f *feed) requestRenewal(l wire.SlotIncarnation, worker string, rank uint32) {
 	if !f.renewalRequested[l] {
 		f.renewalRequested[l] = true
-		_, _ = f.n.w.propose(state.Command{NewLife: &state.NewLife{Instance: instance, Rank: rank, Life: l.Life}})
+		_, _ = f.n.w.propose(state.Command{NewIncarnation: &state.NewIncarnation{Worker: worker, Rank: rank, Incarnation: l.Incarnation}})
 	}
 }
 
-func retiredOf(l wire.SlotLife) catalog.Retired {
-	return catalog.Retired{Group: uint32(l.Group), Slot: uint32(l.Slot), Life: l.Life}
+func retiredOf(l wire.SlotIncarnation) catalog.Retired {
+	return catalog.Retired{Group: uint32(l.Group), Slot: uint32(l.Slot), Incarnation: l.Incarnation}
 }
 
 // settle reports retired slots whose last frame is acknowledged.
@@ -211,8 +211,8 @@ func (f *feed) batch() {
 		return
 	}
 	// The order of a map would defeat the seed.
-	all := slices.SortedFunc(maps.Keys(f.incarnations), func(a, b wire.SlotLife) int {
-		return cmp.Or(cmp.Compare(a.Slot, b.Slot), cmp.Compare(a.Life, b.Life))
+	all := slices.SortedFunc(maps.Keys(f.incarnations), func(a, b wire.SlotIncarnation) int {
+		return cmp.Or(cmp.Compare(a.Slot, b.Slot), cmp.Compare(a.Incarnation, b.Incarnation))
 	})
 	h := f.incarnations[all[f.rng.IntN(len(all))]]
 	for range 1 + f.rng.IntN(3) {

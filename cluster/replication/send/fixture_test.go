@@ -73,18 +73,20 @@ func (p *fixture) note(format string, args ...any) {
 	}
 }
 
-func (p *fixture) OpenLocal(l wire.SlotLife, _ uint64, parts []indexer.PartitionID) {
+func (p *fixture) OpenLocal(l wire.SlotIncarnation, _ uint64, parts []indexer.PartitionID) {
 	p.note("open %d %v", l.Slot, parts)
 	for _, q := range parts {
 		p.mu.open[q] = true
 	}
 }
-func (p *fixture) BeginLocal(wire.SlotLife, uint64, indexer.PartitionID) bool       { return true }
-func (p *fixture) EndLocal(wire.SlotLife, uint64, indexer.PartitionID, uint64) bool { return true }
-func (p *fixture) CloseLocal(l wire.SlotLife, _ uint64, parts []indexer.PartitionID) {
+func (p *fixture) BeginLocal(wire.SlotIncarnation, uint64, indexer.PartitionID) bool { return true }
+func (p *fixture) EndLocal(wire.SlotIncarnation, uint64, indexer.PartitionID, uint64) bool {
+	return true
+}
+func (p *fixture) CloseLocal(l wire.SlotIncarnation, _ uint64, parts []indexer.PartitionID) {
 	p.note("close %d %v", l.Slot, parts)
 }
-func (*fixture) CarryLocal(wire.SlotLife, uint64, []wire.Label) []indexer.PartitionID {
+func (*fixture) CarryLocal(wire.SlotIncarnation, uint64, []wire.AppliedPosition) []indexer.PartitionID {
 	return nil
 }
 
@@ -123,7 +125,7 @@ func newEmptyFixture(t testing.TB, partitions uint32, tune func(*Config)) *fixtu
 	if p.fan, err = New(cfg); err != nil {
 		t.Fatal(err)
 	}
-	p.do(state.Command{Found: &state.Founding{ClusterID: "c", Partitions: partitions, Replicas: 2}})
+	p.do(state.Command{Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: partitions, Replicas: 2}})
 	for i, name := range []string{"a", "b", "c"} {
 		p.do(state.Command{Introduce: &state.Member{Name: name, ServerID: name, Boot: uint64(i + 1)}})
 	}
@@ -139,12 +141,12 @@ func (p *fixture) do(c state.Command) {
 	p.fan.SetView(p.state.View())
 }
 
-func (p *fixture) register(instance string) wire.SlotLife {
+func (p *fixture) register(worker string) wire.SlotIncarnation {
 	p.do(state.Command{Register: &state.Registration{Node: "a", Registration: catalog.Registration{
-		Instance: instance, Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://" + instance + ":1",
+		Worker: worker, Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://" + worker + ":1",
 	}}})
-	wk, _ := p.state.View().Catalog.Worker(instance)
-	return wire.SlotLife{Group: indexer.GroupID(wk.Group.ID), Slot: indexer.Slot(wk.Ranks[0].Slot), Life: wk.Ranks[0].Life}
+	wk, _ := p.state.View().Catalog.Worker(worker)
+	return wire.SlotIncarnation{Group: indexer.GroupID(wk.Group.ID), Slot: indexer.Slot(wk.Ranks[0].Slot), Incarnation: wk.Ranks[0].Incarnation}
 }
 
 func sessionTo(peer string, number uint64) link.Session {
@@ -152,9 +154,9 @@ func sessionTo(peer string, number uint64) link.Session {
 }
 
 // frame makes a frame that stores one block in a run of its own.
-func frame(l wire.SlotLife, p indexer.PartitionID, seq uint64) indexer.Frame {
+func frame(l wire.SlotIncarnation, p indexer.PartitionID, seq uint64) indexer.Frame {
 	var b indexer.FrameBuilder
-	b.Reset(indexer.Header{Group: l.Group, Partition: p, Slot: l.Slot, Life: l.Life, Tenure: l.Life, Sequence: seq})
+	b.Reset(indexer.Header{Group: l.Group, Partition: p, Slot: l.Slot, Incarnation: l.Incarnation, AssignmentEpoch: l.Incarnation, Sequence: seq})
 	locals, engines := b.Store(indexer.Device, indexer.Run(seq), 0, indexer.Parent{}, 1)
 	locals[0], engines[0] = seq, seq
 	return b.Frame()

@@ -109,7 +109,7 @@ func TestFlushLocalCancelsResync(t *testing.T) {
 			t.Error("the fill goes on")
 		}
 		synctest.Wait() // the failure is counted after ended is closed
-		if st := fan.Stats(); st.Peers["a"].FailedFills != 1 {
+		if st := fan.Stats(); st.Peers["a"].FailedResyncs != 1 {
 			t.Errorf("%+v", st)
 		}
 		time.Sleep(30 * time.Second)

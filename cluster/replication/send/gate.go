@@ -9,14 +9,14 @@ import (
 type waitCause uint8
 
 const (
-	waitDeferred waitCause = iota // its target appears dead or is quarantined
-	waitRetry                     // the backoff after a failure
-	waitMemory                    // free memory for the dump
-	waitSource                    // the dump of another node
-	waitIndex                     // this node's lanes
-	waitCopyRate                  // Config.Throttle
-	waitCPU                       // never; its series stays for the dashboards of release 1.0
-	waitNetwork                   // the target's acknowledgements
+	waitDeferred   waitCause = iota // its target appears dead or is quarantined
+	waitRetry                       // the backoff after a failure
+	waitMemory                      // free memory for the dump
+	waitSource                      // the dump of another node
+	waitIndex                       // this node's lanes
+	waitResyncRate                  // Config.Throttle
+	waitCPU                         // never; its series stays for the dashboards of release 1.0
+	waitNetwork                     // the target's acknowledgements
 	numWaitCauses
 )
 

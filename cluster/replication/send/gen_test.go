@@ -13,7 +13,7 @@ import (
 // history generates valid random frames for one incarnation of a slot and records their effects. It is the
 // test oracle for reads.
 type history struct {
-	name     wire.SlotLife
+	name     wire.SlotIncarnation
 	epoch    uint64
 	rng      *rand.Rand
 	seq      uint64
@@ -51,8 +51,8 @@ type genFrame struct {
 	ops    int    // operations up to and including this frame
 }
 
-func newHistory(name wire.SlotLife, epoch uint64, partitions int, seed uint64) *history {
-	h := &history{name: name, epoch: epoch, rng: rand.New(rand.NewPCG(seed, uint64(name.Slot)<<32|name.Life))}
+func newHistory(name wire.SlotIncarnation, epoch uint64, partitions int, seed uint64) *history {
+	h := &history{name: name, epoch: epoch, rng: rand.New(rand.NewPCG(seed, uint64(name.Slot)<<32|name.Incarnation))}
 	for range partitions {
 		h.replicas = append(h.replicas, &genReplica{held: map[string]int{}, changes: map[string][]change{}})
 	}
@@ -90,7 +90,7 @@ func (h *history) next(b *indexer.FrameBuilder, p indexer.PartitionID, number ui
 	defer h.mu.Unlock()
 	c := h.replicas[p]
 	h.seq++
-	b.Reset(indexer.Header{Group: h.name.Group, Partition: p, Slot: h.name.Slot, Life: h.name.Life, Tenure: h.epoch, Sequence: h.seq})
+	b.Reset(indexer.Header{Group: h.name.Group, Partition: p, Slot: h.name.Slot, Incarnation: h.name.Incarnation, AssignmentEpoch: h.epoch, Sequence: h.seq})
 	for n := 1 + h.rng.IntN(3); n > 0; n-- {
 		switch v := h.rng.IntN(100); {
 		case v < 50:
@@ -119,7 +119,7 @@ func (h *history) wipe(b *indexer.FrameBuilder, p indexer.PartitionID, number ui
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	c := h.replicas[p]
-	b.Reset(indexer.Header{Group: h.name.Group, Partition: p, Slot: h.name.Slot, Life: h.name.Life, Tenure: h.epoch, Sequence: h.seq})
+	b.Reset(indexer.Header{Group: h.name.Group, Partition: p, Slot: h.name.Slot, Incarnation: h.name.Incarnation, AssignmentEpoch: h.epoch, Sequence: h.seq})
 	h.clearAll(b, c)
 	c.frames = append(c.frames, genFrame{number, c.ops})
 	return b.Frame()

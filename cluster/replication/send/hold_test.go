@@ -21,12 +21,12 @@ func TestHandoverWaitsForUnnotifiedOwner(t *testing.T) {
 					p.do(state.Command{Begin: &state.Begin{Moves: []state.Move{{Partition: q, To: "c"}}}})
 				}
 				p.do(state.Command{Register: &state.Registration{Node: "c", Registration: catalog.Registration{
-					Instance: "i0", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://e:1"}}})
+					Worker: "i0", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://e:1"}}})
 				src := p.state.View().Catalog.Sources()[0]
 				advance := func(step state.HandoverStep) (epoch uint64) {
 					a := p.state.View().Assignments[src.ID]
-					p.do(state.Command{Handover: &state.AdvanceHandover{Source: src.ID, Tenure: a.Tenure, ID: a.Handover.ID, Step: step, To: "a"}})
-					return p.state.View().Assignments[src.ID].Tenure
+					p.do(state.Command{Handover: &state.AdvanceHandover{Source: src.ID, AssignmentEpoch: a.AssignmentEpoch, ID: a.Handover.ID, Step: step, To: "a"}})
+					return p.state.View().Assignments[src.ID].AssignmentEpoch
 				}
 				advance(state.HandoverOffer)
 				epoch := advance(state.HandoverRelease)
@@ -34,9 +34,9 @@ func TestHandoverWaitsForUnnotifiedOwner(t *testing.T) {
 				b, c := sessionTo("b", 1), sessionTo("c", 2)
 				p.fan.OnPeer(b, true)
 				p.fan.OnPeer(c, true)
-				l := wire.SlotLife{Group: 1, Slot: 0, Life: src.Ranks[0].Life}
-				must(t, p.fan.Adopt(l, epoch, map[string][]wire.Label{
-					"c": {{Partition: 0, Tenure: l.Life, Sequence: 7}, {Partition: 1, Tenure: l.Life, Sequence: 9}},
+				l := wire.SlotIncarnation{Group: 1, Slot: 0, Incarnation: src.Ranks[0].Incarnation}
+				must(t, p.fan.Adopt(l, epoch, map[string][]wire.AppliedPosition{
+					"c": {{Partition: 0, AssignmentEpoch: l.Incarnation, Sequence: 7}, {Partition: 1, AssignmentEpoch: l.Incarnation, Sequence: 9}},
 				}, []uint64{7, 9}))
 				p.fan.OnAck(b, 1<<20)
 				p.fan.OnAck(c, 1<<20)

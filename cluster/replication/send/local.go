@@ -9,15 +9,15 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// capturedReplicas are a resync's local replicas, in the order of resync.list. Their Stretches are still to be taken.
+// capturedReplicas are a resync's local replicas, in the order of resync.list. Their Extents are still to be taken.
 type capturedReplicas struct {
-	copies  []wire.Copy
-	content indexer.Captured
+	replicas []wire.Replica
+	content  indexer.Captured
 }
 
 // dumpLocal dumps this node's replicas. They are captured between two frames of the slot, and the later
 // frames are buffered for the target.
-func (rs *resync) dumpLocal(ctx context.Context) ([]wire.Copy, error) {
+func (rs *resync) dumpLocal(ctx context.Context) ([]wire.Replica, error) {
 	c, err := rs.capture(ctx)
 	if err != nil {
 		return nil, err
@@ -26,14 +26,14 @@ func (rs *resync) dumpLocal(ctx context.Context) ([]wire.Copy, error) {
 	if err := rs.awaitMemory(ctx, c.content.Blocks()); err != nil {
 		return nil, err
 	}
-	for i := range c.copies {
-		if c.copies[i].Open {
-			if c.copies[i].Stretches, err = c.content.Take(ctx, i); err != nil {
+	for i := range c.replicas {
+		if c.replicas[i].Open {
+			if c.replicas[i].Extents, err = c.content.Take(ctx, i); err != nil {
 				return nil, err
 			}
 		}
 	}
-	return c.copies, nil
+	return c.replicas, nil
 }
 
 // maxUnlockedAttempts is how often capture and finishLocal wait for the index without the slot's lock and
@@ -89,13 +89,13 @@ func (rs *resync) captureNow(ctx context.Context) (c capturedReplicas, err error
 		return c, err
 	}
 	self := s.live(rs.at)
-	c.copies = make([]wire.Copy, len(rs.list))
+	c.replicas = make([]wire.Replica, len(rs.list))
 	for i, p := range rs.list {
 		// A replica that a fault took out of sync is empty, and its dump must not pass for its content. All frames
 		// are applied, so the Owner knows of any fault. The header repeats the last frame's position, so NoteLocal
 		// records nothing new.
 		open := self != nil && self.open.has(int(p)) && s.f.owner.NoteLocal(s.header(p, s.position[p]))
-		c.copies[i] = wire.Copy{Partition: p, Open: open, Tenure: s.epoch, Sequence: s.position[p]}
+		c.replicas[i] = wire.Replica{Partition: p, Open: open, AssignmentEpoch: s.epoch, Sequence: s.position[p]}
 		if open {
 			s.replicas[rs.target.index].buffering.add(int(p))
 		}

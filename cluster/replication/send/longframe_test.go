@@ -33,7 +33,7 @@ func TestFrameTooLongForTheLink(t *testing.T) {
 			time.Sleep(time.Millisecond)
 		}
 		var b indexer.FrameBuilder
-		b.Reset(indexer.Header{Group: l.Group, Partition: 2, Slot: l.Slot, Life: l.Life, Tenure: w.epochOf("i0"), Sequence: 1 << 40})
+		b.Reset(indexer.Header{Group: l.Group, Partition: 2, Slot: l.Slot, Incarnation: l.Incarnation, AssignmentEpoch: w.epochOf("i0"), Sequence: 1 << 40})
 		locals, engines := b.Store(indexer.Device, 1<<16, 0, indexer.Parent{}, 20_000)
 		for i := range locals {
 			locals[i], engines[i] = uint64(i), uint64(i)

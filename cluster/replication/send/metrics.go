@@ -7,15 +7,15 @@ func (f *Fanout) CollectMetrics(out metric.Sink) {
 	s := f.Stats()
 	var resyncs, failed, sendErrors uint64
 	for _, p := range s.Peers {
-		resyncs += p.Fills
-		failed += p.FailedFills
+		resyncs += p.Resyncs
+		failed += p.FailedResyncs
 		sendErrors += p.SendErrors
 	}
 	out.Counter("kvcluster_resyncs_total", "Replica resyncs completed by this ingest node.", resyncs)
 	out.Counter("kvcluster_resync_failures_total", "Replica resyncs that failed.", failed)
 	out.Counter("kvcluster_resync_overflows_total", "Resyncs that buffered too many live frames.", s.Overflows)
 	out.Counter("kvcluster_resync_source_lost_total", "Resyncs whose source replica was out of sync.", s.ClosedSources)
-	out.Counter("kvcluster_resync_requests_total", "Replicas that their owners reported as out of sync.", s.Refills)
+	out.Counter("kvcluster_resync_requests_total", "Replicas that their owners reported as out of sync.", s.ResyncRequests)
 	for cause, waited := range f.ResyncWaits() {
 		out.Seconds("kvcluster_resync_wait_seconds_total", "Time during which a resync of this ingest node waited, by cause.", waited, "cause", cause)
 	}

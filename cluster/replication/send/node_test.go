@@ -77,12 +77,12 @@ func (w *world) start(name string) *node {
 		Name: name, Index: n.index, Links: n.hub, Logger: w.log.With("node", name),
 		Broken: func(ctx context.Context, peer string, h indexer.Header) error {
 			if peer == name {
-				n.fan.Refill(name, h)
+				n.fan.ResyncRequest(name, h)
 				return nil
 			}
 			ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 			defer cancel()
-			_, err := n.hub.Call(ctx, peer, wire.MethodRefill, wire.AppendRefill(nil, h))
+			_, err := n.hub.Call(ctx, peer, wire.MethodResyncRequest, wire.AppendResyncRequest(nil, h))
 			return err
 		},
 		FlushLocal: func(ctx context.Context, g indexer.GroupID, s indexer.Slot) error { return n.fan.FlushLocal(ctx, g, s) },
@@ -90,7 +90,7 @@ func (w *world) start(name string) *node {
 	fail()
 	cfg := Config{
 		Name: name, Index: n.index, Owner: n.owner, Links: n.hub, Logger: w.log.With("node", name),
-		Report: n.report, Renew: n.renew, FillWindow: 4 << 10, FillFrame: 1024, Linger: 2 * time.Second, CallTimeout: 2 * time.Second,
+		Report: n.report, Renew: n.renew, ResyncWindow: 4 << 10, ResyncFrame: 1024, Linger: 2 * time.Second, CallTimeout: 2 * time.Second,
 		broken: w.broken,
 	}
 	if w.tune != nil {
@@ -101,7 +101,7 @@ func (w *world) start(name string) *node {
 	for method, fn := range n.owner.Methods() {
 		n.hub.Handle(method, fn)
 	}
-	n.hub.Handle(wire.MethodRefill, n.fan.ServeRefill)
+	n.hub.Handle(wire.MethodResyncRequest, n.fan.ServeResyncRequest)
 	fail()
 	ctx, cancel := context.WithCancel(context.Background())
 	n.cancel = cancel
@@ -200,7 +200,7 @@ func (n *node) checkReport(r state.Report) {
 			incarnations := func(yield func(indexer.Slot, uint64) bool) {
 				for _, src := range v.Catalog.Sources() {
 					for _, k := range src.Ranks {
-						if v.Assignments[src.ID].Node == n.name && !yield(indexer.Slot(k.Slot), k.Life) {
+						if v.Assignments[src.ID].Node == n.name && !yield(indexer.Slot(k.Slot), k.Incarnation) {
 							return
 						}
 					}
@@ -218,11 +218,11 @@ func (n *node) renew(g indexer.GroupID, s indexer.Slot, incarnation uint64) {
 	n.done.Go(func() {
 		for _, wk := range n.w.view().Catalog.Workers() {
 			for _, r := range wk.Ranks {
-				if r.Life == incarnation {
+				if r.Incarnation == incarnation {
 					n.w.mu.Lock()
 					n.w.mu.renewals++
 					n.w.mu.Unlock()
-					_, _ = n.w.propose(state.Command{NewLife: &state.NewLife{Instance: wk.Instance, Rank: r.Rank, Life: incarnation}})
+					_, _ = n.w.propose(state.Command{NewIncarnation: &state.NewIncarnation{Worker: wk.Name, Rank: r.Rank, Incarnation: incarnation}})
 				}
 			}
 		}
@@ -252,7 +252,7 @@ func (n *node) follow(ctx context.Context) {
 			for _, r := range v.ToPurge[n.name] {
 				n.retire(r)
 			}
-			n.proposeFilled(ctx, v)
+			n.proposeCaughtUp(ctx, v)
 			if n.feed() != nil {
 				n.feed().changed()
 			}
@@ -260,15 +260,15 @@ func (n *node) follow(ctx context.Context) {
 	}
 }
 
-// proposeFilled reports reassigned slots as caught up, as ingest does. The feed has nothing to replay, so it
+// proposeCaughtUp reports reassigned slots as caught up, as ingest does. The feed has nothing to replay, so it
 // reports them after only a short delay.
-func (n *node) proposeFilled(ctx context.Context, v *state.View) {
+func (n *node) proposeCaughtUp(ctx context.Context, v *state.View) {
 	for _, src := range v.Catalog.Sources() {
 		for _, r := range src.Ranks {
-			if r.Filling && v.Assignments[src.ID].Node == n.name {
+			if r.CatchingUp && v.Assignments[src.ID].Node == n.name {
 				n.done.Go(func() {
 					if transport.Sleep(ctx, time.Millisecond) == nil {
-						_, _ = n.w.propose(state.Command{Filled: &state.Filled{Instance: src.Instance, Rank: r.Rank, Life: r.Life}})
+						_, _ = n.w.propose(state.Command{CaughtUp: &state.CaughtUp{Worker: src.Worker, Rank: r.Rank, Incarnation: r.Incarnation}})
 					}
 				})
 			}
@@ -304,17 +304,17 @@ func (n *node) read(p uint32, path []uint64) {
 	if v == nil || !v.Ready(p, n.name) {
 		return
 	}
-	incarnations := map[indexer.Slot]wire.SlotLife{}
+	incarnations := map[indexer.Slot]wire.SlotIncarnation{}
 	for _, wk := range v.Catalog.Workers() {
 		for _, r := range wk.Ranks {
-			incarnations[indexer.Slot(r.Slot)] = wire.SlotLife{Group: indexer.GroupID(wk.Group.ID), Slot: indexer.Slot(r.Slot), Life: r.Life}
+			incarnations[indexer.Slot(r.Slot)] = wire.SlotIncarnation{Group: indexer.GroupID(wk.Group.ID), Slot: indexer.Slot(r.Slot), Incarnation: r.Incarnation}
 		}
 	}
 	if len(incarnations) == 0 {
 		return
 	}
 	group := indexer.GroupID(1)
-	acked := map[wire.SlotLife]uint64{}
+	acked := map[wire.SlotIncarnation]uint64{}
 	w.mu.Lock()
 	for _, l := range incarnations {
 		if w.mu.histories[l] != nil {
@@ -330,7 +330,7 @@ func (n *node) read(p uint32, path []uint64) {
 	unreadable := map[indexer.Slot]bool{}
 	for _, s := range n.owner.Unreadable(nil, mark, ^uint64(0), group, indexer.PartitionID(p), func(yield func(indexer.Slot, uint64) bool) {
 		for s, l := range incarnations {
-			if !yield(s, l.Life) {
+			if !yield(s, l.Incarnation) {
 				return
 			}
 		}

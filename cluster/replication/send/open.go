@@ -108,7 +108,7 @@ func (s *slot) clearAndClose(c *replicas, parts set) bool {
 	for _, p := range parts.list() {
 		b.Reset(s.header(p, s.position[p]))
 		b.Clear(indexer.AllTiers)
-		if !s.f.sendControl(c.sess, wire.AppendFill(nil, true, false, b.Frame())) {
+		if !s.f.sendControl(c.sess, wire.AppendResync(nil, true, false, b.Frame())) {
 			return false
 		}
 	}

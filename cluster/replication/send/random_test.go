@@ -183,7 +183,7 @@ func (x *chaos) step() {
 		if workers := x.view().Catalog.Workers(); len(workers) > 0 {
 			wk := workers[x.rng.IntN(len(workers))]
 			x.done.renewals++
-			_, _ = x.propose(state.Command{NewLife: &state.NewLife{Instance: wk.Instance, Rank: wk.Ranks[0].Rank, Life: wk.Ranks[0].Life}})
+			_, _ = x.propose(state.Command{NewIncarnation: &state.NewIncarnation{Worker: wk.Name, Rank: wk.Ranks[0].Rank, Incarnation: wk.Ranks[0].Incarnation}})
 		}
 	case v < 55:
 		x.fault(pick())
@@ -203,13 +203,13 @@ func (x *chaos) step() {
 
 // fault makes the named node's index reject a frame of one of its in-sync replicas.
 func (x *chaos) fault(name string) {
-	n, instance := x.node(name), fmt.Sprint("i", x.rng.IntN(4))
+	n, worker := x.node(name), fmt.Sprint("i", x.rng.IntN(4))
 	if n == nil || !x.faults {
 		return
 	}
-	if open := n.owner.Labels(x.incarnation(instance)).Copies; len(open) > 0 {
+	if open := n.owner.AppliedPositions(x.incarnation(worker)).Replicas; len(open) > 0 {
 		x.done.faults++
-		n.injectFault(instance, open[x.rng.IntN(len(open))].Partition)
+		n.injectFault(worker, open[x.rng.IntN(len(open))].Partition)
 	}
 }
 

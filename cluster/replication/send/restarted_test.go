@@ -67,8 +67,8 @@ func TestFreeingOutlivesSessions(t *testing.T) {
 	d := sessionTo("d", 4)
 	p.fan.OnPeer(d, true)
 	p.fan.OnPeer(sessionTo("c", 2), true)
-	all := []wire.Label{{Partition: 0, Tenure: l.Life, Sequence: 7}, {Partition: 1, Tenure: l.Life, Sequence: 9}}
-	must(t, p.fan.Adopt(l, epoch, map[string][]wire.Label{"c": all, "d": all}, []uint64{7, 9}))
+	all := []wire.AppliedPosition{{Partition: 0, AssignmentEpoch: l.Incarnation, Sequence: 7}, {Partition: 1, AssignmentEpoch: l.Incarnation, Sequence: 9}}
+	must(t, p.fan.Adopt(l, epoch, map[string][]wire.AppliedPosition{"c": all, "d": all}, []uint64{7, 9}))
 	const acknowledges = 2
 	for i := range acknowledges + 2 {
 		p.fan.scan(p.fan.table.Load(), time.Now(), nil)
@@ -92,16 +92,16 @@ func (w *world) contentOf(n *node) func(indexer.Index) {
 	for _, wk := range w.view().Catalog.Workers() {
 		for _, r := range wk.Ranks {
 			for p := range w.partitions {
-				h := indexer.Header{Group: indexer.GroupID(wk.Group.ID), Partition: indexer.PartitionID(p), Slot: indexer.Slot(r.Slot), Life: r.Life, Tenure: 1}
+				h := indexer.Header{Group: indexer.GroupID(wk.Group.ID), Partition: indexer.PartitionID(p), Slot: indexer.Slot(r.Slot), Incarnation: r.Incarnation, AssignmentEpoch: 1}
 				e := wire.NewEncoder(nil, h.Partition)
-				if err := n.index.Dump(context.Background(), h.Group, h.Partition, h.Slot, func(s indexer.Stretch) error { e.Add(&s); return nil }); err != nil {
+				if err := n.index.Dump(context.Background(), h.Group, h.Partition, h.Slot, func(s indexer.Extent) error { e.Add(&s); return nil }); err != nil {
 					w.t.Fatal(err)
 				}
-				replicas, err := wire.DecodeCopies(e.Open(1, 0))
+				replicas, err := wire.DecodeReplicas(e.Open(1, 0))
 				if err != nil {
 					w.t.Fatal(err)
 				}
-				if err := wire.Rebuild(&b, h, replicas[0].Stretches, 1<<12, func(_, _ bool, f indexer.Frame) error {
+				if err := wire.Rebuild(&b, h, replicas[0].Extents, 1<<12, func(_, _ bool, f indexer.Frame) error {
 					frames = append(frames, append(indexer.Frame{}, f...))
 					return nil
 				}); err != nil {

@@ -187,8 +187,8 @@ func (w *workerState) close() {
 
 // fetch returns the dumps of all partitions. If the source cannot supply a current dump of some, fetch closes
 // those replicas at the source and fails.
-func (rs *resync) fetch(ctx context.Context) (dump map[indexer.PartitionID]wire.Copy, err error) {
-	var list []wire.Copy
+func (rs *resync) fetch(ctx context.Context) (dump map[indexer.PartitionID]wire.Replica, err error) {
+	var list []wire.Replica
 	switch rs.from {
 	case fromSelf:
 		list, err = rs.dumpLocal(ctx)
@@ -205,7 +205,7 @@ func (rs *resync) fetch(ctx context.Context) (dump map[indexer.PartitionID]wire.
 	if err != nil {
 		return nil, err
 	}
-	dump = map[indexer.PartitionID]wire.Copy{}
+	dump = map[indexer.PartitionID]wire.Replica{}
 	for _, c := range list {
 		if c.Open && int(c.Partition) < len(rs.s.position) && rs.parts.has(int(c.Partition)) && rs.current(&c) {
 			dump[c.Partition] = c
@@ -246,9 +246,9 @@ func (rs *resync) whileAlive(ctx context.Context) (context.Context, context.Canc
 // current reports whether a dump contains every frame that was written to its partition before the fence.
 // It may not if the peer learned of a newer epoch before this node did. The peer has then rejected frames,
 // and its replica is consistent but old.
-func (rs *resync) current(c *wire.Copy) bool {
-	return rs.from != fromPeer || rs.f.cfg.broken.anyLabel ||
-		c.Tenure == rs.s.epoch && c.Sequence == rs.positions[c.Partition]
+func (rs *resync) current(c *wire.Replica) bool {
+	return rs.from != fromPeer || rs.f.cfg.broken.anyAppliedPosition ||
+		c.AssignmentEpoch == rs.s.epoch && c.Sequence == rs.positions[c.Partition]
 }
 
 func (rs *resync) sourceName() string {
@@ -298,7 +298,7 @@ func (rs *resync) close(more []bufferedFrame) error {
 	for _, p := range rs.list {
 		// The final frame has no operations. Its sequence is the replica's applied position.
 		b.Reset(s.header(p, s.position[p]))
-		if !send(wire.AppendFill(nil, false, true, b.Frame())) {
+		if !send(wire.AppendResync(nil, false, true, b.Frame())) {
 			return errLost
 		}
 	}

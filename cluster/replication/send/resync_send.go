@@ -26,7 +26,7 @@ func (rs *resync) send(ctx context.Context, payload []byte) error {
 	rs.sess.resyncs.Lock()
 	rs.sess.resyncs.OnSend(time.Duration(rs.f.clock()), n, len(payload))
 	rs.sess.resyncs.Unlock()
-	return rs.awaitWindow(ctx, rs.f.cfg.FillWindow*max(1, rs.target.activeResyncs.Load()))
+	return rs.awaitWindow(ctx, rs.f.cfg.ResyncWindow*max(1, rs.target.activeResyncs.Load()))
 }
 
 // windowOpen passes a session's acknowledgements to its resync window, and reports whether more may be sent.

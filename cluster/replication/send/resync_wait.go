@@ -59,7 +59,7 @@ func (rs *resync) awaitPace(ctx context.Context, bytes int) error {
 	if delay <= 0 {
 		return ctx.Err()
 	}
-	return f.gate.wait(waitCopyRate, func() error { return transport.Sleep(ctx, delay) })
+	return f.gate.wait(waitResyncRate, func() error { return transport.Sleep(ctx, delay) })
 }
 
 // ackTimeout is how long a resync with a full window waits for an acknowledgement before it fails.

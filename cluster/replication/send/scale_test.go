@@ -41,7 +41,7 @@ func largeFixture(b testing.TB, sources int) *fixture {
 	for i := range sources {
 		p.index++
 		r := p.state.Apply(p.index, state.Command{Register: &state.Registration{Node: "a", Registration: catalog.Registration{
-			Instance: fmt.Sprint("i", i), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprint("tcp://e:", i),
+			Worker: fmt.Sprint("i", i), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: fmt.Sprint("tcp://e:", i),
 		}}})
 		if r.Err() != nil {
 			b.Fatal(r.Err())
@@ -58,7 +58,7 @@ func TestViewCostsOnlyItsChangedSlots(t *testing.T) {
 			for _, c := range []state.Command{
 				{Assign: &state.Assign{Source: s.ID, Node: "b"}},
 				{Assign: &state.Assign{Source: s.ID, Node: "a"}},
-				{Filled: &state.Filled{Instance: s.Instance, Life: s.ID}},
+				{CaughtUp: &state.CaughtUp{Worker: s.Worker, Incarnation: s.ID}},
 			} {
 				p.index++
 				must(t, p.state.Apply(p.index, c).Err())

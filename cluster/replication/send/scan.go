@@ -251,7 +251,7 @@ func (f *Fanout) scanSlots(t *table, slots iter.Seq[*slot], now time.Time, needs
 			s.renewAt = now.Add(f.cfg.RenewEvery)
 			f.count.renewals.Add(1)
 			f.log.Warn("no replica of a slot's blocks is left; starting a new incarnation", "slot", s.name, "partitions", missing.count())
-			f.cfg.Renew(s.name.Group, s.name.Slot, s.name.Life)
+			f.cfg.Renew(s.name.Group, s.name.Slot, s.name.Incarnation)
 		}
 		s.mu.Unlock()
 	}

@@ -27,27 +27,27 @@ func (w *world) startReadLoops() (stop func()) {
 }
 
 // incarnation returns the current incarnation of an instance's first rank.
-func (w *world) incarnation(instance string) wire.SlotLife {
-	wk, _ := w.view().Catalog.Worker(instance)
-	return wire.SlotLife{Group: indexer.GroupID(wk.Group.ID), Slot: indexer.Slot(wk.Ranks[0].Slot), Life: wk.Ranks[0].Life}
+func (w *world) incarnation(worker string) wire.SlotIncarnation {
+	wk, _ := w.view().Catalog.Worker(worker)
+	return wire.SlotIncarnation{Group: indexer.GroupID(wk.Group.ID), Slot: indexer.Slot(wk.Ranks[0].Slot), Incarnation: wk.Ranks[0].Incarnation}
 }
 
 // epochOf returns the assignment epoch of an instance's stream.
-func (w *world) epochOf(instance string) uint64 {
+func (w *world) epochOf(worker string) uint64 {
 	v := w.view()
 	for _, src := range v.Catalog.Sources() {
-		if src.Instance == instance {
-			return v.Assignments[src.ID].Tenure
+		if src.Worker == worker {
+			return v.Assignments[src.ID].AssignmentEpoch
 		}
 	}
 	return 0
 }
 
 // injectFault writes an invalid frame to the node's index, which takes the replica out of sync.
-func (n *node) injectFault(instance string, p indexer.PartitionID) {
-	l := n.w.incarnation(instance)
+func (n *node) injectFault(worker string, p indexer.PartitionID) {
+	l := n.w.incarnation(worker)
 	var b indexer.FrameBuilder
-	b.Reset(indexer.Header{Group: l.Group, Partition: p, Slot: l.Slot, Life: l.Life, Tenure: n.w.epochOf(instance)})
+	b.Reset(indexer.Header{Group: l.Group, Partition: p, Slot: l.Slot, Incarnation: l.Incarnation, AssignmentEpoch: n.w.epochOf(worker)})
 	b.Drop(indexer.Device, indexer.MakeRange(1<<20, 0, 1))
 	n.w.injected++
 	w := n.index.NewWriter()
@@ -69,7 +69,7 @@ func TestOutOfSyncReplicaIsResynced(t *testing.T) {
 					time.Sleep(300 * time.Millisecond)
 				}
 				stop()
-				if st := w.node("a").fan.Stats(); st.Refills < 8 || st.Peers[where].Fills < 8 || st.Renewals > 0 {
+				if st := w.node("a").fan.Stats(); st.ResyncRequests < 8 || st.Peers[where].Resyncs < 8 || st.Renewals > 0 {
 					t.Errorf("8 copies were closed: %+v", st)
 				}
 				w.endLenient(10 * time.Second)
@@ -91,7 +91,7 @@ func TestDamagedFrame(t *testing.T) {
 			time.Sleep(3 * time.Second)
 		}
 		stop()
-		if st := w.node("a").fan.Stats(); st.Peers["b"].Sessions != before.Sessions+4 || st.Peers["b"].Fills < before.Fills+4 || st.Renewals > 0 {
+		if st := w.node("a").fan.Stats(); st.Peers["b"].Sessions != before.Sessions+4 || st.Peers["b"].Resyncs < before.Resyncs+4 || st.Renewals > 0 {
 			t.Errorf("4 frames were damaged: %+v, before %+v", st, before)
 		}
 		if n := w.node("b").owner.Stats().Ignored["malformed"]; n != 4 {
@@ -196,7 +196,7 @@ func TestSlowNode(t *testing.T) {
 		w.net.HealMesh("b", "a")
 		time.Sleep(2 * time.Second)
 		stop()
-		if st := w.node("a").fan.Stats(); st.Peers["b"].Fills == 0 || st.Renewals > 0 {
+		if st := w.node("a").fan.Stats(); st.Peers["b"].Resyncs == 0 || st.Renewals > 0 {
 			t.Errorf("b was not filled again: %+v", st)
 		}
 		w.end(10 * time.Second)
@@ -284,7 +284,7 @@ func TestDropWaitsForOtherReplica(t *testing.T) {
 		for p := range w.partitions {
 			w.node("a").injectFault("i0", indexer.PartitionID(p))
 		}
-		for w.node("a").fan.Stats().Refills < uint64(w.partitions) {
+		for w.node("a").fan.Stats().ResyncRequests < uint64(w.partitions) {
 			time.Sleep(time.Millisecond)
 		}
 		var moves []state.Move
@@ -379,7 +379,7 @@ func TestLocalReplicas(t *testing.T) {
 			}
 		}
 		stop()
-		if st := w.node("a").fan.Stats(); st.Peers["a"].Fills < 8 || st.Renewals > 0 {
+		if st := w.node("a").fan.Stats(); st.Peers["a"].Resyncs < 8 || st.Renewals > 0 {
 			t.Errorf("own copies: %+v", st)
 		}
 		w.end(10 * time.Second)
@@ -404,15 +404,15 @@ func TestThrottleAndProgress(t *testing.T) {
 		for len(w.view().Jobs) > 0 && time.Since(begin) < time.Minute {
 			time.Sleep(100 * time.Millisecond)
 			for _, p := range fan.Progress() {
-				if p.Open < last.Open || p.Bytes < last.Bytes || p.Copies != 16 {
+				if p.Open < last.Open || p.Bytes < last.Bytes || p.Replicas != 16 {
 					t.Errorf("progress went from %+v to %+v", last, p)
 				}
-				partly = partly || p.Open > 0 && p.Open < p.Copies
+				partly = partly || p.Open > 0 && p.Open < p.Replicas
 				last = p
 			}
 		}
 		took := time.Since(begin).Seconds()
-		bytes := fan.Stats().Peers["c"].FillBytes
+		bytes := fan.Stats().Peers["c"].ResyncBytes
 		if got := float64(bytes) / took; got > 1.5*rate || !partly {
 			t.Errorf("%d bytes in %.1f s, %.0f a second; seen in the middle: %v; last %+v", bytes, took, got, partly, last)
 		}
@@ -430,7 +430,7 @@ func TestLongFrame(t *testing.T) {
 		time.Sleep(100 * time.Millisecond)
 		l := w.incarnation("i0")
 		var b indexer.FrameBuilder
-		b.Reset(indexer.Header{Group: l.Group, Partition: 2, Slot: l.Slot, Life: l.Life, Tenure: w.epochOf("i0"), Sequence: 1 << 40})
+		b.Reset(indexer.Header{Group: l.Group, Partition: 2, Slot: l.Slot, Incarnation: l.Incarnation, AssignmentEpoch: w.epochOf("i0"), Sequence: 1 << 40})
 		locals, engines := b.Store(indexer.Device, 1<<16, 0, indexer.Parent{}, 20_000)
 		for i := range locals {
 			locals[i], engines[i] = uint64(i), uint64(i)
@@ -444,7 +444,7 @@ func TestLongFrame(t *testing.T) {
 		}
 		time.Sleep(2 * time.Second)
 		st := w.node("a").fan.Stats()
-		if st.Peers["b"].SendErrors != 1 || st.Peers["b"].Fills != before.Fills+1 || st.Peers["b"].Sessions != 1 {
+		if st.Peers["b"].SendErrors != 1 || st.Peers["b"].Resyncs != before.Resyncs+1 || st.Peers["b"].Sessions != 1 {
 			t.Errorf("%+v", st)
 		}
 		w.end(10 * time.Second)
@@ -519,7 +519,7 @@ func TestResyncOutlivesChange(t *testing.T) {
 		r := w.begin(moves...)
 		time.Sleep(time.Second)
 		w.must(state.Command{Abort: &r.Job})
-		unfinished := w.node("a").fan.Stats().Peers["c"].Fills < 4
+		unfinished := w.node("a").fan.Stats().Peers["c"].Resyncs < 4
 		time.Sleep(30 * time.Second)
 		if !unfinished {
 			t.Error("all fills were done when the change was aborted")
@@ -579,7 +579,7 @@ func TestSourceIsBehind(t *testing.T) {
 	}
 	// A read observes the mutant only by chance, so try several times.
 	for range 20 {
-		if len(sourceIsBehind(t, mutant{anyLabel: true})) > 0 {
+		if len(sourceIsBehind(t, mutant{anyAppliedPosition: true})) > 0 {
 			return
 		}
 	}
@@ -605,7 +605,7 @@ func sourceIsBehind(t *testing.T, broken mutant) (wrong []string) {
 		time.Sleep(2 * time.Second)
 		stop()
 		wrong = w.failed()
-		if st := w.node("a").fan.Stats(); !broken.anyLabel && (w.mu.renewals == 0 || w.incarnation("i0") == l) {
+		if st := w.node("a").fan.Stats(); !broken.anyAppliedPosition && (w.mu.renewals == 0 || w.incarnation("i0") == l) {
 			t.Errorf("%d renewals: %+v", w.mu.renewals, st)
 		}
 		w.stopAll()

@@ -19,10 +19,10 @@ import (
 type slot struct {
 	// Immutable after construction.
 	f      *Fanout
-	name   wire.SlotLife // group, slot ID and incarnation
-	epoch  uint64        // the stream's assignment epoch
-	stripe shard.Stripe  // the stream's stripe
-	since  time.Time     // when this node became the slot's writer
+	name   wire.SlotIncarnation // group, slot ID and incarnation
+	epoch  uint64               // the stream's assignment epoch
+	stripe shard.Stripe         // the stream's stripe
+	since  time.Time            // when this node became the slot's writer
 
 	suspect bool // it is listed in Fanout.suspects, whose lock guards this
 
@@ -162,14 +162,14 @@ func (s *slot) write(w *writer, t *table, h indexer.Header, fr indexer.Frame) (e
 			s.sendFrame(w, pe, c, p, fr, blocks)
 		case c.buffering.has(p) && c.resync != nil:
 			if kept == nil {
-				kept = wire.AppendFill(nil, false, false, fr)
+				kept = wire.AppendResync(nil, false, false, fr)
 			}
 			c.resync.buffer(bufferedFrame{h.Partition, kept})
 		}
 	}
 	if s.pend.parts != nil && s.pend.parts.has(p) {
 		if kept == nil {
-			kept = wire.AppendFill(nil, false, false, fr)
+			kept = wire.AppendResync(nil, false, false, fr)
 		}
 		if !s.f.enqueue(&s.pend.queue, bufferedFrame{h.Partition, kept}) {
 			s.f.count.overflows.Add(1)
@@ -236,7 +236,7 @@ func (f *Fanout) markBroken(s *session) {
 
 // header returns the frame header for partition p of the slot.
 func (s *slot) header(p indexer.PartitionID, sequence uint64) indexer.Header {
-	return indexer.Header{Group: s.name.Group, Partition: p, Slot: s.name.Slot, Life: s.name.Life, Tenure: s.epoch, Sequence: sequence}
+	return indexer.Header{Group: s.name.Group, Partition: p, Slot: s.name.Slot, Incarnation: s.name.Incarnation, AssignmentEpoch: s.epoch, Sequence: sequence}
 }
 
 // sendControl sends a message other than a live frame, and reports whether the link accepted it.

@@ -10,7 +10,7 @@ import (
 )
 
 func TestSlotSetsMatchAMapAndNeverChange(t *testing.T) {
-	type model = map[wire.SlotLife]slotEntry
+	type model = map[wire.SlotIncarnation]slotEntry
 	rng := rand.New(rand.NewPCG(1, 2))
 	sets := []slotSet{{}}
 	models := []model{{}}
@@ -18,7 +18,7 @@ func TestSlotSetsMatchAMapAndNeverChange(t *testing.T) {
 		set := sets[i].successor()
 		want := maps.Clone(models[i])
 		for range rng.IntN(5) {
-			name := wire.SlotLife{Group: indexer.GroupID(rng.IntN(3)), Slot: indexer.Slot(rng.IntN(4) * 50)}
+			name := wire.SlotIncarnation{Group: indexer.GroupID(rng.IntN(3)), Slot: indexer.Slot(rng.IntN(4) * 50)}
 			delete(want, name)
 			if rng.IntN(2) == 0 {
 				want[name] = slotEntry{slot: &slot{name: name}, retired: rng.IntN(3) == 0}

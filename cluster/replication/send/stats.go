@@ -7,20 +7,20 @@ import (
 )
 
 // PeerStats counts what has been sent to one peer since New. The entry with this node's name counts the
-// resyncs of local replicas. "Fill" in a field name means resync.
+// resyncs of local replicas.
 type PeerStats struct {
-	Up           bool   // a usable session exists
-	Sessions     uint64 // sessions started
-	Frames       uint64 // live frames, as opposed to those of resyncs
-	Blocks       uint64 // blocks stored by those frames; Bytes/Blocks is a block's cost on the wire
-	Known        uint64 // of Blocks, those sent as references to earlier frames of the session
-	Bytes        uint64 // payload bytes of live frames, without link overhead
-	ControlBytes uint64 // payload bytes of control messages, including the last messages of resyncs
-	FillFrames   uint64 // resync messages
-	FillBytes    uint64 // their payload bytes
-	Fills        uint64 // completed resyncs, each of one slot and one or more partitions
-	FailedFills  uint64
-	SendErrors   uint64 // live frames that the link rejected
+	Up            bool   // a usable session exists
+	Sessions      uint64 // sessions started
+	Frames        uint64 // live frames, as opposed to those of resyncs
+	Blocks        uint64 // blocks stored by those frames; Bytes/Blocks is a block's cost on the wire
+	Known         uint64 // of Blocks, those sent as references to earlier frames of the session
+	Bytes         uint64 // payload bytes of live frames, without link overhead
+	ControlBytes  uint64 // payload bytes of control messages, including the last messages of resyncs
+	ResyncFrames  uint64 // resync messages
+	ResyncBytes   uint64 // their payload bytes
+	Resyncs       uint64 // completed resyncs, each of one slot and one or more partitions
+	FailedResyncs uint64
+	SendErrors    uint64 // live frames that the link rejected
 	// Unacked is the number of unacknowledged messages in the current session.
 	Unacked uint64
 }
@@ -30,13 +30,13 @@ type Stats struct {
 	Peers map[string]PeerStats
 	Slots int // slots that this node writes
 	// Open and Missing count the in-sync and out-of-sync replicas of those slots on all owners and targets.
-	Open, Missing uint64
-	HeldBytes     int64  // size of the frames buffered for resyncs
-	Strayed       uint64 // dropped frames of slots that this node does not write
-	Renewals      uint64 // requests for new incarnations
-	Refills       uint64 // resync requests from owners
-	ClosedSources uint64 // resyncs whose source was out of sync
-	Overflows     uint64 // frame buffers that exceeded their limit
+	Open, Missing  uint64
+	HeldBytes      int64  // size of the frames buffered for resyncs
+	Strayed        uint64 // dropped frames of slots that this node does not write
+	Renewals       uint64 // requests for new incarnations
+	ResyncRequests uint64 // resync requests from owners
+	ClosedSources  uint64 // resyncs whose source was out of sync
+	Overflows      uint64 // frame buffers that exceeded their limit
 }
 
 // Stats returns the current counters. It locks each slot briefly.
@@ -44,7 +44,7 @@ func (f *Fanout) Stats() Stats {
 	t := f.table.Load()
 	st := Stats{
 		Peers: map[string]PeerStats{}, Slots: t.slots.live, HeldBytes: f.bufferedBytes.Load(),
-		Strayed: f.count.strayed.Load(), Renewals: f.count.renewals.Load(), Refills: f.count.resyncRequests.Load(),
+		Strayed: f.count.strayed.Load(), Renewals: f.count.renewals.Load(), ResyncRequests: f.count.resyncRequests.Load(),
 		ClosedSources: f.count.closedSources.Load(), Overflows: f.count.overflows.Load(),
 	}
 	f.writers.mu.Lock()
@@ -54,8 +54,8 @@ func (f *Fanout) Stats() Stats {
 		c := &p.count
 		ps := PeerStats{
 			Up: p.up(), Sessions: c.session.Load(), Frames: c.sent.frames.Load(), Blocks: c.sent.blocks.Load(), Known: c.sent.known.Load(), Bytes: c.sent.bytes.Load(),
-			ControlBytes: c.control.Load(), FillFrames: c.resyncFrames.Load(), FillBytes: c.resyncBytes.Load(),
-			Fills: c.resyncs.Load(), FailedFills: c.failed.Load(), SendErrors: c.sendErrors.Load(),
+			ControlBytes: c.control.Load(), ResyncFrames: c.resyncFrames.Load(), ResyncBytes: c.resyncBytes.Load(),
+			Resyncs: c.resyncs.Load(), FailedResyncs: c.failed.Load(), SendErrors: c.sendErrors.Load(),
 		}
 		for _, w := range writers {
 			if p.index < len(w.counts) {
@@ -109,9 +109,9 @@ func (f *Fanout) TakeWritten(visit func(partition uint32, stripe shard.Stripe, w
 
 // Progress describes this node's resyncs for one layout change.
 type Progress struct {
-	Job    uint64
-	Copies int // replicas that the targets need
-	Open   int // of Copies, those that are in sync
+	Job      uint64
+	Replicas int // replicas that the targets need
+	Open     int // of Copies, those that are in sync
 	// Bytes is the resync traffic sent to the targets since this node learned of the change. Rate is the recent
 	// traffic in bytes per second. Both include unrelated resyncs to the same nodes.
 	Bytes, Rate uint64
@@ -158,7 +158,7 @@ func (f *Fanout) Progress() (out []Progress) {
 				continue
 			}
 			for _, to := range targets(s.stripe) {
-				p.Copies += to.parts.count()
+				p.Replicas += to.parts.count()
 			}
 			n, _ := s.openAt(targets(s.stripe))
 			p.Open += n

@@ -135,8 +135,8 @@ func (f *Fanout) sameSlots(a, b *state.View, changed []uint64) bool {
 		before, _ := a.Catalog.Source(id)
 		after, _ := b.Catalog.Source(id)
 		from, to := a.Assignment(id), b.Assignment(id)
-		if from.Node != to.Node || from.Tenure != to.Tenure || !slices.EqualFunc(before.Ranks, after.Ranks, func(x, y catalog.Rank) bool {
-			return x.Slot == y.Slot && x.Life == y.Life && x.Filling == y.Filling
+		if from.Node != to.Node || from.AssignmentEpoch != to.AssignmentEpoch || !slices.EqualFunc(before.Ranks, after.Ranks, func(x, y catalog.Rank) bool {
+			return x.Slot == y.Slot && x.Incarnation == y.Incarnation && x.CatchingUp == y.CatchingUp
 		}) {
 			return false
 		}
@@ -162,11 +162,11 @@ func (f *Fanout) slotsOf(t, old *table, changed []uint64) (fresh, gone []*slot) 
 	for _, id := range changed {
 		for name, r := range f.ranksOf(t.view, id) {
 			s := old.slots.get(name.Group, name.Slot)
-			if s == nil || s.name != name || s.epoch != t.view.Assignment(id).Tenure {
+			if s == nil || s.name != name || s.epoch != t.view.Assignment(id).AssignmentEpoch {
 				s = f.newSlot(t, id, name, r)
 				fresh = append(fresh, s)
 			}
-			t.slots.edit(name.Group, name.Slot, slotEntry{slot: s, catchingUp: r.Filling})
+			t.slots.edit(name.Group, name.Slot, slotEntry{slot: s, catchingUp: r.CatchingUp})
 		}
 	}
 	t.keepRetired(old, t.view.ToPurge[f.cfg.Name])
@@ -175,27 +175,27 @@ func (f *Fanout) slotsOf(t, old *table, changed []uint64) (fresh, gone []*slot) 
 }
 
 // ranksOf yields the ranks of a source if the view assigns it to this node. v may be nil.
-func (f *Fanout) ranksOf(v *state.View, source uint64) iter.Seq2[wire.SlotLife, catalog.Rank] {
-	return func(yield func(wire.SlotLife, catalog.Rank) bool) {
+func (f *Fanout) ranksOf(v *state.View, source uint64) iter.Seq2[wire.SlotIncarnation, catalog.Rank] {
+	return func(yield func(wire.SlotIncarnation, catalog.Rank) bool) {
 		if v == nil || v.Assignment(source).Node != f.cfg.Name {
 			return
 		}
 		src, _ := v.Catalog.Source(source)
 		for _, r := range src.Ranks {
-			name := wire.SlotLife{Group: indexer.GroupID(src.Group.ID), Slot: indexer.Slot(r.Slot), Life: r.Life}
-			if r.Life != 0 && !yield(name, r) {
+			name := wire.SlotIncarnation{Group: indexer.GroupID(src.Group.ID), Slot: indexer.Slot(r.Slot), Incarnation: r.Incarnation}
+			if r.Incarnation != 0 && !yield(name, r) {
 				return
 			}
 		}
 	}
 }
 
-func (f *Fanout) newSlot(t *table, source uint64, name wire.SlotLife, r catalog.Rank) *slot {
+func (f *Fanout) newSlot(t *table, source uint64, name wire.SlotIncarnation, r catalog.Rank) *slot {
 	a := t.view.Assignment(source)
 	return &slot{
 		f:        f,
 		name:     name,
-		epoch:    a.Tenure,
+		epoch:    a.AssignmentEpoch,
 		stripe:   t.view.SourceStripe(source),
 		since:    time.Now(),
 		fresh:    f.cfg.Fresh(a, r),
@@ -211,7 +211,7 @@ func (t *table) keepRetired(old *table, toPurge []catalog.Retired) {
 		group := indexer.GroupID(r.Group)
 		number := indexer.Slot(r.Slot)
 		s := old.slots.get(group, number)
-		if s == nil || s.name.Life != r.Life || t.slots.get(group, number) != nil {
+		if s == nil || s.name.Incarnation != r.Incarnation || t.slots.get(group, number) != nil {
 			continue
 		}
 		t.slots.edit(group, number, slotEntry{slot: s, retired: true})

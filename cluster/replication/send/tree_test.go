@@ -30,8 +30,8 @@ func TestTree(t *testing.T) {
 		w.begin(state.Move{Partition: p, To: names[p%3]})
 		w.begin(state.Move{Partition: p, To: names[(p+1)%3]})
 	}
-	for _, instance := range []string{"i0", "i1", "i2", "i3"} {
-		w.register(instance, "a")
+	for _, worker := range []string{"i0", "i1", "i2", "i3"} {
+		w.register(worker, "a")
 	}
 	w.node("a").startFeed(1, time.Millisecond)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -57,7 +57,7 @@ func TestTree(t *testing.T) {
 		}
 		time.Sleep(200 * time.Millisecond)
 	}
-	if st := w.node("a").fan.Stats(); st.Peers["a"].Fills == 0 || st.Peers["b"].Fills == 0 || st.Peers["c"].Fills == 0 {
+	if st := w.node("a").fan.Stats(); st.Peers["a"].Resyncs == 0 || st.Peers["b"].Resyncs == 0 || st.Peers["c"].Resyncs == 0 {
 		t.Errorf("not every node was filled: %+v", st)
 	}
 	cancel()

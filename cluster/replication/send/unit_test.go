@@ -127,7 +127,7 @@ func TestStrayedFrames(t *testing.T) {
 	w := p.fan.NewWriter()
 	defer w.Close()
 	other := l
-	other.Life++
+	other.Incarnation++
 	must(t, w.Write(frame(other, 0, 1)))
 	other = l
 	other.Slot += 7
@@ -157,19 +157,19 @@ func TestIncarnations(t *testing.T) {
 	s := sessionTo("b", 1)
 	p.fan.OnPeer(s, true)
 	p.do(state.Command{Register: &state.Registration{Node: "b", Registration: catalog.Registration{
-		Instance: "i0", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://e:1"}}})
+		Worker: "i0", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://e:1"}}})
 	source := p.state.View().Catalog.Sources()[0].ID
 	p.do(state.Command{Assign: &state.Assign{Source: source, Node: "a"}})
 	if got := p.kinds(s); len(got) != 0 {
 		t.Errorf("a life of another ingest node: sent %v", got)
 	}
 	old := p.state.View().Catalog.Sources()[0].Ranks[0]
-	p.do(state.Command{NewLife: &state.NewLife{Instance: "i0", Life: old.Life}})
+	p.do(state.Command{NewIncarnation: &state.NewIncarnation{Worker: "i0", Incarnation: old.Incarnation}})
 	if got := p.kinds(s); !slices.Equal(got, []string{"open"}) {
 		t.Errorf("a new life: sent %v", got)
 	}
-	l := wire.SlotLife{Group: 1, Slot: indexer.Slot(p.state.View().Catalog.Sources()[0].Ranks[0].Slot), Life: p.state.View().Catalog.Sources()[0].Ranks[0].Life}
-	epoch := p.state.View().Assignments[source].Tenure
+	l := wire.SlotIncarnation{Group: 1, Slot: indexer.Slot(p.state.View().Catalog.Sources()[0].Ranks[0].Slot), Incarnation: p.state.View().Catalog.Sources()[0].Ranks[0].Incarnation}
+	epoch := p.state.View().Assignments[source].AssignmentEpoch
 	send := func(seq uint64) {
 		w := p.fan.NewWriter()
 		defer w.Close()
@@ -178,13 +178,13 @@ func TestIncarnations(t *testing.T) {
 		must(t, w.Write(f))
 	}
 	send(1)
-	p.do(state.Command{NewLife: &state.NewLife{Instance: "i0", Life: l.Life}})
+	p.do(state.Command{NewIncarnation: &state.NewIncarnation{Worker: "i0", Incarnation: l.Incarnation}})
 	send(2)
 	if got := p.kinds(s); !slices.Equal(got, []string{"open", "frame", "open", "frame"}) {
 		t.Errorf("a retired life: sent %v", got)
 	}
 	for _, name := range []string{"a", "b", "c"} {
-		p.do(state.Command{Purged: &state.Purged{Member: name, Slot: catalog.Retired{Group: 1, Slot: uint32(l.Slot), Life: l.Life}}})
+		p.do(state.Command{Purged: &state.Purged{Member: name, Slot: catalog.Retired{Group: 1, Slot: uint32(l.Slot), Incarnation: l.Incarnation}}})
 	}
 	send(3)
 	if st := p.fan.Stats(); st.Strayed != 1 {
@@ -205,8 +205,8 @@ func TestCursor(t *testing.T) {
 	w := p.fan.NewWriter()
 	defer w.Close()
 	must(t, w.Write(frame(l, 0, 5)))
-	p.fan.AppendCursor(wire.Cursor{SlotLife: l, Tenure: l.Life, Sequence: 5, Digest: 9})
-	p.fan.AppendCursor(wire.Cursor{SlotLife: l, Tenure: l.Life - 1, Sequence: 6})
+	p.fan.AppendCursor(wire.Cursor{SlotIncarnation: l, AssignmentEpoch: l.Incarnation, Sequence: 5, Digest: 9})
+	p.fan.AppendCursor(wire.Cursor{SlotIncarnation: l, AssignmentEpoch: l.Incarnation - 1, Sequence: 6})
 	if got := p.kinds(s); !slices.Equal(got, []string{"open", "frame", "cursor"}) || len(p.kinds(sessionTo("c", 2))) != 0 {
 		t.Errorf("sent %v", got)
 	}
@@ -268,8 +268,8 @@ func BenchmarkWrite(b *testing.B) {
 }
 
 func TestDocumentedMemoryBounds(t *testing.T) {
-	if c := (Config{}).withDefaults(); c.HoldBytes != 32<<20 || c.HoldTotal != 256<<20 || c.FillWindow != 2<<20 {
-		t.Errorf("HoldBytes %d, HoldTotal %d, FillWindow %d", c.HoldBytes, c.HoldTotal, c.FillWindow)
+	if c := (Config{}).withDefaults(); c.HoldBytes != 32<<20 || c.HoldTotal != 256<<20 || c.ResyncWindow != 2<<20 {
+		t.Errorf("HoldBytes %d, HoldTotal %d, FillWindow %d", c.HoldBytes, c.HoldTotal, c.ResyncWindow)
 	}
 }
 
@@ -286,7 +286,7 @@ func TestConfig(t *testing.T) {
 		"name": func(c *Config) { c.Name = "" }, "index": func(c *Config) { c.Index = nil }, "owner": func(c *Config) { c.Owner = nil },
 		"links": func(c *Config) { c.Links = nil }, "report": func(c *Config) { c.Report = nil }, "renew": func(c *Config) { c.Renew = nil },
 		"hold": func(c *Config) { c.HoldBytes = -1 }, "linger": func(c *Config) { c.Linger = -1 },
-		"retry": func(c *Config) { c.RetryMin = time.Hour }, "frame": func(c *Config) { c.FillFrame = 8 },
+		"retry": func(c *Config) { c.RetryMin = time.Hour }, "frame": func(c *Config) { c.ResyncFrame = 8 },
 	} {
 		c := good()
 		edit(&c)
@@ -298,16 +298,16 @@ func TestConfig(t *testing.T) {
 
 func TestServeRefill(t *testing.T) {
 	p := newFixture(t, nil)
-	if _, err := p.fan.ServeRefill(t.Context(), "b", []byte("x")); !errors.Is(err, wire.ErrMessage) {
+	if _, err := p.fan.ServeResyncRequest(t.Context(), "b", []byte("x")); !errors.Is(err, wire.ErrMessage) {
 		t.Error(err)
 	}
 	s := sessionTo("b", 1)
 	p.fan.OnPeer(s, true)
 	l := p.register("i0")
-	h := indexer.Header{Group: l.Group, Partition: 1, Slot: l.Slot, Life: l.Life, Tenure: l.Life}
-	must(t, second(p.fan.ServeRefill(t.Context(), "b", wire.AppendRefill(nil, h))))
-	h.Tenure++
-	must(t, second(p.fan.ServeRefill(t.Context(), "b", wire.AppendRefill(nil, h))))
+	h := indexer.Header{Group: l.Group, Partition: 1, Slot: l.Slot, Incarnation: l.Incarnation, AssignmentEpoch: l.Incarnation}
+	must(t, second(p.fan.ServeResyncRequest(t.Context(), "b", wire.AppendResyncRequest(nil, h))))
+	h.AssignmentEpoch++
+	must(t, second(p.fan.ServeResyncRequest(t.Context(), "b", wire.AppendResyncRequest(nil, h))))
 	p.fan.handleResyncRequests(p.fan.table.Load())
 	if got := p.kinds(s); !slices.Equal(got, []string{"open", "close"}) {
 		t.Errorf("sent %v", got)

@@ -49,7 +49,7 @@ func (w *workerState) writer() indexer.Writer {
 func (rs *resync) run(ctx context.Context, w *workerState) error {
 	rs.memory = rs.f.cfg.Admission.Buffers.Open(buffers.Resync)
 	defer rs.memory.Release()
-	var dump map[indexer.PartitionID]wire.Copy
+	var dump map[indexer.PartitionID]wire.Replica
 	if rs.from != freeOnly {
 		var err error
 		if dump, err = rs.fetch(ctx); err != nil {
@@ -84,8 +84,8 @@ func (rs *resync) run(ctx context.Context, w *workerState) error {
 }
 
 // sendContent sends a dump to the target, as frames that clear the replica and rebuild it.
-func (rs *resync) sendContent(ctx context.Context, w *workerState, p indexer.PartitionID, c wire.Copy) error {
-	return wire.Rebuild(&w.build, rs.s.header(p, c.Sequence), c.Stretches, rs.f.cfg.FillFrame/8, func(first, last bool, fr indexer.Frame) error {
+func (rs *resync) sendContent(ctx context.Context, w *workerState, p indexer.PartitionID, c wire.Replica) error {
+	return wire.Rebuild(&w.build, rs.s.header(p, c.Sequence), c.Extents, rs.f.cfg.ResyncFrame/8, func(first, last bool, fr indexer.Frame) error {
 		if rs.f.cfg.broken.noClear {
 			if first {
 				fr = withoutClear(fr)
@@ -99,7 +99,7 @@ func (rs *resync) sendContent(ctx context.Context, w *workerState, p indexer.Par
 		if rs.target.self() {
 			return rs.writeLocal(w, fr)
 		}
-		return rs.send(ctx, wire.AppendFill(nil, first, last && rs.f.cfg.broken.openFirst, fr))
+		return rs.send(ctx, wire.AppendResync(nil, first, last && rs.f.cfg.broken.openFirst, fr))
 	})
 }
 

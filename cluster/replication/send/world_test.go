@@ -44,8 +44,8 @@ type world struct {
 		index     uint64
 		boots     uint64
 		nodes     map[string]*node
-		histories map[wire.SlotLife]*history
-		feeds     map[wire.SlotLife]*feed // the feed that wrote each incarnation
+		histories map[wire.SlotIncarnation]*history
+		feeds     map[wire.SlotIncarnation]*feed // the feed that wrote each incarnation
 		failures  []string
 		lag       func(name string) time.Duration // delay before a node applies a view
 		read      struct{ all, complete, unreadable uint64 }
@@ -63,8 +63,8 @@ func newWorld(t *testing.T, partitions uint32, broken mutant, tune func(*Config)
 	w.open = func(h indexer.FaultHandler) indexer.Index { return reference.New(reference.Config{OnFault: h}) }
 	w.mu.state = state.New()
 	w.mu.nodes = map[string]*node{}
-	w.mu.histories, w.mu.feeds = map[wire.SlotLife]*history{}, map[wire.SlotLife]*feed{}
-	w.must(state.Command{Found: &state.Founding{ClusterID: "c", Partitions: partitions, Replicas: 2}})
+	w.mu.histories, w.mu.feeds = map[wire.SlotIncarnation]*history{}, map[wire.SlotIncarnation]*feed{}
+	w.must(state.Command{Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: partitions, Replicas: 2}})
 	return w
 }
 
@@ -120,10 +120,10 @@ func (w *world) begin(moves ...state.Move) state.Result {
 	return w.must(state.Command{Begin: &state.Begin{Moves: moves}})
 }
 
-func (w *world) register(instance, node string) {
+func (w *world) register(worker, node string) {
 	w.t.Helper()
 	w.must(state.Command{Register: &state.Registration{Node: node, Registration: catalog.Registration{
-		Instance: instance, Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://" + instance + ":1",
+		Worker: worker, Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://" + worker + ":1",
 	}}})
 }
 
@@ -177,8 +177,8 @@ func (w *world) unsettled() string {
 	return ""
 }
 
-// stretch holds the fields of an indexer.Stretch that must match between replicas.
-type stretch struct {
+// extent holds the fields of an indexer.Extent that must match between replicas.
+type extent struct {
 	Run     indexer.Run
 	Start   uint32
 	Tiers   indexer.TierMask
@@ -187,9 +187,9 @@ type stretch struct {
 	Engines []uint64
 }
 
-func dumpOf(x indexer.Index, l wire.SlotLife, p uint32) (out []stretch, err error) {
-	err = x.Dump(context.Background(), l.Group, indexer.PartitionID(p), l.Slot, func(s indexer.Stretch) error {
-		out = append(out, stretch{s.Run, s.Start, s.Tiers, s.Path.All(), slices.Clone(s.Locals), slices.Clone(s.Engines)})
+func dumpOf(x indexer.Index, l wire.SlotIncarnation, p uint32) (out []extent, err error) {
+	err = x.Dump(context.Background(), l.Group, indexer.PartitionID(p), l.Slot, func(s indexer.Extent) error {
+		out = append(out, extent{s.Run, s.Start, s.Tiers, s.Path.All(), slices.Clone(s.Locals), slices.Clone(s.Engines)})
 		return nil
 	})
 	return out, err
@@ -206,7 +206,7 @@ func (w *world) compare() (replicas int, errs []string) {
 			}
 			for _, wk := range v.Catalog.Workers() {
 				for _, r := range wk.Ranks {
-					l := wire.SlotLife{Group: indexer.GroupID(wk.Group.ID), Slot: indexer.Slot(r.Slot), Life: r.Life}
+					l := wire.SlotIncarnation{Group: indexer.GroupID(wk.Group.ID), Slot: indexer.Slot(r.Slot), Incarnation: r.Incarnation}
 					got, err := dumpOf(n.index, l, p)
 					if err != nil {
 						errs = append(errs, err.Error())

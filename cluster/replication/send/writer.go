@@ -18,7 +18,7 @@ type writer struct {
 	f        *Fanout                // immutable
 	local    indexer.CompleteWriter // writes to the local index; immutable
 	counts   []sendCount            // by peer index; incremented by the loop, read by Stats
-	batching bool                   // Gather was called, so frames are queued instead of sent; loop only
+	batching bool                   // Coalesce was called, so frames are queued instead of sent; loop only
 	packed   []byte                 // reusable buffer for packed frames; loop only
 
 	begun   atomic.Uint64 // valid Write calls that have started
@@ -53,7 +53,7 @@ func (w *writer) Write(fr indexer.Frame) error {
 	}
 	w.begun.Add(1)
 	s := t.slots.get(h.Group, h.Slot)
-	if s == nil || s.name.Life != h.Life || s.epoch != h.Tenure {
+	if s == nil || s.name.Incarnation != h.Incarnation || s.epoch != h.AssignmentEpoch {
 		w.f.count.strayed.Add(1)
 		w.written.Add(1)
 		return nil
@@ -79,19 +79,19 @@ func (w *writer) Write(fr indexer.Frame) error {
 	return nil
 }
 
-// Gather implements sink.Writer. After the call, frames may wait in the link and the local index until the
+// Coalesce implements sink.Writer. After the call, frames may wait in the link and the local index until the
 // caller invokes send.
-func (w *writer) Gather() (send func()) {
+func (w *writer) Coalesce() (send func()) {
 	w.batching = true
-	flushLocal := w.local.Gather()
+	flushLocal := w.local.Coalesce()
 	return func() {
-		w.f.links.FlushGathered()
+		w.f.links.FlushCoalesced()
 		flushLocal()
 	}
 }
 
-// GatherPeriod implements sink.Writer.
-func (w *writer) GatherPeriod() time.Duration { return w.f.links.GatherPeriod() }
+// CoalescePeriod implements sink.Writer.
+func (w *writer) CoalescePeriod() time.Duration { return w.f.links.CoalescePeriod() }
 
 // sent counts a frame sent to p. known is the number of its blocks that were sent as references.
 func (w *writer) sent(p *peer, bytes int, blocks uint64, known int) {

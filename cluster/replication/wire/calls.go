@@ -16,11 +16,11 @@ const (
 	// MethodPeek creates a dump without a fence: PeekRequest -> Chunk. MethodDump fetches the remaining
 	// chunks with the token of the first.
 	MethodPeek = "copy.peek"
-	// MethodAdopt fences older assignment epochs and returns applied positions: AdoptRequest -> Labels.
+	// MethodAdopt fences older assignment epochs and returns applied positions: AdoptRequest -> AppliedPositions.
 	MethodAdopt = "copy.adopt"
-	// MethodRefill asks a slot's ingest node to resync a replica that the caller had to close:
-	// frame header (AppendRefill) -> empty response. cluster/replication/send serves it.
-	MethodRefill = "copy.refill"
+	// MethodResyncRequest asks a slot's ingest node to resync a replica that the caller had to close:
+	// frame header (AppendResyncRequest) -> empty response. cluster/replication/send serves it.
+	MethodResyncRequest = "copy.refill"
 )
 
 // ChunkBytes is the maximum size of one chunk of a dump.
@@ -71,14 +71,14 @@ func DecodeChunk(b []byte) (Chunk, error) {
 
 // PeekRequest requests a dump of the current content of a slot's replicas.
 type PeekRequest struct {
-	SlotLife
+	SlotIncarnation
 	// Partitions selects the replicas. Empty selects all that are in sync at the node.
 	Partitions []indexer.PartitionID
 }
 
 // Append appends the encoded request to dst.
 func (r PeekRequest) Append(dst []byte) []byte {
-	dst = le.AppendUint64(appendIncarnation(dst, r.SlotLife), uint64(len(r.Partitions)))
+	dst = le.AppendUint64(appendIncarnation(dst, r.SlotIncarnation), uint64(len(r.Partitions)))
 	return appendPartitions(dst, r.Partitions)
 }
 
@@ -94,15 +94,15 @@ func DecodePeekRequest(b []byte) (PeekRequest, error) {
 	return PeekRequest{incarnationAt(b), partitionsAt(b[24:], int(n))}, nil
 }
 
-// AdoptRequest announces that the sender ingests a slot under a new assignment epoch (Tenure).
+// AdoptRequest announces that the sender ingests a slot under a new assignment epoch.
 type AdoptRequest struct {
-	SlotLife
-	Tenure uint64
+	SlotIncarnation
+	AssignmentEpoch uint64
 }
 
 // Append appends the encoded request to dst.
 func (r AdoptRequest) Append(dst []byte) []byte {
-	return le.AppendUint64(appendIncarnation(dst, r.SlotLife), r.Tenure)
+	return le.AppendUint64(appendIncarnation(dst, r.SlotIncarnation), r.AssignmentEpoch)
 }
 
 // DecodeAdoptRequest decodes the output of AdoptRequest.Append.
@@ -113,77 +113,77 @@ func DecodeAdoptRequest(b []byte) (AdoptRequest, error) {
 	return AdoptRequest{incarnationAt(b), le.Uint64(b[16:])}, nil
 }
 
-// Label is the applied position of a replica: the assignment epoch (Tenure) and sequence of its last frame.
-type Label struct {
+// AppliedPosition is the applied position of a replica: the assignment epoch and sequence of its last frame.
+type AppliedPosition struct {
 	Partition indexer.PartitionID
 	// Current is true if the replica has every batch that was acknowledged in its epoch. Otherwise it is complete
 	// only up to this position, and its ingest node may have continued without it.
-	Current  bool
-	Tenure   uint64
-	Sequence uint64
+	Current         bool
+	AssignmentEpoch uint64
+	Sequence        uint64
 }
 
-// Labels lists the applied positions of one slot's replicas at one node. It omits replicas that are not
+// AppliedPositions lists the applied positions of one slot's replicas at one node. It omits replicas that are not
 // complete up to a position.
-type Labels struct {
-	// Cursor is the last cursor that the node received; its Life is 0 if there is none. The listed
+type AppliedPositions struct {
+	// Cursor is the last cursor that the node received; its Incarnation is 0 if there is none. The listed
 	// replicas contain all batches up to it.
-	Cursor Cursor
-	Copies []Label
+	Cursor   Cursor
+	Replicas []AppliedPosition
 }
 
 // Append appends the encoded positions and cursor to dst.
-func (l Labels) Append(dst []byte) []byte {
-	dst = appendIncarnation(slices.Grow(dst, (6+3*len(l.Copies))*word), l.Cursor.SlotLife)
-	for _, w := range []uint64{l.Cursor.Tenure, l.Cursor.Sequence, l.Cursor.Digest, uint64(len(l.Copies))} {
+func (l AppliedPositions) Append(dst []byte) []byte {
+	dst = appendIncarnation(slices.Grow(dst, (6+3*len(l.Replicas))*word), l.Cursor.SlotIncarnation)
+	for _, w := range []uint64{l.Cursor.AssignmentEpoch, l.Cursor.Sequence, l.Cursor.Digest, uint64(len(l.Replicas))} {
 		dst = le.AppendUint64(dst, w)
 	}
-	for _, c := range l.Copies {
+	for _, c := range l.Replicas {
 		w := uint64(c.Partition)
 		if c.Current {
 			w |= 1 << 32
 		}
-		dst = le.AppendUint64(le.AppendUint64(le.AppendUint64(dst, w), c.Tenure), c.Sequence)
+		dst = le.AppendUint64(le.AppendUint64(le.AppendUint64(dst, w), c.AssignmentEpoch), c.Sequence)
 	}
 	return dst
 }
 
-// DecodeLabels decodes the output of Labels.Append.
-func DecodeLabels(b []byte) (Labels, error) {
+// DecodeAppliedPositions decodes the output of AppliedPositions.Append.
+func DecodeAppliedPositions(b []byte) (AppliedPositions, error) {
 	const head, each = 6 * word, 3 * word
 	if len(b) < head || (len(b)-head)%each != 0 || le.Uint64(b[40:]) != uint64((len(b)-head)/each) {
-		return Labels{}, fmt.Errorf("%w: labels of %d bytes", ErrMessage, len(b))
+		return AppliedPositions{}, fmt.Errorf("%w: labels of %d bytes", ErrMessage, len(b))
 	}
-	l := Labels{Cursor: Cursor{incarnationAt(b), le.Uint64(b[16:]), le.Uint64(b[24:]), le.Uint64(b[32:])}}
-	l.Copies = slices.Grow(l.Copies, (len(b)-head)/each)
+	l := AppliedPositions{Cursor: Cursor{incarnationAt(b), le.Uint64(b[16:]), le.Uint64(b[24:]), le.Uint64(b[32:])}}
+	l.Replicas = slices.Grow(l.Replicas, (len(b)-head)/each)
 	for b = b[head:]; len(b) > 0; b = b[each:] {
 		w := le.Uint64(b)
 		if w>>33 != 0 {
-			return Labels{}, fmt.Errorf("%w: label with flags %#x", ErrMessage, w>>32)
+			return AppliedPositions{}, fmt.Errorf("%w: label with flags %#x", ErrMessage, w>>32)
 		}
-		l.Copies = append(l.Copies, Label{indexer.PartitionID(uint32(w)), w>>32 == 1, le.Uint64(b[8:]), le.Uint64(b[16:])})
+		l.Replicas = append(l.Replicas, AppliedPosition{indexer.PartitionID(uint32(w)), w>>32 == 1, le.Uint64(b[8:]), le.Uint64(b[16:])})
 	}
 	return l, nil
 }
 
-// AppendRefill appends a MethodRefill request, which asks for a resync of the replica that h names.
-func AppendRefill(dst []byte, h indexer.Header) []byte {
-	dst = appendIncarnation(dst, LifeOf(h))
-	for _, w := range []uint64{uint64(h.Partition), h.Tenure, h.Sequence} {
+// AppendResyncRequest appends a MethodResyncRequest request, which asks for a resync of the replica that h names.
+func AppendResyncRequest(dst []byte, h indexer.Header) []byte {
+	dst = appendIncarnation(dst, IncarnationOf(h))
+	for _, w := range []uint64{uint64(h.Partition), h.AssignmentEpoch, h.Sequence} {
 		dst = le.AppendUint64(dst, w)
 	}
 	return dst
 }
 
-// DecodeRefill decodes the output of AppendRefill.
-func DecodeRefill(b []byte) (indexer.Header, error) {
+// DecodeResyncRequest decodes the output of AppendResyncRequest.
+func DecodeResyncRequest(b []byte) (indexer.Header, error) {
 	if len(b) != 5*word || le.Uint32(b[20:]) != 0 {
 		return indexer.Header{}, fmt.Errorf("%w: refill request of %d bytes", ErrMessage, len(b))
 	}
 	l := incarnationAt(b)
 	return indexer.Header{
 		Group: l.Group, Partition: indexer.PartitionID(le.Uint32(b[16:])), Slot: l.Slot,
-		Life: l.Life, Tenure: le.Uint64(b[24:]), Sequence: le.Uint64(b[32:]),
+		Incarnation: l.Incarnation, AssignmentEpoch: le.Uint64(b[24:]), Sequence: le.Uint64(b[32:]),
 	}, nil
 }
 
@@ -192,26 +192,26 @@ type Caller func(ctx context.Context, method string, req []byte) ([]byte, error)
 
 // Fetch downloads and decodes the dump of a fence that has been sent or is about to be sent. The error wraps
 // ErrTooLarge if the dump exceeds limit bytes.
-func Fetch(ctx context.Context, call Caller, token uint64, limit int) ([]Copy, error) {
+func Fetch(ctx context.Context, call Caller, token uint64, limit int) ([]Replica, error) {
 	return fetch(ctx, call, Chunk{Token: token, Total: 1}, limit)
 }
 
 // Peek downloads and decodes a dump of the current content of replicas. limit bounds the size in bytes of a
 // dump that has more than one chunk.
-func Peek(ctx context.Context, call Caller, r PeekRequest, limit int) ([]Copy, error) {
+func Peek(ctx context.Context, call Caller, r PeekRequest, limit int) ([]Replica, error) {
 	b, err := call(ctx, MethodPeek, r.Append(nil))
 	if err != nil {
-		return nil, fmt.Errorf("dump %v: %w", r.SlotLife, err)
+		return nil, fmt.Errorf("dump %v: %w", r.SlotIncarnation, err)
 	}
 	c, err := DecodeChunk(b)
 	if err != nil {
-		return nil, fmt.Errorf("dump %v: %w", r.SlotLife, err)
+		return nil, fmt.Errorf("dump %v: %w", r.SlotIncarnation, err)
 	}
 	return fetch(ctx, call, c, limit)
 }
 
 // fetch downloads the chunks that follow c and decodes the whole dump.
-func fetch(ctx context.Context, call Caller, c Chunk, limit int) ([]Copy, error) {
+func fetch(ctx context.Context, call Caller, c Chunk, limit int) ([]Replica, error) {
 	dump := c.Bytes
 	for uint64(len(dump)) < c.Total {
 		b, err := call(ctx, MethodDump, DumpRequest{c.Token, uint64(len(dump))}.Append(nil))
@@ -230,5 +230,5 @@ func fetch(ctx context.Context, call Caller, c Chunk, limit int) ([]Copy, error)
 		c.Total = next.Total
 		dump = append(slices.Grow(dump, int(c.Total)-len(dump)), next.Bytes...)
 	}
-	return DecodeCopies(dump)
+	return DecodeReplicas(dump)
 }

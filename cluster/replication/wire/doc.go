@@ -2,8 +2,8 @@
 // dumps. It also builds the frames that restore a replica from a dump (Rebuild).
 //
 // A replica is one node's data for one incarnation of one slot in one partition. ARCHITECTURE.md defines the
-// other terms. Exported names use older ones: Life is the incarnation, Tenure the assignment epoch, Copy a
-// replica, Label its applied position, and Fill a resync. An open replica is in sync, and a closed one is not.
+// other terms. Exported names use older ones: Incarnation is the incarnation, AssignmentEpoch the assignment epoch, Copy a
+// replica, AppliedPosition its applied position, and Resync a resync. An open replica is in sync, and a closed one is not.
 //
 // # Scope
 //
@@ -21,7 +21,7 @@
 //	slot      group: u32 | slot ID: u32 | incarnation: u64
 //
 //	1 Frame   head | frame, in the layout of indexer.Frame
-//	2 Fill    head | frame                                    flags: 1 = first, 2 = last
+//	2 Resync    head | frame                                    flags: 1 = first, 2 = last
 //	3 Open    head | slot | epoch | partitions: count x u32, padded with 0 to a whole word
 //	4 Close   head | slot | epoch | partitions
 //	5 Fence   head | slot | token | partitions
@@ -34,7 +34,7 @@
 //   - Frame holds all operations of one engine batch for one replica. It is normally sent packed, with about
 //     10 bytes of overhead besides its hashes. Blocks that the session has sent before are replaced by
 //     references into a window that both ends maintain.
-//   - Fill is one part of a resync. The first part begins with a clear of all tiers. After the last part, the
+//   - Resync is one part of a resync. The first part begins with a clear of all tiers. After the last part, the
 //     replica is complete up to the sequence in that part's header.
 //   - Open puts the replicas of a new incarnation in sync. They are empty, and therefore complete.
 //   - Close announces that the sender will send no more frames for these replicas.

@@ -15,27 +15,27 @@ var ErrTooLarge = errors.New("dump too large")
 // above a run does not count, because runs share it in memory as they do on the wire.
 const maxPathWords = 1 << 26
 
-// Copy is the dump of one replica.
-type Copy struct {
+// Replica is the dump of one replica.
+type Replica struct {
 	Partition indexer.PartitionID
 	// Open is true if the replica was complete up to its applied position. Otherwise the fields below are zero.
-	Open             bool
-	Tenure, Sequence uint64 // the applied position: assignment epoch and sequence
-	Stretches        []indexer.Stretch
+	Open                      bool
+	AssignmentEpoch, Sequence uint64 // the applied position: assignment epoch and sequence
+	Extents                   []indexer.Extent
 }
 
-// AppendCopy appends the dump of one replica. A dump is a concatenation of any number of these.
-func AppendCopy(dst []byte, c Copy) []byte {
+// AppendReplica appends the dump of one replica. A dump is a concatenation of any number of these.
+func AppendReplica(dst []byte, c Replica) []byte {
 	e := NewEncoder(dst, c.Partition)
 	if !c.Open {
 		return e.Closed()
 	}
-	e.addAll(c.Stretches)
-	return e.Open(c.Tenure, c.Sequence)
+	e.addAll(c.Extents)
+	return e.Open(c.AssignmentEpoch, c.Sequence)
 }
 
-// DecodeCopies decodes a concatenation of AppendCopy outputs. The result may alias b.
-func DecodeCopies(b []byte) (out []Copy, err error) {
+// DecodeReplicas decodes a concatenation of AppendReplica outputs. The result may alias b.
+func DecodeReplicas(b []byte) (out []Replica, err error) {
 	const head = 4 * word
 	out = slices.Grow(out, min(len(b)/head, 256)) // the default number of partitions
 	for len(b) > 0 {
@@ -43,11 +43,11 @@ func DecodeCopies(b []byte) (out []Copy, err error) {
 			return nil, fmt.Errorf("%w: dump ends with %d bytes", ErrMessage, len(b))
 		}
 		w, n := le.Uint64(b), le.Uint64(b[24:])
-		c := Copy{Partition: indexer.PartitionID(uint32(w)), Open: w>>32 == 1, Tenure: le.Uint64(b[8:]), Sequence: le.Uint64(b[16:])}
-		if w>>33 != 0 || n > uint64(len(b)-head) || !c.Open && n+c.Tenure+c.Sequence != 0 {
+		c := Replica{Partition: indexer.PartitionID(uint32(w)), Open: w>>32 == 1, AssignmentEpoch: le.Uint64(b[8:]), Sequence: le.Uint64(b[16:])}
+		if w>>33 != 0 || n > uint64(len(b)-head) || !c.Open && n+c.AssignmentEpoch+c.Sequence != 0 {
 			return nil, fmt.Errorf("%w: dump of partition %d: %d bytes of %d, flags %#x", ErrMessage, c.Partition, len(b), n, w>>32)
 		}
-		if c.Stretches, err = DecodeStretches(b[head : head+n]); err != nil {
+		if c.Extents, err = DecodeExtents(b[head : head+n]); err != nil {
 			return nil, fmt.Errorf("dump of partition %d: %w", c.Partition, err)
 		}
 		out = append(out, c)
@@ -56,8 +56,8 @@ func DecodeCopies(b []byte) (out []Copy, err error) {
 	return out, nil
 }
 
-// stretchReader decodes the runs of one replica. Encoder describes the format.
-type stretchReader struct {
+// extentReader decodes the runs of one replica. Encoder describes the format.
+type extentReader struct {
 	words   []uint64        // the remaining input
 	paths   []*indexer.Path // full path of each run decoded so far
 	last    indexer.Run     // number of the previous run
@@ -65,14 +65,14 @@ type stretchReader struct {
 	total   int             // total length of the runs so far, checked against maxPathWords
 }
 
-// DecodeStretches decodes the stretches of one replica. Errors wrap ErrMessage, or ErrTooLarge if the runs'
+// DecodeExtents decodes the extents of one replica. Errors wrap ErrMessage, or ErrTooLarge if the runs'
 // own blocks exceed 512 MiB of hashes. The hashes alias b if b is aligned to 8 bytes.
-func DecodeStretches(b []byte) ([]indexer.Stretch, error) {
+func DecodeExtents(b []byte) ([]indexer.Extent, error) {
 	if len(b)%word != 0 {
 		return nil, fmt.Errorf("%w: dump of %d bytes", ErrMessage, len(b))
 	}
-	r := stretchReader{words: words(b)}
-	var out []indexer.Stretch
+	r := extentReader{words: words(b)}
+	var out []indexer.Extent
 	for len(r.words) > 0 {
 		var err error
 		if out, err = r.run(out); err != nil {
@@ -83,7 +83,7 @@ func DecodeStretches(b []byte) ([]indexer.Stretch, error) {
 }
 
 // mark decodes the optional mark and note of a run, as indicated by flags.
-func (r *stretchReader) mark(flags uint64) (m indexer.Mark, err error) {
+func (r *extentReader) mark(flags uint64) (m indexer.Mark, err error) {
 	n := 0
 	if flags&runMarked != 0 {
 		n = 1
@@ -111,8 +111,8 @@ func (r *stretchReader) mark(flags uint64) (m indexer.Mark, err error) {
 	return m, nil
 }
 
-// run decodes one run and appends its stretches to out.
-func (r *stretchReader) run(out []indexer.Stretch) ([]indexer.Stretch, error) {
+// run decodes one run and appends its extents to out.
+func (r *extentReader) run(out []indexer.Extent) ([]indexer.Extent, error) {
 	if len(r.words) < 4 {
 		return nil, fmt.Errorf("%w: %d words", ErrMessage, len(r.words))
 	}
@@ -153,7 +153,7 @@ func (r *stretchReader) run(out []indexer.Stretch) ([]indexer.Stretch, error) {
 		if w>>40 != 0 || tiers == 0 || tiers >= 1<<indexer.NumTiers || start < end || start+n > indexer.MaxRunLength || n > len(r.words) {
 			return nil, fmt.Errorf("%w: stretch %#x in %d words, after position %d", ErrMessage, w, len(r.words), end)
 		}
-		s := indexer.Stretch{Run: run, Start: uint32(start), Tiers: tiers, Anchor: anchor, Engines: r.words[:n:n], Mark: mark}
+		s := indexer.Extent{Run: run, Start: uint32(start), Tiers: tiers, Anchor: anchor, Engines: r.words[:n:n], Mark: mark}
 		s.Parent.Engine = engine
 		out = append(out, s)
 		r.words = r.words[n:]

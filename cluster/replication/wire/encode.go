@@ -15,7 +15,7 @@ const (
 	runNoted  = 1 << 62
 )
 
-// Encoder appends one replica to a dump. It takes the stretches in the order in which an index yields them.
+// Encoder appends one replica to a dump. It takes the extents in the order in which an index yields them.
 // Paths are not repeated: each run refers to the earlier run that shares the longest prefix with it.
 //
 // Each line below is one or more 64-bit words, with field widths in bits:
@@ -24,14 +24,14 @@ const (
 //	         epoch, sequence
 //	         size of the runs in bytes
 //	         { run } ...
-//	run      run number (32) | number of stretches (30) | has a note (1) | has a mark (1)
+//	run      run number (32) | number of extents (30) | has a note (1) | has a mark (1)
 //	         0, or 1 + index of an earlier run (32) | length of the prefix shared with it (32)
 //	         anchor
 //	         n
 //	         the tag, if it has a mark; two more words, if it has a note
 //	         n local hashes: the remainder of the path, up to the last live name
-//	         { stretch } ...
-//	stretch  start (16) | length-1 (16) | tiers (8)
+//	         { extent } ...
+//	extent  start (16) | length-1 (16) | tiers (8)
 //	         engine hash of the preceding block, or 0 at the root
 //	         engine hashes
 type Encoder struct {
@@ -39,12 +39,12 @@ type Encoder struct {
 	at    int        // offset of this replica in dst
 	index *pathIndex // paths of the finished runs; nil until the first run ends
 
-	// The current run. path.own grows with each stretch.
-	run       indexer.Run
-	path      runPath
-	mark      indexer.Mark
-	stretches int    // number added so far; 0 = no current run
-	body      []byte // the encoded stretches
+	// The current run. path.own grows with each extent.
+	run     indexer.Run
+	path    runPath
+	mark    indexer.Mark
+	extents int    // number added so far; 0 = no current run
+	body    []byte // the encoded extents
 }
 
 // NewEncoder begins a replica at the end of dst. The caller must finish with Open or Closed.
@@ -59,39 +59,39 @@ func appendReplicaHead(dst []byte, p indexer.PartitionID) []byte {
 // Len returns the approximate size of the dump so far, in bytes.
 func (e *Encoder) Len() int { return len(e.dst) + len(e.body) + word*len(e.path.own) }
 
-// Add appends a stretch. It retains s.Path, which is immutable. The caller may reuse s and its slices.
-func (e *Encoder) Add(s *indexer.Stretch) {
-	if e.stretches > 0 && e.run != s.Run {
+// Add appends an extent. It retains s.Path, which is immutable. The caller may reuse s and its slices.
+func (e *Encoder) Add(s *indexer.Extent) {
+	if e.extents > 0 && e.run != s.Run {
 		e.endRun()
 	}
-	if e.stretches == 0 {
+	if e.extents == 0 {
 		e.run, e.mark, e.path = s.Run, s.Mark, runPath{anchor: s.Anchor, above: s.Path.Cut(s.Path.Len() - int(s.Start))}
 	}
 	e.path.own = append(append(e.path.own, s.Path.Last(int(s.Start)-len(e.path.own))...), s.Locals...)
 	e.addNames(s)
 }
 
-// addAll is Add for all stretches of a replica. It refers to their hashes, and normally grows the dump only once.
-func (e *Encoder) addAll(stretches []indexer.Stretch) {
-	const heads = 9 // of a run and a stretch, in words
+// addAll is Add for all extents of a replica. It refers to their hashes, and normally grows the dump only once.
+func (e *Encoder) addAll(extents []indexer.Extent) {
+	const heads = 9 // of a run and an extent, in words
 	size := 0
-	for i := range stretches {
-		size += word * (heads + 2*len(stretches[i].Engines))
+	for i := range extents {
+		size += word * (heads + 2*len(extents[i].Engines))
 	}
 	e.dst = slices.Grow(e.dst, size+size/16) // dead names have local hashes too
-	for len(stretches) > 0 {
-		of := stretches[:nextRun(stretches)]
+	for len(extents) > 0 {
+		of := extents[:nextRun(extents)]
 		e.run, e.mark, e.path = of[0].Run, of[0].Mark, pathOf(of)
 		for i := range of {
 			e.addNames(&of[i])
 		}
 		e.endRun()
-		stretches = stretches[len(of):]
+		extents = extents[len(of):]
 	}
 }
 
-func (e *Encoder) addNames(s *indexer.Stretch) {
-	e.stretches++
+func (e *Encoder) addNames(s *indexer.Extent) {
+	e.extents++
 	e.body = le.AppendUint64(e.body, uint64(s.Start)|uint64(len(s.Locals)-1)<<16|uint64(s.Tiers)<<32)
 	e.body = le.AppendUint64(e.body, s.Parent.Engine)
 	e.body = appendWords(e.body, s.Engines)
@@ -120,17 +120,17 @@ func (e *Encoder) endRun() {
 		mark, flags = append(mark, e.mark.Note[:]...), flags|runNoted
 	}
 	for _, w := range [...]uint64{
-		uint64(e.run) | uint64(e.stretches)<<32 | flags, ref | uint64(same.depth)<<32, anchor, uint64(len(rest)),
+		uint64(e.run) | uint64(e.extents)<<32 | flags, ref | uint64(same.depth)<<32, anchor, uint64(len(rest)),
 	} {
 		e.dst = le.AppendUint64(e.dst, w)
 	}
 	e.dst = append(appendWords(appendWords(e.dst, mark), rest), e.body...)
-	e.body, e.stretches, e.path = e.body[:0], 0, runPath{}
+	e.body, e.extents, e.path = e.body[:0], 0, runPath{}
 }
 
 // Open finishes a replica that is complete up to the given applied position, and returns the dump.
 func (e *Encoder) Open(epoch, sequence uint64) []byte {
-	if e.stretches > 0 {
+	if e.extents > 0 {
 		e.endRun()
 	}
 	head := e.dst[e.at:]
@@ -141,5 +141,5 @@ func (e *Encoder) Open(epoch, sequence uint64) []byte {
 	return e.dst
 }
 
-// Closed finishes the replica as out of sync, discards any added stretches, and returns the dump.
+// Closed finishes the replica as out of sync, discards any added extents, and returns the dump.
 func (e *Encoder) Closed() []byte { return e.dst[:e.at+replicaHead] }

@@ -46,7 +46,7 @@ func newHistory(seed uint64, slots int) *history {
 }
 
 func header0(slot int, seq uint64) indexer.Header {
-	return indexer.Header{Group: 1, Partition: 2, Slot: indexer.Slot(slot), Life: 7, Tenure: 3, Sequence: seq}
+	return indexer.Header{Group: 1, Partition: 2, Slot: indexer.Slot(slot), Incarnation: 7, AssignmentEpoch: 3, Sequence: seq}
 }
 
 // frame generates the next frame of a slot.
@@ -204,15 +204,15 @@ func sortNames(n []name) {
 	slices.SortFunc(n, func(a, b name) int { return (int(a.run)-int(b.run))*indexer.MaxRunLength + a.pos - b.pos })
 }
 
-func clone(s indexer.Stretch) indexer.Stretch {
+func clone(s indexer.Extent) indexer.Extent {
 	s.Locals, s.Engines = slices.Clone(s.Locals), slices.Clone(s.Engines)
 	return s
 }
 
-func dump(t testing.TB, x indexer.Index, slot int) (out []indexer.Stretch) {
+func dump(t testing.TB, x indexer.Index, slot int) (out []indexer.Extent) {
 	t.Helper()
 	h := header0(slot, 0)
-	if err := x.Dump(context.Background(), h.Group, h.Partition, h.Slot, func(s indexer.Stretch) error {
+	if err := x.Dump(context.Background(), h.Group, h.Partition, h.Slot, func(s indexer.Extent) error {
 		out = append(out, clone(s))
 		return nil
 	}); err != nil {
@@ -221,13 +221,13 @@ func dump(t testing.TB, x indexer.Index, slot int) (out []indexer.Stretch) {
 	return out
 }
 
-// names expands a dump into its live names. It also checks each stretch's parent engine hash, if the preceding
+// names expands a dump into its live names. It also checks each extent's parent engine hash, if the preceding
 // name of the run is live.
-func names(t testing.TB, stretches []indexer.Stretch) (out []name) {
+func names(t testing.TB, extents []indexer.Extent) (out []name) {
 	t.Helper()
-	for k, s := range stretches {
+	for k, s := range extents {
 		if k > 0 {
-			b := stretches[k-1]
+			b := extents[k-1]
 			if n := len(b.Engines); b.Run == s.Run && b.Start+uint32(n) == s.Start && b.Engines[n-1] != s.Parent.Engine {
 				t.Errorf("run %d at %d: engine hash %#x above it, want %#x", s.Run, s.Start, s.Parent.Engine, b.Engines[n-1])
 			}

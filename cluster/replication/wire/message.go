@@ -18,7 +18,7 @@ type Kind uint8
 // The kinds of message. The package comment describes them.
 const (
 	KindFrame Kind = 1 + iota
-	KindFill
+	KindResync
 	KindOpen
 	KindClose
 	KindFence
@@ -51,57 +51,61 @@ const (
 // FrameOverhead is the number of bytes that a Frame message adds to its frame.
 const FrameOverhead = headBytes
 
-// SlotLife identifies one incarnation of a slot. Life is the incarnation: one run of a rank, which ends with
+// SlotIncarnation identifies one incarnation of a slot. Incarnation is the incarnation: one run of a rank, which ends with
 // an engine restart or an unrecovered loss.
-type SlotLife struct {
-	Group indexer.GroupID
-	Slot  indexer.Slot
-	Life  uint64
+type SlotIncarnation struct {
+	Group       indexer.GroupID
+	Slot        indexer.Slot
+	Incarnation uint64
 }
 
 // String formats l for logs and errors.
-func (l SlotLife) String() string {
-	return fmt.Sprintf("slot %d of group %d, incarnation %d", l.Slot, l.Group, l.Life)
+func (l SlotIncarnation) String() string {
+	return fmt.Sprintf("slot %d of group %d, incarnation %d", l.Slot, l.Group, l.Incarnation)
 }
 
-// LifeOf returns the slot and incarnation that a frame belongs to.
-func LifeOf(h indexer.Header) SlotLife { return SlotLife{h.Group, h.Slot, h.Life} }
+// IncarnationOf returns the slot and incarnation that a frame belongs to.
+func IncarnationOf(h indexer.Header) SlotIncarnation {
+	return SlotIncarnation{h.Group, h.Slot, h.Incarnation}
+}
 
-// Cursor is the progress of a slot's stream: the sequence and digest of a batch (rule T3). Tenure is the
+// Cursor is the progress of a slot's stream: the sequence and digest of a batch (rule T3). AssignmentEpoch is the
 // assignment epoch under which that batch was ingested.
 type Cursor struct {
-	SlotLife
-	Tenure   uint64
-	Sequence uint64
-	Digest   uint64
+	SlotIncarnation
+	AssignmentEpoch uint64
+	Sequence        uint64
+	Digest          uint64
 }
 
 // Message is a decoded message. Its slices alias the payload if the payload is aligned. The field comments
 // list the kinds that set each field.
 type Message struct {
-	Kind        Kind
-	First, Last bool                  // Fill
-	Frame       indexer.Frame         // Frame, Fill; its operations are not validated
-	SlotLife                          // all kinds; for Frame and Fill, from the frame's header
-	Tenure      uint64                // the assignment epoch; all kinds except Fence
-	Sequence    uint64                // Frame, Fill, Cursor
-	Digest      uint64                // Cursor
-	Token       uint64                // Fence
-	Partitions  []indexer.PartitionID // Open, Close, Fence
-	Labels      []Label               // Carry
+	Kind             Kind
+	First, Last      bool                  // Resync
+	Frame            indexer.Frame         // Frame, Resync; its operations are not validated
+	SlotIncarnation                        // all kinds; for Frame and Resync, from the frame's header
+	AssignmentEpoch  uint64                // the assignment epoch; all kinds except Fence
+	Sequence         uint64                // Frame, Resync, Cursor
+	Digest           uint64                // Cursor
+	Token            uint64                // Fence
+	Partitions       []indexer.PartitionID // Open, Close, Fence
+	AppliedPositions []AppliedPosition     // Carry
 }
 
 // Cursor returns the cursor of a KindCursor message.
-func (m *Message) Cursor() Cursor { return Cursor{m.SlotLife, m.Tenure, m.Sequence, m.Digest} }
+func (m *Message) Cursor() Cursor {
+	return Cursor{m.SlotIncarnation, m.AssignmentEpoch, m.Sequence, m.Digest}
+}
 
 // AppendFrame appends a Frame message. Its payload is len(f)*8 + FrameOverhead bytes.
 func AppendFrame(dst []byte, f indexer.Frame) []byte {
 	return appendWords(appendHead(dst, KindFrame, 0, 0), f)
 }
 
-// AppendFill appends a Fill message, which is one part of a resync. The first part must begin with a clear of
+// AppendResync appends a Resync message, which is one part of a resync. The first part must begin with a clear of
 // all tiers, as the first frame from Rebuild does.
-func AppendFill(dst []byte, first, last bool, f indexer.Frame) []byte {
+func AppendResync(dst []byte, first, last bool, f indexer.Frame) []byte {
 	flags := uint8(0)
 	if first {
 		flags |= flagFirst
@@ -109,39 +113,39 @@ func AppendFill(dst []byte, first, last bool, f indexer.Frame) []byte {
 	if last {
 		flags |= flagLast
 	}
-	return appendWords(appendHead(dst, KindFill, flags, 0), f)
+	return appendWords(appendHead(dst, KindResync, flags, 0), f)
 }
 
 // AppendOpen appends an Open message for 1 to MaxPartitions partitions.
-func AppendOpen(dst []byte, l SlotLife, epoch uint64, partitions []indexer.PartitionID) []byte {
+func AppendOpen(dst []byte, l SlotIncarnation, epoch uint64, partitions []indexer.PartitionID) []byte {
 	return appendList(dst, KindOpen, l, epoch, partitions)
 }
 
 // AppendClose appends a Close message for 1 to MaxPartitions partitions.
-func AppendClose(dst []byte, l SlotLife, epoch uint64, partitions []indexer.PartitionID) []byte {
+func AppendClose(dst []byte, l SlotIncarnation, epoch uint64, partitions []indexer.PartitionID) []byte {
 	return appendList(dst, KindClose, l, epoch, partitions)
 }
 
 // AppendFence appends a Fence message for 1 to MaxPartitions partitions.
-func AppendFence(dst []byte, token uint64, l SlotLife, partitions []indexer.PartitionID) []byte {
+func AppendFence(dst []byte, token uint64, l SlotIncarnation, partitions []indexer.PartitionID) []byte {
 	return appendList(dst, KindFence, l, token, partitions)
 }
 
 // AppendCursor appends a Cursor message.
 func AppendCursor(dst []byte, c Cursor) []byte {
-	dst = appendIncarnation(appendHead(dst, KindCursor, 0, 0), c.SlotLife)
-	dst = le.AppendUint64(dst, c.Tenure)
+	dst = appendIncarnation(appendHead(dst, KindCursor, 0, 0), c.SlotIncarnation)
+	dst = le.AppendUint64(dst, c.AssignmentEpoch)
 	dst = le.AppendUint64(dst, c.Sequence)
 	return le.AppendUint64(dst, c.Digest)
 }
 
 // AppendCarry appends a Carry message for 1 to MaxPartitions replicas. The sender becomes the writer, under
 // epoch, of those that are still at the given positions.
-func AppendCarry(dst []byte, l SlotLife, epoch uint64, positions []Label) []byte {
+func AppendCarry(dst []byte, l SlotIncarnation, epoch uint64, positions []AppliedPosition) []byte {
 	dst = appendIncarnation(appendHead(dst, KindCarry, 0, len(positions)), l)
 	dst = le.AppendUint64(dst, epoch)
 	for _, c := range positions {
-		dst = le.AppendUint64(le.AppendUint64(le.AppendUint64(dst, uint64(c.Partition)), c.Tenure), c.Sequence)
+		dst = le.AppendUint64(le.AppendUint64(le.AppendUint64(dst, uint64(c.Partition)), c.AssignmentEpoch), c.Sequence)
 	}
 	return dst
 }
@@ -181,12 +185,12 @@ func decode(payload []byte) (Message, error) {
 	}
 	m := Message{Kind: Kind(payload[0])}
 	flags, zero, n := payload[1], le.Uint16(payload[2:]), int(le.Uint32(payload[4:]))
-	if zero != 0 || flags != 0 && (m.Kind != KindFill || flags > flagFirst|flagLast) {
+	if zero != 0 || flags != 0 && (m.Kind != KindResync || flags > flagFirst|flagLast) {
 		return Message{}, fmt.Errorf("%w: %v with flags %#x %#x", ErrMessage, m.Kind, flags, zero)
 	}
 	body := payload[headBytes:]
 	switch m.Kind {
-	case KindFrame, KindFill:
+	case KindFrame, KindResync:
 		if n != 0 {
 			return Message{}, fmt.Errorf("%w: %v with a count of %d", ErrMessage, m.Kind, n)
 		}
@@ -200,8 +204,8 @@ func decode(payload []byte) (Message, error) {
 		if n != 0 || len(body) != 5*word {
 			return Message{}, fmt.Errorf("%w: cursor of %d bytes", ErrMessage, len(payload))
 		}
-		m.SlotLife = incarnationAt(body)
-		m.Tenure, m.Sequence, m.Digest = le.Uint64(body[16:]), le.Uint64(body[24:]), le.Uint64(body[32:])
+		m.SlotIncarnation = incarnationAt(body)
+		m.AssignmentEpoch, m.Sequence, m.Digest = le.Uint64(body[16:]), le.Uint64(body[24:]), le.Uint64(body[32:])
 		return m, nil
 	}
 	return Message{}, fmt.Errorf("%w: %v", ErrMessage, m.Kind)
@@ -227,7 +231,7 @@ func (m *Message) takeFrame(f indexer.Frame) error {
 		return fmt.Errorf("%w: fill that does not begin with a clear", ErrMessage)
 	}
 	h := f.Header()
-	m.Frame, m.SlotLife, m.Tenure, m.Sequence = f, LifeOf(h), h.Tenure, h.Sequence
+	m.Frame, m.SlotIncarnation, m.AssignmentEpoch, m.Sequence = f, IncarnationOf(h), h.AssignmentEpoch, h.Sequence
 	return nil
 }
 
@@ -235,11 +239,11 @@ func (m *Message) decodeList(body []byte, n int) error {
 	if n == 0 || n > MaxPartitions || len(body) != 3*word+(n+1)/2*word {
 		return fmt.Errorf("%w: %v of %d partitions in %d bytes", ErrMessage, m.Kind, n, len(body))
 	}
-	m.SlotLife = incarnationAt(body)
+	m.SlotIncarnation = incarnationAt(body)
 	if w := le.Uint64(body[16:]); m.Kind == KindFence {
 		m.Token = w
 	} else {
-		m.Tenure = w
+		m.AssignmentEpoch = w
 	}
 	list := body[24:]
 	if n%2 == 1 && le.Uint32(list[4*n:]) != 0 {
@@ -253,14 +257,14 @@ func (m *Message) decodePositions(body []byte, n int) error {
 	if n == 0 || n > MaxPartitions || len(body) != 3*word+n*3*word {
 		return fmt.Errorf("%w: %v of %d copies in %d bytes", ErrMessage, m.Kind, n, len(body))
 	}
-	m.SlotLife, m.Tenure = incarnationAt(body), le.Uint64(body[16:])
-	m.Labels = make([]Label, 0, n)
+	m.SlotIncarnation, m.AssignmentEpoch = incarnationAt(body), le.Uint64(body[16:])
+	m.AppliedPositions = make([]AppliedPosition, 0, n)
 	for b := body[24:]; len(b) > 0; b = b[3*word:] {
 		p := le.Uint64(b)
 		if p >= MaxPartitions {
 			return fmt.Errorf("%w: %v of partition %d", ErrMessage, m.Kind, p)
 		}
-		m.Labels = append(m.Labels, Label{Partition: indexer.PartitionID(p), Tenure: le.Uint64(b[8:]), Sequence: le.Uint64(b[16:])})
+		m.AppliedPositions = append(m.AppliedPositions, AppliedPosition{Partition: indexer.PartitionID(p), AssignmentEpoch: le.Uint64(b[8:]), Sequence: le.Uint64(b[16:])})
 	}
 	return nil
 }
@@ -274,17 +278,17 @@ func appendHead(dst []byte, k Kind, flags uint8, n int) []byte {
 	return le.AppendUint64(dst, uint64(k)|uint64(flags)<<8|uint64(n)<<32)
 }
 
-func appendIncarnation(dst []byte, l SlotLife) []byte {
+func appendIncarnation(dst []byte, l SlotIncarnation) []byte {
 	dst = le.AppendUint64(dst, uint64(l.Group)|uint64(l.Slot)<<32)
-	return le.AppendUint64(dst, l.Life)
+	return le.AppendUint64(dst, l.Incarnation)
 }
 
 // incarnationAt decodes the 16 bytes that appendIncarnation wrote.
-func incarnationAt(b []byte) SlotLife {
-	return SlotLife{indexer.GroupID(le.Uint32(b)), indexer.Slot(le.Uint32(b[4:])), le.Uint64(b[8:])}
+func incarnationAt(b []byte) SlotIncarnation {
+	return SlotIncarnation{indexer.GroupID(le.Uint32(b)), indexer.Slot(le.Uint32(b[4:])), le.Uint64(b[8:])}
 }
 
-func appendList(dst []byte, k Kind, l SlotLife, w uint64, partitions []indexer.PartitionID) []byte {
+func appendList(dst []byte, k Kind, l SlotIncarnation, w uint64, partitions []indexer.PartitionID) []byte {
 	dst = appendIncarnation(appendHead(dst, k, 0, len(partitions)), l)
 	dst = le.AppendUint64(dst, w)
 	return appendPartitions(dst, partitions)

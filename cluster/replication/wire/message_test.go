@@ -12,10 +12,10 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-var incarnation = wire.SlotLife{Group: 3, Slot: 70_000, Life: 1 << 40}
+var incarnation = wire.SlotIncarnation{Group: 3, Slot: 70_000, Incarnation: 1 << 40}
 
 func header() indexer.Header {
-	return indexer.Header{Group: incarnation.Group, Partition: 17, Slot: incarnation.Slot, Life: incarnation.Life, Tenure: 9, Sequence: 1234}
+	return indexer.Header{Group: incarnation.Group, Partition: 17, Slot: incarnation.Slot, Incarnation: incarnation.Incarnation, AssignmentEpoch: 9, Sequence: 1234}
 }
 
 func frame(clear bool) indexer.Frame {
@@ -37,8 +37,8 @@ func samples() map[string]struct {
 	want  wire.Message
 } {
 	parts := []indexer.PartitionID{5, 0, 1023}
-	cursor := wire.Cursor{SlotLife: incarnation, Tenure: 9, Sequence: 77, Digest: 1 << 63}
-	positions := []wire.Label{{Partition: 3, Tenure: 7, Sequence: 1 << 40}, {Partition: 1023, Tenure: 8}}
+	cursor := wire.Cursor{SlotIncarnation: incarnation, AssignmentEpoch: 9, Sequence: 77, Digest: 1 << 63}
+	positions := []wire.AppliedPosition{{Partition: 3, AssignmentEpoch: 7, Sequence: 1 << 40}, {Partition: 1023, AssignmentEpoch: 8}}
 	f, g := frame(false), frame(true)
 	type sample = struct {
 		bytes []byte
@@ -46,25 +46,25 @@ func samples() map[string]struct {
 	}
 	return map[string]sample{
 		"frame": {wire.AppendFrame(nil, f),
-			wire.Message{Kind: wire.KindFrame, Frame: f, SlotLife: incarnation, Tenure: 9, Sequence: 1234}},
+			wire.Message{Kind: wire.KindFrame, Frame: f, SlotIncarnation: incarnation, AssignmentEpoch: 9, Sequence: 1234}},
 		"packed": {wire.NewPacker(0).AppendFrame(nil, f),
-			wire.Message{Kind: wire.KindFrame, Frame: f, SlotLife: incarnation, Tenure: 9, Sequence: 1234}},
-		"fill first": {wire.AppendFill(nil, true, false, g),
-			wire.Message{Kind: wire.KindFill, First: true, Frame: g, SlotLife: incarnation, Tenure: 9, Sequence: 1234}},
-		"fill last": {wire.AppendFill(nil, false, true, f),
-			wire.Message{Kind: wire.KindFill, Last: true, Frame: f, SlotLife: incarnation, Tenure: 9, Sequence: 1234}},
-		"fill in one": {wire.AppendFill(nil, true, true, g),
-			wire.Message{Kind: wire.KindFill, First: true, Last: true, Frame: g, SlotLife: incarnation, Tenure: 9, Sequence: 1234}},
+			wire.Message{Kind: wire.KindFrame, Frame: f, SlotIncarnation: incarnation, AssignmentEpoch: 9, Sequence: 1234}},
+		"fill first": {wire.AppendResync(nil, true, false, g),
+			wire.Message{Kind: wire.KindResync, First: true, Frame: g, SlotIncarnation: incarnation, AssignmentEpoch: 9, Sequence: 1234}},
+		"fill last": {wire.AppendResync(nil, false, true, f),
+			wire.Message{Kind: wire.KindResync, Last: true, Frame: f, SlotIncarnation: incarnation, AssignmentEpoch: 9, Sequence: 1234}},
+		"fill in one": {wire.AppendResync(nil, true, true, g),
+			wire.Message{Kind: wire.KindResync, First: true, Last: true, Frame: g, SlotIncarnation: incarnation, AssignmentEpoch: 9, Sequence: 1234}},
 		"open": {wire.AppendOpen(nil, incarnation, 9, parts),
-			wire.Message{Kind: wire.KindOpen, SlotLife: incarnation, Tenure: 9, Partitions: parts}},
+			wire.Message{Kind: wire.KindOpen, SlotIncarnation: incarnation, AssignmentEpoch: 9, Partitions: parts}},
 		"close": {wire.AppendClose(nil, incarnation, 9, parts[:2]),
-			wire.Message{Kind: wire.KindClose, SlotLife: incarnation, Tenure: 9, Partitions: parts[:2]}},
+			wire.Message{Kind: wire.KindClose, SlotIncarnation: incarnation, AssignmentEpoch: 9, Partitions: parts[:2]}},
 		"carry": {wire.AppendCarry(nil, incarnation, 9, positions),
-			wire.Message{Kind: wire.KindCarry, SlotLife: incarnation, Tenure: 9, Labels: positions}},
+			wire.Message{Kind: wire.KindCarry, SlotIncarnation: incarnation, AssignmentEpoch: 9, AppliedPositions: positions}},
 		"fence": {wire.AppendFence(nil, 1<<50, incarnation, parts[:1]),
-			wire.Message{Kind: wire.KindFence, SlotLife: incarnation, Token: 1 << 50, Partitions: parts[:1]}},
+			wire.Message{Kind: wire.KindFence, SlotIncarnation: incarnation, Token: 1 << 50, Partitions: parts[:1]}},
 		"cursor": {wire.AppendCursor(nil, cursor),
-			wire.Message{Kind: wire.KindCursor, SlotLife: incarnation, Tenure: 9, Sequence: 77, Digest: 1 << 63}},
+			wire.Message{Kind: wire.KindCursor, SlotIncarnation: incarnation, AssignmentEpoch: 9, Sequence: 77, Digest: 1 << 63}},
 	}
 }
 
@@ -91,7 +91,7 @@ func TestMessages(t *testing.T) {
 		t.Errorf("frame has %d bytes", got)
 	}
 	m, err := wire.Decode(samples()["cursor"].bytes)
-	if want := (wire.Cursor{SlotLife: incarnation, Tenure: 9, Sequence: 77, Digest: 1 << 63}); err != nil || m.Cursor() != want {
+	if want := (wire.Cursor{SlotIncarnation: incarnation, AssignmentEpoch: 9, Sequence: 77, Digest: 1 << 63}); err != nil || m.Cursor() != want {
 		t.Errorf("cursor %+v, want %+v", m.Cursor(), want)
 	}
 }
@@ -101,7 +101,7 @@ func TestMessages(t *testing.T) {
 func TestDecodeInPlace(t *testing.T) {
 	for name, s := range samples() {
 		b := at(s.bytes, 0)
-		if s.want.Labels != nil || b[0] == packed {
+		if s.want.AppliedPositions != nil || b[0] == packed {
 			continue
 		}
 		if n := testing.AllocsPerRun(20, func() {
@@ -139,7 +139,7 @@ func TestMalformed(t *testing.T) {
 		"cut frame":             func() []byte { b := all["frame"].bytes; return b[:len(b)-8] },
 		"odd length":            func() []byte { b := all["frame"].bytes; return b[:len(b)-3] },
 		"frame version":         func() []byte { return edit(all["frame"].bytes, 8+20, 9) },
-		"fill without clear":    func() []byte { return wire.AppendFill(nil, true, true, frame(false)) },
+		"fill without clear":    func() []byte { return wire.AppendResync(nil, true, true, frame(false)) },
 		"fill of one tier":      func() []byte { return edit(all["fill first"].bytes, 8+48+1, 0) },
 		"fill of a header":      func() []byte { return append(edit(all["fill first"].bytes, 8, 6)[:56:56], []byte{}...) },
 		"no partitions":         func() []byte { return wire.AppendOpen(nil, incarnation, 1, nil) },
@@ -169,16 +169,16 @@ func reencode(m *wire.Message) []byte {
 	switch m.Kind {
 	case wire.KindFrame:
 		return wire.AppendFrame(nil, m.Frame)
-	case wire.KindFill:
-		return wire.AppendFill(nil, m.First, m.Last, m.Frame)
+	case wire.KindResync:
+		return wire.AppendResync(nil, m.First, m.Last, m.Frame)
 	case wire.KindOpen:
-		return wire.AppendOpen(nil, m.SlotLife, m.Tenure, m.Partitions)
+		return wire.AppendOpen(nil, m.SlotIncarnation, m.AssignmentEpoch, m.Partitions)
 	case wire.KindClose:
-		return wire.AppendClose(nil, m.SlotLife, m.Tenure, m.Partitions)
+		return wire.AppendClose(nil, m.SlotIncarnation, m.AssignmentEpoch, m.Partitions)
 	case wire.KindFence:
-		return wire.AppendFence(nil, m.Token, m.SlotLife, m.Partitions)
+		return wire.AppendFence(nil, m.Token, m.SlotIncarnation, m.Partitions)
 	case wire.KindCarry:
-		return wire.AppendCarry(nil, m.SlotLife, m.Tenure, m.Labels)
+		return wire.AppendCarry(nil, m.SlotIncarnation, m.AssignmentEpoch, m.AppliedPositions)
 	}
 	return wire.AppendCursor(nil, m.Cursor())
 }

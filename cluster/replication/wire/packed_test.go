@@ -18,7 +18,7 @@ func batch(r *rand.Rand, n int) indexer.Frame {
 	var b indexer.FrameBuilder
 	b.Reset(indexer.Header{
 		Group: 1, Partition: indexer.PartitionID(r.IntN(256)), Slot: indexer.Slot(r.IntN(2000)),
-		Life: uint64(r.IntN(5000)), Tenure: uint64(r.IntN(300)), Sequence: r.Uint64N(1 << 20),
+		Incarnation: uint64(r.IntN(5000)), AssignmentEpoch: uint64(r.IntN(300)), Sequence: r.Uint64N(1 << 20),
 	})
 	parent := indexer.Parent{Kind: indexer.ParentName, Run: indexer.Run(r.IntN(40_000)), Pos: uint32(r.IntN(300))}
 	start := uint32(0)
@@ -73,7 +73,7 @@ func TestPacked(t *testing.T) {
 		}
 	}
 	var b indexer.FrameBuilder
-	h := indexer.Header{Group: 1, Partition: 200, Slot: 31, Life: 900, Tenure: 40, Sequence: indexer.Sequence(70_000, 0)}
+	h := indexer.Header{Group: 1, Partition: 200, Slot: 31, Incarnation: 900, AssignmentEpoch: 40, Sequence: indexer.Sequence(70_000, 0)}
 	for _, most := range []int{36, 18} { // the slot's first frame, then a later one
 		h.Sequence = indexer.Sequence(uint64(indexer.LastBatch(h.Sequence))+1, 0)
 		b.Reset(h)

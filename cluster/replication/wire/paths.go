@@ -16,17 +16,17 @@ type runPath struct {
 
 func (p *runPath) all() *indexer.Path { return indexer.NewPath(p.above, p.own) }
 
-// pathOf returns the path of a run, given the stretches of that run.
-func pathOf(of []indexer.Stretch) runPath {
+// pathOf returns the path of a run, given the extents of that run.
+func pathOf(of []indexer.Extent) runPath {
 	last := &of[len(of)-1]
 	start := min(int(last.Start), last.Path.Len())
 	return runPath{last.Anchor, last.Path.Cut(last.Path.Len() - start), indexer.NewPath(last.Path, last.Locals).Last(start + len(last.Locals))}
 }
 
-// nextRun returns the number of leading stretches that belong to the same run.
-func nextRun(stretches []indexer.Stretch) int {
+// nextRun returns the number of leading extents that belong to the same run.
+func nextRun(extents []indexer.Extent) int {
 	n := 1
-	for n < len(stretches) && stretches[n].Run == stretches[0].Run {
+	for n < len(extents) && extents[n].Run == extents[0].Run {
 		n++
 	}
 	return n

@@ -19,15 +19,15 @@ const minFrameWords = 64
 // A dump lists only live names. Dead names before a run's last live one are restored too, because later stores
 // may use them as parents: Rebuild stores them, and drops them once the run is complete. If no run names a
 // run's parent any more, Rebuild stores the path as a temporary run, numbered above all others, and drops that
-// at the very end. A dead block's engine hash is 0 unless the dump has it as the parent of a stretch.
+// at the very end. A dead block's engine hash is 0 unless the dump has it as the parent of an extent.
 //
-// Rebuild returns the error from emit, or one that wraps ErrMessage if the stretches are not a valid dump.
-func Rebuild(b *indexer.FrameBuilder, h indexer.Header, stretches []indexer.Stretch, maxWords int, emit func(first, last bool, f indexer.Frame) error) error {
+// Rebuild returns the error from emit, or one that wraps ErrMessage if the extents are not a valid dump.
+func Rebuild(b *indexer.FrameBuilder, h indexer.Header, extents []indexer.Extent, maxWords int, emit func(first, last bool, f indexer.Frame) error) error {
 	maxWords = min(maxWords, indexer.MaxFrameWords)
 	if maxWords < minFrameWords {
 		return fmt.Errorf("%w: frames of %d words, want %d", ErrMessage, maxWords, minFrameWords)
 	}
-	if len(stretches) == 0 { // as in most partitions below one system prompt
+	if len(extents) == 0 { // as in most partitions below one system prompt
 		b.Reset(h)
 		b.Clear(indexer.AllTiers)
 		return emit(true, true, b.Frame())
@@ -36,7 +36,7 @@ func Rebuild(b *indexer.FrameBuilder, h indexer.Header, stretches []indexer.Stre
 		b: b, h: h, max: maxWords, emit: emit, first: true,
 		index: newPathIndex(), engines: map[uint64]uint64{},
 	}
-	if err := r.collect(stretches); err != nil {
+	if err := r.collect(extents); err != nil {
 		return err
 	}
 	r.reset()
@@ -74,11 +74,11 @@ type rebuilder struct {
 	engineColumn []uint64 // engine hashes of the current run
 }
 
-// dumpedRun is one run of a dump, with its stretches.
+// dumpedRun is one run of a dump, with its extents.
 type dumpedRun struct {
-	run       indexer.Run
-	path      runPath
-	stretches []indexer.Stretch
+	run     indexer.Run
+	path    runPath
+	extents []indexer.Extent
 }
 
 // tempRun is a temporary run of n blocks that stands in for dead ancestors.
@@ -93,13 +93,13 @@ type pathOwner struct {
 	above int
 }
 
-// collect groups and validates the stretches by run. It sorts the runs by starting depth, so that each run
+// collect groups and validates the extents by run. It sorts the runs by starting depth, so that each run
 // follows all runs that could contain its parent.
-func (r *rebuilder) collect(stretches []indexer.Stretch) error {
+func (r *rebuilder) collect(extents []indexer.Extent) error {
 	seen := map[indexer.Run]bool{}
-	for len(stretches) > 0 {
-		of := stretches[:nextRun(stretches)]
-		stretches = stretches[len(of):]
+	for len(extents) > 0 {
+		of := extents[:nextRun(extents)]
+		extents = extents[len(of):]
 		run := of[0].Run
 		path := pathOf(of)
 		if err := checkRun(of, &path); err != nil {
@@ -117,8 +117,8 @@ func (r *rebuilder) collect(stretches []indexer.Stretch) error {
 	})
 	for i := range r.runs {
 		d := &r.runs[i]
-		for j := range d.stretches {
-			if s := &d.stretches[j]; s.Path != nil {
+		for j := range d.extents {
+			if s := &d.extents[j]; s.Path != nil {
 				fingerprints := r.index.fingerprints(d.path.anchor, s.Path)
 				r.engines[fingerprints[len(fingerprints)-1]] = s.Parent.Engine
 			}
@@ -127,8 +127,8 @@ func (r *rebuilder) collect(stretches []indexer.Stretch) error {
 	return nil
 }
 
-// checkRun validates the stretches of one run against path, which is derived from the last stretch.
-func checkRun(of []indexer.Stretch, path *runPath) error {
+// checkRun validates the extents of one run against path, which is derived from the last extent.
+func checkRun(of []indexer.Extent, path *runPath) error {
 	last, end := &of[len(of)-1], 0
 	for i := range of {
 		s := &of[i]
@@ -157,10 +157,10 @@ func (r *rebuilder) restore(d *dumpedRun) error {
 	r.index.add(d.path.anchor, all, max(above, int(r.index.longest(d.path.anchor, all).depth)))
 	r.names = append(r.names, pathOwner{d.run, above})
 
-	// Each stretch is stored in its lowest tier, together with the dead names before it.
+	// Each extent is stored in its lowest tier, together with the dead names before it.
 	at := 0
-	for i := range d.stretches {
-		s := &d.stretches[i]
+	for i := range d.extents {
+		s := &d.extents[i]
 		end := int(s.Start) + len(s.Locals)
 		if err := r.store(lowest(s.Tiers), d.run, at, end, parent, s.Mark, d.path.own, r.engineColumn); err != nil {
 			return err
@@ -168,8 +168,8 @@ func (r *rebuilder) restore(d *dumpedRun) error {
 		at = end
 	}
 	for t := range indexer.Tier(indexer.NumTiers) {
-		for i := range d.stretches {
-			if s := &d.stretches[i]; s.Tiers.Has(t) && t != lowest(s.Tiers) {
+		for i := range d.extents {
+			if s := &d.extents[i]; s.Tiers.Has(t) && t != lowest(s.Tiers) {
 				if err := r.claim(t, d.run, int(s.Start), len(s.Locals)); err != nil {
 					return err
 				}
@@ -177,8 +177,8 @@ func (r *rebuilder) restore(d *dumpedRun) error {
 		}
 	}
 	at = 0
-	for i := range d.stretches {
-		s := &d.stretches[i]
+	for i := range d.extents {
+		s := &d.extents[i]
 		if int(s.Start) > at {
 			if err := r.drop(lowest(s.Tiers), d.run, at, int(s.Start)-at); err != nil {
 				return err
@@ -201,11 +201,11 @@ func lowest(m indexer.TierMask) indexer.Tier {
 func (r *rebuilder) buildEngineColumn(d *dumpedRun) {
 	r.engineColumn = r.engineColumn[:0]
 	fingerprints := r.index.fingerprints(d.path.anchor, d.path.all())
-	for i := range d.stretches {
-		for _, dead := range fingerprints[len(r.engineColumn):d.stretches[i].Start] {
+	for i := range d.extents {
+		for _, dead := range fingerprints[len(r.engineColumn):d.extents[i].Start] {
 			r.engineColumn = append(r.engineColumn, r.engines[dead])
 		}
-		r.engineColumn = append(r.engineColumn, d.stretches[i].Engines...)
+		r.engineColumn = append(r.engineColumn, d.extents[i].Engines...)
 	}
 }
 

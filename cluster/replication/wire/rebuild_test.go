@@ -79,25 +79,25 @@ func (n *node) close() {
 func send(t testing.TB, from, to *node, slot, maxWords int) {
 	t.Helper()
 	d := dump(t, from.x, slot)
-	replicas := []wire.Copy{
-		{Partition: 1}, {Partition: 2, Open: true, Tenure: 3, Sequence: 44, Stretches: d}, {Partition: 9, Open: true},
+	replicas := []wire.Replica{
+		{Partition: 1}, {Partition: 2, Open: true, AssignmentEpoch: 3, Sequence: 44, Extents: d}, {Partition: 9, Open: true},
 	}
 	var b []byte
 	for _, c := range replicas {
-		b = wire.AppendCopy(b, c)
+		b = wire.AppendReplica(b, c)
 	}
-	got, err := wire.DecodeCopies(b)
+	got, err := wire.DecodeReplicas(b)
 	if err != nil || !equalReplicas(got, replicas) {
 		t.Fatalf("dump %+v comes back as %+v, %v", replicas, got, err)
 	}
 	var fb indexer.FrameBuilder
 	n, ended := 0, false
-	if err := wire.Rebuild(&fb, header0(slot, 44), got[1].Stretches, maxWords, func(first, last bool, f indexer.Frame) error {
+	if err := wire.Rebuild(&fb, header0(slot, 44), got[1].Extents, maxWords, func(first, last bool, f indexer.Frame) error {
 		if first != (n == 0) || ended || len(f) > maxWords || f.Header() != header0(slot, 44) {
 			return fmt.Errorf("frame %d: first %t, after the last %t, %d words, header %+v", n, first, ended, len(f), f.Header())
 		}
 		n, ended = n+1, last
-		m, err := wire.Decode(wire.AppendFill(nil, first, last, f))
+		m, err := wire.Decode(wire.AppendResync(nil, first, last, f))
 		if err != nil {
 			return err
 		}
@@ -112,13 +112,13 @@ func send(t testing.TB, from, to *node, slot, maxWords int) {
 }
 
 // equalReplicas compares dumps, treating nil and empty slices as equal.
-func equalReplicas(a, b []wire.Copy) bool {
-	return slices.EqualFunc(a, b, func(a, b wire.Copy) bool {
-		same := slices.EqualFunc(a.Stretches, b.Stretches, func(a, b indexer.Stretch) bool {
+func equalReplicas(a, b []wire.Replica) bool {
+	return slices.EqualFunc(a, b, func(a, b wire.Replica) bool {
+		same := slices.EqualFunc(a.Extents, b.Extents, func(a, b indexer.Extent) bool {
 			return a.Path.Equal(b.Path) && slices.Equal(a.Locals, b.Locals) && slices.Equal(a.Engines, b.Engines) &&
 				a.Run == b.Run && a.Start == b.Start && a.Tiers == b.Tiers && a.Anchor == b.Anchor && a.Parent == b.Parent && a.Mark == b.Mark
 		})
-		a.Stretches, b.Stretches = nil, nil
+		a.Extents, b.Extents = nil, nil
 		return same && reflect.DeepEqual(a, b)
 	})
 }
@@ -265,42 +265,42 @@ func TestRebuildLong(t *testing.T) {
 	}
 }
 
-// TestRebuildRefuses checks that Rebuild rejects stretches that are not a valid dump.
+// TestRebuildRefuses checks that Rebuild rejects extents that are not a valid dump.
 func TestRebuildRefuses(t *testing.T) {
-	good := func() []indexer.Stretch {
+	good := func() []indexer.Extent {
 		full := []uint64{1, 2, 3, 4, 5, 6}
-		return []indexer.Stretch{
+		return []indexer.Extent{
 			{Run: 4, Start: 0, Tiers: 1, Path: indexer.NewPath(nil, full[:1]), Locals: full[1:2], Engines: []uint64{9}},
 			{Run: 4, Start: 3, Tiers: 3, Path: indexer.NewPath(nil, full[:4]), Locals: full[4:], Engines: []uint64{9, 9}},
 		}
 	}
 	var b indexer.FrameBuilder
-	run := func(s []indexer.Stretch, words int) error {
+	run := func(s []indexer.Extent, words int) error {
 		return wire.Rebuild(&b, header0(0, 1), s, words, func(_, _ bool, f indexer.Frame) error { return f.Validate() })
 	}
 	if err := run(good(), 64); err != nil {
 		t.Fatal(err)
 	}
-	for name, corrupt := range map[string]func(s []indexer.Stretch) []indexer.Stretch{
-		"no blocks":        func(s []indexer.Stretch) []indexer.Stretch { s[0].Locals = nil; return s },
-		"engines":          func(s []indexer.Stretch) []indexer.Stretch { s[0].Engines = nil; return s },
-		"no tier":          func(s []indexer.Stretch) []indexer.Stretch { s[0].Tiers = 0; return s },
-		"tier 4":           func(s []indexer.Stretch) []indexer.Stretch { s[1].Tiers = 16; return s },
-		"start":            func(s []indexer.Stretch) []indexer.Stretch { s[1].Start = 1 << 20; return s },
-		"start beyond all": func(s []indexer.Stretch) []indexer.Stretch { s[1].Start = 1 << 31; return s },
-		"path too short":   func(s []indexer.Stretch) []indexer.Stretch { s[1].Path = s[1].Path.Cut(2); return s },
-		"other depth":      func(s []indexer.Stretch) []indexer.Stretch { s[0].Path = nil; return s },
-		"other path":       func(s []indexer.Stretch) []indexer.Stretch { s[0].Path = indexer.NewPath(nil, []uint64{7}); return s },
-		"other blocks":     func(s []indexer.Stretch) []indexer.Stretch { s[0].Locals = []uint64{7}; return s },
-		"other anchor":     func(s []indexer.Stretch) []indexer.Stretch { s[0].Anchor = 7; return s },
-		"order":            func(s []indexer.Stretch) []indexer.Stretch { return []indexer.Stretch{s[1], s[0]} },
-		"overlap":          func(s []indexer.Stretch) []indexer.Stretch { return append(s, s[1]) },
-		"twice": func(s []indexer.Stretch) []indexer.Stretch {
+	for name, corrupt := range map[string]func(s []indexer.Extent) []indexer.Extent{
+		"no blocks":        func(s []indexer.Extent) []indexer.Extent { s[0].Locals = nil; return s },
+		"engines":          func(s []indexer.Extent) []indexer.Extent { s[0].Engines = nil; return s },
+		"no tier":          func(s []indexer.Extent) []indexer.Extent { s[0].Tiers = 0; return s },
+		"tier 4":           func(s []indexer.Extent) []indexer.Extent { s[1].Tiers = 16; return s },
+		"start":            func(s []indexer.Extent) []indexer.Extent { s[1].Start = 1 << 20; return s },
+		"start beyond all": func(s []indexer.Extent) []indexer.Extent { s[1].Start = 1 << 31; return s },
+		"path too short":   func(s []indexer.Extent) []indexer.Extent { s[1].Path = s[1].Path.Cut(2); return s },
+		"other depth":      func(s []indexer.Extent) []indexer.Extent { s[0].Path = nil; return s },
+		"other path":       func(s []indexer.Extent) []indexer.Extent { s[0].Path = indexer.NewPath(nil, []uint64{7}); return s },
+		"other blocks":     func(s []indexer.Extent) []indexer.Extent { s[0].Locals = []uint64{7}; return s },
+		"other anchor":     func(s []indexer.Extent) []indexer.Extent { s[0].Anchor = 7; return s },
+		"order":            func(s []indexer.Extent) []indexer.Extent { return []indexer.Extent{s[1], s[0]} },
+		"overlap":          func(s []indexer.Extent) []indexer.Extent { return append(s, s[1]) },
+		"twice": func(s []indexer.Extent) []indexer.Extent {
 			other := s[0]
 			other.Run = 5
 			return append(s, other, s[0])
 		},
-		"no number left": func(s []indexer.Stretch) []indexer.Stretch { s[0].Run, s[1].Run = 1<<32-1, 1<<32-1; return s },
+		"no number left": func(s []indexer.Extent) []indexer.Extent { s[0].Run, s[1].Run = 1<<32-1, 1<<32-1; return s },
 	} {
 		if err := run(corrupt(good()), 64); !errors.Is(err, wire.ErrMessage) {
 			t.Errorf("%s: %v, want %v", name, err, wire.ErrMessage)
@@ -323,13 +323,13 @@ func TestDumpSize(t *testing.T) {
 	for i := range full {
 		full[i] = uint64(i) + 1
 	}
-	var d []indexer.Stretch
+	var d []indexer.Extent
 	for i := range turns {
-		s := indexer.Stretch{Run: indexer.Run(i), Tiers: 1, Path: indexer.NewPath(nil, full[:i*blocks]), Locals: full[i*blocks:][:blocks], Engines: full[:blocks]}
+		s := indexer.Extent{Run: indexer.Run(i), Tiers: 1, Path: indexer.NewPath(nil, full[:i*blocks]), Locals: full[i*blocks:][:blocks], Engines: full[:blocks]}
 		s.Parent.Root = i == 0
 		d = append(d, s)
 	}
-	b := wire.AppendCopy(nil, wire.Copy{Open: true, Stretches: d})
+	b := wire.AppendReplica(nil, wire.Replica{Open: true, Extents: d})
 	if most := 8 * (4 + turns*(6+2*blocks)); len(b) > most {
 		t.Errorf("%d bytes, want at most %d", len(b), most)
 	}
@@ -344,11 +344,11 @@ func FuzzDump(f *testing.F) {
 		for range 20 {
 			n.write(h.frame(0))
 		}
-		f.Add(wire.AppendCopy(nil, wire.Copy{Partition: 3, Open: true, Tenure: 1, Sequence: 2, Stretches: dump(f, n.x, 0)}))
+		f.Add(wire.AppendReplica(nil, wire.Replica{Partition: 3, Open: true, AssignmentEpoch: 1, Sequence: 2, Extents: dump(f, n.x, 0)}))
 		n.close()
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		replicas, err := wire.DecodeCopies(b)
+		replicas, err := wire.DecodeReplicas(b)
 		if err != nil {
 			if !errors.Is(err, wire.ErrMessage) && !errors.Is(err, wire.ErrTooLarge) {
 				t.Errorf("error %v", err)
@@ -357,21 +357,21 @@ func FuzzDump(f *testing.F) {
 		}
 		var again []byte
 		for _, c := range replicas {
-			again = wire.AppendCopy(again, c)
+			again = wire.AppendReplica(again, c)
 		}
-		got, err := wire.DecodeCopies(again)
+		got, err := wire.DecodeReplicas(again)
 		if err != nil || !equalReplicas(got, replicas) {
 			t.Fatalf("%+v comes back as %+v, %v", replicas, got, err)
 		}
 		for _, c := range replicas {
 			n := newNode(t, openers()[0])
 			var fb indexer.FrameBuilder
-			err := wire.Rebuild(&fb, header0(0, 1), c.Stretches, 128, func(_, _ bool, f indexer.Frame) error {
+			err := wire.Rebuild(&fb, header0(0, 1), c.Extents, 128, func(_, _ bool, f indexer.Frame) error {
 				n.write(f)
 				return nil
 			})
 			if err == nil {
-				want := withoutEngines(names(&quiet{t}, c.Stretches))
+				want := withoutEngines(names(&quiet{t}, c.Extents))
 				if got := withoutEngines(names(&quiet{t}, dump(t, n.x, 0))); !slices.Equal(got, want) {
 					t.Errorf("rebuilt %v, want %v", got, want)
 				}

@@ -50,15 +50,15 @@ func TestDumpOfSharedPrefixIsLinear(t *testing.T) {
 	}
 	before := alloc()
 	enc := wire.NewEncoder(nil, 0)
-	if err := x.Dump(context.Background(), 1, 2, 0, func(s indexer.Stretch) error { enc.Add(&s); return nil }); err != nil {
+	if err := x.Dump(context.Background(), 1, 2, 0, func(s indexer.Extent) error { enc.Add(&s); return nil }); err != nil {
 		t.Fatal(err)
 	}
-	replicas, err := wire.DecodeCopies(enc.Open(1, 8))
+	replicas, err := wire.DecodeReplicas(enc.Open(1, 8))
 	if err != nil {
 		t.Fatal(err)
 	}
 	stored := 0
-	err = wire.Rebuild(&b, header0(0, 1), replicas[0].Stretches, 1<<20, func(_, _ bool, f indexer.Frame) error {
+	err = wire.Rebuild(&b, header0(0, 1), replicas[0].Extents, 1<<20, func(_, _ bool, f indexer.Frame) error {
 		var op indexer.Op
 		for off := f.Next(0, &op); off != 0; off = f.Next(off, &op) {
 			stored += len(op.Locals)

@@ -36,7 +36,7 @@ func newPrompts(r *rand.Rand, n, longest int) *prompts {
 func (p *prompts) frame(sequence uint64) indexer.Frame {
 	r := p.r
 	var b indexer.FrameBuilder
-	b.Reset(indexer.Header{Group: 1, Partition: indexer.PartitionID(r.IntN(64)), Slot: indexer.Slot(r.IntN(1500)), Life: 7, Tenure: 3, Sequence: sequence})
+	b.Reset(indexer.Header{Group: 1, Partition: indexer.PartitionID(r.IntN(64)), Slot: indexer.Slot(r.IntN(1500)), Incarnation: 7, AssignmentEpoch: 3, Sequence: sequence})
 	for range 1 + r.IntN(3) {
 		k := r.IntN(len(p.locals))
 		from := r.IntN(len(p.locals[k]))
@@ -77,7 +77,7 @@ func TestSessions(t *testing.T) {
 			known := p.Named()
 			p.Sent()
 			if r.IntN(10) == 0 {
-				if _, err := d.Decode(wire.AppendFill(nil, false, false, f)); err != nil {
+				if _, err := d.Decode(wire.AppendResync(nil, false, false, f)); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -200,7 +200,7 @@ func BenchmarkSession(b *testing.B) {
 	list := make([]indexer.Frame, frames)
 	for i := range list {
 		var fb indexer.FrameBuilder
-		fb.Reset(indexer.Header{Group: 1, Partition: 5, Slot: 3, Life: 7, Tenure: 3, Sequence: uint64(i)})
+		fb.Reset(indexer.Header{Group: 1, Partition: 5, Slot: 3, Incarnation: 7, AssignmentEpoch: 3, Sequence: uint64(i)})
 		l, e := fb.Store(indexer.Device, indexer.Run(i), 0, indexer.Parent{}, each)
 		for i := range l {
 			l[i], e[i] = r.Uint64(), r.Uint64()

@@ -19,7 +19,7 @@ func TestLimitBoundsTheDirectoryAndItsDumps(t *testing.T) {
 	}
 	dump := d.NewDump(0)
 	for i := range uint64(3 * minGeneration) {
-		if err := dump.Visit(indexer.Stretch{Engines: []uint64{minDigest + i}, Locals: []uint64{i}}); (err != nil) != (i >= 2*minGeneration) {
+		if err := dump.Visit(indexer.Extent{Engines: []uint64{minDigest + i}, Locals: []uint64{i}}); (err != nil) != (i >= 2*minGeneration) {
 			t.Fatalf("block %d: %v", i, err)
 		}
 	}

@@ -40,7 +40,7 @@ func (u *Dump) Full() bool { return len(u.blocks) >= u.limit }
 
 // Visit is the callback for indexer.Index.Dump. It returns an error once the dump is full. The
 // blocks read so far remain usable after any error.
-func (u *Dump) Visit(s indexer.Stretch) error {
+func (u *Dump) Visit(s indexer.Extent) error {
 	if u.Full() {
 		return errDumpFull
 	}

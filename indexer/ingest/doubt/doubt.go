@@ -17,7 +17,7 @@
 // # Path of a doubt
 //
 // The slot commits every change to the catalog (ingest's doubts.go), where it is catalog.Rank.Reported. All nodes
-// therefore have it, and it survives restarts. catalog.Group.Doubts adds what the rank's standing implies. A new
+// therefore have it, and it survives restarts. catalog.Group.Doubts adds what the rank's condition implies. A new
 // incarnation has an empty Ledger. A successor that continues an incarnation raises the catalog's doubts in its own.
 package doubt
 

@@ -330,7 +330,7 @@ func (sl *Slot) requestChains(now time.Time) {
 	}
 	r := chainRequest{
 		at:          now,
-		incarnation: sl.Reg.Life,
+		incarnation: sl.Reg.Incarnation,
 		slot:        sl.Reg.Slot,
 		schemes:     cmp.Or(sl.scheme, ancestry.AllSchemes),
 		profile:     sl.hashProfile(),

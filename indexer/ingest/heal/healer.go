@@ -44,7 +44,7 @@ type Prompt struct {
 // Deps is stream.HealDeps, with the node's latest view.
 type Deps struct {
 	Prompts  func(context.Context, []indexer.GroupID) []Prompt
-	DumpSlot func(context.Context, indexer.GroupID, indexer.Slot, uint64, func(indexer.Stretch) error) error
+	DumpSlot func(context.Context, indexer.GroupID, indexer.Slot, uint64, func(indexer.Extent) error) error
 	View     func() *catalog.View
 }
 
@@ -187,12 +187,12 @@ func (h *Healer) readDump(ctx context.Context, deps Deps, r dumpRequest) *ancest
 	dump := h.chains.NewDump(r.group)
 	_, dump.RegisteredSalt = blockhash.Namespace("", r.rank.Salt)
 	if r.inherited == nil {
-		err := deps.DumpSlot(ctx, r.group, indexer.Slot(r.rank.Slot), r.rank.Life, dump.Visit) // a partial dump is useful too
+		err := deps.DumpSlot(ctx, r.group, indexer.Slot(r.rank.Slot), r.rank.Incarnation, dump.Visit) // a partial dump is useful too
 		dump.Failed = err != nil && !dump.Full()
 	}
 	for _, part := range r.inherited {
-		for _, stretch := range part.Stretches {
-			_ = dump.Visit(stretch) // it only fails when it has enough
+		for _, extent := range part.Extents {
+			_ = dump.Visit(extent) // it only fails when it has enough
 		}
 	}
 	return dump

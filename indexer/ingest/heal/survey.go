@@ -101,7 +101,7 @@ func (h *Healer) surveyNext(ctx context.Context, deps Deps, r chainRequest) {
 		engine := engines[s.turn%len(engines)]
 		dump := h.readDump(ctx, deps, dumpRequest{group: r.profile.Group, rank: engine, deadline: began.Add(dumpTimeout)})
 		dump.FindLeaves()
-		s.dump.Store(&surveyed{dump, engine.Life, dump.Sample(s.scope, pool.SampleSize)})
+		s.dump.Store(&surveyed{dump, engine.Incarnation, dump.Sample(s.scope, pool.SampleSize)})
 	}
 	duty := time.Duration(dumpDuty)
 	if left > 0 {

@@ -15,7 +15,7 @@ const decideEvery = time.Second
 // Inventory has the objects of a pool that may be one model's.
 type Inventory struct {
 	// Unlisted means that no list of keys is available. Evicted objects may then never be removed, so a new block
-	// takes the row of an arbitrary one when the Room is full.
+	// takes the row of an arbitrary one when the Headroom is full.
 	Unlisted bool
 
 	fleet   Fleet
@@ -43,11 +43,11 @@ type Inventory struct {
 }
 
 // NewInventory returns an empty inventory. Only Clear frees its memory.
-func NewInventory(room *Room) *Inventory {
-	blocks := newTable(room)
+func NewInventory(headroom *Headroom) *Inventory {
+	blocks := newTable(headroom)
 	return &Inventory{
 		table:    blocks,
-		digests:  &table{room: room, seed: blocks.seed},
+		digests:  &table{headroom: headroom, seed: blocks.seed},
 		stems:    map[string]*parsedStem{},
 		unsure:   map[string]bool{},
 		reviewed: numShards,

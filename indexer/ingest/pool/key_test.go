@@ -23,7 +23,7 @@ func newInventory(f Fleet) *Inventory {
 	if f.Own == nil {
 		f.Own = []string{"m"}
 	}
-	inv := NewInventory(&Room{Limit: func() int64 { return 1 << 30 }})
+	inv := NewInventory(&Headroom{Limit: func() int64 { return 1 << 30 }})
 	inv.Follow(f)
 	return inv
 }
@@ -234,7 +234,7 @@ func TestPartsFollowTheEngines(t *testing.T) {
 // Other names never take the memory or the layouts that the model's own need.
 func TestOtherNamesLeaveRoom(t *testing.T) {
 	const limit = 256 << 10
-	inv := NewInventory(&Room{Limit: func() int64 { return limit }})
+	inv := NewInventory(&Headroom{Limit: func() int64 { return limit }})
 	inv.Follow(Fleet{Own: []string{"m"}})
 	for i := range 50_000 {
 		inv.Store(inv.Identify("", fmt.Appendf(nil, "other%d@%016x", max(0, i-48_000), i)), indexer.Host)
@@ -297,7 +297,7 @@ func FuzzList(f *testing.F) {
 				t.Errorf("unquoted text in %q", text)
 			}
 		}
-		if inv.Bytes() != 0 || inv.table.room.Used() != 0 {
+		if inv.Bytes() != 0 || inv.table.headroom.Used() != 0 {
 			t.Errorf("%d bytes are left", inv.Bytes())
 		}
 	})

@@ -138,8 +138,8 @@ func (inv *Inventory) tracks(s *parsedStem) bool {
 	case s.of.fit == foreign, inv.fleet.KeyName != "":
 		return false
 	}
-	room := inv.table.room
-	return (s.part != nil || len(inv.parts) < spareParts) && room.Used() < room.Limit()/2
+	headroom := inv.table.headroom
+	return (s.part != nil || len(inv.parts) < spareParts) && headroom.Used() < headroom.Limit()/2
 }
 
 // admit returns the part of a stem, or nil if there is no column for it.

@@ -119,7 +119,7 @@ func TestListedObjectLeavesWithAnyTier(t *testing.T) {
 // A removal that there is no memory to record must not be undone by the list.
 func TestFullInventoryResurrectsNothing(t *testing.T) {
 	limit := int64(0)
-	inv := NewInventory(&Room{Limit: func() int64 { return limit }})
+	inv := NewInventory(&Headroom{Limit: func() int64 { return limit }})
 	inv.BeginListing()
 	inv.Remove(inv.Bare("", 7), indexer.Host)
 	limit = 1 << 20

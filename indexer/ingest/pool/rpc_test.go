@@ -117,8 +117,8 @@ func TestProbesFindATenantsObjects(t *testing.T) {
 	if digests != 2*blocks/3 {
 		t.Errorf("%d digests are kept", digests)
 	}
-	if inv.Clear(indexer.AllTiers); inv.table.room.Used() != 0 {
-		t.Errorf("%d bytes after a clear", inv.table.room.Used())
+	if inv.Clear(indexer.AllTiers); inv.table.headroom.Used() != 0 {
+		t.Errorf("%d bytes after a clear", inv.table.headroom.Used())
 	}
 }
 

@@ -20,14 +20,14 @@ const (
 	unmixer = 0xf1de83e19937733d
 )
 
-// Room is the memory that the inventories of a node share. It is safe for concurrent use.
-type Room struct {
+// Headroom is the memory that the inventories of a node share. It is safe for concurrent use.
+type Headroom struct {
 	Limit func() int64 // in bytes
 	used  atomic.Int64
 }
 
 // Used returns the bytes of all inventories.
-func (r *Room) Used() int64 { return r.used.Load() }
+func (r *Headroom) Used() int64 { return r.used.Load() }
 
 // row has the bits of one hash. Bits beyond its length are 0. It is valid until its shard gains or loses a row.
 type row []byte
@@ -52,10 +52,10 @@ func (r row) empty() bool {
 
 // table maps engine hashes to rows, with linear probing and without pointers.
 type table struct {
-	room   *Room
-	seed   uint64 // so that no publisher can choose colliding hashes
-	bytes  int64
-	shards [numShards]shard
+	headroom *Headroom
+	seed     uint64 // so that no publisher can choose colliding hashes
+	bytes    int64
+	shards   [numShards]shard
 }
 
 type shard struct {
@@ -67,7 +67,7 @@ type shard struct {
 	loadable int    // rows; see Inventory.Loadable
 }
 
-func newTable(room *Room) *table { return &table{room: room, seed: rand.Uint64()} }
+func newTable(headroom *Headroom) *table { return &table{headroom: headroom, seed: rand.Uint64()} }
 
 // locate returns the number of a hash's shard, and its key there.
 func (t *table) locate(hash uint64) (int, uint64) {
@@ -128,7 +128,7 @@ func (t *table) writable(s *shard, key uint64, width int) row {
 	}
 	if slots != len(s.keys) || width > s.width {
 		width = max(width, s.width)
-		if t.room.Used()+size(slots, width)-size(len(s.keys), s.width) > t.room.Limit() {
+		if t.headroom.Used()+size(slots, width)-size(len(s.keys), s.width) > t.headroom.Limit() {
 			return nil
 		}
 		t.rebuild(s, slots, width)
@@ -169,7 +169,7 @@ func (t *table) rebuild(s *shard, slots, width int) {
 
 func (t *table) account(bytes int64) {
 	t.bytes += bytes
-	t.room.used.Add(bytes)
+	t.headroom.used.Add(bytes)
 }
 
 // erase is remove, and shrinks the shard if it is mostly empty.

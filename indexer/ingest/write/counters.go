@@ -37,8 +37,8 @@ type Counters struct {
 
 	Clears [sequence.NumCauses]uint64 // clears and losses, by sequence.Cause
 
-	Lives       uint64 // incarnations that replaced an earlier one on this node
-	Degraded    uint64 // times that a loss degraded or cleared the slot
-	LostRemoval uint64 // skipped events that may have been removals
-	DroppedWait uint64 // batches dropped from a full queue while the slot waited for an incarnation
+	Incarnations uint64 // incarnations that replaced an earlier one on this node
+	Degraded     uint64 // times that a loss degraded or cleared the slot
+	LostRemoval  uint64 // skipped events that may have been removals
+	DroppedWait  uint64 // batches dropped from a full queue while the slot waited for an incarnation
 }

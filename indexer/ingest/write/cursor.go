@@ -13,9 +13,9 @@ import (
 // note: slot state as of that batch that a dump does not contain. The note is unsound, gapped, or the indexed
 // cache group's number plus 1, with the flags missed, disordered, repeats, doubted, reported and unproved.
 type Cursor struct {
-	Group                          indexer.GroupID
-	Slot                           indexer.Slot
-	Life, Tenure, Sequence, Digest uint64
+	Group                                          indexer.GroupID
+	Slot                                           indexer.Slot
+	Incarnation, AssignmentEpoch, Sequence, Digest uint64
 }
 
 const (
@@ -165,7 +165,7 @@ func (s *Slot) flagDoubts() {
 	}
 	last := s.sent.last
 	note := uint16(last.Digest)
-	if note&flags == flags || last.Life == 0 || !s.active() {
+	if note&flags == flags || last.Incarnation == 0 || !s.active() {
 		return
 	}
 	s.sent.note |= flags
@@ -232,12 +232,12 @@ func (s *Slot) void(at uint64) {
 func (s *Slot) send(at, digest uint64, note uint16) {
 	if s.Out.Cursor != nil {
 		s.sent.last = Cursor{
-			Group:    indexer.GroupID(s.Source.Group.ID),
-			Slot:     indexer.Slot(s.Reg.Slot),
-			Life:     s.Reg.Life,
-			Tenure:   s.Epoch,
-			Sequence: at,
-			Digest:   digest&^0xffff | uint64(note),
+			Group:           indexer.GroupID(s.Source.Group.ID),
+			Slot:            indexer.Slot(s.Reg.Slot),
+			Incarnation:     s.Reg.Incarnation,
+			AssignmentEpoch: s.Epoch,
+			Sequence:        at,
+			Digest:          digest&^0xffff | uint64(note),
 		}
 		s.Out.Cursor(s.sent.last)
 	}

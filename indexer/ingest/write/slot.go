@@ -37,7 +37,7 @@ type Slot struct {
 	Epoch  uint64            // the source's assignment epoch
 	Stream *sequence.Stream  // read-only; nil until the engine has pushed something
 	Seen   *sequence.Digests // of that stream
-	Reg    catalog.Rank      // the rank in the latest view; Life 0 = no slot ID yet
+	Reg    catalog.Rank      // the rank in the latest view; Incarnation 0 = no slot ID yet
 	Phase  SlotPhase         // changed only by ingest's slot.become
 	Incarnation
 

@@ -2,7 +2,7 @@
 // events with their time, and makes the probes and tests.
 //
 // Only Rank.Apply changes a state, by the table of transitions. A test keeps docs/design/engine-health.md equal
-// to that table. Among the ranks of one standing, Share limits those that fail more than others.
+// to that table. Among the ranks of one condition, Share limits those that fail more than others.
 package health
 
 import (
@@ -200,12 +200,12 @@ func (h *Rank) Out(now time.Duration) (reason string, hold time.Duration) {
 	return reason, h.until - now
 }
 
-// Standing orders ranks, best first. A request goes to the best standing among its candidates.
-type Standing uint8
+// Condition orders ranks, best first. A request goes to the best condition among its candidates.
+type Condition uint8
 
-// The standings. The caller knows the facts behind Unresponsive and Frozen.
+// The conditions. The caller knows the facts behind Unresponsive and Frozen.
 const (
-	InService Standing = iota
+	InService Condition = iota
 	Paced
 	Doubted
 	Ejected
@@ -213,8 +213,8 @@ const (
 	Frozen       // that probe timed out
 )
 
-// Standing returns the standing of the rank's state.
-func (h *Rank) Standing(now time.Duration) Standing {
+// Condition returns the condition of the rank's state.
+func (h *Rank) Condition(now time.Duration) Condition {
 	switch {
 	case h.state >= Failing:
 		return Ejected
@@ -227,6 +227,6 @@ func (h *Rank) Standing(now time.Duration) Standing {
 }
 
 // Available reports whether a rank may get a first try, a retry or a place among the fallbacks.
-// Best is the best standing of all the request's ranks, tried or not. Health therefore never takes
+// Best is the best condition of all the request's ranks, tried or not. Health therefore never takes
 // every rank out, and a refusal is never traded for a rank that may hang.
-func (s Standing) Available(best Standing) bool { return s < Doubted || s <= best }
+func (s Condition) Available(best Condition) bool { return s < Doubted || s <= best }

@@ -86,7 +86,7 @@ func TestEveryHealthyRankReturnsToService(t *testing.T) {
 		for _, result := range []Event{TestPassed, TestUnclear} {
 			h := start
 			now := time.Duration(0)
-			for ; h.Standing(now) != InService; now += interval {
+			for ; h.Condition(now) != InService; now += interval {
 				if now > 128*time.Second {
 					t.Fatalf("%+v stays out with %s: %+v", start, eventNames[result], h)
 				}
@@ -119,7 +119,7 @@ func TestEveryStepKeepsTheRules(t *testing.T) {
 			broken = "an ejection lasts for its hold"
 		case to.state >= Failing && reason == "":
 			broken = "an ejection has a reason"
-		case (e == ProbeFailed || e == Unreachable || e == TestFailed || e == TestTimedOut) && to.Standing(time.Hour).Available(Paced):
+		case (e == ProbeFailed || e == Unreachable || e == TestFailed || e == TestTimedOut) && to.Condition(time.Hour).Available(Paced):
 			broken = "a rank that is known to be sick gets no retry"
 		}
 		if broken != "" {
@@ -159,7 +159,7 @@ func TestRefusalsPaceWithoutEjecting(t *testing.T) {
 	for range 50 {
 		h.Apply(Refused, 0, 0, interval)
 	}
-	if h.Standing(minHold-1) != Paced || h.Standing(minHold) != InService {
+	if h.Condition(minHold-1) != Paced || h.Condition(minHold) != InService {
 		t.Errorf("after one burst: %+v", h)
 	}
 	now := maxHold
@@ -167,11 +167,11 @@ func TestRefusalsPaceWithoutEjecting(t *testing.T) {
 		h.Apply(Booked, 0, now, interval)
 		h.Apply(Refused, 0, now, interval)
 	}
-	if h.Standing(now-1) != Paced || h.Standing(now) != InService {
+	if h.Condition(now-1) != Paced || h.Condition(now) != InService {
 		t.Errorf("after many trials: %+v", h)
 	}
 	h.Apply(Booked, 0, now, interval)
-	if h.Standing(now) != Paced {
+	if h.Condition(now) != Paced {
 		t.Error("a second request may join the trial")
 	}
 	h.Apply(Served, 0, now, interval)

@@ -15,17 +15,17 @@ type shortlist struct {
 	targets    []*Target
 	candidates []policy.Candidate // of each target
 	credit     []Credit           // by Target.Index
-	failing    []*health.Share    // of the best standing with recent failures, listed or not
+	failing    []*health.Share    // of the best condition with recent failures, listed or not
 }
 
-func (t *Target) standing(now time.Duration) health.Standing {
+func (t *Target) condition(now time.Duration) health.Condition {
 	switch h := &t.state.health; {
 	case h.State() == health.Down && t.Engine.Frozen.Load():
 		return health.Frozen
 	case h.State() == health.Down && t.Engine.Down.Load():
 		return health.Unresponsive
 	default:
-		return h.Standing(now)
+		return h.Condition(now)
 	}
 }
 
@@ -34,9 +34,9 @@ func (r *Request) available(now time.Duration, passes func(*Target) bool) bool {
 	best := health.Frozen
 	passing := health.Frozen + 1
 	for _, t := range r.Targets {
-		best = min(best, t.standing(now))
+		best = min(best, t.condition(now))
 		if passes(t) {
-			passing = min(passing, t.standing(now))
+			passing = min(passing, t.condition(now))
 		}
 		if passing == health.InService {
 			break
@@ -85,7 +85,7 @@ func (l *shortlist) shareWithUnindexed(r *Request) {
 	}
 }
 
-// listHealthiest lists the targets of the best standing, and returns the sum of their failure rates.
+// listHealthiest lists the targets of the best condition, and returns the sum of their failure rates.
 func (l *shortlist) listHealthiest(r *Request, targets []*Target, now time.Duration) (failureRates float64) {
 	listed := slices.Grow(l.targets[:0], len(targets))[:len(targets)]
 	candidates := slices.Grow(l.candidates[:0], len(targets))[:len(targets)]
@@ -93,16 +93,16 @@ func (l *shortlist) listHealthiest(r *Request, targets []*Target, now time.Durat
 	best := health.Frozen + 1
 	for _, t := range targets {
 		h := &t.state.health
-		standing := health.InService
+		condition := health.InService
 		if h.State() != health.Serving { // spares a healthy rank the call
-			standing = t.standing(now)
+			condition = t.condition(now)
 		}
-		if standing > best {
+		if condition > best {
 			continue
 		}
-		if standing < best {
+		if condition < best {
 			n = 0
-			best = standing
+			best = condition
 			failureRates = 0
 			l.failing = l.failing[:0]
 		}

@@ -35,7 +35,7 @@ var defects = []defect{
 	// A handover drops the blocks of a worker without replay.
 	{check.TooLow, "rolling-restart", "cluster/stream/failover.go", "!sl.hasReplayEndpoint() && sl.reloader() == nil && !s.hand.phase.Successor()", "OLD || MUTANT && !sl.hasReplayEndpoint()"},
 	// Some registrations are acknowledged without a Raft commit.
-	{check.LostRegistration, "kill-one", "cluster/node/clusterbackend.go", "r catalog.Registration) error {", "OLD; if MUTANT && len(r.Instance) == 4 && r.Instance[3] % 2 == 0 { return nil }"},
+	{check.LostRegistration, "kill-one", "cluster/node/clusterbackend.go", "r catalog.Registration) error {", "OLD; if MUTANT && len(r.Worker) == 4 && r.Worker[3] % 2 == 0 { return nil }"},
 	// A cleared worker never regains the system prompt.
 	{check.NoRecovery, "kill-old-snapshots", "cluster/stream/slot.go", "sl.Advance(seq)", "OLD; sl.Emptied = sl.Emptied || MUTANT && sl.report.Failover.Recent"},
 	// Each engine restart leaves descriptors open.
@@ -45,7 +45,7 @@ var defects = []defect{
 }
 
 func edits() []overlay.Edit {
-	all := []overlay.Edit{{Mutant: string(check.Leak), File: "cluster/stream/stream.go", Old: "package ingest\n", New: "OLD import \"syscall\"\n"}}
+	all := []overlay.Edit{{Mutant: string(check.Leak), File: "cluster/stream/stream.go", Old: "package stream\n", New: "OLD import \"syscall\"\n"}}
 	for _, d := range defects {
 		all = append(all, overlay.Edit{Mutant: string(d.check), File: d.file, Old: d.old, New: d.new})
 	}

@@ -71,7 +71,7 @@ type Deps struct {
 	Log        *slog.Logger
 }
 
-// Adopter implements stream.Takeover. It is safe for concurrent use.
+// Adopter implements stream.Failover. It is safe for concurrent use.
 type Adopter struct {
 	deps    Deps
 	self    string
@@ -110,17 +110,17 @@ func (a *Adopter) Ready() bool { return len(a.Unreached()) == 0 }
 
 // job is the adoption of one slot, across its attempts.
 type job struct {
-	slot     wire.SlotLife
+	slot     wire.SlotIncarnation
 	epoch    uint64
 	deadline time.Time              // for the owners' responses to the fence
 	live     func(name string) bool // the members to wait for
 	done     func(stream.Inheritance, error)
 }
 
-// Adopt implements stream.Takeover.
+// Adopt implements stream.Failover.
 func (a *Adopter) Adopt(group indexer.GroupID, slot indexer.Slot, incarnation, epoch uint64, done func(stream.Inheritance, error)) {
 	j := &job{
-		slot:     wire.SlotLife{Group: group, Slot: slot, Life: incarnation},
+		slot:     wire.SlotIncarnation{Group: group, Slot: slot, Incarnation: incarnation},
 		epoch:    epoch,
 		deadline: time.Now().Add(adoptTimeout),
 		// The first attempt trusts gossip, so that a failover does not wait for the dead node.
@@ -183,8 +183,8 @@ func (a *Adopter) attempt(ctx context.Context, j *job) error {
 
 func blocksOf(in stream.Inheritance) (blocks int) {
 	for _, part := range in.Parts {
-		for i := range part.Stretches {
-			blocks += len(part.Stretches[i].Locals)
+		for i := range part.Extents {
+			blocks += len(part.Extents[i].Locals)
 		}
 	}
 	return blocks
@@ -206,7 +206,7 @@ func (a *Adopter) adopt(ctx context.Context, j *job, buffer *buffers.Buffer) (in
 		return in, err
 	}
 	equal := matching(reports, chosen)
-	covered := coverageOf(j.slot.Life, reports, equal, chosen)
+	covered := coverageOf(j.slot.Incarnation, reports, equal, chosen)
 	if err := covered.awaitsOwner(v, reports, stripe, a.reachable); err != nil {
 		return in, err
 	}
@@ -231,7 +231,7 @@ func (a *Adopter) adopt(ctx context.Context, j *job, buffer *buffers.Buffer) (in
 	// An owner that is resynced has no cursor. It would otherwise get one only after the engine's run is proved,
 	// and another failure before then would lose the slot's blocks.
 	if c, ok := covered.common(); ok {
-		a.deps.Fanout.AppendCursor(wire.Cursor{SlotLife: j.slot, Tenure: j.epoch, Sequence: c.Sequence, Digest: c.Digest})
+		a.deps.Fanout.AppendCursor(wire.Cursor{SlotIncarnation: j.slot, AssignmentEpoch: j.epoch, Sequence: c.Sequence, Digest: c.Digest})
 	}
 	return in, nil
 }
@@ -255,14 +255,14 @@ func (a *Adopter) releasedBySlowNode(v *state.View, j *job) bool {
 }
 
 // dump fetches the blocks of the chosen replicas. It fails if one has changed since the fence.
-func (a *Adopter) dump(ctx context.Context, slot wire.SlotLife, chosen []chosenReplica, buffer *buffers.Buffer) ([]translate.Inherited, error) {
+func (a *Adopter) dump(ctx context.Context, slot wire.SlotIncarnation, chosen []chosenReplica, buffer *buffers.Buffer) ([]translate.Inherited, error) {
 	byNode := map[string][]indexer.PartitionID{}
 	for p, replica := range chosen {
 		byNode[replica.node] = append(byNode[replica.node], indexer.PartitionID(p))
 	}
 	out := make([]translate.Inherited, len(chosen))
 	for name, partitions := range byNode {
-		dumps, err := a.dumpAt(ctx, name, wire.PeekRequest{SlotLife: slot, Partitions: partitions}, buffer)
+		dumps, err := a.dumpAt(ctx, name, wire.PeekRequest{SlotIncarnation: slot, Partitions: partitions}, buffer)
 		if err != nil {
 			return nil, fmt.Errorf("dump at %s: %w", name, err)
 		}
@@ -272,10 +272,10 @@ func (a *Adopter) dump(ctx context.Context, slot wire.SlotLife, chosen []chosenR
 				continue
 			}
 			want := chosen[d.Partition].position
-			if !d.Open || d.Tenure != want.Tenure || d.Sequence != want.Sequence {
+			if !d.Open || d.AssignmentEpoch != want.AssignmentEpoch || d.Sequence != want.Sequence {
 				return nil, fmt.Errorf("the replica of partition %d at %s: %w", d.Partition, name, errChanged)
 			}
-			out[d.Partition] = translate.Inherited{Partition: d.Partition, Stretches: d.Stretches}
+			out[d.Partition] = translate.Inherited{Partition: d.Partition, Extents: d.Extents}
 			received++
 		}
 		if received != len(partitions) {
@@ -287,7 +287,7 @@ func (a *Adopter) dump(ctx context.Context, slot wire.SlotLife, chosen []chosenR
 
 // dumpAt fetches replicas from one owner. An RPC to a dead node lasts until its deadline, so dumpAt returns errAbsent
 // once the owner is unreachable, and the next attempt chooses another. A slow owner is awaited.
-func (a *Adopter) dumpAt(ctx context.Context, name string, req wire.PeekRequest, buffer *buffers.Buffer) ([]wire.Copy, error) {
+func (a *Adopter) dumpAt(ctx context.Context, name string, req wire.PeekRequest, buffer *buffers.Buffer) ([]wire.Replica, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	if name != a.self {

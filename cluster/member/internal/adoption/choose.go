@@ -17,7 +17,7 @@ import (
 // chosenReplica is the replica from which a partition continues.
 type chosenReplica struct {
 	node     string
-	position wire.Label
+	position wire.AppliedPosition
 }
 
 // choose selects the replica with the highest applied position for each partition. It ignores whether the
@@ -38,7 +38,7 @@ func (a *Adopter) choose(v *state.View, reports map[string]ownerReport, stripe s
 	for _, name := range names {
 		for _, x := range reports[name].replicas {
 			b := &out[x.Partition]
-			order := cmp.Or(cmp.Compare(x.Tenure, b.position.Tenure), cmp.Compare(x.Sequence, b.position.Sequence))
+			order := cmp.Or(cmp.Compare(x.AssignmentEpoch, b.position.AssignmentEpoch), cmp.Compare(x.Sequence, b.position.Sequence))
 			if order == 0 && transfer.Repeats(x.Sequence) { // only its own node's cursor will cover it
 				order = cmp.Compare(reports[name].cursor.Sequence, reports[b.node].cursor.Sequence)
 			}
@@ -94,13 +94,13 @@ func absentOwners(owners []state.Owner, stripe shard.StripeSet, reports map[stri
 
 // matching returns each node's replicas that equal the chosen ones. It lists every fenced node, even one
 // without such a replica.
-func matching(reports map[string]ownerReport, chosen []chosenReplica) map[string][]wire.Label {
-	have := map[string][]wire.Label{}
+func matching(reports map[string]ownerReport, chosen []chosenReplica) map[string][]wire.AppliedPosition {
+	have := map[string][]wire.AppliedPosition{}
 	for name, r := range reports {
-		have[name] = slices.DeleteFunc(slices.Clone(r.replicas), func(x wire.Label) bool {
+		have[name] = slices.DeleteFunc(slices.Clone(r.replicas), func(x wire.AppliedPosition) bool {
 			b := chosen[x.Partition].position
 			mayDiffer := transfer.Repeats(x.Sequence) && !r.final && name != chosen[x.Partition].node
-			return x.Tenure != b.Tenure || x.Sequence != b.Sequence || mayDiffer
+			return x.AssignmentEpoch != b.AssignmentEpoch || x.Sequence != b.Sequence || mayDiffer
 		})
 	}
 	return have
@@ -118,10 +118,10 @@ type coverage struct {
 //
 // A cursor is outdated if later ones cover every partition. A former owner or a node that has loaded a snapshot
 // may have one that is older than the engine's replay buffer.
-func coverageOf(incarnation uint64, reports map[string]ownerReport, have map[string][]wire.Label, chosen []chosenReplica) coverage {
+func coverageOf(incarnation uint64, reports map[string]ownerReport, have map[string][]wire.AppliedPosition, chosen []chosenReplica) coverage {
 	out := coverage{upTo: make([]uint64, len(chosen))}
 	for name, equal := range have {
-		if c := reports[name].cursor; c.Life == incarnation {
+		if c := reports[name].cursor; c.Incarnation == incarnation {
 			for _, x := range equal {
 				out.upTo[x.Partition] = max(out.upTo[x.Partition], c.Sequence)
 			}
@@ -131,16 +131,16 @@ func coverageOf(incarnation uint64, reports map[string]ownerReport, have map[str
 	for name, equal := range have {
 		r := reports[name].cursor
 		c := stream.Cursor{
-			Group:    r.Group,
-			Slot:     r.Slot,
-			Life:     r.Life,
-			Tenure:   r.Tenure,
-			Sequence: r.Sequence,
-			Digest:   r.Digest,
+			Group:           r.Group,
+			Slot:            r.Slot,
+			Incarnation:     r.Incarnation,
+			AssignmentEpoch: r.AssignmentEpoch,
+			Sequence:        r.Sequence,
+			Digest:          r.Digest,
 		}
 		// After an unsound cursor, replicas at the same position may differ, so it is never outdated for them.
 		outdated := c.Sequence < needed && (len(equal) == 0 || !c.Unsound())
-		if c.Life != incarnation || outdated {
+		if c.Incarnation != incarnation || outdated {
 			continue
 		}
 		if len(out.cursors) == 0 || c.Sequence < out.lowest.Sequence {

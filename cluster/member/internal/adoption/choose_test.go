@@ -31,10 +31,10 @@ func TestCursorOfAnAdoption(t *testing.T) {
 	type positions = map[indexer.PartitionID]uint64
 	report := func(cursor, digest uint64, at positions) (r ownerReport) {
 		if cursor > 0 {
-			r.cursor = wire.Cursor{SlotLife: wire.SlotLife{Life: incarnation}, Sequence: cursor, Digest: digest}
+			r.cursor = wire.Cursor{SlotIncarnation: wire.SlotIncarnation{Incarnation: incarnation}, Sequence: cursor, Digest: digest}
 		}
 		for p, sequence := range at {
-			r.replicas = append(r.replicas, wire.Label{Partition: p, Sequence: sequence})
+			r.replicas = append(r.replicas, wire.AppliedPosition{Partition: p, Sequence: sequence})
 		}
 		return r
 	}
@@ -75,7 +75,7 @@ func TestCursorOfAnAdoption(t *testing.T) {
 
 func TestReplicasAtARepeatedPosition(t *testing.T) {
 	v := &state.View{Owners: [][]state.Owner{{{Name: "a"}, {Name: "b"}}}}
-	at := []wire.Label{{Sequence: indexer.Sequence(1, indexer.MaxSince)}}
+	at := []wire.AppliedPosition{{Sequence: indexer.Sequence(1, indexer.MaxSince)}}
 	for _, handover := range []bool{false, true} {
 		reports := map[string]ownerReport{"a": {handover, wire.Cursor{Sequence: 16}, at}, "b": {handover, wire.Cursor{Sequence: 80}, at}}
 		chosen, err := (&Adopter{}).choose(v, reports, shard.AllStripes, func(string) bool { return true }, none)
@@ -91,7 +91,7 @@ func TestSidelinedOwnerIsDumpedOnlyIfItIsAhead(t *testing.T) {
 		Owners:  [][]state.Owner{{{Name: "a"}, {Name: "b"}}},
 	}
 	for sequence, want := range map[uint64]string{7: "b", 8: "a"} {
-		reports := map[string]ownerReport{"a": {replicas: []wire.Label{{Sequence: sequence}}}, "b": {replicas: []wire.Label{{Sequence: 7}}}}
+		reports := map[string]ownerReport{"a": {replicas: []wire.AppliedPosition{{Sequence: sequence}}}, "b": {replicas: []wire.AppliedPosition{{Sequence: 7}}}}
 		chosen, err := (&Adopter{}).choose(v, reports, shard.AllStripes, func(string) bool { return true }, none)
 		if err != nil || chosen[0].node != want {
 			t.Errorf("a is at %d: %+v, %v; want %s", sequence, chosen, err, want)

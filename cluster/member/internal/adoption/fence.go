@@ -42,8 +42,8 @@ func (f *Fences) follow(v *state.View) {
 	for _, id := range v.ChangedSources(f.previous) {
 		source, _ := v.Catalog.Source(id)
 		for _, rank := range source.Ranks {
-			fence := transfer.FenceOf(v.Assignment(id), rank.Life)
-			slot := wire.SlotLife{Group: indexer.GroupID(source.Group.ID), Slot: indexer.Slot(rank.Slot), Life: fence.Life}
+			fence := transfer.FenceOf(v.Assignment(id), rank.Incarnation)
+			slot := wire.SlotIncarnation{Group: indexer.GroupID(source.Group.ID), Slot: indexer.Slot(rank.Slot), Incarnation: fence.Incarnation}
 			f.owner.SetFence(slot, fence.Epoch, fence.Readable)
 		}
 	}
@@ -57,7 +57,7 @@ func (f *Fences) ServeHandover(ctx context.Context, peer string, req []byte) ([]
 	if err != nil {
 		return nil, err
 	}
-	for f.index.Load() < r.Tenure {
+	for f.index.Load() < r.AssignmentEpoch {
 		if transport.Sleep(ctx, time.Millisecond) != nil {
 			return nil, ctx.Err()
 		}
@@ -69,7 +69,7 @@ func (f *Fences) ServeHandover(ctx context.Context, peer string, req []byte) ([]
 type ownerReport struct {
 	final    bool // the replicas have all frames of the previous ingest node, as in a handover
 	cursor   wire.Cursor
-	replicas []wire.Label // applied positions, only for partitions that the node owns
+	replicas []wire.AppliedPosition // applied positions, only for partitions that the node owns
 }
 
 // fence makes every live member reject the slot's frames from older epochs, and returns their reports by
@@ -92,7 +92,7 @@ func (a *Adopter) fence(ctx context.Context, j *job, stripe shard.StripeSet) (ma
 		switch {
 		case err == nil:
 			return reportOf(v, name, stripe, response, handover), nil
-		case errors.Is(err, receive.ErrTenure), errors.Is(err, receive.ErrLife):
+		case errors.Is(err, receive.ErrAssignmentEpoch), errors.Is(err, receive.ErrIncarnation):
 			refused.Store(&err)
 		case name == a.self:
 			// Frames from the previous ingest node may still be queued here. They would reach the index
@@ -110,7 +110,7 @@ func (a *Adopter) fence(ctx context.Context, j *job, stripe shard.StripeSet) (ma
 }
 
 // fenceAt makes the fence RPC to one member.
-func (a *Adopter) fenceAt(ctx context.Context, name string, j *job, handover bool) (wire.Labels, error) {
+func (a *Adopter) fenceAt(ctx context.Context, name string, j *job, handover bool) (wire.AppliedPositions, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	live := j.live // the next attempt changes the field
@@ -122,12 +122,12 @@ func (a *Adopter) fenceAt(ctx context.Context, name string, j *job, handover boo
 	if handover {
 		method = MethodHandover
 	}
-	req := wire.AdoptRequest{SlotLife: j.slot, Tenure: j.epoch}
+	req := wire.AdoptRequest{SlotIncarnation: j.slot, AssignmentEpoch: j.epoch}
 	response, err := a.deps.Peers.Call(ctx, name, method, req.Append(nil))
 	if err != nil {
-		return wire.Labels{}, err
+		return wire.AppliedPositions{}, err
 	}
-	return wire.DecodeLabels(response)
+	return wire.DecodeAppliedPositions(response)
 }
 
 // awaitFailure returns after fenceTimeout, or once a node is found dead. The leader may have detected the
@@ -143,18 +143,18 @@ func (a *Adopter) awaitFailure(ctx context.Context, name string, live func(name 
 }
 
 // reportOf keeps the part of a member's response that an adoption may use.
-func reportOf(v *state.View, name string, stripe shard.StripeSet, response wire.Labels, handover state.Handover) ownerReport {
-	r := ownerReport{final: handover.Released(), cursor: response.Cursor, replicas: response.Copies}
+func reportOf(v *state.View, name string, stripe shard.StripeSet, response wire.AppliedPositions, handover state.Handover) ownerReport {
+	r := ownerReport{final: handover.Released(), cursor: response.Cursor, replicas: response.Replicas}
 	if handover.Released() {
 		// A handover is not marked in responses, so it may adopt only replicas that have all that the outgoing node wrote.
 		// One of an earlier epoch may look current, because an isolated owner is not told to close its replicas.
-		r.replicas = slices.DeleteFunc(r.replicas, func(x wire.Label) bool { return !x.Current || x.Tenure < handover.FromTenure })
+		r.replicas = slices.DeleteFunc(r.replicas, func(x wire.AppliedPosition) bool { return !x.Current || x.AssignmentEpoch < handover.FromEpoch })
 		if len(r.replicas) == 0 {
 			r.cursor = wire.Cursor{}
 		}
 	}
 	// Former owners and the targets of moves may hold leftovers, which lack the later batches that the cursor covers.
-	r.replicas = slices.DeleteFunc(r.replicas, func(x wire.Label) bool {
+	r.replicas = slices.DeleteFunc(r.replicas, func(x wire.AppliedPosition) bool {
 		return int(x.Partition) >= len(v.Owners) || v.Owned(uint32(x.Partition), name)&stripe == 0
 	})
 	return r

@@ -12,19 +12,19 @@ import (
 func TestHandoverAdoptsOnlyReplicasOfTheOutgoingNode(t *testing.T) {
 	const earlier, outgoing, successor = 10, 20, 30
 	v := &state.View{Owners: [][]state.Owner{{{Name: "a"}}}}
-	released := state.Handover{Step: state.HandoverRelease, FromTenure: outgoing}
+	released := state.Handover{Step: state.HandoverRelease, FromEpoch: outgoing}
 	for name, c := range map[string]struct {
 		handover state.Handover
-		replica  wire.Label
+		replica  wire.AppliedPosition
 		usable   bool
 	}{
-		"in sync":                        {released, wire.Label{Current: true, Tenure: outgoing}, true},
-		"carried by an earlier attempt":  {released, wire.Label{Current: true, Tenure: successor}, true},
-		"out of sync":                    {released, wire.Label{Tenure: outgoing}, false},
-		"left open in an earlier epoch":  {released, wire.Label{Current: true, Tenure: earlier}, false},
-		"failover from an older replica": {state.Handover{}, wire.Label{Tenure: earlier}, true},
+		"in sync":                        {released, wire.AppliedPosition{Current: true, AssignmentEpoch: outgoing}, true},
+		"carried by an earlier attempt":  {released, wire.AppliedPosition{Current: true, AssignmentEpoch: successor}, true},
+		"out of sync":                    {released, wire.AppliedPosition{AssignmentEpoch: outgoing}, false},
+		"left open in an earlier epoch":  {released, wire.AppliedPosition{Current: true, AssignmentEpoch: earlier}, false},
+		"failover from an older replica": {state.Handover{}, wire.AppliedPosition{AssignmentEpoch: earlier}, true},
 	} {
-		response := wire.Labels{Cursor: wire.Cursor{Sequence: 8}, Copies: []wire.Label{c.replica}}
+		response := wire.AppliedPositions{Cursor: wire.Cursor{Sequence: 8}, Replicas: []wire.AppliedPosition{c.replica}}
 		r := reportOf(v, "a", shard.AllStripes, response, c.handover)
 		if (len(r.replicas) == 1) != c.usable || (r.cursor == response.Cursor) != c.usable {
 			t.Errorf("%s: report %+v; want usable: %t", name, r, c.usable)

@@ -135,7 +135,7 @@ func (c *Checker) incomplete() (reason, detail string) {
 	}
 	for _, g := range c.deps.Peers.View().Catalog.Groups() {
 		for _, h := range g.Unwhole(catalog.NotYet - 1) {
-			return CatchingUp, fmt.Sprintf("instance %s rank %d is catching up after reassignment", h.Instance, h.Rank)
+			return CatchingUp, fmt.Sprintf("instance %s rank %d is catching up after reassignment", h.Worker, h.Rank)
 		}
 	}
 	if n := c.deps.Search.UnreadableSlots(); n > 0 {

@@ -46,7 +46,7 @@ func (g *Gauge) Free() int64 { return freeIn(g.measure()) }
 // FreeUntilTight returns the bytes that a node with a budget can allocate before it gives up its caches.
 func (g *Gauge) FreeUntilTight() int64 {
 	u := g.measure()
-	return int64(budget.TightFill*float64(u.Usable())) - int64(u.Needed)
+	return int64(budget.TightUtilization*float64(u.Usable())) - int64(u.Needed)
 }
 
 // FreeForBuffers implements buffers.Pool.Free. The garbage collector needs half as much again as a buffer.

@@ -107,7 +107,7 @@ func (l *Limiter) dropExcess(ctx context.Context, e budget.Excess) {
 }
 
 func hasDeadRank(w catalog.Worker) bool {
-	return slices.ContainsFunc(w.Ranks, func(r catalog.Rank) bool { return r.Standing == catalog.Dead })
+	return slices.ContainsFunc(w.Ranks, func(r catalog.Rank) bool { return r.Condition == catalog.Dead })
 }
 
 // caches returns the feeders' ranks that a pair of methods reaches.

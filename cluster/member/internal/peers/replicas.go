@@ -13,18 +13,18 @@ const MaxDump = 512 << 20
 
 // RequestResync notifies a slot's ingest node that the replica on this node has gone out of sync.
 func (d *Directory) RequestResync(ctx context.Context, ingestNode string, h indexer.Header) error {
-	_, err := d.Call(ctx, ingestNode, wire.MethodRefill, wire.AppendRefill(nil, h))
+	_, err := d.Call(ctx, ingestNode, wire.MethodResyncRequest, wire.AppendResyncRequest(nil, h))
 	return err
 }
 
 // Peek implements search.Deps.Peek. It fails if the peer omits a requested partition.
 func (d *Directory) Peek(
 	ctx context.Context, peer string, g indexer.GroupID, s indexer.Slot, incarnation uint64,
-	partitions []indexer.PartitionID, visit func(indexer.PartitionID, indexer.Stretch) error,
+	partitions []indexer.PartitionID, visit func(indexer.PartitionID, indexer.Extent) error,
 ) error {
 	req := wire.PeekRequest{
-		SlotLife:   wire.SlotLife{Group: g, Slot: s, Life: incarnation},
-		Partitions: partitions,
+		SlotIncarnation: wire.SlotIncarnation{Group: g, Slot: s, Incarnation: incarnation},
+		Partitions:      partitions,
 	}
 	replicas, err := wire.Peek(ctx, d.Caller(peer), req, MaxDump)
 	if err != nil {
@@ -33,7 +33,7 @@ func (d *Directory) Peek(
 	received := map[indexer.PartitionID]bool{}
 	for _, replica := range replicas {
 		received[replica.Partition] = true
-		for _, stretch := range replica.Stretches {
+		for _, stretch := range replica.Extents {
 			if err := visit(replica.Partition, stretch); err != nil {
 				return err
 			}

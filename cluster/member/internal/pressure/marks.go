@@ -58,18 +58,18 @@ func (m *Monitor) UncommittedDoubts() *catalog.Uncommitted { return m.uncommitte
 func (m *Monitor) sampleDoubts() {
 	all := map[string]catalog.Doubts{}
 	for _, c := range m.AppendCleared(nil) {
-		for instance, d := range c.Doubts {
-			all[instance] |= d
+		for worker, d := range c.Doubts {
+			all[worker] |= d
 		}
-		for _, instance := range c.Instances { // all that release 1.1 sends
-			all[instance] |= catalog.DoubtEventsLost
+		for _, worker := range c.Workers { // all that release 1.1 sends
+			all[worker] |= catalog.DoubtEventsLost
 		}
 	}
 	switch old := m.uncommitted.Load(); {
 	case len(all) == 0:
 		m.uncommitted.Store(nil)
-	case old == nil || !maps.Equal(old.ByInstance, all):
-		m.uncommitted.Store(&catalog.Uncommitted{ByInstance: all})
+	case old == nil || !maps.Equal(old.ByWorker, all):
+		m.uncommitted.Store(&catalog.Uncommitted{ByWorker: all})
 	}
 }
 
@@ -163,16 +163,16 @@ func (r *roles) affectsScores(b local.Backlog) bool {
 }
 
 // Delays reports whether a backlog of streams can include the events of one of the workers.
-func (m *Monitor) Delays(b local.Backlog, instances []string) bool {
+func (m *Monitor) Delays(b local.Backlog, workers []string) bool {
 	r := m.roles()
-	return slices.ContainsFunc(instances, func(id string) bool { return r.delays(b, id) })
+	return slices.ContainsFunc(workers, func(id string) bool { return r.delays(b, id) })
 }
 
-func (r *roles) delays(b local.Backlog, instance string) bool {
-	if !b.Workers.MayHold(instance) {
+func (r *roles) delays(b local.Backlog, worker string) bool {
+	if !b.Workers.MayHold(worker) {
 		return false
 	}
-	w, _ := r.view.Catalog.Worker(instance)
+	w, _ := r.view.Catalog.Worker(worker)
 	return slices.ContainsFunc(w.Ranks, func(rank catalog.Rank) bool {
 		s, _ := r.view.Catalog.SlotSource(w.Group.ID, rank.Slot)
 		a := r.view.Assignment(s.ID)

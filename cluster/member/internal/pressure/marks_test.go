@@ -16,14 +16,14 @@ func TestBacklogMarksOnlyWhatItCanAffect(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	apply(state.Command{Found: &state.Founding{ClusterID: "c", Partitions: 1, Replicas: 1}})
+	apply(state.Command{Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 1, Replicas: 1}})
 	for _, name := range []string{"a", "b", "idle"} {
 		apply(state.Command{Introduce: &state.Member{Name: name, ServerID: name, Boot: 1}})
 	}
 	apply(state.Command{Begin: &state.Begin{Moves: []state.Move{{To: "a"}}}})
 	for worker, node := range map[string]string{"late": "a", "current": "a", "elsewhere": "b"} {
 		apply(state.Command{Register: &state.Registration{Node: node, Registration: catalog.Registration{
-			Instance: worker, Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://w:1",
+			Worker: worker, Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://w:1",
 		}}})
 	}
 	r := rolesIn(s.View())

@@ -25,7 +25,7 @@ const (
 	memoryEvery = 4 * time.Second
 	// urgentMemoryEvery replaces it while a member is more than half full.
 	urgentMemoryEvery = time.Second
-	// newMemberEvery replaces it while plan.Room.Awaits a member.
+	// newMemberEvery replaces it while plan.Headroom.Awaits a member.
 	newMemberEvery = urgentMemoryEvery / 4
 	// memoryValid excludes a measurement from before this node became the leader.
 	memoryValid = 2 * (memoryEvery + reportTimeout)
@@ -101,18 +101,18 @@ func (c *Collector) Loads() *plan.Loads {
 	return nil
 }
 
-// Room returns the members' memory for the planner. It knows no member if there is no recent measurement.
-func (c *Collector) Room() *plan.Room {
+// Headroom returns the members' memory for the planner. It knows no member if there is no recent measurement.
+func (c *Collector) Headroom() *plan.Headroom {
 	m := c.Cached(memoryEvery)
 	if m == nil || !m.isRecent() {
-		return &plan.Room{}
+		return &plan.Headroom{}
 	}
 	v := c.deps.Peers.View()
 	unmeasured := func(x state.Member) bool { return m.memory.Awaits(x.Name, v) && c.deps.Peers.Available(x.Name) }
 	switch {
 	case slices.ContainsFunc(v.Members, unmeasured):
 		c.refresh(newMemberEvery)
-	case m.memory.Fill() > 0.5:
+	case m.memory.Utilization() > 0.5:
 		c.refresh(urgentMemoryEvery)
 	}
 	return m.memory
@@ -166,12 +166,12 @@ func (c *Collector) measure(ctx context.Context, previous *Measurement) *Measure
 			memory[name] = memoryOf(v, name, r.Memory, stripes[name])
 		}
 	}
-	var previousMemory *plan.Room
+	var previousMemory *plan.Headroom
 	if previous != nil && previous.isRecent() { // an old one would make a silent owner seem measured
 		previousMemory = previous.memory
 	}
 	m := combine(v, stripes, previous, c.deps.StripeFrom)
-	m.memory = plan.NewRoom(v, m.held, c.deps.StripeFrom, memory, previousMemory)
+	m.memory = plan.NewHeadroom(v, m.held, c.deps.StripeFrom, memory, previousMemory)
 	return m
 }
 

@@ -18,11 +18,11 @@ type Measurement struct {
 
 	held   plan.ByStripe // the per-stripe sizes behind Partitions
 	loads  *plan.Loads   // held and the write rates, for the planner
-	memory *plan.Room
+	memory *plan.Headroom
 }
 
 // Memory returns the members' memory.
-func (m *Measurement) Memory() *plan.Room { return m.memory }
+func (m *Measurement) Memory() *plan.Headroom { return m.memory }
 
 func (m *Measurement) isRecent() bool { return time.Since(m.At) <= memoryValid }
 

@@ -38,7 +38,7 @@ func (s *Store) OnFault(h indexer.Header, err error) {
 	s.mu.Lock()
 	loading := s.mu.refused != nil
 	if loading {
-		slot := wire.SlotLife{Group: h.Group, Slot: h.Slot, Life: h.Life}
+		slot := wire.SlotIncarnation{Group: h.Group, Slot: h.Slot, Incarnation: h.Incarnation}
 		s.mu.refused[replica{slot, h.Partition}] = true
 	}
 	s.mu.Unlock()
@@ -56,7 +56,7 @@ func (s *Store) Restore(ctx context.Context) error {
 	s.omitUnusable(v, incarnations)
 
 	stripes := v.SlotStripes()
-	wanted := func(slot wire.SlotLife) (bool, func(indexer.PartitionID) bool) {
+	wanted := func(slot wire.SlotIncarnation) (bool, func(indexer.PartitionID) bool) {
 		stripe := stripes.Of(uint32(slot.Group), uint32(slot.Slot))
 		return incarnations[slot], func(p indexer.PartitionID) bool { return s.owns(v, p, stripe) }
 	}
@@ -92,22 +92,22 @@ func (s *Store) AfterRestore(handler link.CallHandler) link.CallHandler {
 func (s *Store) giveToOwner(k snapshot.Kept) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	positions := k.Labels[:0]
-	for _, x := range k.Labels {
-		if !s.mu.refused[replica{k.SlotLife, x.Partition}] {
+	positions := k.AppliedPositions[:0]
+	for _, x := range k.AppliedPositions {
+		if !s.mu.refused[replica{k.SlotIncarnation, x.Partition}] {
 			positions = append(positions, x)
 		}
 	}
-	return s.deps.Owner.Keep(k.SlotLife, positions, k.Empty, k.Cursor)
+	return s.deps.Owner.Keep(k.SlotIncarnation, positions, k.Empty, k.Cursor)
 }
 
 // omitUnusable deletes the incarnations whose loaded replicas do not fit the cluster or the memory budget.
-func (s *Store) omitUnusable(v *state.View, incarnations map[wire.SlotLife]bool) {
+func (s *Store) omitUnusable(v *state.View, incarnations map[wire.SlotIncarnation]bool) {
 	if partitions := s.loaded.Header.Partitions; partitions != v.Cluster.Partitions && len(s.loaded.Slots) > 0 {
 		s.deps.Log.Error("ignoring the index snapshot", "partitions", partitions, "of_cluster", v.Cluster.Partitions)
 		clear(incarnations)
 	}
-	live := slices.DeleteFunc(slices.Clone(s.loaded.Slots), func(k snapshot.Kept) bool { return !incarnations[k.SlotLife] })
+	live := slices.DeleteFunc(slices.Clone(s.loaded.Slots), func(k snapshot.Kept) bool { return !incarnations[k.SlotIncarnation] })
 	owners := max(1, min(v.Cluster.Replicas, len(v.Members)))
 	excess := s.excessSlots(live, owners)
 	for _, slot := range excess {
@@ -120,7 +120,7 @@ func (s *Store) omitUnusable(v *state.View, incarnations map[wire.SlotLife]bool)
 
 // excessSlots returns the loaded slots that the budget cannot hold. Those start over, all at once, so if there are
 // any, more are given up to leave memory for their replays.
-func (s *Store) excessSlots(slots []snapshot.Kept, owners int) []wire.SlotLife {
+func (s *Store) excessSlots(slots []snapshot.Kept, owners int) []wire.SlotIncarnation {
 	if len(withoutTranslators(slots, owners, 0, s.deps.Memory.FreeForSnapshot())) == 0 {
 		return nil
 	}
@@ -130,7 +130,7 @@ func (s *Store) excessSlots(slots []snapshot.Kept, owners int) []wire.SlotLife {
 // withoutTranslators returns the loaded slots to give up, so that the translators of the others fit into free bytes.
 // No block can be dropped until its translator is built. The slots take indexBytes, and each has the given number of owners, of
 // which about one ingests it. The last slots go first, so that all nodes tend to give up the same.
-func withoutTranslators(slots []snapshot.Kept, owners int, indexBytes uint64, free int64) (out []wire.SlotLife) {
+func withoutTranslators(slots []snapshot.Kept, owners int, indexBytes uint64, free int64) (out []wire.SlotIncarnation) {
 	translated := buffers.Translated / float64(owners)
 	blocks := 0.0
 	for _, k := range slots {
@@ -139,7 +139,7 @@ func withoutTranslators(slots []snapshot.Kept, owners int, indexBytes uint64, fr
 	excess := blocks*translated - float64(free)
 	for _, k := range slices.Backward(slots) {
 		if excess > 0 && k.Blocks > 0 {
-			out = append(out, k.SlotLife)
+			out = append(out, k.SlotIncarnation)
 			excess -= float64(k.Blocks) * (translated + float64(indexBytes)/blocks)
 		}
 	}

@@ -132,7 +132,7 @@ func (s *Store) write(ctx context.Context) (snapshot.Result, error) {
 	if err == nil {
 		s.warnOfLostOrders(s.saveOrders())
 		s.deps.Log.Info("snapshot written", "file", result.Path, "bytes", result.Bytes, "slots", result.Slots,
-			"copies", result.Copies, "blocks", result.Blocks, "seconds", result.Took.Seconds())
+			"copies", result.Replicas, "blocks", result.Blocks, "seconds", result.Took.Seconds())
 	}
 	return result, err
 }
@@ -142,14 +142,14 @@ func (s *Store) emitSlots(ctx context.Context, v *state.View, counted *snapshot.
 	incarnations := incarnationsOf(v)
 	stripes := v.SlotStripes()
 	var buffer []byte
-	for slot := range s.deps.Owner.Lives {
+	for slot := range s.deps.Owner.Incarnations {
 		if !incarnations[slot] {
 			continue
 		}
 		s.advanced.Store(true)
 		saved, err := s.dump(ctx, buffer[:0], slot, stripes.Of(uint32(slot.Group), uint32(slot.Slot)))
 		switch {
-		case errors.Is(err, receive.ErrLife):
+		case errors.Is(err, receive.ErrIncarnation):
 			continue
 		case errors.Is(err, receive.ErrLarge):
 			s.deps.Log.Warn("a slot is too large for a snapshot, or for the free memory", "slot", slot, "error", err)
@@ -160,13 +160,13 @@ func (s *Store) emitSlots(ctx context.Context, v *state.View, counted *snapshot.
 		}
 		buffer = saved.Dump
 		counted.Blocks += saved.Blocks
-		if saved.Copies == 0 {
+		if saved.Replicas == 0 {
 			continue
 		}
 		if s.deps.DiskFull() {
 			return errDiskFull
 		}
-		if err := emit(snapshot.Slot{SlotLife: slot, Cursor: saved.Cursor, Copies: saved.Copies, Dump: saved.Dump}); err != nil {
+		if err := emit(snapshot.Slot{SlotIncarnation: slot, Cursor: saved.Cursor, Replicas: saved.Replicas, Dump: saved.Dump}); err != nil {
 			return err
 		}
 	}
@@ -174,7 +174,7 @@ func (s *Store) emitSlots(ctx context.Context, v *state.View, counted *snapshot.
 }
 
 // dump appends a slot's replicas, if they fit into the free memory.
-func (s *Store) dump(ctx context.Context, dst []byte, slot wire.SlotLife, stripe shard.StripeSet) (receive.Saved, error) {
+func (s *Store) dump(ctx context.Context, dst []byte, slot wire.SlotIncarnation, stripe shard.StripeSet) (receive.Saved, error) {
 	s.reading <- struct{}{}
 	defer func() { <-s.reading }()
 	if err := ctx.Err(); err != nil { // the index may be closed by now

@@ -20,12 +20,12 @@ import (
 
 // hangingDir is a directory whose files do not sync until resumed is closed.
 type hangingDir struct {
-	snapshot.Folder
+	snapshot.Dir
 	resumed chan struct{}
 }
 
 func (d hangingDir) Create(name string) (snapshot.File, error) {
-	file, err := d.Folder.Create(name)
+	file, err := d.Dir.Create(name)
 	return hangingFile{file, d.resumed}, err
 }
 
@@ -52,7 +52,7 @@ func TestShutdownDoesNotWaitForAHangingDisk(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			dir := hangingDir{snapshot.Dir(t.TempDir()), make(chan struct{})}
+			dir := hangingDir{snapshot.OSDir(t.TempDir()), make(chan struct{})}
 			s := New(Deps{
 				Dir:      dir,
 				Every:    every,

@@ -21,7 +21,7 @@ import (
 
 // Deps holds the settings and dependencies of a Store. All but Dir and Every are required.
 type Deps struct {
-	Dir      snapshot.Folder // nil disables snapshots
+	Dir      snapshot.Dir    // nil disables snapshots
 	Every    time.Duration   // 0 = only at shutdown and on request
 	Identity snapshot.Header // has the cluster's and this node's ID
 	Peers    *peers.Directory
@@ -55,7 +55,7 @@ type Store struct {
 }
 
 type replica struct {
-	slot      wire.SlotLife
+	slot      wire.SlotIncarnation
 	partition indexer.PartitionID
 }
 
@@ -79,12 +79,12 @@ func (s *Store) owns(v *state.View, p indexer.PartitionID, stripe shard.StripeSe
 }
 
 // incarnationsOf returns the set of current slot incarnations in a view.
-func incarnationsOf(v *state.View) map[wire.SlotLife]bool {
-	out := map[wire.SlotLife]bool{}
+func incarnationsOf(v *state.View) map[wire.SlotIncarnation]bool {
+	out := map[wire.SlotIncarnation]bool{}
 	for _, source := range v.Catalog.Sources() {
 		group := indexer.GroupID(source.Group.ID)
 		for _, r := range source.Ranks {
-			out[wire.SlotLife{Group: group, Slot: indexer.Slot(r.Slot), Life: r.Life}] = true
+			out[wire.SlotIncarnation{Group: group, Slot: indexer.Slot(r.Slot), Incarnation: r.Incarnation}] = true
 		}
 	}
 	return out

@@ -89,7 +89,7 @@ func (p viewPlacement) Slot(g indexer.GroupID, s indexer.Slot, incarnation uint6
 	if !known {
 		if src, live := p.view.Catalog.SlotSource(uint32(g), uint32(s)); live {
 			h, _ := src.Group.Holder(uint32(s))
-			placed = placedSlot{p.view.SourceStripe(src.ID), p.view.Assignment(src.ID).Tenure, h.Life}
+			placed = placedSlot{p.view.SourceStripe(src.ID), p.view.Assignment(src.ID).AssignmentEpoch, h.Incarnation}
 		}
 		p.slots[slotKey{g, s}] = placed
 	}

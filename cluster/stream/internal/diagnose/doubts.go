@@ -26,7 +26,7 @@ func (r *Rank) InheritDoubts(complete bool) {
 		d |= catalog.DoubtMissedStores
 	}
 	r.Doubts.Raise(d, indexer.AllTiers.Mask())
-	r.missedIn = r.Reg.Life
+	r.missedIn = r.Reg.Incarnation
 }
 
 // InheritLoss follows InheritDoubts if the predecessor has dropped blocks, and may have failed before Raft committed
@@ -104,9 +104,9 @@ func (r *Rank) Unheard(canReplay bool) bool {
 func (r *Rank) reviewMissedStores(orphans uint64) {
 	ledger := &r.Doubts
 	missed := (r.MissedBatches() || r.Short() && !r.Emptied) && !r.Listed
-	switch known := r.missedIn == r.Reg.Life; {
+	switch known := r.missedIn == r.Reg.Incarnation; {
 	case missed && !known:
-		r.missedIn = r.Reg.Life
+		r.missedIn = r.Reg.Incarnation
 		ledger.Raise(catalog.DoubtMissedStores, indexer.AllTiers.Mask())
 	case !missed && known && !r.Emptied: // an unused incarnation has continued with the engine's next run
 		r.missedIn = 0

@@ -1,5 +1,5 @@
 // Package diagnose derives what users see of ingest: the status of each rank with its warnings and remedies, its
-// standing, its history of losses, and the node's totals. It reads the stages of an event's path.
+// condition, its history of losses, and the node's totals. It reads the stages of an event's path.
 // Only the loop goroutine uses a Rank.
 package diagnose
 
@@ -147,12 +147,12 @@ func (f *Failover) note(phase write.SlotPhase, now time.Time) string {
 	return fmt.Sprintf("%sstarted over, %d batches replayed", from, f.Replayed)
 }
 
-// LogFailover logs the duration of each stage of a failover, once Raft has committed Filled.
+// LogFailover logs the duration of each stage of a failover, once Raft has committed CaughtUp.
 func (r *Rank) LogFailover(now time.Time) {
 	ms := func(from, to time.Time) time.Duration { return to.Sub(from).Round(time.Millisecond) }
 	if f := &r.Failover; !f.Begun.IsZero() && !f.Applied.IsZero() {
 		r.Out.Log.Info("failover complete",
-			"instance", r.Source.Instance,
+			"instance", r.Source.Worker,
 			"rank", r.Reg.Rank,
 			"continued", f.Kept != nil,
 			"took", ms(f.Begun, now),

@@ -9,13 +9,13 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// A rank's standing (catalog.Standing) records whether its stream is behind its engine. Each slot reports its
-// standing to the catalog, so that every node marks the responses that credit a lagging rank.
+// A rank's condition (catalog.Condition) records whether its stream is behind its engine. Each slot reports its
+// condition to the catalog, so that every node marks the responses that credit a lagging rank.
 
-// standingGrace keeps gaps and reconnections that last less than a tick out of the Raft log.
-const standingGrace = 100 * time.Millisecond
+// conditionGrace keeps gaps and reconnections that last less than a tick out of the Raft log.
+const conditionGrace = 100 * time.Millisecond
 
-// Connection is what a rank's standing needs from its source and stream.
+// Connection is what a rank's condition needs from its source and stream.
 type Connection struct {
 	Paused, Connected, CanReplay bool
 	Proved                       bool          // see sequence.Stream.Proved
@@ -25,23 +25,23 @@ type Connection struct {
 
 // staleness records how long a rank has not been current.
 type staleness struct {
-	seen   catalog.Standing   // the latest result of observedStanding
+	seen   catalog.Condition  // the latest result of observedCondition
 	behind time.Time          // when seen ceased to be Current
 	dead   admission.Deadline // runs while seen is Disconnected
 }
 
-// StandingSettled reports whether the catalog has the standing that was last observed.
-func (r *Rank) StandingSettled() bool { return r.Reg.Standing == r.seen }
+// ConditionSettled reports whether the catalog has the condition that was last observed.
+func (r *Rank) ConditionSettled() bool { return r.Reg.Condition == r.seen }
 
-// observedStanding derives the standing from the stream's state. If ok is false, the standing should not change.
-func (r *Rank) observedStanding(c Connection) (standing catalog.Standing, ok bool) {
+// observedCondition derives the condition from the stream's state. If ok is false, the condition should not change.
+func (r *Rank) observedCondition(c Connection) (condition catalog.Condition, ok bool) {
 	st := r.Stream
 	unfed := !c.Connected || st == nil
-	mayReplayUnmarked := r.Reg.Standing == catalog.Current && c.CanReplay
+	mayReplayUnmarked := r.Reg.Condition == catalog.Current && c.CanReplay
 	// A pool's Gap marks every response, so it must end with the connection even if the slot is empty.
-	markedPool := r.Reg.MayBeReloaded() && !r.Reg.Standing.Follows()
+	markedPool := r.Reg.MayBeReloaded() && !r.Reg.Condition.Follows()
 	switch {
-	case r.Phase == write.Salvaging && !r.Reg.Filling:
+	case r.Phase == write.Salvaging && !r.Reg.CatchingUp:
 		return catalog.Gap, true
 	case r.Phase.Writes() && r.liveWithGap():
 		return catalog.Gap, true
@@ -49,7 +49,7 @@ func (r *Rank) observedStanding(c Connection) (standing catalog.Standing, ok boo
 		return catalog.Gap, true
 	case r.Phase.Writes() && r.Reloading && r.Used && !c.Paused: // also while it catches up after a failover
 		return catalog.Disconnected, true
-	case !r.Phase.Writes() || r.Reg.Filling: // nothing is credited
+	case !r.Phase.Writes() || r.Reg.CatchingUp: // nothing is credited
 		return 0, false
 	case !r.Used && unfed && !mayReplayUnmarked && !markedPool:
 		return 0, false // the slot is empty, and no replay of old batches can begin unmarked
@@ -73,14 +73,14 @@ func (r *Rank) liveWithGap() bool {
 	return r.Stream != nil && r.Stream.Gapped && r.Stream.Phase.Current()
 }
 
-// Standing returns the standing that the stream has now, without regard to cache groups. If recovered is true, the
+// Condition returns the condition that the stream has now, without regard to cache groups. If recovered is true, the
 // stream has become current again, which holds only once the replicas have applied its catch-up.
-func (r *Rank) Standing(c Connection, now time.Time) (standing catalog.Standing, recovered bool) {
-	have := r.Reg.Standing
+func (r *Rank) Condition(c Connection, now time.Time) (condition catalog.Condition, recovered bool) {
+	have := r.Reg.Condition
 	if have.Follows() {
 		have = catalog.Current
 	}
-	seen, ok := r.observedStanding(c)
+	seen, ok := r.observedCondition(c)
 	if !ok {
 		return have, false
 	}
@@ -98,7 +98,7 @@ func (r *Rank) Standing(c Connection, now time.Time) (standing catalog.Standing,
 	case have == catalog.Dead: // it stays Dead until the engine run is proved and the stream has caught up
 	case seen == catalog.Disconnected && c.DeadAfter > 0 && r.dead.Expired(now, c.Overloaded):
 		return catalog.Dead, false
-	case immediate || now.Sub(r.behind) >= standingGrace:
+	case immediate || now.Sub(r.behind) >= conditionGrace:
 		return seen, false
 	}
 	return have, false

@@ -39,7 +39,7 @@ func (r *Rank) addWarnings(d *Diagnosis, f *Facts, now time.Time) {
 	if !f.Connected && !f.LastConnected.IsZero() && f.Pending {
 		warn(r.connectionLost(now))
 	}
-	if r.Reg.Discovered || r.Reg.Life == 0 {
+	if r.Reg.Discovered || r.Reg.Incarnation == 0 {
 		warn("rank is not registered")
 	}
 	if text := r.Failover.note(r.Phase, now); text != "" && (r.Failover.Resumed || f.Active) {
@@ -67,7 +67,7 @@ func (r *Rank) addWarnings(d *Diagnosis, f *Facts, now time.Time) {
 // connectionLost returns the warning about a publisher that has disconnected.
 func (r *Rank) connectionLost(now time.Time) string {
 	blocks := "what it held still counts"
-	if r.Reg.Standing == catalog.Dead {
+	if r.Reg.Condition == catalog.Dead {
 		blocks = "its blocks are not credited until it reconnects"
 	}
 	last := "no batch has arrived"

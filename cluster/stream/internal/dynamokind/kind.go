@@ -56,7 +56,7 @@ func (s *Shared) Rest() {
 // Kind returns the kind of a source, whose only rank has a DynamoPublisher.
 func (s *Shared) Kind(source catalog.Source) wire.Kind {
 	r := &source.Ranks[0]
-	worker, _ := catalog.DynamoWorkerID(source.Instance) // checked by the catalog
+	worker, _ := catalog.DynamoWorkerID(source.Worker) // checked by the catalog
 	return &kind{
 		Shared:    s,
 		publisher: r.DynamoPublisher,

@@ -44,7 +44,7 @@ func (w *Writer) findRuns(found *score.Result) {
 	withPrefixes := hasPrefixes(found)
 	blockSize := found.Tokens(1)
 	var last *score.Depths
-	for p, end := range found.Stretches {
+	for p, end := range found.Extents {
 		d := found.Score(p)
 		n := len(runs) - 1
 		sameScore := n >= 0 && runs[n].End == int(p) && *d == *last

@@ -77,8 +77,8 @@ func Explain(s *score.Searcher, node Node, subject Subject) *Explanation {
 		e.path = e.readBestPath()
 	}
 	e.findStops()
-	if e.Rank.Standing != catalog.Current && e.walk.Longest() > 0 {
-		s.NoteBehind(e.Instance, e.Rank.Rank, e.Rank.Standing)
+	if e.Rank.Condition != catalog.Current && e.walk.Longest() > 0 {
+		s.NoteBehind(e.Instance, e.Rank.Rank, e.Rank.Condition)
 	}
 	return e.Explanation
 }

@@ -95,8 +95,8 @@ func (e explainer) readStates(q indexer.Query) []indexer.BlockState {
 	rank := &e.Rank
 	states := e.searcher.Explain(q, indexer.Slot(rank.Slot), nil)
 	g, ok := e.node.View().GroupByID(uint32(q.Group))
-	if ok && rank.Life <= e.searcher.Pin() {
-		if h, live := g.Holder(rank.Slot); live && h.Life == rank.Life {
+	if ok && rank.Incarnation <= e.searcher.Pin() {
+		if h, live := g.Holder(rank.Slot); live && h.Incarnation == rank.Incarnation {
 			return states
 		}
 	}

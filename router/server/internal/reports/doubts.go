@@ -59,7 +59,7 @@ func (t *Table) publishDoubts() {
 	for k := range t.silent {
 		all[k.instance] = catalog.DoubtSilentTier
 	}
-	if old := t.doubts.Load(); old == nil || !maps.Equal(old.ByInstance, all) {
-		t.doubts.Store(&catalog.Uncommitted{ByInstance: all})
+	if old := t.doubts.Load(); old == nil || !maps.Equal(old.ByWorker, all) {
+		t.doubts.Store(&catalog.Uncommitted{ByWorker: all})
 	}
 }

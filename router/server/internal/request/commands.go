@@ -10,7 +10,7 @@ func (q *Request) Unregistration() (catalog.Unregistration, error) {
 	if !q.Dialect.Mooncake() && !q.NamesModel() && q.present&set(fType, fLora, fBlockSize) != 0 {
 		q.Dialect = MooncakeJSON // fields that only Mooncake's clients send
 	}
-	u := catalog.Unregistration{Instance: q.Instance, Model: q.Model()}
+	u := catalog.Unregistration{Worker: q.Instance, Model: q.Model()}
 	if q.has(fRoutingGroup) || q.Dialect.Mooncake() {
 		u.Group = new(q.Group().RoutingGroup)
 	}
@@ -20,7 +20,7 @@ func (q *Request) Unregistration() (catalog.Unregistration, error) {
 	if err := q.require(fInstance); err != nil {
 		return u, err
 	}
-	names := catalog.Registration{Instance: q.Instance, Group: catalog.GroupKey{Model: u.Model, RoutingGroup: q.routingGroup}}
+	names := catalog.Registration{Worker: q.Instance, Group: catalog.GroupKey{Model: u.Model, RoutingGroup: q.routingGroup}}
 	if err := checkNames(&names); err != nil || q.Dialect.Mooncake() {
 		return u, err
 	}
@@ -32,11 +32,11 @@ func (q *Request) NamesModel() bool { return q.present&modelFields != 0 }
 
 // Drain validates a DrainBody.
 func (q *Request) Drain() (catalog.Drain, error) {
-	d := catalog.Drain{Instance: q.Instance, By: catalog.ByOperator}
+	d := catalog.Drain{Worker: q.Instance, By: catalog.ByOperator}
 	if err := q.require(fInstance); err != nil {
 		return d, err
 	}
-	if err := checkNames(&catalog.Registration{Instance: q.Instance}); err != nil {
+	if err := checkNames(&catalog.Registration{Worker: q.Instance}); err != nil {
 		return d, err
 	}
 	switch q.by {

@@ -43,7 +43,7 @@ const MaxName = 4096
 // checkNames rejects strings that are longer than MaxName.
 func checkNames(r *catalog.Registration) error {
 	for _, x := range []struct{ field, text string }{
-		{"instance_id", r.Instance}, {"model_name", r.Group.Model}, {"routing_group", r.Group.RoutingGroup}, {"endpoint", r.Endpoint},
+		{"instance_id", r.Worker}, {"model_name", r.Group.Model}, {"routing_group", r.Group.RoutingGroup}, {"endpoint", r.Endpoint},
 		{"replay_endpoint", r.ReplayEndpoint}, {"topic", r.Topic}, {"lora_name", r.Lora}, {"salt", r.Salt}, {"type", r.EngineType},
 		{"serving_url", r.ServingURL}, {"hash_profile.python_hash_seed", r.HashSeed},
 		{"hash_profile.strategy", r.HashStrategy}, {"hash_profile.algorithm", r.HashAlgorithm},
@@ -93,7 +93,7 @@ func (q *Request) checkRegistration() error {
 // the blocks in another namespace. cache_salt applies in every dialect, because Dynamo's clients never send it.
 func (q *Request) registration() catalog.Registration {
 	reg := catalog.Registration{
-		Instance:           q.Instance,
+		Worker:             q.Instance,
 		Rank:               q.rank,
 		Group:              q.Group(),
 		BlockSize:          q.blockSize,

@@ -21,16 +21,16 @@ type behind struct {
 }
 
 type behindRank struct {
-	instance string
-	rank     uint32
-	standing catalog.Standing
+	instance  string
+	rank      uint32
+	condition catalog.Condition
 }
 
-func (b *behind) add(instance string, rank uint32, standing catalog.Standing) {
-	if standing == catalog.Current { // it caught up after the index was read
-		standing = catalog.Gap
+func (b *behind) add(instance string, rank uint32, condition catalog.Condition) {
+	if condition == catalog.Current { // it caught up after the index was read
+		condition = catalog.Gap
 	}
-	switch l := (behindRank{instance, rank, standing}); {
+	switch l := (behindRank{instance, rank, condition}); {
 	case b.more, slices.Contains(b.named, l):
 	case len(b.named) < maxBehind:
 		b.named = append(b.named, l)
@@ -54,7 +54,7 @@ func (b *behind) appendMissing(dst []string) []string {
 		dst = append(dst, describeBacklog(x))
 	}
 	for _, l := range b.named {
-		dst = append(dst, "instance "+l.instance+" rank "+strconv.Itoa(int(l.rank))+": "+l.standing.String())
+		dst = append(dst, "instance "+l.instance+" rank "+strconv.Itoa(int(l.rank))+": "+l.condition.String())
 	}
 	if b.more {
 		dst = append(dst, "and more ranks whose streams are behind")

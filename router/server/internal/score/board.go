@@ -180,8 +180,8 @@ func (b *Board) All(yield func(Place, *Depths) bool) {
 	}
 }
 
-// Stretches yields the places on the board in order, as ranges with equal figures. Neighboring ranges may be equal too.
-func (b *Board) Stretches(yield func(first, end Place) bool) {
+// Extents yields the places on the board in order, as ranges with equal figures. Neighboring ranges may be equal too.
+func (b *Board) Extents(yield func(first, end Place) bool) {
 	for w, word := range b.marks {
 		common := word &^ b.apart[w]
 		for word != 0 {

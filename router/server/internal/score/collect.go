@@ -182,10 +182,10 @@ func (s *Searcher) creditUnsettled(p Place, pin uint64, before *catalog.View) bo
 		return true
 	}
 	rank := roster.rankAt(p)
-	if rank.Life > pin {
+	if rank.Incarnation > pin {
 		return false
 	}
-	if rank.StandingSince > pin && before.Joining(roster.Group.ID, rank.Slot) {
+	if rank.ConditionSince > pin && before.Joining(roster.Group.ID, rank.Slot) {
 		return false // its first replay ended during the read
 	}
 	s.noteBehindAt(p)
@@ -194,5 +194,5 @@ func (s *Searcher) creditUnsettled(p Place, pin uint64, before *catalog.View) bo
 
 func (s *Searcher) noteBehindAt(p Place) {
 	roster := s.found.Roster
-	s.NoteBehind(roster.workerAt(p).Instance, roster.Ranks[p].Number, roster.rankAt(p).Standing)
+	s.NoteBehind(roster.workerAt(p).Instance, roster.Ranks[p].Number, roster.rankAt(p).Condition)
 }

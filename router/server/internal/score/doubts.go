@@ -170,7 +170,7 @@ func (r *Roster) withEnded(doubts *Doubts, earlier *catalog.Group) *Doubts {
 	var byPlace []catalog.Doubts
 	for slot := range r.Group.ChangedSlots(earlier) {
 		was := earlier.Rank(slot)
-		if was == nil || was.Life != incarnationOf(r.Group, slot) {
+		if was == nil || was.Incarnation != incarnationOf(r.Group, slot) {
 			continue
 		}
 		p := r.places[slot]

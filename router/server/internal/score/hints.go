@@ -20,7 +20,7 @@ func (s *Searcher) applyHints(hints Hints, kind request.Kind, path []uint64) {
 	roster := s.found.Roster
 	for p := range Place(len(roster.Ranks)) {
 		rank := hints[peerdump.RankID{Instance: roster.workerAt(p).Instance, Rank: roster.Ranks[p].Number}]
-		if rank == nil || roster.rankAt(p).Standing == catalog.Dead {
+		if rank == nil || roster.rankAt(p).Condition == catalog.Dead {
 			continue
 		}
 		if rank.Group != roster.Group.Key || rank.BlockSize != roster.Group.BlockSize {

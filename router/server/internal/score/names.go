@@ -75,15 +75,15 @@ func (n *Names) Table(v *catalog.View, g *catalog.Group) *api.RankTable {
 }
 
 func (n *Names) usageOf(group uint32, rank *catalog.Rank) *usage {
-	g := n.group(group, rank.Life)
+	g := n.group(group, rank.Incarnation)
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	latest := g.usages[rank.Slot]
-	if latest != nil && latest.incarnation == rank.Life {
+	if latest != nil && latest.incarnation == rank.Incarnation {
 		return latest
 	}
-	u := &usage{incarnation: rank.Life, seen: time.Now()}
-	if latest == nil || latest.incarnation < rank.Life { // otherwise the caller has an old view
+	u := &usage{incarnation: rank.Incarnation, seen: time.Now()}
+	if latest == nil || latest.incarnation < rank.Incarnation { // otherwise the caller has an old view
 		g.usages[rank.Slot] = u
 	}
 	return u
@@ -98,7 +98,7 @@ func (n *Names) FirstSeen(group uint32, rank *catalog.Rank) time.Time {
 // or 0 if any query has matched it. Call it only while the incarnation holds blocks.
 func (n *Names) MissedQueries(group uint32, rank *catalog.Rank) uint64 {
 	u := n.usageOf(group, rank)
-	queries := n.group(group, rank.Life).queries.Load()
+	queries := n.group(group, rank.Incarnation).queries.Load()
 	u.holding.CompareAndSwap(0, queries+1)
 	if u.matched.Load() {
 		return 0

@@ -17,7 +17,7 @@ type testCatalog struct {
 func (c *testCatalog) register(t *testing.T, instance string, rank uint32) *catalog.View {
 	c.index++
 	err := c.Register(c.index, catalog.Registration{
-		Instance: instance, Rank: rank, Group: catalog.GroupKey{Model: "m"}, BlockSize: 4, Endpoint: "tcp://h:1",
+		Worker: instance, Rank: rank, Group: catalog.GroupKey{Model: "m"}, BlockSize: 4, Endpoint: "tcp://h:1",
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -48,7 +48,7 @@ func TestNamesFollowTheView(t *testing.T) {
 	}
 	for slot, p := range r.places {
 		h, ok := r.Group.Holder(uint32(slot))
-		if !ok || p == nowhere || r.workerAt(p).Instance != h.Instance || r.Ranks[p].Number != h.Rank {
+		if !ok || p == nowhere || r.workerAt(p).Instance != h.Worker || r.Ranks[p].Number != h.Rank {
 			t.Errorf("slot %d: %+v, place %d", slot, h, p)
 		}
 	}
@@ -65,7 +65,7 @@ func TestPruneKeepsNewerIncarnations(t *testing.T) {
 	if got := n.countUsages(); got != 2 {
 		t.Errorf("%d incarnations after pruning with an old view, want 2", got)
 	}
-	if _, err := c.Unregister(c.index+1, catalog.Unregistration{Instance: "2", Model: "m"}); err != nil {
+	if _, err := c.Unregister(c.index+1, catalog.Unregistration{Worker: "2", Model: "m"}); err != nil {
 		t.Fatal(err)
 	}
 	n.Prune(c.View())
@@ -85,7 +85,7 @@ func TestDerivedRosterEqualsANewOne(t *testing.T) {
 			c.register(t, instance, uint32(len(w.Ranks)))
 		} else {
 			c.index++
-			retired, _ := c.Unregister(c.index, catalog.Unregistration{Instance: instance, Model: "m"}) // it may be unknown
+			retired, _ := c.Unregister(c.index, catalog.Unregistration{Worker: instance, Model: "m"}) // it may be unknown
 			for _, slot := range retired {
 				c.Purged(c.index, slot)
 			}
@@ -132,7 +132,7 @@ func (c *testCatalog) restartTogether(t *testing.T, instances ...string) {
 	c.index++
 	for _, instance := range instances {
 		w, _ := v.Worker(instance)
-		if _, err := c.NewLife(c.index, instance, 0, w.Ranks[0].Life); err != nil {
+		if _, err := c.NewIncarnation(c.index, instance, 0, w.Ranks[0].Incarnation); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -140,7 +140,7 @@ func (c *testCatalog) restartTogether(t *testing.T, instances ...string) {
 
 func (c *testCatalog) unregister(t *testing.T, instance, model string) {
 	c.index++
-	if _, err := c.Unregister(c.index, catalog.Unregistration{Instance: instance, Model: model}); err != nil {
+	if _, err := c.Unregister(c.index, catalog.Unregistration{Worker: instance, Model: model}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -181,7 +181,7 @@ func TestNamesDoNotGrowWithPastModels(t *testing.T) {
 	var n Names
 	for i := range 100 {
 		c.index++
-		r := catalog.Registration{Instance: "w", Group: catalog.GroupKey{Model: fmt.Sprint("m", i)}, BlockSize: 4, Endpoint: "tcp://h:1"}
+		r := catalog.Registration{Worker: "w", Group: catalog.GroupKey{Model: fmt.Sprint("m", i)}, BlockSize: 4, Endpoint: "tcp://h:1"}
 		if err := c.Register(c.index, r); err != nil {
 			t.Fatal(err)
 		}

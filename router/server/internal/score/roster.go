@@ -54,7 +54,7 @@ type Roster struct {
 	matched []atomic.Uint64 // a bit for each slot: usage.matched is known to be set
 	queries *atomic.Uint64  // the group's queries without top_k or candidates
 
-	// These follow the standings of the ranks.
+	// These follow the conditions of the ranks.
 	settled    []uint64       // by place: the lowest pin at which the rank is credited without a mark, or a value below
 	words      []slotWord     // by slot/64
 	uncredited []indexer.Slot // dead or joining
@@ -78,7 +78,7 @@ type slotWord struct {
 	live     uint64 // the slot has a place
 	credited uint64 // its rank is neither dead nor joining
 	marked   uint64 // crediting it marks the response
-	newest   uint64 // the last index at which one of the credited ranks began or changed its standing
+	newest   uint64 // the last index at which one of the credited ranks began or changed its condition
 }
 
 // creditedAt returns slots that are credited at a pin. If one has changed since, all are checked one by one.
@@ -101,8 +101,8 @@ func (r *Roster) describeWord(i int) (w slotWord) {
 		}
 		rank := r.rankAt(p)
 		w.credited |= 1 << bit
-		w.newest = max(w.newest, rank.Life, rank.StandingSince)
-		if rank.Standing != catalog.Current {
+		w.newest = max(w.newest, rank.Incarnation, rank.ConditionSince)
+		if rank.Condition != catalog.Current {
 			w.marked |= 1 << bit
 		}
 	}
@@ -165,7 +165,7 @@ func (n *Names) newRoster(v *catalog.View, g *catalog.Group) *Roster {
 // addWorker appends a worker to a roster, and its key to keys. Those are adjacent, because responses copy them in order.
 func (n *Names) addWorker(r *Roster, w catalog.Worker, keys []byte) []byte {
 	start := len(keys)
-	keys = append(wire.AppendString(keys, w.Instance), ':')
+	keys = append(wire.AppendString(keys, w.Name), ':')
 	first := Place(len(r.Ranks))
 	for i := range w.Ranks {
 		rank := &w.Ranks[i]
@@ -175,7 +175,7 @@ func (n *Names) addWorker(r *Roster, w catalog.Worker, keys []byte) []byte {
 		r.settled = append(r.settled, settledAt(r.Group, rank))
 		r.doubted = append(r.doubted, r.Group.Doubts(rank))
 	}
-	r.Workers = append(r.Workers, Worker{w.Instance, slices.Clip(keys[start:]), first, Place(len(r.Ranks))})
+	r.Workers = append(r.Workers, Worker{w.Name, slices.Clip(keys[start:]), first, Place(len(r.Ranks))})
 	return keys
 }
 
@@ -208,12 +208,12 @@ func (n *Names) derive(old *Roster, v *catalog.View, g *catalog.Group) *Roster {
 	if slices.ContainsFunc(changed, func(slot uint32) bool { return incarnationOf(g, slot) != incarnationOf(old.Group, slot) }) {
 		return n.withWorkers(old, v, g, changed)
 	}
-	return old.withStandings(v, g, changed)
+	return old.withConditions(v, g, changed)
 }
 
 func incarnationOf(g *catalog.Group, slot uint32) uint64 {
 	h, _ := g.Holder(slot)
-	return h.Life
+	return h.Incarnation
 }
 
 // withWorkers replaces the workers that have or had one of the changed slots, and copies the others.
@@ -222,7 +222,7 @@ func (n *Names) withWorkers(old *Roster, v *catalog.View, g *catalog.Group, chan
 	for _, slot := range changed {
 		for _, rank := range [...]*catalog.Rank{old.Group.Rank(slot), g.Rank(slot)} {
 			if rank != nil {
-				instances = append(instances, rank.Instance)
+				instances = append(instances, rank.Worker)
 			}
 		}
 	}
@@ -257,8 +257,8 @@ func (n *Names) withWorkers(old *Roster, v *catalog.View, g *catalog.Group, chan
 	return r
 }
 
-// withStandings shares all but the standings and doubts. A failover makes hundreds of views, in which nothing else changes.
-func (r *Roster) withStandings(v *catalog.View, g *catalog.Group, changed []uint32) *Roster {
+// withConditions shares all but the conditions and doubts. A failover makes hundreds of views, in which nothing else changes.
+func (r *Roster) withConditions(v *catalog.View, g *catalog.Group, changed []uint32) *Roster {
 	next := *r
 	next.Group = g
 	next.index = v.Index
@@ -298,13 +298,13 @@ func (r *Roster) deriveDoubts(changed []uint32) {
 
 func settledAt(g *catalog.Group, rank *catalog.Rank) uint64 {
 	switch {
-	case rank.Standing == catalog.Current:
-		return max(rank.Life, rank.StandingSince)
-	case rank.Standing == catalog.Dead || g.Joining(rank.Slot):
+	case rank.Condition == catalog.Current:
+		return max(rank.Incarnation, rank.ConditionSince)
+	case rank.Condition == catalog.Dead || g.Joining(rank.Slot):
 		return neverCredited
-	case rank.Standing == catalog.Unindexed:
+	case rank.Condition == catalog.Unindexed:
 		return neverIndexed
-	case rank.Standing == catalog.Gap && rank.MayBeReloaded():
+	case rank.Condition == catalog.Gap && rank.MayBeReloaded():
 		return reloading
 	}
 	return alwaysMarked

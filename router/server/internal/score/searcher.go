@@ -92,8 +92,8 @@ func (s *Searcher) Begin(ctx context.Context, backlogs []api.Backlog, lost api.E
 }
 
 // NoteBehind makes the response partial, because it credits a rank whose stream is behind.
-func (s *Searcher) NoteBehind(instance string, rank uint32, standing catalog.Standing) {
-	s.behind.add(instance, rank, standing)
+func (s *Searcher) NoteBehind(instance string, rank uint32, condition catalog.Condition) {
+	s.behind.add(instance, rank, condition)
 }
 
 // End ends the request, and reports what its results may lack. After an error they must not be used.

@@ -61,7 +61,7 @@ func TestCopyMutants(t *testing.T) {
 		{"the ready target does not count", Copy{Batches: 2, Rules: Rules{ReadyUncounted: true}}, []Fault{Under}},
 		{"no fence", Copy{Batches: 2, Rules: Rules{NoFence: true}}, []Fault{Parity}},
 		{"no boot id", Copy{Batches: 2, Restart: true, Rules: Rules{NoBoot: true}}, []Fault{Under}},
-		{"no tenure", Copy{Batches: 2, Crash: true, Rules: Rules{NoTenure: true}}, []Fault{Over, Under}},
+		{"no tenure", Copy{Batches: 2, Crash: true, Rules: Rules{NoAssignmentEpoch: true}}, []Fault{Over, Under}},
 		{"the source serves on", Copy{Batches: 2, Rules: Rules{ServeOn: true}}, []Fault{Under}},
 	})
 }
@@ -83,7 +83,7 @@ func TestCopyHeldBackMutants(t *testing.T) {
 	held := func(others bool, capacity uint8, r Rules) Copy {
 		return Copy{Batches: 2, Others: others, Hold: true, Room: capacity, Rules: r}
 	}
-	restarts, dies := held(false, 3, Rules{NoBoot: true}), held(false, 3, Rules{NoTenure: true})
+	restarts, dies := held(false, 3, Rules{NoBoot: true}), held(false, 3, Rules{NoAssignmentEpoch: true})
 	restarts.Restart, dies.Crash = true, true
 	testCopy(t, []copyCase{
 		{"nothing is held", held(true, 3, Rules{HoldNothing: true}), []Fault{Parity}},

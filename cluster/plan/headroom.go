@@ -9,12 +9,12 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// How far each kind of move may fill its target. Work leaves a member above budget.TightFill, down to balanceFill.
+// How far each kind of move may fill its target. Work leaves a member above budget.TightUtilization, down to balanceUtilization.
 // The gap between the two keeps that work from returning.
 const (
-	balanceFill = 0.80
-	repairFill  = budget.TightFill
-	streamFill  = budget.FullFill // for a stream that must move
+	balanceUtilization = 0.80
+	repairUtilization  = budget.TightUtilization
+	streamUtilization  = budget.FullUtilization // for a stream that must move
 )
 
 // maxAwaitedReports bounds the wait for a member to free its former replicas, or to get in sync. It may never do so.
@@ -31,12 +31,12 @@ type Memory struct {
 	Skipped bool
 }
 
-// Room is one measurement of the members' memory. It is immutable. A member that it lacks gets no blocks, and the
+// Headroom is one measurement of the members' memory. It is immutable. A member that it lacks gets no blocks, and the
 // zero value lacks all.
 //
 // It predicts a member's usage from the difference between its work then and in a later view. A plan is therefore
 // right even if the moves of earlier plans are not measured yet, or only in part.
-type Room struct {
+type Headroom struct {
 	view    *state.View            // at the measurement
 	held    *Loads                 // blocks, without write rates
 	stream  [shard.Stripes]float64 // blocks of an average source of each stripe
@@ -59,10 +59,10 @@ type measured struct {
 	syncing int  // how many reports it has made, if all were OutOfSync; otherwise 0
 }
 
-// NewRoom combines the reports with the held blocks of the same time. A member without a report keeps its entry in
+// NewHeadroom combines the reports with the held blocks of the same time. A member without a report keeps its entry in
 // before, which may be nil. stripeFrom is as for NewLoads.
-func NewRoom(v *state.View, held ByStripe, stripeFrom uint64, reports map[string]Memory, before *Room) *Room {
-	r := &Room{view: v, held: NewLoads(len(v.Owners), held, nil, stripeFrom), members: map[string]measured{}}
+func NewHeadroom(v *state.View, held ByStripe, stripeFrom uint64, reports map[string]Memory, before *Headroom) *Headroom {
+	r := &Headroom{view: v, held: NewLoads(len(v.Owners), held, nil, stripeFrom), members: map[string]measured{}}
 	var sources [shard.Stripes]float64
 	for _, m := range v.Members {
 		for s, n := range v.Workload(m.Name).ByStripe {
@@ -112,7 +112,7 @@ func NewRoom(v *state.View, held ByStripe, stripeFrom uint64, reports map[string
 // carried returns the earlier entry of a member without a report. Nothing shows that it has freed the replicas
 // that it loses meanwhile. They count only while it is skipped, because a report that keeps failing must not block
 // a repair.
-func (r *Room) carried(member state.Member, before *Room, skipped bool) measured {
+func (r *Headroom) carried(member state.Member, before *Headroom, skipped bool) measured {
 	m := before.members[member.Name]
 	m.freeing = 0
 	earlier, _ := before.view.Member(member.Name)
@@ -130,7 +130,7 @@ func (r *Room) carried(member state.Member, before *Room, skipped bool) measured
 }
 
 // unfreed returns a member's unfreed replicas in a later view. A process that has started since holds none of them.
-func (r *Room) unfreed(member string, later *state.View) work {
+func (r *Headroom) unfreed(member string, later *state.View) work {
 	then, _ := r.view.Member(member)
 	if now, _ := later.Member(member); now.Boot != then.Boot {
 		return work{}
@@ -139,7 +139,7 @@ func (r *Room) unfreed(member string, later *state.View) work {
 }
 
 // freeingAt returns measured.freeing for a member's next report. r may be nil.
-func (r *Room) freeingAt(next Memory, member string) int {
+func (r *Headroom) freeingAt(next Memory, member string) int {
 	switch {
 	case next.Former == 0:
 		return 0
@@ -150,7 +150,7 @@ func (r *Room) freeingAt(next Memory, member string) int {
 }
 
 // syncingAt returns measured.syncing for a member's next report. r may be nil.
-func (r *Room) syncingAt(next Memory, member string) int {
+func (r *Headroom) syncingAt(next Memory, member string) int {
 	switch {
 	case !next.OutOfSync:
 		return 0
@@ -164,20 +164,20 @@ func (r *Room) syncingAt(next Memory, member string) int {
 
 // showsSizes reports whether a member's reports have shown the whole sizes of its replicas. Later measurements keep
 // those sizes while it is out of sync.
-func (r *Room) showsSizes(member string) bool {
+func (r *Headroom) showsSizes(member string) bool {
 	syncing := r.members[member].syncing
 	return r.Knows(member) && (syncing == 0 || syncing >= maxAwaitedReports)
 }
 
 // Knows reports whether a member has been measured.
-func (r *Room) Knows(member string) bool {
+func (r *Headroom) Knows(member string) bool {
 	_, known := r.members[member]
 	return known
 }
 
 // Awaits reports whether a member may have more room in v than it seems to, which only a new measurement can show.
 // The former replicas of its last report count only during a leave. Every move leaves some, and other moves can be planned later.
-func (r *Room) Awaits(member string, v *state.View) bool {
+func (r *Headroom) Awaits(member string, v *state.View) bool {
 	if !r.Knows(member) || r.unfreed(member, v) != (work{}) {
 		return true
 	}
@@ -186,59 +186,59 @@ func (r *Room) Awaits(member string, v *state.View) bool {
 	return freeing > 0 && freeing < maxAwaitedReports && slices.ContainsFunc(v.Members, leaves)
 }
 
-// Fill returns the highest measured budget.Usage.Fill.
-func (r *Room) Fill() (most float64) {
+// Utilization returns the highest measured budget.Usage.Utilization.
+func (r *Headroom) Utilization() (most float64) {
 	for _, m := range r.members {
-		most = max(most, m.usage.Fill())
+		most = max(most, m.usage.Utilization())
 	}
 	return most
 }
 
 // Binds reports whether the measurement can affect a plan. r may be nil.
-func (r *Room) Binds(v *state.View) bool {
+func (r *Headroom) Binds(v *state.View) bool {
 	return r != nil && v.NumAssignments() > 0 && (r.scarce() || slices.ContainsFunc(v.Members, func(m state.Member) bool { return !r.Knows(m.Name) }))
 }
 
 // scarce reports whether some member could not do all the work.
-func (r *Room) scarce() bool {
+func (r *Headroom) scarce() bool {
 	for name := range r.members {
-		if r.predict(name, work{r.held.total, r.held.total}).Fill() > balanceFill {
+		if r.predict(name, work{r.held.total, r.held.total}).Utilization() > balanceUtilization {
 			return true
 		}
 	}
 	return false
 }
 
-func (r *Room) predict(member string, w work) budget.Usage {
+func (r *Headroom) predict(member string, w work) budget.Usage {
 	m := r.members[member]
 	more := w.minus(m.work)
 	return m.usage.With(int64(more.replicas*r.cost.replicas), int64(more.streams*r.cost.streams))
 }
 
-func (r *Room) bytes(w work) uint64 {
+func (r *Headroom) bytes(w work) uint64 {
 	return uint64(w.replicas*r.cost.replicas + w.streams*r.cost.streams)
 }
 
 // tally sums each member's work during one plan. Work counts at both ends until its move is complete, and a replica
 // until a measurement shows that it was freed. The zero value has no limits.
 type tally struct {
-	room         *Room
+	headroom     *Headroom
 	has, leaving map[string]work
 }
 
-func newTally(v *state.View, room *Room) tally {
-	t := tally{room, map[string]work{}, map[string]work{}}
+func newTally(v *state.View, headroom *Headroom) tally {
+	t := tally{headroom, map[string]work{}, map[string]work{}}
 	for part, owners := range v.Owners {
 		for _, o := range owners {
 			t.move(t.replica(uint32(part), o.Stripes()), "", o.Name)
 		}
 	}
-	for name, m := range room.members {
-		t.move(m.former.plus(room.unfreed(name, v)), name, name)
+	for name, m := range headroom.members {
+		t.move(m.former.plus(headroom.unfreed(name, v)), name, name)
 	}
-	for part := uint32(0); room.view != nil && int(part) < len(v.Owners); part++ {
-		for _, name := range room.view.Receivers(part) {
-			t.move(t.replica(part, room.view.Received(part, name)&^v.Received(part, name)), name, name)
+	for part := uint32(0); headroom.view != nil && int(part) < len(v.Owners); part++ {
+		for _, name := range headroom.view.Receivers(part) {
+			t.move(t.replica(part, headroom.view.Received(part, name)&^v.Received(part, name)), name, name)
 		}
 	}
 	for _, j := range v.Jobs {
@@ -261,46 +261,46 @@ func newTally(v *state.View, room *Room) tally {
 
 func (t tally) replica(partition uint32, stripes shard.StripeSet) work {
 	switch {
-	case t.room == nil:
+	case t.headroom == nil:
 		return work{}
-	case t.room.held == nil:
+	case t.headroom.held == nil:
 		return work{replicas: 1} // it may have blocks
 	}
-	return work{replicas: t.room.held.of(partition, stripes)}
+	return work{replicas: t.headroom.held.of(partition, stripes)}
 }
 
 func (t tally) stream(s shard.Stripe) work {
-	if t.room == nil {
+	if t.headroom == nil {
 		return work{}
 	}
-	return work{streams: t.room.stream[s]}
+	return work{streams: t.headroom.stream[s]}
 }
 
 func (t tally) meanStream(sources int) work {
-	if t.room == nil || t.room.held == nil {
+	if t.headroom == nil || t.headroom.held == nil {
 		return work{}
 	}
-	return work{streams: t.room.held.total / float64(sources)}
+	return work{streams: t.headroom.held.total / float64(sources)}
 }
 
 // move records that work goes to a member. from is "" for a copy.
 func (t tally) move(w work, from, to string) {
-	if t.room != nil {
+	if t.headroom != nil {
 		t.has[to], t.leaving[from] = t.has[to].plus(w), t.leaving[from].plus(w)
 	}
 }
 
-// fill returns a member's highest fill during the moves, given further work.
-func (t tally) fill(member string, w work) float64 {
-	if t.room == nil {
+// utilization returns a member's highest fill during the moves, given further work.
+func (t tally) utilization(member string, w work) float64 {
+	if t.headroom == nil {
 		return 0
 	}
-	return t.room.predict(member, t.has[member].plus(w)).Fill()
+	return t.headroom.predict(member, t.has[member].plus(w)).Utilization()
 }
 
-// fillWithout returns a member's fill after the moves, if further work leaves.
-func (t tally) fillWithout(member string, w work) float64 {
-	return t.fill(member, work{}.minus(w).minus(t.leaving[member]))
+// utilizationWithout returns a member's fill after the moves, if further work leaves.
+func (t tally) utilizationWithout(member string, w work) float64 {
+	return t.utilization(member, work{}.minus(w).minus(t.leaving[member]))
 }
 
 // excess returns how far work would take a member above a fill. A stream adds nothing to a full index.
@@ -308,14 +308,14 @@ func (t tally) excess(member string, w work, limit float64) float64 {
 	switch {
 	case w == work{}:
 		return 0
-	case w.replicas > 0 && !t.room.Knows(member):
+	case w.replicas > 0 && !t.headroom.Knows(member):
 		return math.Inf(1)
 	}
-	u := t.room.predict(member, t.has[member].plus(w))
+	u := t.headroom.predict(member, t.has[member].plus(w))
 	if w.replicas == 0 {
 		u.IndexLimit = 0
 	}
-	return max(0, u.Fill()-limit)
+	return max(0, u.Utilization()-limit)
 }
 
 func (t tally) fits(member string, w work, limit float64) bool {
@@ -324,25 +324,25 @@ func (t tally) fits(member string, w work, limit float64) bool {
 
 // free returns the blocks of further replicas that fit.
 func (t tally) free(member string, limit float64) float64 {
-	if !t.room.Knows(member) {
+	if !t.headroom.Knows(member) {
 		return 0
 	}
-	u, bytes := t.room.predict(member, t.has[member]), math.Inf(1)
+	u, bytes := t.headroom.predict(member, t.has[member]), math.Inf(1)
 	if u.Budget > 0 {
 		bytes = limit*float64(u.Usable()) - float64(u.Needed)
 	}
 	if u.IndexLimit > 0 {
 		bytes = min(bytes, limit*float64(u.IndexLimit)-float64(u.Index))
 	}
-	return max(0, bytes) / max(1, t.room.cost.replicas)
+	return max(0, bytes) / max(1, t.headroom.cost.replicas)
 }
 
 // emptiest returns the member in which work fits best, or "". eligible may be nil.
 func (t tally) emptiest(members []shard.Member, w work, limit float64, eligible func(shard.Member) bool) (name string) {
 	least := math.Inf(1)
 	for _, m := range members {
-		if fill := t.fill(m.Name, w); fill < least && t.fits(m.Name, w, limit) && (eligible == nil || eligible(m)) {
-			name, least = m.Name, fill
+		if utilization := t.utilization(m.Name, w); utilization < least && t.fits(m.Name, w, limit) && (eligible == nil || eligible(m)) {
+			name, least = m.Name, utilization
 		}
 	}
 	return name

@@ -10,29 +10,29 @@ import (
 func TestStandingIsFencedAndStartsAsReplaying(t *testing.T) {
 	l := newLog("a", "b")
 	ok(t, l.do(Command{Register: &Registration{Node: "a", Registration: catalog.Registration{
-		Instance: "1", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://127.0.0.1:1", ReplayEndpoint: "tcp://127.0.0.1:2",
+		Worker: "1", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://127.0.0.1:1", ReplayEndpoint: "tcp://127.0.0.1:2",
 	}}}))
-	want := func(when string, s catalog.Standing) catalog.Rank {
+	want := func(when string, s catalog.Condition) catalog.Rank {
 		t.Helper()
 		w, _ := l.View().Catalog.Worker("1")
-		if w.Ranks[0].Standing != s {
-			t.Errorf("%s: %v, want %v", when, w.Ranks[0].Standing, s)
+		if w.Ranks[0].Condition != s {
+			t.Errorf("%s: %v, want %v", when, w.Ranks[0].Condition, s)
 		}
 		return w.Ranks[0]
 	}
 	id := source(l, "1")
-	incarnation, epoch := want("registered", catalog.Replaying).Life, l.View().Assignments[id].Tenure
-	set := func(incarnation uint64, s catalog.Standing) {
-		ok(t, l.do(Command{Standing: &SetStanding{Instance: "1", Life: incarnation, Tenure: epoch, Standing: s}}))
+	incarnation, epoch := want("registered", catalog.Replaying).Incarnation, l.View().Assignments[id].AssignmentEpoch
+	set := func(incarnation uint64, s catalog.Condition) {
+		ok(t, l.do(Command{Condition: &SetCondition{Worker: "1", Incarnation: incarnation, AssignmentEpoch: epoch, Condition: s}}))
 	}
 	set(incarnation, catalog.Current)
 	want("caught up", catalog.Current)
-	ok(t, l.do(Command{NewLife: &NewLife{Instance: "1", Life: incarnation}}))
+	ok(t, l.do(Command{NewIncarnation: &NewIncarnation{Worker: "1", Incarnation: incarnation}}))
 	set(incarnation, catalog.Current)
-	incarnation = want("said of the earlier life", catalog.Replaying).Life
+	incarnation = want("said of the earlier life", catalog.Replaying).Incarnation
 
-	ok(t, l.do(Command{Reroute: &Reroute{Source: id, Tenure: epoch, Node: "b"}}))
-	ok(t, l.do(Command{Reroute: &Reroute{Source: id, Tenure: epoch, Node: "a"}}))
+	ok(t, l.do(Command{Reroute: &Reroute{Source: id, AssignmentEpoch: epoch, Node: "b"}}))
+	ok(t, l.do(Command{Reroute: &Reroute{Source: id, AssignmentEpoch: epoch, Node: "a"}}))
 	if a := l.View().Assignments[id]; a.Node != "b" || !a.Rerouted {
 		t.Errorf("assignment %+v", a)
 	}
@@ -40,7 +40,7 @@ func TestStandingIsFencedAndStartsAsReplaying(t *testing.T) {
 	want("said by the earlier ingest node", catalog.Replaying)
 }
 
-// Older members would not apply the standing, so it needs protocol 9.
+// Older members would not apply the condition, so it needs protocol 9.
 func TestWorkerWithoutReplayJoinsUntilItIsCurrent(t *testing.T) {
 	s, apply := stripeLog(t)
 	joining := func(n int) bool {
@@ -66,7 +66,7 @@ func TestWorkerWithoutReplayJoinsUntilItIsCurrent(t *testing.T) {
 		t.Errorf("joining before protocol 9, unassigned, assigned: %s", got)
 	}
 	w, _ := s.View().Catalog.Worker("101")
-	must(Command{Standing: &SetStanding{Instance: "101", Life: w.Ranks[0].Life, Standing: catalog.Current}})
+	must(Command{Condition: &SetCondition{Worker: "101", Incarnation: w.Ranks[0].Incarnation, Condition: catalog.Current}})
 	if joining(101) {
 		t.Error("a current worker is joining")
 	}

@@ -5,13 +5,13 @@ import "fmt"
 // Rules switches off rules of resync, dual write and commit. The zero value keeps all rules, and each field
 // is a mutant.
 type Rules struct {
-	NoCatchUp      bool // step 4: the target is ready before it has all acknowledged batches
-	StopAtCommit   bool // M5: the ingest node stops sending to the source when it applies the commit
-	ReadyUncounted bool // I5: acknowledgements do not wait for the ready target
-	NoFence        bool // step 1: the dump request is not ordered with the frames
-	NoBoot         bool // M3, Q4: the commit does not name the target's process
-	NoTenure       bool // L3: owners accept frames of an earlier assignment epoch
-	ServeOn        bool // M5: the source keeps serving after it has applied the commit
+	NoCatchUp         bool // step 4: the target is ready before it has all acknowledged batches
+	StopAtCommit      bool // M5: the ingest node stops sending to the source when it applies the commit
+	ReadyUncounted    bool // I5: acknowledgements do not wait for the ready target
+	NoFence           bool // step 1: the dump request is not ordered with the frames
+	NoBoot            bool // M3, Q4: the commit does not name the target's process
+	NoAssignmentEpoch bool // L3: owners accept frames of an earlier assignment epoch
+	ServeOn           bool // M5: the source keeps serving after it has applied the commit
 
 	// The following apply only with Copy.Hold:
 	HoldNothing    bool // batches between the fence and the dump are not buffered for the target
@@ -294,7 +294,7 @@ func (c Copy) source(s copyState, to step) {
 		to("A dumps at the fence (step 2)", func(n *copyState) {
 			n.toA, n.dump = rest, dump{1, m.epoch(), m.token(), n.a.value, n.a.cursor}
 		})
-	case m.epoch() < s.a.epoch && !c.Rules.NoTenure:
+	case m.epoch() < s.a.epoch && !c.Rules.NoAssignmentEpoch:
 		to("A refuses an earlier assignment epoch (L3)", func(n *copyState) { n.toA = rest })
 	default:
 		to("A applies", func(n *copyState) {
@@ -310,7 +310,7 @@ func (c Copy) target(s copyState, to step) {
 	}
 	m, rest := s.toB.receive()
 	switch {
-	case m.epoch() < s.b.epoch && !c.Rules.NoTenure:
+	case m.epoch() < s.b.epoch && !c.Rules.NoAssignmentEpoch:
 		to("B refuses an earlier assignment epoch (L3)", func(n *copyState) { n.toB = rest })
 	case m.kind() == kindResync:
 		to("B is filled and open, and acks (step 3)", func(n *copyState) {

@@ -22,8 +22,8 @@ const (
 	DemandEvery = 3 * time.Second
 )
 
-// Room decides whether dropped blocks can return without displacing others. It has no I/O or clock.
-type Room struct {
+// Headroom decides whether dropped blocks can return without displacing others. It has no I/O or clock.
+type Headroom struct {
 	self           budget.Usage
 	owners         []budget.Usage
 	observed, calm time.Time // the latest observation, and since when each has shown free memory
@@ -31,33 +31,33 @@ type Room struct {
 }
 
 // Observe records the usage of this node and of the other owners. known is false if some owner's is missing.
-func (r *Room) Observe(now time.Time, self budget.Usage, owners []budget.Usage, known bool) {
+func (r *Headroom) Observe(now time.Time, self budget.Usage, owners []budget.Usage, known bool) {
 	r.self = self
 	r.owners = owners
-	if !known || r.Fill() >= budget.FullFill || now.Sub(r.observed) > calmFor {
+	if !known || r.Fill() >= budget.FullUtilization || now.Sub(r.observed) > calmFor {
 		r.calm = now
 	}
 	r.observed = now
 }
 
 // Fill returns the highest of any node.
-func (r *Room) Fill() float64 {
-	fill := r.self.Fill()
+func (r *Headroom) Fill() float64 {
+	fill := r.self.Utilization()
 	for _, u := range r.owners {
-		fill = max(fill, u.Fill())
+		fill = max(fill, u.Utilization())
 	}
 	return fill
 }
 
 // Fits reports whether no node is full after it has gained these blocks. Any owner may get all of them.
-func (r *Room) Fits(blocks uint64) bool {
+func (r *Headroom) Fits(blocks uint64) bool {
 	n := int64(blocks)
 	return r.self.With(n*indexBytes, n*ingestBytes).Level() != budget.Full &&
 		!slices.ContainsFunc(r.owners, func(u budget.Usage) bool { return u.With(n*indexBytes, 0).Level() == budget.Full })
 }
 
 // Invites reports whether to request a dump of size blocks, of which the index lacks some.
-func (r *Room) Invites(size, lacking uint64) bool {
+func (r *Headroom) Invites(size, lacking uint64) bool {
 	during := *r
 	during.self = r.self.With(0, int64(size*heapBytes))
 	return r.observed.Sub(r.calm) >= calmFor && size*BlockBytes <= largest(r.self) && during.Fits(lacking)
@@ -65,7 +65,7 @@ func (r *Room) Invites(size, lacking uint64) bool {
 
 // GrantsDemand reports whether to request a dump of size blocks for a Demand, whose blocks displace colder ones.
 // If so, it delays the next such request.
-func (r *Room) GrantsDemand(size uint64) bool {
+func (r *Headroom) GrantsDemand(size uint64) bool {
 	if r.observed.Before(r.nextDemand) || size*BlockBytes > largest(r.self) {
 		return false
 	}

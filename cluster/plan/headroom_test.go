@@ -24,13 +24,13 @@ type memoryWorld struct {
 }
 
 // newMemoryWorld returns a balanced cluster whose members have the given fill.
-func newMemoryWorld(t *testing.T, nodes int, held ByStripe, fill float64) *memoryWorld {
+func newMemoryWorld(t *testing.T, nodes int, held ByStripe, utilization float64) *memoryWorld {
 	w := &memoryWorld{stripedWorld(t, nodes), held, map[string]uint64{}}
 	w.loads = NewLoads(stripedPartitions, held, nil, 0)
 	w.weights = w.loads.Weights()
 	w.settle()
 	for i := range 8 {
-		w.budgets[fmt.Sprint("n", i)] = uint64(held.total() * float64(min(2, nodes)*indexBytes+ingestBytes) / float64(nodes) / fill * 8 / 7)
+		w.budgets[fmt.Sprint("n", i)] = uint64(held.total() * float64(min(2, nodes)*indexBytes+ingestBytes) / float64(nodes) / utilization * 8 / 7)
 	}
 	return w
 }
@@ -60,7 +60,7 @@ func (w *memoryWorld) input() Input {
 			reports[m.Name] = w.memory(m.Name)
 		}
 	}
-	return Input{View: w.s.View(), Health: w.health, Weights: w.weights, Loads: w.loads, MaxRebalanced: 12, Room: NewRoom(w.s.View(), w.held, 0, reports, nil)}
+	return Input{View: w.s.View(), Health: w.health, Weights: w.weights, Loads: w.loads, MaxRebalanced: 12, Headroom: NewHeadroom(w.s.View(), w.held, 0, reports, nil)}
 }
 
 // rest plans until nothing moves. It measures again only when a plan is empty, as if the moves were very fast.
@@ -70,7 +70,7 @@ func (w *memoryWorld) rest() {
 		in.View = w.s.View()
 		cmds := Next(in)
 		if len(cmds) == 0 {
-			if in.Room.view == in.View {
+			if in.Headroom.view == in.View {
 				return
 			}
 			in = w.input()
@@ -96,36 +96,36 @@ func (w *memoryWorld) apply(c state.Command) {
 	w.must(c)
 	if c.Assign != nil {
 		if from, _ := before.Member(before.Assignments[c.Assign.Source].Node); w.health[from.Name] == Alive && !from.Draining {
-			limits[c.Assign.Node] = budget.FullFill
+			limits[c.Assign.Node] = budget.FullUtilization
 		}
 	}
 	for i := 0; c.Begin != nil && i < len(c.Begin.Moves); i++ {
 		if m := c.Begin.Moves[i]; w.loads.of(m.Partition, m.Stripes()&^before.Owned(m.Partition, m.To)) > 0 {
-			limits[m.To] = budget.TightFill
+			limits[m.To] = budget.TightUtilization
 		}
 	}
 	for name, limit := range limits {
-		if fill := w.memory(name).Usage.Fill(); fill > limit+1e-3 {
-			w.t.Fatalf("%s is filled to %.3f by %+v%+v", name, fill, c.Assign, c.Begin)
+		if utilization := w.memory(name).Usage.Utilization(); utilization > limit+1e-3 {
+			w.t.Fatalf("%s is filled to %.3f by %+v%+v", name, utilization, c.Assign, c.Begin)
 		}
 	}
 }
 
-func (w *memoryWorld) expect(when string, replicas int, fill float64) {
+func (w *memoryWorld) expect(when string, replicas int, utilization float64) {
 	w.rest()
 	v, fewest := w.s.View(), 2
 	for p := range uint32(stripedPartitions) {
 		fewest = min(fewest, v.ReadyReplicas(p, func(name string) bool { return w.health[name] == Alive }))
 	}
 	in := w.input()
-	if missing, _ := Shortfalls(in); fewest != replicas || in.Room.Fill() > fill || (missing > 0) != (replicas < 2) {
-		w.t.Fatalf("%s: %d replicas, a fill of %.2f, and %d bytes missing", when, fewest, in.Room.Fill(), missing)
+	if missing, _ := Shortfalls(in); fewest != replicas || in.Headroom.Utilization() > utilization || (missing > 0) != (replicas < 2) {
+		w.t.Fatalf("%s: %d replicas, a fill of %.2f, and %d bytes missing", when, fewest, in.Headroom.Utilization(), missing)
 	}
 }
 
-func eachFleet(t *testing.T, nodes int, fill float64, fn func(*memoryWorld)) {
+func eachFleet(t *testing.T, nodes int, utilization float64, fn func(*memoryWorld)) {
 	for name, held := range fleets {
-		t.Run(name, func(t *testing.T) { fn(newMemoryWorld(t, nodes, held, fill)) })
+		t.Run(name, func(t *testing.T) { fn(newMemoryWorld(t, nodes, held, utilization)) })
 	}
 }
 
@@ -157,7 +157,7 @@ func TestJoinsRelieveAFullMember(t *testing.T) {
 func TestWorkLeavesASmallBudget(t *testing.T) {
 	eachFleet(t, 4, 0.4, func(w *memoryWorld) {
 		w.budgets["n2"] /= 5
-		w.expect("with a fifth of the budget", 2, budget.TightFill)
+		w.expect("with a fifth of the budget", 2, budget.TightUtilization)
 	})
 }
 
@@ -166,7 +166,7 @@ func TestLeaveKeepsWhatFitsNowhere(t *testing.T) {
 		w.budgets["n1"] /= 4
 		w.join("n1")
 		w.must(state.Command{Leave: new("n0")})
-		w.expect("beside a small member", 1, budget.FullFill)
+		w.expect("beside a small member", 1, budget.FullUtilization)
 		if StreamsFit(w.input(), "n0") {
 			w.t.Fatal("the remaining streams are said to fit")
 		}
@@ -182,7 +182,7 @@ func TestRepairWaitsForAMeasurementButNotForAnOlderRelease(t *testing.T) {
 	eachFleet(t, 3, 0.7, func(w *memoryWorld) {
 		w.health["n1"] = Gone
 		in := w.input()
-		in.Room = &Room{}
+		in.Headroom = &Headroom{}
 		for _, c := range Next(in) {
 			if c.Begin != nil {
 				w.t.Fatalf("without a measurement: %+v", c.Begin)
@@ -225,12 +225,12 @@ func TestDroppedReplicaTakesRoomUntilItIsFreed(t *testing.T) {
 	w := newMemoryWorld(t, 3, perStripe(1000), 0.7)
 	in := w.input()
 	name := in.View.Owners[0][0].Name
-	before, free := w.memory(name), newPlanner(in).memory.free(name, repairFill)
+	before, free := w.memory(name), newPlanner(in).memory.free(name, repairUtilization)
 	in.View = new(*in.View)
 	in.View.Owners = append([][]state.Owner{in.View.Owners[0][1:]}, in.View.Owners[1:]...)
 	before.Former = uint64(w.loads.partitions[0])
-	for _, in.Room = range []*Room{in.Room, NewRoom(in.View, w.held, 0, map[string]Memory{name: before}, in.Room)} {
-		if got := newPlanner(in).memory.free(name, repairFill); got != free {
+	for _, in.Headroom = range []*Headroom{in.Headroom, NewHeadroom(in.View, w.held, 0, map[string]Memory{name: before}, in.Headroom)} {
+		if got := newPlanner(in).memory.free(name, repairUtilization); got != free {
 			t.Errorf("room for %.0f blocks, and %.0f before the drop", got, free)
 		}
 	}
@@ -248,14 +248,14 @@ func TestUnaskedMemberKeepsItsDroppedReplicas(t *testing.T) {
 		w := newMemoryWorld(t, 3, perStripe(1000), 0.7)
 		in := w.input()
 		member := in.View.Owners[0][0].Name
-		want := newPlanner(in).memory.free(member, repairFill)
+		want := newPlanner(in).memory.free(member, repairUtilization)
 		if c.freed {
 			want += w.loads.partitions[0]
 		}
 		in.View = new(*in.View)
 		in.View.Owners = append([][]state.Owner{in.View.Owners[0][1:]}, in.View.Owners[1:]...)
 		skipped := map[string]Memory{member: {Skipped: true}}
-		in.Room = NewRoom(in.View, perStripe(1000, 0), 0, skipped, in.Room) // the partition's new owner is still empty
+		in.Headroom = NewHeadroom(in.View, perStripe(1000, 0), 0, skipped, in.Headroom) // the partition's new owner is still empty
 		v := new(*in.View)
 		v.Members = slices.Clone(v.Members)
 		if c.restarted {
@@ -264,8 +264,8 @@ func TestUnaskedMemberKeepsItsDroppedReplicas(t *testing.T) {
 		if !c.skipped {
 			skipped = nil
 		}
-		in.Room = NewRoom(v, w.held, 0, skipped, in.Room)
-		if got := newPlanner(in).memory.free(member, repairFill); got != want {
+		in.Headroom = NewHeadroom(v, w.held, 0, skipped, in.Headroom)
+		if got := newPlanner(in).memory.free(member, repairUtilization); got != want {
 			t.Errorf("%s: room for %.0f blocks, want %.0f", name, got, want)
 		}
 	}
@@ -303,7 +303,7 @@ func TestRepairWaitsForTheSizeOfItsPartition(t *testing.T) {
 			measured[p] = stripes
 		}
 	}
-	in.Room = NewRoom(in.View, measured, 0, map[string]Memory{"n2": w.memory("n2")}, nil)
+	in.Headroom = NewHeadroom(in.View, measured, 0, map[string]Memory{"n2": w.memory("n2")}, nil)
 	repairs := func() bool {
 		return slices.ContainsFunc(Next(in), func(c state.Command) bool { return c.Begin != nil })
 	}
@@ -335,7 +335,7 @@ func TestMoveWaitsForAnOwnerThatIsInSync(t *testing.T) {
 	} {
 		w := newMemoryWorld(t, 3, fleets["no hot prompt"], 0.7)
 		w.health["n1"] = Dead
-		var room *Room
+		var headroom *Headroom
 		l := leader{w, func(outOfSync bool, members ...string) {
 			reports := map[string]Memory{}
 			for _, m := range members {
@@ -343,11 +343,11 @@ func TestMoveWaitsForAnOwnerThatIsInSync(t *testing.T) {
 				report.OutOfSync = outOfSync
 				reports[m] = report
 			}
-			room = NewRoom(w.s.View(), w.held, 0, reports, room)
+			headroom = NewHeadroom(w.s.View(), w.held, 0, reports, headroom)
 		}}
 		awaited := func() (units int) {
 			in := w.input()
-			in.Room = room
+			in.Headroom = headroom
 			p := newPlanner(in)
 			for _, u := range p.units {
 				if p.awaitsSize(u) {
