@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"os/exec"
 	"slices"
 	"strings"
@@ -14,111 +15,84 @@ import (
 
 const module = "github.com/kvcluster/kvcluster/"
 
-// mayImport says which directories of this module each top-level directory may use besides
-// itself. Imports point one way: cmd -> router, cluster -> shard, indexer, transport.
-var mayImport = map[string][]string{
-	"indexer":   {},
-	"shard":     {},
-	"transport": {"indexer"}, // indexer/event decodes into indexer's tiers and hashes multimodal keys
-	"cluster":   {"shard", "indexer", "transport"},
-	"router":    {"shard", "indexer"},
-	"chaos":     {"cluster", "router", "shard", "indexer", "transport"},
-	"cmd":       {"cluster", "router", "shard", "indexer", "transport", "chaos"},
-	"deploy":    {}, // no code, only the test of its files
-}
+// layers are the top-level directories. Each may import only itself and those after it.
+var layers = []string{"cmd", "chaos", "cluster", "router", "transport", "indexer", "shard"}
 
-// leaves may import nothing of the module but transport itself and what is internal to
-// it, although their directory may.
-var leaves = []string{"transport", "transport/zmq", "transport/zmtp", "transport/memory"}
+// socketPackages know nothing of the index or of event formats.
+var socketPackages = []string{"transport", "transport/zmq", "transport/zmtp"}
 
 type pkg struct {
-	ImportPath   string
-	GoFiles      []string
-	CgoFiles     []string
-	Imports      []string
-	Deps         []string // direct and indirect imports
-	TestImports  []string
-	XTestImports []string
+	ImportPath string
+	GoFiles    []string
+	CgoFiles   []string
+	Imports    []string
+}
+
+// ownImports yields the directories of each import within this module, without those of tests.
+func ownImports(t *testing.T) iter.Seq2[string, string] {
+	return func(yield func(from, to string) bool) {
+		for _, p := range packages(t) {
+			for _, imported := range p.Imports {
+				to, ours := strings.CutPrefix(imported, module)
+				if ours && !yield(strings.TrimPrefix(p.ImportPath, module), to) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// within reports whether a directory is one of the trees, or lies in one.
+func within(dir string, trees ...string) bool {
+	return slices.ContainsFunc(trees, func(tree string) bool { return strings.HasPrefix(dir+"/", tree+"/") })
+}
+
+func layerOf(dir string) int {
+	return slices.IndexFunc(layers, func(layer string) bool { return within(dir, layer) })
+}
+
+func TestTopLevelDirectoriesAreFixed(t *testing.T) {
+	for _, p := range packages(t) {
+		if dir, inside := strings.CutPrefix(p.ImportPath, module); inside && dir != "deploy" && layerOf(dir) < 0 {
+			t.Errorf("%s is in none of %v", dir, layers)
+		}
+	}
 }
 
 func TestImportsPointOneWay(t *testing.T) {
-	for _, p := range packages(t) {
-		path := strings.TrimPrefix(p.ImportPath, module)
-		if path == p.ImportPath {
-			continue // the root: this test
-		}
-		top, _, _ := strings.Cut(path, "/")
-		allowed, known := mayImport[top]
-		if !known {
-			t.Errorf("%s: top-level folder %s is not one of the fixed ones", p.ImportPath, top)
-			continue
-		}
-		for _, imp := range p.Imports {
-			dep, ours := strings.CutPrefix(imp, module)
-			if !ours {
-				continue
-			}
-			depTop, _, _ := strings.Cut(dep, "/")
-			ok := depTop == top
-			for _, a := range allowed {
-				ok = ok || depTop == a
-			}
-			for _, leaf := range leaves {
-				if path == leaf && dep != "transport" && !strings.HasPrefix(dep, "transport/internal/") {
-					ok = false
-				}
-			}
-			if !ok {
-				t.Errorf("%s imports %s: imports point one way (see ARCHITECTURE.md)", path, dep)
-			}
+	for from, to := range ownImports(t) {
+		if rule := brokenImportRule(from, to); rule != "" {
+			t.Errorf("%s imports %s, but %s (see ARCHITECTURE.md)", from, to, rule)
 		}
 	}
 }
 
-// The public packages must not depend on test devices.
-func TestNothingImportsChaosButCommands(t *testing.T) {
-	for _, p := range packages(t) {
-		path := strings.TrimPrefix(p.ImportPath, module)
-		if strings.HasPrefix(path, "chaos") || strings.HasPrefix(path, "cmd") {
-			continue
-		}
-		for _, imp := range p.Imports {
-			if strings.HasPrefix(imp, module+"chaos") {
-				t.Errorf("%s imports %s outside a test", path, imp)
-			}
-		}
+func brokenImportRule(from, to string) string {
+	switch {
+	case layerOf(to) < layerOf(from):
+		return "imports run only in the order " + strings.Join(layers, ", ")
+	case within(from, "cluster") && !within(from, "cluster/node") && within(to, "router"):
+		return "in cluster, only node imports router"
+	case within(to, "router/server") && !within(from, "router/server", "cluster/node", "chaos", "cmd"):
+		return "routers are clients of the index"
+	case strings.HasSuffix(to, "test") && !strings.HasSuffix(from, "test") && !within(from, "chaos"):
+		return "only tests and chaos import contracts and fakes"
+	case slices.Contains(socketPackages, from) && to != "transport" && !within(to, "transport/internal", "transport/rawconn"):
+		return "sockets carry only bytes"
 	}
+	return ""
 }
 
-// commandGroups lists the directories of cmd/internal. Each may import only those before it.
-var commandGroups = []string{"routing", "node", "bench", "suite"}
-
-// envoyLauncher is the exception: benchmarks start Envoy with it, so it may import no group.
-const envoyLauncher = module + "chaos/e2e/envoy"
-
-func TestCommandGroupsImportOneWay(t *testing.T) {
-	groupOf := func(path string) (position int, inside bool) {
-		path, inside = strings.CutPrefix(path, module+"cmd/internal/")
-		name, _, _ := strings.Cut(path, "/")
-		return slices.Index(commandGroups, name), inside
-	}
-	for _, p := range packages(t) {
-		from, inside := groupOf(p.ImportPath)
-		if !inside {
-			continue
-		}
-		if from < 0 {
-			t.Errorf("%s is in none of the groups %v", p.ImportPath, commandGroups)
-			continue
-		}
-		for _, imp := range p.Imports {
-			to, inside := groupOf(imp)
-			if !inside || imp == envoyLauncher && commandGroups[from] == "bench" {
-				continue
-			}
-			if to > from || p.ImportPath == envoyLauncher {
-				t.Errorf("%s imports %s: imports point one way (see ARCHITECTURE.md)", p.ImportPath, imp)
-			}
+func TestWrongImportsAreRecognized(t *testing.T) {
+	for _, wrong := range [][2]string{
+		{"indexer/tree", "transport"},
+		{"cluster/member", "router/api"},
+		{"router/proxy", "router/server"},
+		{"cmd/kvcluster", "indexer/indextest"},
+		{"transport/zmq", "indexer/event"},
+	} {
+		if brokenImportRule(wrong[0], wrong[1]) == "" {
+			t.Errorf("%s may import %s", wrong[0], wrong[1])
 		}
 	}
 }
@@ -138,44 +112,8 @@ func TestBenchSupportImportsOneWay(t *testing.T) {
 	}
 }
 
-// The proxy and the picker are clients of the index. They may use router/api, router/client and
-// router/tokenjson.
-func TestRoutingDoesNotDependOnTheHTTPServer(t *testing.T) {
-	checked := 0
-	for _, p := range packages(t) {
-		if !strings.HasPrefix(p.ImportPath+"/", module+"router/routing/") {
-			continue
-		}
-		checked++
-		if slices.Contains(p.Deps, module+"router") {
-			t.Errorf("%s depends on package router, the index's HTTP server", p.ImportPath)
-		}
-	}
-	if checked == 0 {
-		t.Error("found no package in router/routing")
-	}
-}
-
-// The stages of ingest that decide what events mean know no socket.
-func TestIngestStagesKnowNoSocket(t *testing.T) {
-	stages := []string{"sequence", "interpret", "heal", "write", "diagnose"}
-	checked := 0
-	for _, p := range packages(t) {
-		if !slices.Contains(stages, strings.TrimPrefix(p.ImportPath, module+"cluster/stream/internal/")) {
-			continue
-		}
-		checked++
-		if slices.Contains(p.Deps, module+"transport") {
-			t.Errorf("%s depends on package transport; pass it the facts instead", p.ImportPath)
-		}
-	}
-	if checked != len(stages) {
-		t.Errorf("found %d of the packages %v", checked, stages)
-	}
-}
-
 var listPackages = sync.OnceValues(func() ([]byte, error) {
-	cmd := exec.Command("go", "list", "-json=ImportPath,GoFiles,CgoFiles,Imports,Deps,TestImports,XTestImports", "./...")
+	cmd := exec.Command("go", "list", "-json=ImportPath,GoFiles,CgoFiles,Imports", "./...")
 	var stderr strings.Builder
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()

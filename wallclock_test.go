@@ -2,8 +2,12 @@ package kvcluster_test
 
 import (
 	"go/ast"
+	"go/parser"
 	"go/token"
+	"io/fs"
+	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 )
 
@@ -67,4 +71,21 @@ func wallClockUses(file *ast.File) (at []token.Pos) {
 		return true
 	})
 	return at
+}
+
+// parseSources parses the files below some directories, without tests, and returns them by path.
+func parseSources(t *testing.T, set *token.FileSet, dirs ...string) map[string]*ast.File {
+	files := map[string]*ast.File{}
+	for _, dir := range dirs {
+		err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
+			if err == nil && strings.HasSuffix(path, ".go") && !strings.HasSuffix(path, "_test.go") {
+				files[filepath.ToSlash(path)], err = parser.ParseFile(set, path, nil, parser.SkipObjectResolution)
+			}
+			return err
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	return files
 }

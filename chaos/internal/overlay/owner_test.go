@@ -22,11 +22,11 @@ func TestOwnerMutants(t *testing.T) {
 		pkg, test string
 	}{
 		{Edit{"refusedStaysReadable", dir + "fence.go", "v == RefusedEpoch", "!MUTANT && OLD"},
-			"replication/receive", "TestHandoverRefusesAReplicaThatMissedAMessage"},
+			"receive", "TestHandoverRefusesAReplicaThatMissedAMessage"},
 		{Edit{"earlyFenceForgotten", dir + "fence.go", "g = g.Fenced(g.Fence)", "if !MUTANT { OLD }"},
-			"replication/receive", "TestFenceHoldsForAnIncarnationThatArrivesLater"},
+			"receive", "TestFenceHoldsForAnIncarnationThatArrivesLater"},
 		{Edit{"untoldOwnerConfirms", dir + "hold.go", "Told: c.Told()", "OLD || MUTANT && c.Connected"},
-			"replication/send", "TestHandoverWaitsForUnnotifiedOwner"},
+			"send", "TestHandoverWaitsForUnnotifiedOwner"},
 	}
 	var edits []Edit
 	for _, m := range mutants {
@@ -37,7 +37,7 @@ func TestOwnerMutants(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	build := exec.CommandContext(t.Context(), "go", "test", "-c", "-vet=off", "-overlay", list, "-o", work, root+"/cluster/owner", root+"/cluster/fanout")
+	build := exec.CommandContext(t.Context(), "go", "test", "-c", "-vet=off", "-overlay", list, "-o", work, root+"/cluster/replication/receive", root+"/cluster/replication/send")
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build with edits: %v\n%s", err, out)
 	}
