@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"time"
 	"unicode"
 )
 
@@ -37,26 +38,23 @@ type Mesh interface {
 	// false if the message is dropped: the peer is unknown or not connected, the queue is full, the message is
 	// too long, or the mesh is closed. A result of true does not guarantee delivery.
 	Send(to string, parts ...[]byte) bool
-	// Close returns once the handler is no longer called and the address is free. It must not be called from
-	// the handler.
-	Close() error
-}
-
-// BatchingMesh is a Mesh that can write several messages to a peer at once.
-type BatchingMesh interface {
-	Mesh
 	// Queue is like Send, but the message may wait for Flush or the next Send to the peer. A reply that the
 	// Handler queues for the sender of its message needs no Flush. It is written once the mesh has handled the
 	// messages that arrived together.
 	Queue(to string, parts ...[]byte) bool
 	// Flush writes the queued messages, with one write per peer.
 	Flush()
+	// Close returns once the handler is no longer called and the address is free. It must not be called from
+	// the handler.
+	Close() error
 }
 
 // MeshNetwork creates meshes. Packages zmtp and memory implement it.
 type MeshNetwork interface {
 	// NewMesh binds and starts to receive before it returns.
 	NewMesh(cfg MeshConfig) (Mesh, error)
+	// Now returns the time by which links measure their timeouts. A simulation gives each node its own.
+	Now() time.Time
 }
 
 // MeshConfig configures one node's end of a mesh.

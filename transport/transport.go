@@ -24,12 +24,15 @@ type Network interface {
 	// NewPublisher opens the engine side of a stream: a PUB socket and, optionally, a ROUTER for replays. Only
 	// one goroutine at a time may use the result.
 	NewPublisher(cfg PublisherConfig) (Publisher, error)
+	// LimitReadAhead bounds the memory for messages that are received but not yet handled, in bytes. It is safe for
+	// concurrent use.
+	LimitReadAhead(bytes int64)
 }
 
 // Loop is one goroutine that owns sockets. It runs their message handlers and connection events, its timers and
 // posted functions, one at a time. State that only one loop accesses therefore needs no lock.
 //
-// Run, Post and Stats may be called from any goroutine. All other methods must be called on the loop.
+// Run, Post, Stats and Unreported may be called from any goroutine. All other methods must be called on the loop.
 type Loop interface {
 	// Run runs the loop until ctx is done, and then closes every socket and returns nil. An error means that the
 	// loop could not start. Run may be called only once.
@@ -41,21 +44,57 @@ type Loop interface {
 	// Subscribe opens a SUB socket. A connecting socket may not be connected yet when it returns. A binding
 	// socket is bound by then, or the error wraps ErrAddressInUse if the address is taken.
 	Subscribe(cfg SubscribeConfig, h SubscribeHandler) (Socket, error)
-	// OpenReplay opens a DEALER to an engine's replay endpoint.
-	OpenReplay(endpoint string, h ReplayHandler) (ReplaySocket, error)
+	// OpenReplay opens a DEALER to an engine's replay endpoint. maxMessage is as in SubscribeConfig.
+	OpenReplay(endpoint string, maxMessage int64, h ReplayHandler) (ReplaySocket, error)
 	// AfterFunc runs fn on the loop after d. The Timer's Stop reports whether it prevented the call.
 	AfterFunc(d time.Duration, fn func()) Timer
 	// Now returns the loop's time, which is virtual inside a synctest bubble.
 	Now() time.Time
-	// Stats returns the loop's counters. It is safe for concurrent use.
+	// Stats returns the loop's counters.
 	Stats() LoopStats
+
+	// SetPace makes a busy loop read once per period, at the times given by UntilTogether, so that it is in step
+	// with the consumer of its messages. The loop calls period before each pause. If period returns 0, the loop
+	// chooses the pause.
+	SetPace(period func() time.Duration)
+	// SetCongested suspends the fast detection of unreachable hosts, which would close working connections during
+	// packet loss. Heartbeats still detect them.
+	SetCongested(bool)
+	// OnBacklog registers report, which the loop calls several times a second with the subscriptions that are
+	// behind by LateAfter, and once with none when all have caught up. The slice is reused.
+	OnBacklog(report func([]Backlog))
+	// Unreported returns how old the unread input of a subscription may be if the loop is too late to report it, as
+	// after a pause of the process; otherwise 0.
+	Unreported(now time.Time) time.Duration
+}
+
+// LateAfter is the age from which unread input is reported. It leaves 50 ms of the staleness bound
+// for the report to take effect.
+const LateAfter = 200 * time.Millisecond
+
+// Backlog describes a connection whose messages are handled late.
+type Backlog struct {
+	Handler SubscribeHandler
+	Since   time.Time // no unread message arrived earlier
 }
 
 // Timer is a pending call of Loop.AfterFunc. Stop must be called on its loop.
 type Timer interface{ Stop() bool }
 
-// Socket is a socket of a loop. Close must be called on that loop. No handler is called after Close.
-type Socket interface{ Close() }
+// Socket is a subscription. Its methods must be called on its loop. Ping and SetIntake affect only the current
+// connection of a connecting socket, and do nothing on a bound one.
+type Socket interface {
+	// CanPing reports whether the socket has connected to a publisher that responds to pings.
+	CanPing() bool
+	// Ping asks the publisher for a response, which the handler receives in OnPong. It replaces an unanswered ping.
+	Ping()
+	// SetIntake pauses or resumes the delivery of messages. Those that wait queue at the publisher. With buffer,
+	// they queue in this process as far as its memory budget allows, as they do on a new connection. A connection
+	// that the publisher closes resumes.
+	SetIntake(paused, buffer bool)
+	// Close closes the socket. The handler is not called afterwards.
+	Close()
+}
 
 // MaxFrames is the number of ZeroMQ frames of a message that are passed to a handler. Further frames are
 // dropped. Engines send at most four, plus a delimiter.
@@ -74,11 +113,9 @@ type SubscribeConfig struct {
 	MaxMessage int64
 }
 
-// SubscribeHandler receives the events of a subscription, on its loop.
-type SubscribeHandler interface {
-	// OnMessage receives the frames of one message, up to MaxFrames. They are valid only during the call.
-	OnMessage(frames [][]byte)
-	// OnConnect reports that a connection to a publisher has completed its ZMTP handshake. A bound socket reports
+// ConnHandler receives the connection events of a subscription or a replay socket, on its loop.
+type ConnHandler interface {
+	// OnConnect reports that a connection has completed its ZMTP handshake. A bound socket reports
 	// each publisher that connects.
 	//
 	// On a connecting socket, OnConnect separates two connections: all messages of the old one precede it, and all
@@ -89,35 +126,57 @@ type SubscribeHandler interface {
 	// received may still be delivered. The socket reconnects automatically with backoff. On a bound socket, the
 	// peer may never have completed the handshake.
 	OnDisconnect()
-}
-
-// ReplayHandler receives the replies of a replay socket, on its loop.
-type ReplayHandler interface {
-	// OnReply receives the frames of one reply that follow the empty delimiter, unchanged.
-	OnReply(frames [][]byte)
-	OnConnect()
-	OnDisconnect()
-}
-
-// ReplayLimiter is a ReplayHandler that limits the size of replies.
-type ReplayLimiter interface {
-	// MaxMessage has the same meaning as SubscribeConfig.MaxMessage.
-	MaxMessage() int64
-}
-
-// OversizeHandler is a ReplayHandler, or the SubscribeHandler of a connecting socket, that is notified when a
-// frame larger than MaxMessage ends the connection.
-type OversizeHandler interface {
-	// OnOversize is called before OnDisconnect. It receives the message's frames that precede the oversized one,
-	// unchanged. They are valid only during the call.
+	// OnConnectFailure reports a failed attempt to connect, or to accept a publisher. The socket tries again.
+	OnConnectFailure(err error)
+	// OnOversize precedes OnDisconnect if a frame larger than limit ends the connection of a connecting socket. It
+	// receives the message's frames before the oversized one, unchanged. They are valid only during the call.
 	OnOversize(frames [][]byte, limit int64)
 }
 
-// FailureHandler is a SubscribeHandler or a ReplayHandler that learns why its socket has no connection.
-type FailureHandler interface {
-	// OnConnectFailure reports a failed attempt to connect, or to accept a publisher. The socket tries again.
-	OnConnectFailure(err error)
+// SubscribeHandler receives the events of a subscription, on its loop.
+type SubscribeHandler interface {
+	ConnHandler
+	// OnMessage receives the frames of one message, up to MaxFrames. They are valid only during the call.
+	OnMessage(frames [][]byte)
+	// OnPong reports the response to Socket.Ping. If drained is true, the publisher had no backlog, so every
+	// message that it sent before the ping has been delivered.
+	OnPong(drained bool)
+	// Prefetch loads the state that is stage pointers away from the handler into the CPU cache, and changes
+	// nothing. A loop that has messages for several handlers calls each stage on all of them before the next stage,
+	// so that their cache misses overlap.
+	Prefetch(stage int)
 }
+
+// PrefetchStages is the number of stages of SubscribeHandler.Prefetch.
+const PrefetchStages = 5
+
+// ReplayHandler receives the events of a replay socket, on its loop.
+type ReplayHandler interface {
+	ConnHandler
+	// OnReply receives the frames of one reply that follow the empty delimiter, unchanged.
+	OnReply(frames [][]byte)
+}
+
+// NopHandler ignores all events other than messages and replies. A handler that needs only some embeds it.
+type NopHandler struct{}
+
+// OnConnect implements ConnHandler.
+func (NopHandler) OnConnect() {}
+
+// OnDisconnect implements ConnHandler.
+func (NopHandler) OnDisconnect() {}
+
+// OnConnectFailure implements ConnHandler.
+func (NopHandler) OnConnectFailure(error) {}
+
+// OnOversize implements ConnHandler.
+func (NopHandler) OnOversize([][]byte, int64) {}
+
+// OnPong implements SubscribeHandler.
+func (NopHandler) OnPong(bool) {}
+
+// Prefetch implements SubscribeHandler.
+func (NopHandler) Prefetch(int) {}
 
 // ErrWrongPeer is wrapped by a failure if something listens at the endpoint, but not the expected kind of socket.
 var ErrWrongPeer = errors.New("wrong kind of socket")
@@ -125,14 +184,15 @@ var ErrWrongPeer = errors.New("wrong kind of socket")
 // ErrUnknownHost is wrapped by a failure if the endpoint's host name has no address.
 var ErrUnknownHost = errors.New("unknown host")
 
-// ReplaySocket requests replays from an engine.
+// ReplaySocket requests replays from an engine. Its methods must be called on its loop.
 type ReplaySocket interface {
-	Socket
 	// Request requests all buffered batches from sequence start on, with the message [empty][8 bytes big-endian].
 	// The replies go to the handler. The socket queues the request until it is connected.
 	Request(start uint64) error
 	// Idle reports whether all replies received so far have been passed to the handler.
 	Idle() bool
+	// Close closes the socket. The handler is not called afterwards.
+	Close()
 }
 
 // LoopStats counts a loop's activity since it started.

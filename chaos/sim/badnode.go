@@ -69,7 +69,7 @@ type clock struct {
 	slew   float64
 }
 
-// Now implements transport.Clock.
+// Now returns the clock's time.
 func (c *clock) Now() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -93,10 +93,11 @@ func (c *clock) change(step time.Duration, slew float64) {
 // clockedMesh gives a node's links that node's clock.
 type clockedMesh struct {
 	transport.MeshNetwork
-	*clock
+	clock *clock
 }
 
-var _ transport.CompleteMeshNetwork = clockedMesh{}
+// Now implements transport.MeshNetwork.
+func (m clockedMesh) Now() time.Time { return m.clock.Now() }
 
 var slews = []float64{-0.1, 0, 0.1}
 

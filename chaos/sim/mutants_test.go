@@ -28,8 +28,6 @@ var flagRate = flag.Int("sim.rate", 0, "TestMutants counts in how many of so man
 // noAdapters makes the adapters for incomplete implementations panic. The simulation must pass, because it uses none.
 var noAdapters = mutant{name: "noAdapters", edits: []edit{
 	{"cluster/internal/adapt/adapt.go", "return substitute", panicInAdapter},
-	{"transport/link/adapt.go", "return withSystemClock{n}", panicInAdapter},
-	{"transport/link/adapt.go", "return unbatchedMesh{m}", panicInAdapter},
 }}
 
 const panicInAdapter = `if MUTANT { panic("the simulation uses an adapter") }; OLD`

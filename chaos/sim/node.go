@@ -99,13 +99,13 @@ type process struct {
 
 // loopRecorder lets the driver reach the event loops of a process.
 type loopRecorder struct {
-	transport.CompleteNetwork
+	transport.Network
 	loops []transport.Loop // complete when the process serves
 }
 
 // NewLoop implements transport.Network.
 func (r *loopRecorder) NewLoop(name string) (transport.Loop, error) {
-	l, err := r.CompleteNetwork.NewLoop(name)
+	l, err := r.Network.NewLoop(name)
 	r.loops = append(r.loops, l)
 	return l, err
 }
@@ -167,9 +167,9 @@ func (n *node) start(bootstrap bool) error {
 	if !dir.HasData() {
 		n.closed = w.othersHaveClosed(n)
 	}
-	p.network.CompleteNetwork = w.net.mem
+	p.network.Network = w.net.mem
 	if !w.cfg.NoPings {
-		p.network.CompleteNetwork = w.net.mem.Host(n.name)
+		p.network.Network = w.net.mem.Host(n.name)
 	}
 	w.net.setDead(n.name, false)
 	if w.cfg.LateLinks && len(w.engines) > 0 && !w.inAftermath {

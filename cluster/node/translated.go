@@ -4,22 +4,22 @@ import "github.com/kvcluster/kvcluster/transport"
 
 // translatedNetwork creates a mesh that listens at bind but reports the configured endpoint to its peers.
 type translatedNetwork struct {
-	transport.CompleteMeshNetwork
+	transport.MeshNetwork
 	bind string
 }
 
 func (n translatedNetwork) NewMesh(cfg transport.MeshConfig) (transport.Mesh, error) {
 	advertised := cfg.Bind
 	cfg.Bind = n.bind
-	mesh, err := n.CompleteMeshNetwork.NewMesh(cfg)
+	mesh, err := n.MeshNetwork.NewMesh(cfg)
 	if err != nil || advertised == n.bind {
 		return mesh, err
 	}
-	return translatedMesh{mesh.(transport.BatchingMesh), advertised}, nil
+	return translatedMesh{mesh, advertised}, nil
 }
 
 type translatedMesh struct {
-	transport.BatchingMesh
+	transport.Mesh
 	endpoint string
 }
 

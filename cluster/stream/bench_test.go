@@ -46,10 +46,6 @@ type benchLoop struct {
 
 func (l *benchLoop) Now() time.Time { return l.now }
 
-type noSocket struct{}
-
-func (noSocket) Close() {}
-
 var benchFrames = [][]byte{nil, make([]byte, 8), nil}
 
 // receive passes a message to the stream's source, as its socket would.
@@ -76,7 +72,7 @@ func registerBenchStreams(tb testing.TB, w indexer.Writer, n int, complete func(
 		tb.Fatal(err)
 	}
 	l := m.loops[0]
-	l.tl = adapt.Loop(&benchLoop{scriptLoop: scriptLoop{net: newScriptNet()}, now: time.Unix(1757500000, 0)})
+	l.tl = &benchLoop{scriptLoop: scriptLoop{net: newScriptNet()}, now: time.Unix(1757500000, 0)}
 	l.w = adapt.Sink(w)
 	l.flush = func() {}
 	l.flushPosted = true // nothing runs the posts
@@ -92,7 +88,7 @@ func registerBenchStreams(tb testing.TB, w indexer.Writer, n int, complete func(
 		s := newSource(l, &entry{}, spec)
 		s.update(spec, nil)
 		s.addStream(-1)
-		s.connected, s.sock = true, adapt.Socket(noSocket{})
+		s.connected, s.sock = true, &scriptSub{}
 		s.streams[0].onConnect()
 		out = append(out, s.streams[0])
 	}

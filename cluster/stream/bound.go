@@ -11,6 +11,7 @@ import (
 // bound is a listening socket that engines push to. Several sources may share it, and the topic selects
 // among them. The transport does not report which connection a message arrived on.
 type bound struct {
+	transport.NopHandler
 	loop     *loop
 	endpoint string           // key in loop.bound
 	sock     transport.Socket // open while sources is not empty
@@ -104,7 +105,7 @@ func (b *bound) OnDisconnect() {
 	}
 }
 
-// OnConnectFailure implements transport.FailureHandler.
+// OnConnectFailure implements transport.ConnHandler.
 func (b *bound) OnConnectFailure(err error) {
 	for _, s := range b.sources {
 		s.noteFailure(err)

@@ -29,7 +29,7 @@ func (l *loop) newIntake() *intake.Loop {
 }
 
 // FlowSocket implements intake.Owner.
-func (st *stream) FlowSocket() transport.FlowSocket {
+func (st *stream) FlowSocket() transport.Socket {
 	if sock := st.src.sock; sock != nil && sock.CanPing() {
 		return sock
 	}
@@ -71,7 +71,7 @@ func (st *stream) DropBacklog(lag time.Duration) {
 	s.open()
 }
 
-// OnPong implements transport.PongHandler.
+// OnPong implements transport.SubscribeHandler.
 func (c subscriber) OnPong(drained bool) { c.s.streams[0].flow.OnPong(drained) }
 
 // stopAtOverlap ends the reading of a late stream as soon as its successor has the remainder of the backlog.

@@ -27,19 +27,19 @@ import (
 // which are constant once Manager.Run has set w, and may use behind, lagging and the atomic fields of lag
 // and uncommitted. All other fields, and the sources that they refer to, belong to the loop goroutine.
 type loop struct {
-	m           *Manager               // the owner of this loop
-	cfg         *Config                // points to Manager.cfg
-	index       int                    // in Manager.loops
-	tl          transport.CompleteLoop // runs the goroutine, its sockets and its timers
-	w           sink.Writer            // receives the frames of all slots of this loop
-	dec         Decoder                // of engines
-	engines     wire.Kind              // see kindOf
-	dynamo      dynamokind.Shared      // see kindOf
-	batches     []wire.Batch           // buffer for those of one message
-	log         *slog.Logger           // has the loop index as an attribute
-	rnd         *rand.Rand             // for jitter
-	sources     map[uint64]*source     // by ID; excludes sources on standby for a handover
-	schedule    schedule               // schedules the sources' ticks
+	m           *Manager           // the owner of this loop
+	cfg         *Config            // points to Manager.cfg
+	index       int                // in Manager.loops
+	tl          transport.Loop     // runs the goroutine, its sockets and its timers
+	w           sink.Writer        // receives the frames of all slots of this loop
+	dec         Decoder            // of engines
+	engines     wire.Kind          // see kindOf
+	dynamo      dynamokind.Shared  // see kindOf
+	batches     []wire.Batch       // buffer for those of one message
+	log         *slog.Logger       // has the loop index as an attribute
+	rnd         *rand.Rand         // for jitter
+	sources     map[uint64]*source // by ID; excludes sources on standby for a handover
+	schedule    schedule           // schedules the sources' ticks
 	rounds      handoverRounds
 	watched     map[*source]bool  // sources that poll visits; see watch
 	pollDue     time.Time         // time of the next poll; zero = none is scheduled

@@ -31,7 +31,7 @@ import (
 type Manager struct {
 	cfg     Config // with defaults applied
 	deps    Deps   // with defaults applied
-	network transport.CompleteNetwork
+	network transport.Network
 	loops   []*loop
 	// hasWriters is set once Run has given each loop its writer.
 	hasWriters atomic.Bool
@@ -112,7 +112,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 	m := &Manager{
 		cfg:           cfg,
 		deps:          deps,
-		network:       adapt.Network(deps.Network),
+		network:       deps.Network,
 		healer:        heal.NewHealer(),
 		memory:        translate.NewMemory(),
 		orphans:       translate.NewHeadroom(cfg.AllOrphanBytes, nil),
@@ -150,7 +150,7 @@ func (m *Manager) newLoop(index int, tl transport.Loop) *loop {
 		m:       m,
 		cfg:     cfg,
 		index:   index,
-		tl:      adapt.Loop(tl),
+		tl:      tl,
 		dec:     deps.NewDecoder(),
 		log:     deps.Logger.With("loop", index),
 		rnd:     rand.New(rand.NewPCG(uint64(index), rand.Uint64())),

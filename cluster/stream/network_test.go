@@ -33,6 +33,8 @@ func (n *scriptNet) NewPublisher(transport.PublisherConfig) (transport.Publisher
 	return nil, fmt.Errorf("script network has no publishers")
 }
 
+func (n *scriptNet) LimitReadAhead(int64) {}
+
 type scriptLoop struct {
 	net  *scriptNet
 	name string
@@ -92,6 +94,12 @@ func (l *scriptLoop) AfterFunc(d time.Duration, fn func()) transport.Timer {
 func (l *scriptLoop) Now() time.Time             { return time.Now() }
 func (l *scriptLoop) Stats() transport.LoopStats { return transport.LoopStats{Name: l.name} }
 
+// A scripted loop neither measures its load nor reacts to it.
+func (l *scriptLoop) SetPace(func() time.Duration)        {}
+func (l *scriptLoop) SetCongested(bool)                   {}
+func (l *scriptLoop) OnBacklog(func([]transport.Backlog)) {}
+func (l *scriptLoop) Unreported(time.Time) time.Duration  { return 0 }
+
 // scriptSub is a subscription.
 type scriptSub struct {
 	loop   *scriptLoop
@@ -99,6 +107,10 @@ type scriptSub struct {
 	h      transport.SubscribeHandler
 	closed bool // used only by the loop goroutine
 }
+
+func (s *scriptSub) CanPing() bool       { return false }
+func (s *scriptSub) Ping()               {}
+func (s *scriptSub) SetIntake(_, _ bool) {}
 
 func (s *scriptSub) Close() {
 	s.closed = true
@@ -179,7 +191,7 @@ func (r *scriptReplay) Request(start uint64) error {
 	return nil
 }
 
-func (l *scriptLoop) OpenReplay(endpoint string, h transport.ReplayHandler) (transport.ReplaySocket, error) {
+func (l *scriptLoop) OpenReplay(endpoint string, _ int64, h transport.ReplayHandler) (transport.ReplaySocket, error) {
 	l.net.mu.Lock()
 	defer l.net.mu.Unlock()
 	e := l.net.replays[endpoint]

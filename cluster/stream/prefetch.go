@@ -7,7 +7,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/cpucache"
 )
 
-// Prefetch implements transport.Prefetcher. Each stage loads the next level of the data that an in-order batch uses.
+// Prefetch implements transport.SubscribeHandler. Each stage loads the next level of the data that an in-order batch uses.
 func (c subscriber) Prefetch(stage int) {
 	s := c.s
 	if stage == 0 {

@@ -194,7 +194,7 @@ func (r *replay) OnConnect() {
 	}
 }
 
-// OnConnectFailure implements transport.FailureHandler.
+// OnConnectFailure implements wire.Receiver.
 func (r *replay) OnConnectFailure(err error) {
 	if s := r.st.src; r.st.replayFailure.Note(err, errorKind(err), s.loop.tl.Now()) {
 		s.markDirty()

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/cluster/stream/internal/diagnose"
 	"github.com/kvcluster/kvcluster/cluster/stream/internal/wire"
@@ -30,11 +29,11 @@ type source struct {
 	spec     catalog.Source // from the latest view
 	mooncake bool           // the engine type is a Mooncake master
 
-	sock    transport.CompleteSocket // the dialing socket; nil while closed, and if engines push
-	bound   *bound                   // the listening socket if engines push; nil while closed
-	streams []*stream                // see stream.rank
-	slots   []*slot                  // sorted by rank; replaced on change, never modified
-	sole    *slot                    // the only entry of slots, if there is just one
+	sock    transport.Socket // the dialing socket; nil while closed, and if engines push
+	bound   *bound           // the listening socket if engines push; nil while closed
+	streams []*stream        // see stream.rank
+	slots   []*slot          // sorted by rank; replaced on change, never modified
+	sole    *slot            // the only entry of slots, if there is just one
 
 	connected bool                    // at least one publisher is connected
 	paused    bool                    // by an operator
@@ -94,7 +93,7 @@ func (s *source) open() {
 		if len(s.streams) == 0 {
 			s.addStream(-1)
 		}
-		s.sock, err = s.loop.connect(transport.SubscribeConfig{
+		s.sock, err = s.loop.tl.Subscribe(transport.SubscribeConfig{
 			Endpoint:   cmp.Or(s.master, s.spec.Endpoint),
 			Topic:      s.spec.Topic,
 			HighWater:  s.loop.cfg.HighWater,
@@ -381,12 +380,3 @@ func (s *source) tick(now time.Time) {
 func (s *source) bindsHere() bool { return catalog.Binds(s.spec.Endpoint) }
 
 func (s *source) group() indexer.GroupID { return indexer.GroupID(s.spec.Group.ID) }
-
-// connect opens a connecting subscription.
-func (l *loop) connect(cfg transport.SubscribeConfig, h transport.SubscribeHandler) (transport.CompleteSocket, error) {
-	sock, err := l.tl.Subscribe(cfg, h)
-	if err != nil {
-		return nil, err
-	}
-	return adapt.Socket(sock), nil
-}

@@ -76,7 +76,7 @@ func (s *source) noteDisconnect(connected bool) {
 	s.connected = connected
 }
 
-// OnConnectFailure implements transport.FailureHandler.
+// OnConnectFailure implements transport.ConnHandler.
 func (c subscriber) OnConnectFailure(err error) { c.s.noteFailure(err) }
 
 func (s *source) noteFailure(err error) {
@@ -98,7 +98,7 @@ func errorKind(err error) string {
 	return ""
 }
 
-// OnOversize implements transport.OversizeHandler.
+// OnOversize implements transport.ConnHandler.
 func (c subscriber) OnOversize(_ [][]byte, limit int64) { c.s.streams[0].noteOversize(limit) }
 
 // split returns the batches of a live message, in the loop's buffer, and counts it.

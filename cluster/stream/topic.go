@@ -79,13 +79,13 @@ func (s *source) tickTopic(now time.Time) {
 
 // observer handles a subscription that feeds no stream.
 type observer struct {
+	transport.NopHandler
 	message func(frames [][]byte)
 	connect func()
 }
 
 func (o observer) OnMessage(frames [][]byte) { o.message(frames) }
 func (o observer) OnConnect()                { o.connect() }
-func (observer) OnDisconnect()               {}
 
 func (s *source) checkTopic(frames [][]byte) {
 	c := &s.topicCheck

@@ -1,12 +1,17 @@
 package dynamo
 
-import "github.com/zeebo/xxh3"
+import (
+	"github.com/zeebo/xxh3"
+
+	"github.com/kvcluster/kvcluster/transport"
+)
 
 // maxWatchedRanks bounds the memory of a LoadWatcher.
 const maxWatchedRanks = 4096
 
 // LoadWatcher is the subscriber of one channel on which ranks publish their load.
 type LoadWatcher struct {
+	transport.NopHandler
 	// OnChange is called for a message that differs from the previous one of its rank. A heartbeat repeats that one, and
 	// a rank's first message may be a heartbeat. finished says whether the change shows the end of a request.
 	OnChange func(finished bool)
@@ -27,12 +32,6 @@ func (l rankLoad) finishes(blocks uint64) bool {
 	freed := l.blocks - min(blocks, l.blocks)
 	return freed > 1 && (freed >= l.rise || blocks == 0)
 }
-
-// OnConnect implements transport.SubscribeHandler.
-func (*LoadWatcher) OnConnect() {}
-
-// OnDisconnect implements transport.SubscribeHandler.
-func (*LoadWatcher) OnDisconnect() {}
 
 // OnMessage implements transport.SubscribeHandler.
 func (w *LoadWatcher) OnMessage(frames [][]byte) {

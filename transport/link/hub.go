@@ -26,7 +26,7 @@ import (
 type Hub struct {
 	// The fields up to calls are immutable after New, atomic, or have their own lock.
 	cfg        Config
-	net        transport.CompleteMeshNetwork
+	net        transport.MeshNetwork
 	handler    Handler
 	log        *slog.Logger
 	tag        uint32                           // clusterTag of the cluster's name
@@ -46,7 +46,7 @@ type Hub struct {
 	peers      atomic.Pointer[map[string]*peer] // replaced under mu
 	calls      *calls
 
-	mesh atomic.Pointer[transport.BatchingMesh] // nil before Listen and after Run; replaced under mu
+	mesh atomic.Pointer[transport.Mesh] // nil before Listen and after Run; replaced under mu
 
 	receivesSince atomic.Int64 // clock: when the latest suspension ended; farFuture during one
 
@@ -137,7 +137,7 @@ func New(cfg Config, net transport.MeshNetwork, handler Handler) (*Hub, error) {
 	}
 	cfg = cfg.withDefaults()
 	h := &Hub{
-		cfg: cfg, net: adaptNetwork(net), handler: handler,
+		cfg: cfg, net: net, handler: handler,
 		log:        cfg.Logger.With("link", cfg.Name),
 		tag:        clusterTag(cfg.Cluster),
 		wake:       make(chan struct{}, 1),
@@ -187,13 +187,12 @@ func (h *Hub) Listen() (endpoint string, err error) {
 			return "", fmt.Errorf("link %s: %w", h.cfg.Name, err)
 		}
 	}
-	complete := adaptMesh(mesh)
-	h.mesh.Store(&complete)
+	h.mesh.Store(&mesh)
 	return mesh.Endpoint(), nil
 }
 
 // currentMesh returns nil unless the hub listens.
-func (h *Hub) currentMesh() transport.BatchingMesh {
+func (h *Hub) currentMesh() transport.Mesh {
 	if mesh := h.mesh.Load(); mesh != nil {
 		return *mesh
 	}

@@ -44,7 +44,7 @@ func withFixture(t *testing.T, cfg memory.Config, sub transport.SubscribeConfig,
 			if _, err = w.loop.Subscribe(sub, w.stream); err != nil {
 				t.Fatal(err)
 			}
-			if w.dealer, err = w.loop.OpenReplay(replayAt, w.replay); err != nil {
+			if w.dealer, err = w.loop.OpenReplay(replayAt, 0, w.replay); err != nil {
 				t.Fatal(err)
 			}
 		})
@@ -342,10 +342,11 @@ func TestSubscribeDelay(t *testing.T) {
 }
 
 // frameRetainer is a faulty handler that retains a frame after OnMessage returns.
-type frameRetainer struct{ kept []byte }
+type frameRetainer struct {
+	transport.NopHandler
+	kept []byte
+}
 
-func (*frameRetainer) OnConnect()                  {}
-func (*frameRetainer) OnDisconnect()               {}
 func (k *frameRetainer) OnMessage(frames [][]byte) { k.kept = frames[2] }
 
 func TestFramesArePoisonedAfterHandler(t *testing.T) {
@@ -403,7 +404,7 @@ func TestMismatchedSocketsDoNotConnect(t *testing.T) {
 			if _, err := w.loop.Subscribe(transport.SubscribeConfig{Endpoint: replayAt}, r); err != nil {
 				t.Error(err)
 			}
-			if _, err := w.loop.OpenReplay(live, r); err != nil {
+			if _, err := w.loop.OpenReplay(live, 0, r); err != nil {
 				t.Error(err)
 			}
 		})

@@ -13,10 +13,13 @@ const (
 	drainedBytes = 8 << 10
 )
 
-// flowSocket is a connecting subscription.
-type flowSocket struct{ *socket }
+// flowSocket is a subscription.
+type flowSocket struct {
+	*socket
+	bound bool
+}
 
-var _ transport.CompleteSocket = flowSocket{}
+var _ transport.Socket = flowSocket{}
 
 // pong is the response to the ping with that number.
 type pong struct {
@@ -24,11 +27,11 @@ type pong struct {
 	drained bool
 }
 
-// withLink changes the incoming link, and reports whether there is one.
+// withLink changes the incoming link, and reports whether there is one. A bound socket has no single link.
 func (s flowSocket) withLink(change func(*link)) bool {
 	s.loop.net.mu.Lock()
 	defer s.loop.net.mu.Unlock()
-	if len(s.end.conns) == 0 {
+	if s.bound || len(s.end.conns) == 0 {
 		return false
 	}
 	l := &s.end.conns[0].toIndexer
@@ -37,10 +40,10 @@ func (s flowSocket) withLink(change func(*link)) bool {
 	return true
 }
 
-// CanPing implements transport.FlowSocket. Only the loops of a Host can, because only their messages can be late in transit.
+// CanPing implements transport.Socket. Only the loops of a Host can, because only their messages can be late in transit.
 func (s flowSocket) CanPing() bool { return s.loop.host != nil && s.withLink(func(*link) {}) }
 
-// Ping implements transport.FlowSocket. The pong waits behind the publisher's send buffer.
+// Ping implements transport.Socket. The pong waits behind the publisher's send buffer.
 func (s flowSocket) Ping() {
 	s.withLink(func(l *link) {
 		at, ahead := 0, 0
@@ -52,8 +55,8 @@ func (s flowSocket) Ping() {
 	})
 }
 
-// SetIntake implements transport.FlowSocket. Waiting messages always stay at the publisher.
+// SetIntake implements transport.Socket. Waiting messages always stay at the publisher.
 func (s flowSocket) SetIntake(paused, _ bool) { s.withLink(func(l *link) { l.paused = paused }) }
 
-// SetCongested implements transport.CongestionLoop. The fake detects unreachable hosts only by heartbeats.
+// SetCongested implements transport.Loop. The fake detects unreachable hosts only by heartbeats.
 func (l *loop) SetCongested(bool) {}

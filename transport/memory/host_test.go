@@ -12,6 +12,7 @@ import (
 
 // hostRig is a host with a subscription and a mesh, and counts what they receive.
 type hostRig struct {
+	transport.NopHandler
 	host   *Host
 	loop   transport.Loop
 	socket flowSocket
@@ -31,8 +32,6 @@ func (r *hostRig) locked(fn func()) {
 
 func (r *hostRig) OnMessage([][]byte)  { r.locked(func() { r.batches++ }) }
 func (r *hostRig) OnPong(drained bool) { r.locked(func() { r.pongs = append(r.pongs, drained) }) }
-func (r *hostRig) OnConnect()          {}
-func (r *hostRig) OnDisconnect()       {}
 
 // newHostRig sends 100 batches and 100 frames to a card that carries 20 per second.
 func newHostRig(t *testing.T) *hostRig {

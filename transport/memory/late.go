@@ -6,10 +6,10 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// OnBacklog implements transport.BacklogLoop.
+// OnBacklog implements transport.Loop.
 func (l *loop) OnBacklog(report func([]transport.Backlog)) { l.report = report }
 
-// Unreported implements transport.BacklogLoop.
+// Unreported implements transport.Loop.
 func (l *loop) Unreported(now time.Time) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()

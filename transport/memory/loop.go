@@ -100,7 +100,7 @@ func (l *loop) Run(ctx context.Context) error {
 	return nil
 }
 
-// SetPace implements transport.PacedLoop. A loop counts as busy whenever it has handled a message.
+// SetPace implements transport.Loop. A loop counts as busy whenever it has handled a message.
 func (l *loop) SetPace(period func() time.Duration) { l.pace = period }
 
 // pause lets messages accumulate until the next period begins. As in package zmq, a replay is never paced.

@@ -15,8 +15,8 @@ import (
 const maxMeshInbox = 65_536
 
 var (
-	_ transport.CompleteMeshNetwork = (*Network)(nil)
-	_ transport.BatchingMesh        = (*mesh)(nil)
+	_ transport.MeshNetwork = (*Network)(nil)
+	_ transport.Mesh        = (*mesh)(nil)
 )
 
 // MeshFault decides the fate of one message. The message arrives once per returned delay, so no delay loses
@@ -192,7 +192,7 @@ type queuedMessage struct {
 	message []byte
 }
 
-// Queue implements transport.BatchingMesh. The message always waits, which exposes a missing Flush.
+// Queue implements transport.Mesh. The message always waits, which exposes a missing Flush.
 func (m *mesh) Queue(to string, parts ...[]byte) bool {
 	message := slices.Concat(parts...)
 	if int64(len(message)) > m.cfg.MaxMessage {
@@ -210,7 +210,7 @@ func (m *mesh) Queue(to string, parts ...[]byte) bool {
 	return true
 }
 
-// Flush implements transport.BatchingMesh.
+// Flush implements transport.Mesh.
 func (m *mesh) Flush() {
 	m.net.meshes.Lock()
 	defer m.net.meshes.Unlock()

@@ -48,8 +48,8 @@ type Network struct {
 }
 
 var (
-	_ transport.CompleteNetwork = (*Network)(nil)
-	_ transport.CompleteLoop    = (*loop)(nil)
+	_ transport.Network = (*Network)(nil)
+	_ transport.Loop    = (*loop)(nil)
 )
 
 // New returns an empty network.
@@ -133,8 +133,8 @@ func (n *Network) NewLoop(name string) (transport.Loop, error) {
 	return newLoop(n, name), nil
 }
 
-// LimitReadAhead implements transport.CompleteNetwork. The fake reads nothing ahead; see flowSocket.SetIntake.
+// LimitReadAhead implements transport.Network. The fake reads nothing ahead; see flowSocket.SetIntake.
 func (n *Network) LimitReadAhead(int64) {}
 
-// Now implements transport.Clock.
+// Now implements transport.MeshNetwork.
 func (n *Network) Now() time.Time { return time.Now() }

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/transport"
-	"github.com/kvcluster/kvcluster/transport/internal/adapt"
 )
 
 // These defaults equal those of package zmq.
@@ -39,11 +38,8 @@ type event struct {
 
 // receiver gets the events of a socket, on its loop.
 type receiver interface {
+	transport.ConnHandler
 	deliver(frames [][]byte)
-	// optional returns the optional methods of the caller's handler.
-	optional() *adapt.Hooks
-	OnConnect()
-	OnDisconnect()
 }
 
 // socket is a SUB or DEALER end that belongs to a loop. Messages and connection events wait in one inbox, in
@@ -144,10 +140,10 @@ func (s *socket) handle(e event) {
 		c.disconnects.Add(1)
 		s.recv.OnDisconnect()
 	case eventOversize:
-		s.recv.optional().OnOversize(e.frames, s.maxMessage)
+		s.recv.OnOversize(e.frames, s.maxMessage)
 	case eventPong:
 		if e.pong.number == s.pings {
-			s.recv.optional().OnPong(e.pong.drained)
+			s.recv.(subscription).OnPong(e.pong.drained)
 		}
 	case eventMessage:
 		c.messages.Add(1)
@@ -191,13 +187,9 @@ func (s *socket) Close() {
 }
 
 // subscription passes messages to the handler unchanged.
-type subscription struct {
-	transport.SubscribeHandler
-	hooks *adapt.Hooks
-}
+type subscription struct{ transport.SubscribeHandler }
 
 func (s subscription) deliver(frames [][]byte) { s.OnMessage(frames) }
-func (s subscription) optional() *adapt.Hooks  { return s.hooks }
 
 // Subscribe implements transport.Loop.
 func (l *loop) Subscribe(cfg transport.SubscribeConfig, h transport.SubscribeHandler) (transport.Socket, error) {
@@ -217,15 +209,12 @@ func (l *loop) Subscribe(cfg transport.SubscribeConfig, h transport.SubscribeHan
 	if cfg.MaxMessage == 0 {
 		cfg.MaxMessage = defaultMaxMessage
 	}
-	s := l.newSocket(what, roleSub, cfg.MaxMessage, subscription{h, new(adapt.HooksOf(h))})
+	s := l.newSocket(what, roleSub, cfg.MaxMessage, subscription{h})
 	s.end.topic, s.end.highWater = cfg.Topic, cfg.HighWater
 	if err := s.attach(cfg.Endpoint, cfg.Bind); err != nil {
 		return nil, err
 	}
-	if !cfg.Bind {
-		return flowSocket{s}, nil
-	}
-	return s, nil
+	return flowSocket{s, cfg.Bind}, nil
 }
 
 func (s *socket) attach(name string, bind bool) error {
@@ -247,10 +236,7 @@ func (s *socket) attach(name string, bind bool) error {
 type replay struct {
 	*socket
 	transport.ReplayHandler
-	hooks adapt.Hooks
 }
-
-func (r *replay) optional() *adapt.Hooks { return &r.hooks }
 
 // deliver removes the empty delimiter.
 func (r *replay) deliver(frames [][]byte) {
@@ -261,7 +247,7 @@ func (r *replay) deliver(frames [][]byte) {
 }
 
 // OpenReplay implements transport.Loop.
-func (l *loop) OpenReplay(name string, h transport.ReplayHandler) (transport.ReplaySocket, error) {
+func (l *loop) OpenReplay(name string, maxMessage int64, h transport.ReplayHandler) (transport.ReplaySocket, error) {
 	what := "replay " + name
 	if l.closing {
 		return nil, fmt.Errorf("%s: %w", what, transport.ErrClosed)
@@ -269,8 +255,7 @@ func (l *loop) OpenReplay(name string, h transport.ReplayHandler) (transport.Rep
 	if err := checkName(name, false); err != nil {
 		return nil, fmt.Errorf("replay: %w", err)
 	}
-	r := &replay{ReplayHandler: h, hooks: adapt.HooksOf(h)}
-	maxMessage := r.hooks.MaxMessage()
+	r := &replay{ReplayHandler: h}
 	if maxMessage <= 0 {
 		maxMessage = defaultMaxMessage
 	}

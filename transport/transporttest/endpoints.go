@@ -20,7 +20,7 @@ func testEndpoints(t *testing.T, h Harness) {
 			if _, err := l.Subscribe(transport.SubscribeConfig{Endpoint: bad, Bind: true}, r); !errors.Is(err, transport.ErrEndpoint) {
 				t.Errorf("bind %q: %v, want ErrEndpoint", bad, err)
 			}
-			if _, err := l.OpenReplay(bad, r); !errors.Is(err, transport.ErrEndpoint) {
+			if _, err := l.OpenReplay(bad, 0, r); !errors.Is(err, transport.ErrEndpoint) {
 				t.Errorf("replay %q: %v, want ErrEndpoint", bad, err)
 			}
 		})

@@ -43,8 +43,6 @@ func (r limitedRecorder) OnOversize(frames [][]byte, limit int64) {
 	r.oversize <- fmt.Sprint(frames[len(frames)-1], limit)
 }
 
-func (limitedRecorder) MaxMessage() int64 { return 1000 }
-
 func testReplayMaxMessage(t *testing.T, h Harness) {
 	net := h.New(t)
 	p := publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t), ReplayEndpoint: h.Bind(t)})
@@ -52,7 +50,13 @@ func testReplayMaxMessage(t *testing.T, h Harness) {
 	publish(t, p, "", 2, make([]byte, 1001))
 	l, r := start(t, net, "limit"), NewRecorder()
 	limited := limitedRecorder{r, make(chan string, 1)}
-	request(t, l, openReplay(t, l, p.ReplayEndpoint(), limited), 0)
+	var s transport.ReplaySocket
+	var err error
+	on(t, l, func() { s, err = l.OpenReplay(p.ReplayEndpoint(), 1000, limited) })
+	if err != nil {
+		t.Fatalf("open replay: %v", err)
+	}
+	request(t, l, s, 0)
 	seen := r.Await(t, "the end of the connection or replay", func(s Seen) bool { return s.Disconnects > 0 || ended(s) })
 	if got, end := replies(t, seen.Messages, false); len(got) != 1 || end {
 		t.Errorf("got %d batches and end marker %t, want only the batch within the limit", len(got), end)

@@ -8,6 +8,7 @@ import (
 
 // orderChecker is a handler that checks the order of a stream without storing it. The loop goroutine owns it.
 type orderChecker struct {
+	transport.NopHandler
 	t      *testing.T
 	ready  func() // called at the first message
 	done   func() // called at the batch with sequence last
@@ -16,8 +17,6 @@ type orderChecker struct {
 	next   uint64 // sequence of the latest batch
 }
 
-func (c *orderChecker) OnConnect()    {}
-func (c *orderChecker) OnDisconnect() {}
 func (c *orderChecker) OnMessage(frames [][]byte) {
 	if !c.probed {
 		c.probed = true

@@ -16,9 +16,10 @@ import (
 // busy, and only a failing test waits that long.
 const waitTimeout = 20 * time.Second
 
-// Recorder is a handler for subscriptions and replay sockets that records all events, so that a test can
+// Recorder is a handler for subscriptions and replay sockets that records messages and connections, so that a test can
 // wait for them. Its methods are safe for concurrent use.
 type Recorder struct {
+	transport.NopHandler
 	// Do, if set, runs on the loop before each message is recorded. If it returns false, the message is
 	// not recorded. Set it before the first message can arrive.
 	Do func(frames [][]byte) bool

@@ -116,7 +116,7 @@ func openReplay(t testing.TB, l transport.Loop, endpoint string, h transport.Rep
 	t.Helper()
 	var s transport.ReplaySocket
 	var err error
-	on(t, l, func() { s, err = l.OpenReplay(endpoint, h) })
+	on(t, l, func() { s, err = l.OpenReplay(endpoint, 0, h) })
 	if err != nil {
 		t.Fatalf("open replay: %v", err)
 	}

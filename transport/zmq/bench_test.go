@@ -69,6 +69,7 @@ func runFleet(spec string) error {
 }
 
 type benchHandler struct {
+	transport.NopHandler
 	received   *atomic.Int64
 	first      bool
 	subscribed *atomic.Int64
@@ -76,8 +77,6 @@ type benchHandler struct {
 	reached    chan struct{}
 }
 
-func (*benchHandler) OnConnect()    {}
-func (*benchHandler) OnDisconnect() {}
 func (h *benchHandler) OnMessage(frames [][]byte) {
 	if !h.first {
 		h.first = true
@@ -289,10 +288,12 @@ func BenchmarkFootprint(b *testing.B) {
 	}
 }
 
-type connectCounter struct{ n *atomic.Int64 }
+type connectCounter struct {
+	transport.NopHandler
+	n *atomic.Int64
+}
 
 func (c connectCounter) OnConnect()       { c.n.Add(1) }
-func (connectCounter) OnDisconnect()      {}
 func (connectCounter) OnMessage([][]byte) {}
 
 func openFiles(t testing.TB) int { return entries(t, "/proc/self/fd") }

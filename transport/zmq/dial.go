@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/kvcluster/kvcluster/transport"
-	"github.com/kvcluster/kvcluster/transport/internal/adapt"
 	"github.com/kvcluster/kvcluster/transport/internal/framing"
 )
 
@@ -22,13 +21,11 @@ const lookupTimeout = 10 * time.Second
 
 // receiver is the socket-type-specific half of a dialer or listener.
 type receiver interface {
+	transport.ConnHandler
 	// connected reports a completed handshake.
 	connected(c *conn)
 	// deliver gets the frames of one message, valid until it returns.
 	deliver(frames [][]byte)
-	// optional returns the optional methods of the caller's handler.
-	optional() *adapt.Hooks
-	OnDisconnect()
 }
 
 // dialer keeps one connection to an endpoint, and reconnects with back-off. All fields belong to the loop
@@ -147,7 +144,7 @@ func (d *dialer) resolved(addresses []netip.Addr, err error) {
 		slices.SortFunc(d.addresses, netip.Addr.Compare)
 	}
 	if len(d.addresses) == 0 {
-		d.optional().OnConnectFailure(fmt.Errorf("%w: %w", transport.ErrUnknownHost, err))
+		d.OnConnectFailure(fmt.Errorf("%w: %w", transport.ErrUnknownHost, err))
 		d.retryLater()
 		return
 	}
@@ -167,7 +164,7 @@ func (d *dialer) warn(msg string, err error) {
 // fail reports why an attempt has failed, to the log and to the handler.
 func (d *dialer) fail(msg string, err error) {
 	d.warn(msg, err)
-	d.optional().OnConnectFailure(err)
+	d.OnConnectFailure(err)
 }
 
 // persistent reports whether more attempts have failed than an engine's shutdown would explain.
@@ -196,7 +193,7 @@ func (d *dialer) lost(c *conn, err error) {
 		d.loop.count.disconnects.Add(1)
 		var oversize *framing.OversizeError
 		if errors.As(err, &oversize) {
-			d.optional().OnOversize(oversize.Before, oversize.Limit)
+			d.OnOversize(oversize.Before, oversize.Limit)
 		}
 		if !d.closed {
 			d.OnDisconnect()

@@ -13,7 +13,7 @@ import (
 // messages, and holds more than drainedBytes.
 const drainedBytes = 4 << 10
 
-// flow is the part of a connection that implements transport.FlowSocket. The loop goroutine owns it.
+// flow is the part of a connection that implements transport.Socket. The loop goroutine owns it.
 type flow struct {
 	paused, unbuffered bool // see SetIntake
 	tcpWindow          receiveWindow
@@ -26,12 +26,12 @@ type flow struct {
 	drainedAt          time.Time // a Ping has shown that all that was published before this time is delivered
 }
 
-// CanPing implements transport.FlowSocket.
+// CanPing implements transport.Socket.
 func (d *dialer) CanPing() bool { return d.conn != nil && d.conn.canPing() }
 
 func (c *conn) canPing() bool { return c.established && framing.HasHeartbeat(c.greeting) }
 
-// Ping implements transport.FlowSocket.
+// Ping implements transport.Socket.
 func (d *dialer) Ping() {
 	if d.CanPing() {
 		d.conn.reportsPong = true
@@ -70,11 +70,11 @@ func (c *conn) pong(context []byte, offset int64) {
 	}
 	if c.reportsPong {
 		c.reportsPong = false
-		c.subscription.hooks.OnPong(drained)
+		c.subscription.OnPong(drained)
 	}
 }
 
-// SetIntake implements transport.FlowSocket.
+// SetIntake implements transport.Socket.
 func (d *dialer) SetIntake(paused, buffer bool) {
 	c := d.conn
 	if c == nil || c.hungUp || c.paused == paused && c.unbuffered != buffer {
@@ -102,7 +102,7 @@ func (c *conn) onPausedInput() {
 	}
 }
 
-// SetCongested implements transport.CongestionLoop.
+// SetCongested implements transport.Loop.
 func (l *loop) SetCongested(congested bool) {
 	if congested == l.congested {
 		return

@@ -26,11 +26,11 @@ func TestPauseAndPing(t *testing.T) {
 	r := pongRecorder{transporttest.NewRecorder(), make(chan bool, 1)}
 	l, p, on := subscribed(t, Config{}, r.Recorder)
 	var c *conn
-	var sock transport.FlowSocket
+	var sock transport.Socket
 	on(func() {
 		for c = range l.conns {
 			sock = c.handler.(*dialer)
-			c.subscription.hooks.PongHandler = r
+			c.subscription.SubscribeHandler = r
 		}
 		c.tcpWindow = receiveWindow{size: minWindow, buffer: minBuffer, most: maxWindow}
 		if c.tcpWindow.begin(c.fd); c.tcpWindow.size < 128<<10 {
@@ -193,7 +193,7 @@ func TestAuditPingsAFloodedConnection(t *testing.T) {
 	for deadline := time.Now().Add(time.Minute); !caughtUp && time.Now().Before(deadline); time.Sleep(time.Millisecond) {
 		on(func() {
 			for c := range l.conns {
-				c.subscription.hooks.PongHandler = r
+				c.subscription.SubscribeHandler = r
 				c.calmLeft = calmAfterFlood
 				c.window = time.Now() // no window ends
 				caughtUp = c.caughtUp(c.window)

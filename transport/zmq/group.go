@@ -51,7 +51,7 @@ func (l *loop) drainNext(q *queue, until time.Time) {
 // sockets before the next call, which reuses the buffer.
 func (l *loop) fetch(sockets []*watched) (n int) {
 	var subscriptions [groupSockets]*subscription
-	var handlers [groupSockets]transport.Prefetcher
+	var handlers [groupSockets]transport.SubscribeHandler
 	used := 0
 	for ; n < len(sockets) && used < groupBytes; n++ {
 		c, ok := sockets[n].owner.(*conn)
@@ -66,7 +66,7 @@ func (l *loop) fetch(sockets []*watched) (n int) {
 	}
 	for i, s := range subscriptions[:n] { // a separate loop, so that these cache misses overlap too
 		if s != nil {
-			handlers[i] = s.hooks.Prefetcher
+			handlers[i] = s.SubscribeHandler
 		}
 	}
 	for stage := range transport.PrefetchStages {

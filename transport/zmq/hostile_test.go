@@ -218,7 +218,7 @@ func testForeignServer(t *testing.T, response []byte) {
 	r, rr := transporttest.NewRecorder(), transporttest.NewRecorder()
 	subscribe(t, l, transport.SubscribeConfig{Endpoint: address}, r)
 	onLoop(l, func() {
-		s, err := l.OpenReplay(replayAddress, rr)
+		s, err := l.OpenReplay(replayAddress, 0, rr)
 		if err == nil {
 			err = s.Request(0)
 		}

@@ -29,7 +29,7 @@ func TestNameOfAnIPv6Engine(t *testing.T) {
 		stream, replay := transporttest.NewRecorder(), transporttest.NewRecorder()
 		subscribe(t, l, transport.SubscribeConfig{Endpoint: strings.Replace(p.Endpoint(), "[::1]", host, 1)}, stream)
 		onLoop(l, func() {
-			s, err := l.OpenReplay(strings.Replace(p.ReplayEndpoint(), "[::1]", host, 1), replay)
+			s, err := l.OpenReplay(strings.Replace(p.ReplayEndpoint(), "[::1]", host, 1), 0, replay)
 			if err == nil {
 				err = s.Request(0)
 			}

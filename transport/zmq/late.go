@@ -74,7 +74,7 @@ func (a *audit) woke() {
 	}
 }
 
-// OnBacklog implements transport.BacklogLoop.
+// OnBacklog implements transport.Loop.
 func (l *loop) OnBacklog(report func([]transport.Backlog)) { l.audit.report = report }
 
 // auditInput reports the late connections, about once per auditEvery. It must run after a poll and before
@@ -139,7 +139,7 @@ func (c *conn) caughtUp(now time.Time) bool {
 	return c.calmLeft == 0 || now.Sub(c.keptUp) >= maxSettle
 }
 
-// Unreported implements transport.BacklogLoop.
+// Unreported implements transport.Loop.
 func (l *loop) Unreported(now time.Time) time.Duration {
 	age := now.Sub(l.audit.epoch) - time.Duration(l.audit.oldest.Load())
 	// The loop sets reading before it takes events, so checking the events first misses no input.

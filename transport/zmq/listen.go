@@ -96,7 +96,7 @@ func (s *listener) drain(time.Time) (more bool) {
 			return false
 		default:
 			s.warn("cannot accept a publisher; retrying", err)
-			s.optional().OnConnectFailure(err)
+			s.OnConnectFailure(err)
 			if !s.retrying {
 				s.retrying = true
 				s.loop.AfterFunc(reconnectMin, func() {
@@ -135,6 +135,15 @@ func (s *listener) lost(c *conn, err error) {
 	s.loop.count.disconnects.Add(1)
 	s.OnDisconnect()
 }
+
+// CanPing implements transport.Socket. A bound socket has no single connection to ping or pause.
+func (*listener) CanPing() bool { return false }
+
+// Ping implements transport.Socket.
+func (*listener) Ping() {}
+
+// SetIntake implements transport.Socket.
+func (*listener) SetIntake(_, _ bool) {}
 
 // Close implements transport.Socket.
 func (s *listener) Close() {

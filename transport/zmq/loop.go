@@ -38,23 +38,23 @@ type loop struct {
 	ended func() // called once, as the last step of Run
 
 	// These fields belong to the goroutine of Run. Other goroutines use epoll and wakeFD only under mu.
-	epoll       int                           // epoll set of all sockets and wakeFD
-	waiter      waiter                        // blocks on epoll in the runtime's poller
-	wakeFD      int                           // eventfd that wakes the loop
-	events      []unix.EpollEvent             // result buffer of pollNow
-	sockets     map[transport.Socket]struct{} // open sockets; end closes them
-	conns       map[*conn]struct{}            // open connections; each sweep visits them
-	slots       []pollSlot                    // indexed by the Fd field of an epoll event
-	freeSlots   []int32                       // unused indexes of slots
-	ready       queue                         // sockets to drain; a socket is on one queue, at most once
-	lowPriority queue                         // replays to drain, after the ready queue
-	scratch     []byte                        // the read buffer
-	group       []byte                        // buffer for the first reads of a group of sockets
-	frames      [][]byte                      // reused for the frames of the current message
-	timers      timers.Heap                   // timers of AfterFunc
-	running     []func()                      // posts that runPosts is executing
-	closing     bool                          // end has begun; new sockets and timers are refused
-	lookups     struct {                      // DNS lookup goroutines; end cancels and awaits them
+	epoll       int                               // epoll set of all sockets and wakeFD
+	waiter      waiter                            // blocks on epoll in the runtime's poller
+	wakeFD      int                               // eventfd that wakes the loop
+	events      []unix.EpollEvent                 // result buffer of pollNow
+	sockets     map[interface{ Close() }]struct{} // open sockets; end closes them
+	conns       map[*conn]struct{}                // open connections; each sweep visits them
+	slots       []pollSlot                        // indexed by the Fd field of an epoll event
+	freeSlots   []int32                           // unused indexes of slots
+	ready       queue                             // sockets to drain; a socket is on one queue, at most once
+	lowPriority queue                             // replays to drain, after the ready queue
+	scratch     []byte                            // the read buffer
+	group       []byte                            // buffer for the first reads of a group of sockets
+	frames      [][]byte                          // reused for the frames of the current message
+	timers      timers.Heap                       // timers of AfterFunc
+	running     []func()                          // posts that runPosts is executing
+	closing     bool                              // end has begun; new sockets and timers are refused
+	lookups     struct {                          // DNS lookup goroutines; end cancels and awaits them
 		ctx    context.Context
 		cancel context.CancelFunc
 		wait   sync.WaitGroup
@@ -101,7 +101,7 @@ func newLoop(n *Network, ctx *zmq4.Context, name string, ended func()) *loop {
 	l := &loop{
 		net: n, ctx: ctx, name: name, ended: ended,
 		log:            n.cfg.Logger.With("loop", name),
-		sockets:        map[transport.Socket]struct{}{},
+		sockets:        map[interface{ Close() }]struct{}{},
 		conns:          map[*conn]struct{}{},
 		streamSegments: segmentPool{used: &n.streamBytes, limit: &n.readAheadLimit},
 		replaySegments: segmentPool{used: &n.replayBytes, limit: &n.readAheadLimit},
@@ -269,7 +269,7 @@ func (l *loop) postpone(fns []func()) {
 }
 
 // add counts a socket against Config.MaxSockets and registers it to be closed when the loop ends.
-func (l *loop) add(s transport.Socket) error {
+func (l *loop) add(s interface{ Close() }) error {
 	if l.net.sockets.Add(1) > int64(l.net.cfg.MaxSockets) {
 		l.net.sockets.Add(-1)
 		return fmt.Errorf("the limit of %d sockets is reached: %w", l.net.cfg.MaxSockets, unix.EMFILE)
@@ -279,7 +279,7 @@ func (l *loop) add(s transport.Socket) error {
 	return nil
 }
 
-func (l *loop) remove(s transport.Socket) {
+func (l *loop) remove(s interface{ Close() }) {
 	if _, ok := l.sockets[s]; ok {
 		delete(l.sockets, s)
 		l.net.sockets.Add(-1)

@@ -61,9 +61,9 @@ type engineLoop struct {
 }
 
 var (
-	_ transport.CompleteNetwork = (*Network)(nil)
-	_ transport.CompleteLoop    = (*loop)(nil)
-	_ transport.CompleteSocket  = (*dialer)(nil)
+	_ transport.Network = (*Network)(nil)
+	_ transport.Loop    = (*loop)(nil)
+	_ transport.Socket  = (*dialer)(nil)
 )
 
 // NewLoop implements transport.Network. A loop counts as in use until its Run has

@@ -22,7 +22,7 @@ func TestReplayReserve(t *testing.T) {
 		if _, err := l.Subscribe(transport.SubscribeConfig{Endpoint: address}, r); !errors.Is(err, syscall.EMFILE) {
 			t.Errorf("a further subscription: %v", err)
 		}
-		replay, err := l.OpenReplay(first.ReplayEndpoint(), transporttest.NewRecorder())
+		replay, err := l.OpenReplay(first.ReplayEndpoint(), 0, transporttest.NewRecorder())
 		if err != nil {
 			t.Error(err)
 			return

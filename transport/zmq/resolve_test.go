@@ -114,7 +114,7 @@ func TestNameAppears(t *testing.T) {
 	p := newPublisher(t, n, transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*", ReplayEndpoint: "tcp://127.0.0.1:*"})
 	r := transporttest.NewRecorder()
 	onLoop(l, func() {
-		s, err := l.OpenReplay(strings.Replace(p.ReplayEndpoint(), "127.0.0.1", "engine", 1), r)
+		s, err := l.OpenReplay(strings.Replace(p.ReplayEndpoint(), "127.0.0.1", "engine", 1), 0, r)
 		if err == nil {
 			err = s.Request(0)
 		}
@@ -145,7 +145,7 @@ func TestClosingLoopReturnsErrClosed(t *testing.T) {
 	l.Post(func() {
 		_, err := l.Subscribe(transport.SubscribeConfig{Endpoint: "tcp://127.0.0.1:5557"}, transporttest.NewRecorder())
 		result <- err
-		_, err = l.OpenReplay("tcp://127.0.0.1:5557", transporttest.NewRecorder())
+		_, err = l.OpenReplay("tcp://127.0.0.1:5557", 0, transporttest.NewRecorder())
 		result <- err
 	})
 	if err := l.Run(ctx); err != nil {

@@ -89,7 +89,7 @@ func (s *socket) send(frames ...[]byte) error {
 	return nil
 }
 
-// Close implements transport.Socket.
+// Close removes the socket from its loop.
 func (s *socket) Close() {
 	if s.closed {
 		return

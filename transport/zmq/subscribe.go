@@ -6,7 +6,6 @@ import (
 	"math"
 
 	"github.com/kvcluster/kvcluster/transport"
-	"github.com/kvcluster/kvcluster/transport/internal/adapt"
 	"github.com/kvcluster/kvcluster/transport/internal/framing"
 )
 
@@ -19,10 +18,7 @@ var (
 type subscription struct {
 	transport.SubscribeHandler
 	topic []byte // prefix that messages must have
-	hooks adapt.Hooks
 }
-
-func (s *subscription) optional() *adapt.Hooks { return &s.hooks }
 
 func (s *subscription) connected(c *conn) {
 	c.send(framing.AppendFrame(nil, 0, append([]byte{1}, s.topic...))) // 1 = subscribe
@@ -62,7 +58,7 @@ func (l *loop) Subscribe(cfg transport.SubscribeConfig, h transport.SubscribeHan
 		handshake: subHandshake, peerTypes: []string{"PUB", "XPUB"}, keepAlive: true,
 		maxMessage: cfg.MaxMessage, readAhead: int64(min(cfg.HighWater, math.MaxInt32)) * nominalMessage,
 	}
-	sub := &subscription{SubscribeHandler: h, topic: []byte(cfg.Topic), hooks: adapt.HooksOf(h)}
+	sub := &subscription{SubscribeHandler: h, topic: []byte(cfg.Topic)}
 	r.subscription = sub
 	var s transport.Socket
 	if cfg.Bind {
@@ -79,14 +75,13 @@ func (l *loop) Subscribe(cfg transport.SubscribeConfig, h transport.SubscribeHan
 // replay is a DEALER socket to an engine's ROUTER. It belongs to the loop goroutine.
 type replay struct {
 	transport.ReplayHandler
-	hooks   adapt.Hooks
 	dialer  *dialer
 	waiting []byte // encoded requests that wait for an established connection
 	counted bool   // counted in loop.newReplays, until the first reply or Close
 }
 
 // OpenReplay implements transport.Loop.
-func (l *loop) OpenReplay(text string, h transport.ReplayHandler) (transport.ReplaySocket, error) {
+func (l *loop) OpenReplay(text string, maxMessage int64, h transport.ReplayHandler) (transport.ReplaySocket, error) {
 	what := "replay " + text
 	if l.closing {
 		return nil, fmt.Errorf("%s: %w", what, transport.ErrClosed)
@@ -95,8 +90,7 @@ func (l *loop) OpenReplay(text string, h transport.ReplayHandler) (transport.Rep
 	if err != nil {
 		return nil, fmt.Errorf("replay: %w", err)
 	}
-	r := &replay{ReplayHandler: h, hooks: adapt.HooksOf(h)}
-	maxMessage := r.hooks.MaxMessage()
+	r := &replay{ReplayHandler: h}
 	if maxMessage <= 0 {
 		maxMessage = defaultMaxMessage
 	}
@@ -114,8 +108,6 @@ func (l *loop) OpenReplay(text string, h transport.ReplayHandler) (transport.Rep
 	l.newReplays++
 	return r, nil
 }
-
-func (r *replay) optional() *adapt.Hooks { return &r.hooks }
 
 func (r *replay) uncount() {
 	if r.counted {
@@ -160,7 +152,7 @@ func (r *replay) Idle() bool {
 	return c == nil || !c.queued && c.unread() == 0
 }
 
-// Close implements transport.Socket.
+// Close implements transport.ReplaySocket.
 func (r *replay) Close() {
 	r.uncount()
 	if !r.dialer.closed {

@@ -80,7 +80,7 @@ func TestSwappedEndpointsOfLibzmqAreNamed(t *testing.T) {
 				if kind == zmq4.ROUTER {
 					_, err = l.Subscribe(transport.SubscribeConfig{Endpoint: endpoint}, r)
 				} else {
-					_, err = l.OpenReplay(endpoint, r)
+					_, err = l.OpenReplay(endpoint, 0, r)
 				}
 			})
 			must(err)

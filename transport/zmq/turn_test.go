@@ -13,10 +13,11 @@ import (
 )
 
 // sleeper is a handler that takes 1 ms per message without using the CPU.
-type sleeper struct{ handled *atomic.Int64 }
+type sleeper struct {
+	transport.NopHandler
+	handled *atomic.Int64
+}
 
-func (sleeper) OnConnect()    {}
-func (sleeper) OnDisconnect() {}
 func (s sleeper) OnMessage([][]byte) {
 	time.Sleep(time.Millisecond)
 	s.handled.Add(1)
@@ -53,7 +54,7 @@ func TestLargeMessagesDoNotDelayOtherStreams(t *testing.T) {
 			}
 			onLoop(l, func() {
 				for range busy {
-					s, err := l.OpenReplay(p.ReplayEndpoint(), h)
+					s, err := l.OpenReplay(p.ReplayEndpoint(), 0, h)
 					if err == nil {
 						err = s.Request(0)
 					}
@@ -72,7 +73,7 @@ func TestLargeMessagesDoNotDelayOtherStreams(t *testing.T) {
 			r := transporttest.NewRecorder()
 			subscribe(t, l, transport.SubscribeConfig{Endpoint: quiet.Endpoint()}, r)
 			r.AwaitStream(t, quiet, "")
-			h := sleeper{new(atomic.Int64)}
+			h := sleeper{handled: new(atomic.Int64)}
 			startBacklog(t, l, large, h)
 			begun := h.handled.Load()
 			await(t, "the backlog", func() (string, bool) {
@@ -100,12 +101,11 @@ func TestLargeMessagesDoNotDelayOtherStreams(t *testing.T) {
 
 // arrivalRecorder is a handler that reports the arrival time of each message, and then keeps the loop busy.
 type arrivalRecorder struct {
+	transport.NopHandler
 	arrivals chan time.Time
 	work     time.Duration
 }
 
-func (arrivalRecorder) OnConnect()    {}
-func (arrivalRecorder) OnDisconnect() {}
 func (h arrivalRecorder) OnMessage([][]byte) {
 	arrival := time.Now()
 	h.arrivals <- arrival
@@ -122,7 +122,7 @@ func TestBusyLoopBatchesMessages(t *testing.T) {
 	n := newNetwork(t, zmq.Config{})
 	l := startLoop(t, n)
 	p := newPublisher(t, n, transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*"})
-	h := arrivalRecorder{make(chan time.Time, 10*messages), interval * 7 / 10}
+	h := arrivalRecorder{arrivals: make(chan time.Time, 10*messages), work: interval * 7 / 10}
 	subscribe(t, l, transport.SubscribeConfig{Endpoint: p.Endpoint()}, h)
 	publish := func(seq uint64) {
 		if err := p.Publish("", seq, nil); err != nil {

@@ -95,7 +95,7 @@ func (w *waiter) arm(on bool) {
 	_, _, _ = unix.RawSyscall6(unix.SYS_EPOLL_CTL, uintptr(w.outer), unix.EPOLL_CTL_MOD, uintptr(w.inner), uintptr(unsafe.Pointer(&ev)), 0, 0)
 }
 
-// SetPace implements transport.PacedLoop.
+// SetPace implements transport.Loop.
 func (l *loop) SetPace(period func() time.Duration) { l.pace = period }
 
 // batchDelay sleeps to let messages accumulate for the next turn, if they arrive so fast that waking up for

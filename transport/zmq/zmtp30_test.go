@@ -42,11 +42,11 @@ func TestHeartbeatOnlyForPeersThatHaveIt(t *testing.T) {
 			r, endpoint := transporttest.NewRecorder(), "tcp://"+listener.Addr().String()
 			var d *dialer
 			on(func() {
-				var s transport.Socket
+				var s interface{ Close() }
 				if tc.socketType == "PUB" {
 					s, err = l.Subscribe(transport.SubscribeConfig{Endpoint: endpoint}, r)
 					d, _ = s.(*dialer)
-				} else if s, err = l.OpenReplay(endpoint, r); err == nil {
+				} else if s, err = l.OpenReplay(endpoint, 0, r); err == nil {
 					d = s.(*replay).dialer
 				}
 			})

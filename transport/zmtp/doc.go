@@ -27,7 +27,7 @@
 // that goroutine. Both ends use raw system calls, which never block and take a few microseconds. Ordinary
 // calls would wake the runtime's monitor thread for each message.
 //
-// Queue collects messages for one write (transport.BatchingMesh). The bytes are those of separate
+// Queue collects messages for one write. The bytes are those of separate
 // writes, so the receiver needs no support for it.
 //
 // With Network.Security, ZMTP runs inside the secured connection. Send encrypts into memory

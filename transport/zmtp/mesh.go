@@ -21,10 +21,6 @@ type Network struct {
 	Security transport.Security
 }
 
-var _ transport.MeshNetwork = Network{}
-
-var _ transport.BatchingMesh = (*mesh)(nil)
-
 // mesh implements transport.Mesh.
 type mesh struct {
 	// These fields are immutable after construction.
@@ -48,11 +44,11 @@ type mesh struct {
 }
 
 var (
-	_ transport.CompleteMeshNetwork = Network{}
-	_ transport.BatchingMesh        = (*mesh)(nil)
+	_ transport.MeshNetwork = Network{}
+	_ transport.Mesh        = (*mesh)(nil)
 )
 
-// Now implements transport.Clock.
+// Now implements transport.MeshNetwork.
 func (Network) Now() time.Time { return time.Now() }
 
 // NewMesh implements transport.MeshNetwork.
@@ -137,13 +133,13 @@ func (m *mesh) Send(to string, parts ...[]byte) bool {
 	return p != nil && p.send(parts, false)
 }
 
-// Queue implements transport.BatchingMesh.
+// Queue implements transport.Mesh.
 func (m *mesh) Queue(to string, parts ...[]byte) bool {
 	p := (*m.peers.Load())[to]
 	return p != nil && p.send(parts, true)
 }
 
-// Flush implements transport.BatchingMesh.
+// Flush implements transport.Mesh.
 func (m *mesh) Flush() {
 	for _, p := range *m.peers.Load() {
 		p.flush()

@@ -35,9 +35,9 @@ func Serve(ctx context.Context, address string, endpoints []string) error {
 }
 
 func subscribe(ctx context.Context, loop transport.Loop, endpoint string) error {
-	connected := make(discard, 1)
+	connected := make(chan error, 1)
 	loop.Post(func() {
-		if _, err := loop.Subscribe(transport.SubscribeConfig{Endpoint: endpoint}, connected); err != nil {
+		if _, err := loop.Subscribe(transport.SubscribeConfig{Endpoint: endpoint}, discard{connected: connected}); err != nil {
 			connected <- err
 		}
 	})
@@ -50,14 +50,16 @@ func subscribe(ctx context.Context, loop transport.Loop, endpoint string) error 
 }
 
 // discard is a subscription that reports only its first connection.
-type discard chan error
+type discard struct {
+	transport.NopHandler
+	connected chan error
+}
 
 func (discard) OnMessage([][]byte) {}
-func (discard) OnDisconnect()      {}
 
 func (d discard) OnConnect() {
 	select {
-	case d <- nil:
+	case d.connected <- nil:
 	default:
 	}
 }

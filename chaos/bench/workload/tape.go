@@ -96,6 +96,8 @@ func (*tapeNetwork) NewLoop(string) (transport.Loop, error) {
 	return nil, fmt.Errorf("%w: a recording has no subscribers", bench.ErrCluster)
 }
 
+func (*tapeNetwork) LimitReadAhead(int64) {}
+
 func (n *tapeNetwork) NewPublisher(cfg transport.PublisherConfig) (transport.Publisher, error) {
 	p := &tapePublisher{engine: len(n.publishers), cfg: cfg}
 	n.publishers = append(n.publishers, p)

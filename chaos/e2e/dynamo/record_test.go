@@ -26,10 +26,11 @@ import (
 
 var recordTo = flag.String("record", "", "write the recording to this file")
 
-type collector struct{ messages chan [][]byte }
+type collector struct {
+	transport.NopHandler
+	messages chan [][]byte
+}
 
-func (collector) OnConnect()    {}
-func (collector) OnDisconnect() {}
 func (c collector) OnMessage(frames [][]byte) {
 	var own [][]byte
 	for _, f := range frames {
@@ -46,7 +47,7 @@ func (s *site) subscribe(endpoint string) chan [][]byte {
 	ctx, stop := context.WithCancel(context.Background())
 	s.Cleanup(func() { stop(); network.Close() })
 	go func() { _ = loop.Run(ctx) }()
-	c := collector{make(chan [][]byte, 1000)}
+	c := collector{messages: make(chan [][]byte, 1000)}
 	loop.Post(func() { _, _ = loop.Subscribe(transport.SubscribeConfig{Endpoint: endpoint}, c) })
 	return c.messages
 }

@@ -143,10 +143,6 @@ func (h lossyHandler) OnMessage(frames [][]byte) {
 	}
 }
 
-func (h lossyHandler) OnPong(drained bool) {
-	h.SubscribeHandler.(transport.PongHandler).OnPong(drained)
-}
-
 var caller plane.Caller
 
 // ask queries an indexer as Dynamo's frontend does. target is the host:port/path of its record.

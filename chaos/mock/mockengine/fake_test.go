@@ -39,6 +39,8 @@ func (n *fakeNetwork) NewLoop(string) (transport.Loop, error) {
 	return nil, fmt.Errorf("fake network has no loops")
 }
 
+func (n *fakeNetwork) LimitReadAhead(int64) {}
+
 func (n *fakeNetwork) NewPublisher(cfg transport.PublisherConfig) (transport.Publisher, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -13,6 +13,7 @@ import (
 
 // listener subscribes to one publisher and asks for a replay from 0 when it is told.
 type listener struct {
+	transport.NopHandler
 	decoder *event.Decoder
 	live    []uint64 // sequences
 	events  int
@@ -90,7 +91,7 @@ func TestOverMemoryNetwork(t *testing.T) {
 				if _, err := loop.Subscribe(transport.SubscribeConfig{Endpoint: at.Publish}, listeners[i]); err != nil {
 					t.Error(err)
 				}
-				if asked[i], err = loop.OpenReplay(at.Replay, replays{listeners[i]}); err != nil {
+				if asked[i], err = loop.OpenReplay(at.Replay, 0, replays{listeners[i]}); err != nil {
 					t.Error(err)
 				}
 			}

@@ -8,11 +8,15 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 
 // fetched hears replay replies and hands them to the test.
-type fetched struct{ replies chan string }
+type fetched struct {
+	transport.NopHandler
+	replies chan string
+}
 
 func (f *fetched) OnReply(frames [][]byte) {
 	_, seq, payload, end, err := event.ParseReplay(frames)
@@ -25,8 +29,6 @@ func (f *fetched) OnReply(frames [][]byte) {
 		f.replies <- fmt.Sprintf("%d of %d bytes", seq, len(payload))
 	}
 }
-func (f *fetched) OnConnect()    {}
-func (f *fetched) OnDisconnect() {}
 
 // Over real sockets: after a restart that has to bind the same ports again, the
 // replay socket gives exactly the batches of the new incarnation.
@@ -64,7 +66,7 @@ func TestOverRealSockets(t *testing.T) {
 		h := &fetched{replies: make(chan string, 4096)}
 		failed := make(chan error, 1)
 		loop.Post(func() {
-			s, err := loop.OpenReplay(at.Replay, h)
+			s, err := loop.OpenReplay(at.Replay, 0, h)
 			if err == nil {
 				err = s.Request(0)
 			}

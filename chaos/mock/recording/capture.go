@@ -69,7 +69,7 @@ func (c *Capture) Run(ctx context.Context, net transport.Network) error {
 		return fmt.Errorf("capture %s: %w", c.cfg.Subscribe.Endpoint, err)
 	}
 	loop.Post(func() {
-		if _, err := loop.Subscribe(c.cfg.Subscribe, (*captureHandler)(c)); err != nil {
+		if _, err := loop.Subscribe(c.cfg.Subscribe, &captureHandler{capture: c}); err != nil {
 			c.fail(err)
 		}
 	})
@@ -92,11 +92,14 @@ func (c *Capture) fail(err error) {
 }
 
 // captureHandler runs on the loop.
-type captureHandler Capture
+type captureHandler struct {
+	transport.NopHandler
+	capture *Capture
+}
 
 // OnMessage implements transport.SubscribeHandler.
 func (h *captureHandler) OnMessage(frames [][]byte) {
-	c := (*Capture)(h)
+	c := h.capture
 	topic, seq, payload, err := event.ParseLive(frames)
 	c.mu.Lock()
 	s := &c.mu.stats
@@ -127,11 +130,8 @@ func (h *captureHandler) OnMessage(frames [][]byte) {
 
 // OnConnect implements transport.SubscribeHandler.
 func (h *captureHandler) OnConnect() {
-	c := (*Capture)(h)
+	c := h.capture
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.mu.stats.Connects++
 }
-
-// OnDisconnect implements transport.SubscribeHandler.
-func (h *captureHandler) OnDisconnect() {}

@@ -3,42 +3,11 @@ package adapt
 import (
 	"context"
 	"testing"
-	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
-	"github.com/kvcluster/kvcluster/transport"
-	"github.com/kvcluster/kvcluster/transport/memory"
 )
-
-func TestCompleteValuesAreNotWrapped(t *testing.T) {
-	network := memory.New(memory.Config{})
-	loop, err := network.NewLoop("a")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if Network(network) != network || Loop(loop) != loop {
-		t.Error("the in-memory transport is adapted")
-	}
-}
-
-// pacedOnly is a loop with one of the optional methods.
-type pacedOnly struct {
-	transport.Loop
-	paced bool
-}
-
-func (l *pacedOnly) SetPace(func() time.Duration) { l.paced = true }
-
-func TestOlderLoopKeepsItsOptionalMethods(t *testing.T) {
-	older := &pacedOnly{}
-	loop := Loop(older)
-	loop.SetPace(nil)
-	if !older.paced || loop.Unreported(time.Now()) != 0 {
-		t.Errorf("paced: %t; unreported input: %v", older.paced, loop.Unreported(time.Now()))
-	}
-}
 
 type countingWriter struct {
 	indexer.Writer

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
-	"github.com/kvcluster/kvcluster/cluster/replication/receive"
 	"github.com/kvcluster/kvcluster/cluster/replication/wire"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -38,11 +37,6 @@ type Owner interface {
 	NoteLocal(h indexer.Header) bool
 	// CursorLocal stores the cursor of a slot's stream.
 	CursorLocal(c wire.Cursor)
-}
-
-// completeOwner has every method that the fan-out calls on its Owner.
-type completeOwner interface {
-	Owner
 	// AddFootprint adds the memory that NoteLocal accesses.
 	AddFootprint(f *cpucache.Footprint, h indexer.Header)
 }
@@ -52,20 +46,10 @@ type Links interface {
 	Send(s link.Session, payload []byte) (uint64, error)
 	Queue(s link.Session, payload []byte) (uint64, error)
 	Flush()
-	Call(ctx context.Context, peer, method string, req []byte) ([]byte, error)
-}
-
-// completeLinks has every method that the fan-out calls on its Links.
-type completeLinks interface {
-	Links
 	CoalescePeriod() time.Duration
 	FlushCoalesced()
+	Call(ctx context.Context, peer, method string, req []byte) ([]byte, error)
 }
-
-var (
-	_ completeOwner = (*receive.Owner)(nil)
-	_ completeLinks = (*link.Hub)(nil)
-)
 
 // ErrConfig is wrapped by the errors that New and Validate return for an invalid Config.
 var ErrConfig = errors.New("invalid fan-out configuration")
@@ -191,7 +175,7 @@ func (c Config) Validate() error {
 		bad("RetryMin %v above RetryMax %v", d.RetryMin, d.RetryMax)
 	}
 	if c.ResyncFrame != 0 && c.ResyncFrame < 1024 {
-		bad("FillFrame %d, at least 1024", c.ResyncFrame)
+		bad("ResyncFrame %d, at least 1024", c.ResyncFrame)
 	}
 	return errors.Join(errs...)
 }

@@ -27,8 +27,8 @@ import (
 type Fanout struct {
 	cfg        Config                // immutable
 	index      indexer.CompleteIndex // immutable
-	owner      completeOwner         // immutable
-	links      completeLinks         // immutable
+	owner      Owner                 // immutable
+	links      Links                 // immutable
 	log        *slog.Logger          // immutable
 	peers      peers                 // has its own lock
 	table      atomic.Pointer[table] // current routing table; stored under build
@@ -96,8 +96,8 @@ func New(cfg Config) (*Fanout, error) {
 		cfg: cfg, log: cfg.Logger.With("component", "fanout"), wake: make(chan struct{}, 1), workerIdle: make(chan struct{}, 1),
 		began: time.Now(),
 		index: adapt.Index(cfg.Index),
-		owner: adaptOwner(cfg.Owner),
-		links: adaptLinks(cfg.Links),
+		owner: cfg.Owner,
+		links: cfg.Links,
 	}
 	f.peers.init(cfg.Name)
 	f.table.Store(&table{})

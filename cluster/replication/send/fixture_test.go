@@ -7,10 +7,12 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/replication/wire"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/cpucache"
 	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/link"
@@ -184,3 +186,7 @@ func applied(t testing.TB, w indexer.Writer, want uint64) {
 		t.Errorf("%d of %d frames acknowledged, want %d", got, w.Written(), want)
 	}
 }
+
+func (p *fixture) AddFootprint(*cpucache.Footprint, indexer.Header) {}
+func (p *fixture) CoalescePeriod() time.Duration                    { return 0 }
+func (p *fixture) FlushCoalesced()                                  { p.Flush() }

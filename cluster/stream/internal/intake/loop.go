@@ -26,7 +26,7 @@ const (
 
 // Config connects a Loop to its event loop.
 type Config struct {
-	Transport transport.CompleteLoop
+	Transport transport.Loop
 	Node      *admission.Node
 	Loops     int               // the node's event loops
 	Streams   iter.Seq[*Stream] // all that the loop ingests

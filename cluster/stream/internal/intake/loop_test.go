@@ -11,7 +11,7 @@ import (
 )
 
 // idleLoop runs no timers.
-type idleLoop struct{ transport.CompleteLoop }
+type idleLoop struct{ transport.Loop }
 
 func (idleLoop) Now() time.Time                                  { return time.Now() }
 func (idleLoop) SetCongested(bool)                               {}
@@ -24,13 +24,13 @@ type idleEngine struct {
 }
 
 type socket struct {
-	transport.FlowSocket
+	transport.Socket
 	pings []time.Time
 }
 
-func (s *socket) Ping()                                { s.pings = append(s.pings, time.Now()) }
-func (e *idleEngine) FlowSocket() transport.FlowSocket { return &e.socket }
-func (e *idleEngine) Move() Move                       { return Staying }
+func (s *socket) Ping()                            { s.pings = append(s.pings, time.Now()) }
+func (e *idleEngine) FlowSocket() transport.Socket { return &e.socket }
+func (e *idleEngine) Move() Move                   { return Staying }
 
 func TestCongestionPingsIdleStreamsAtABoundedRate(t *testing.T) {
 	const tick, run = 200 * time.Millisecond, 20 * time.Second

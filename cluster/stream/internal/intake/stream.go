@@ -20,7 +20,7 @@ const (
 // Owner is the stream as ingest knows it.
 type Owner interface {
 	// FlowSocket returns the connected subscription, or nil if the stream cannot be pinged and paused.
-	FlowSocket() transport.FlowSocket
+	FlowSocket() transport.Socket
 	Move() Move
 	// CanFailOver reports whether another node could replay the backlog.
 	CanFailOver() bool
@@ -77,7 +77,7 @@ func (s *Stream) Sent(stamp float64) (_ time.Time, ok bool) {
 	return s.loop.origin.Add(at), ok
 }
 
-// OnPong records the response to a ping; see transport.PongHandler.
+// OnPong records the response to a ping; see transport.SubscribeHandler.
 func (s *Stream) OnPong(drained bool) {
 	w := s.watch
 	if w == nil {

@@ -15,14 +15,14 @@ const fastStream = 100
 type watch struct {
 	admission.Stream
 	stream   *Stream
-	sock     transport.FlowSocket // nil if the stream cannot be pinged, and therefore is never paused
-	trend    admission.Trend      // replaces pings if sock is nil
-	paused   bool                 // sock is paused
-	behind   bool                 // see Stream.Behind
-	pingedAt time.Duration        // when the unanswered ping was sent; 0 = none
-	batches  int                  // that have arrived during the watch
-	from     time.Duration        // when the first of them was published
-	firstAt  time.Duration        // when it arrived
+	sock     transport.Socket // nil if the stream cannot be pinged, and therefore is never paused
+	trend    admission.Trend  // replaces pings if sock is nil
+	paused   bool             // sock is paused
+	behind   bool             // see Stream.Behind
+	pingedAt time.Duration    // when the unanswered ping was sent; 0 = none
+	batches  int              // that have arrived during the watch
+	from     time.Duration    // when the first of them was published
+	firstAt  time.Duration    // when it arrived
 }
 
 func (w *watch) onBatch() {

@@ -39,16 +39,11 @@ func (k *Engines) Decode(b Batch) (*event.Batch, error) { return k.Decoder.Decod
 
 // OpenReplay implements Kind.
 func (k *Engines) OpenReplay(endpoint string, maxMessage int64, r Receiver) (transport.ReplaySocket, error) {
-	return k.Loop.OpenReplay(endpoint, replyParser{r, maxMessage})
+	return k.Loop.OpenReplay(endpoint, maxMessage, replyParser{r})
 }
 
-// replyParser is the transport.ReplayHandler, ReplayLimiter and OversizeHandler of a replay socket.
-type replyParser struct {
-	Receiver
-	maxMessage int64
-}
-
-func (p replyParser) MaxMessage() int64 { return p.maxMessage }
+// replyParser is the transport.ReplayHandler of a replay socket.
+type replyParser struct{ Receiver }
 
 func (p replyParser) OnReply(frames [][]byte) {
 	switch topic, seq, payload, end, err := event.ParseReplay(frames); {

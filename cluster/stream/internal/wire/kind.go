@@ -35,7 +35,7 @@ type Batch struct {
 // Receiver gets the response to a replay request.
 type Receiver interface {
 	OnConnect() // the endpoint is reachable; a full replay is requested only after that
-	transport.FailureHandler
+	OnConnectFailure(err error)
 	OnReply(Reply)
 	OnDisconnect() // no further reply will come
 }
