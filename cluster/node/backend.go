@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"strings"
@@ -22,12 +23,11 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-var _ server.CompleteCluster = (*backend)(nil)
+var _ server.Cluster = (*backend)(nil)
 
-// backend implements the router's interfaces for a standalone node. Its fields are immutable after
+// backend implements server.Cluster for a standalone node. Its fields are immutable after
 // construction.
 type backend struct {
-	server.Standalone
 	node *local.Node
 	cfg  Config
 
@@ -157,6 +157,23 @@ func (b *backend) Leave(_ context.Context, name string) error {
 
 // Remove implements server.Cluster.
 func (b *backend) Remove(ctx context.Context, name string, _ bool) error { return b.Leave(ctx, name) }
+
+// Replicas implements server.Cluster.
+func (*backend) Replicas() int { return 1 }
+
+// SetReplicas implements server.Cluster.
+func (*backend) SetReplicas(context.Context, int) error {
+	return kindError{catalog.ErrConflict, errors.New("a standalone node has one replica; start it with --data to form a cluster")}
+}
+
+// A standalone node has no peers to lose, and always commits its doubts.
+
+func (*backend) Staleness() (server.Completeness, error) { return server.Completeness{}, nil }
+func (*backend) EventsLost(uint32) api.EventsLost        { return api.EventsLost{} }
+func (*backend) Isolation() server.Wait                  { return server.Wait{} }
+func (*backend) CutLinks() []api.CutLink                 { return nil }
+func (*backend) RelayReport([]byte, bool)                {}
+func (*backend) CutOff() bool                            { return false }
 
 // Snapshot implements server.Cluster.
 func (b *backend) Snapshot(context.Context) (server.SnapshotResult, error) {

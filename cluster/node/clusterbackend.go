@@ -23,11 +23,11 @@ import (
 )
 
 var (
-	_ server.CompleteCluster = (*clusterBackend)(nil)
-	_ server.SetSearcher     = clusterSearcher{}
+	_ server.Cluster     = (*clusterBackend)(nil)
+	_ server.SetSearcher = clusterSearcher{}
 )
 
-// clusterBackend implements the router's interfaces for a cluster member. The embedded backend serves local
+// clusterBackend implements server.Cluster for a cluster member. The embedded backend serves local
 // state, and the rest comes from other nodes. All fields except counters are immutable after construction.
 type clusterBackend struct {
 	backend

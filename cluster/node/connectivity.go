@@ -9,7 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/server"
 )
 
-// Staleness implements server.Connectivity.
+// Staleness implements server.Cluster.
 func (b *clusterBackend) Staleness() (server.Completeness, error) {
 	held, age := b.m.Search().Lease()
 	if held {
@@ -23,13 +23,13 @@ func (b *clusterBackend) Staleness() (server.Completeness, error) {
 	return marks, nil
 }
 
-// Isolation implements server.Connectivity.
+// Isolation implements server.Cluster.
 func (b *clusterBackend) Isolation() server.Wait {
 	reason, detail := b.m.Isolation()
 	return server.Wait{Reason: reason, For: detail}
 }
 
-// CutLinks implements server.Connectivity.
+// CutLinks implements server.Cluster.
 func (b *clusterBackend) CutLinks() (out []api.CutLink) {
 	for _, c := range b.m.CutLinks() {
 		out = append(out, api.CutLink(c))

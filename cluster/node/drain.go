@@ -8,7 +8,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// DrainWorker implements server.Drainer.
+// DrainWorker implements server.Cluster.
 func (b *backend) DrainWorker(ctx context.Context, d catalog.Drain) error {
 	err := b.node.DrainWorker(ctx, d)
 	if errors.Is(err, state.ErrRefused) {
@@ -17,7 +17,7 @@ func (b *backend) DrainWorker(ctx context.Context, d catalog.Drain) error {
 	return err
 }
 
-// DrainWorker implements server.Drainer.
+// DrainWorker implements server.Cluster.
 func (b *clusterBackend) DrainWorker(ctx context.Context, d catalog.Drain) error {
 	return awaitCommit(ctx, b.m.Control().Quorum, func(ctx context.Context) error { return unavailable(b.backend.DrainWorker(ctx, d)) })
 }

@@ -70,12 +70,12 @@ func (b *backend) IngestTotals() (events uint64, lag indexer.Histogram) {
 	return events, b.node.Ingest().Lag().Histogram
 }
 
-// NodeLoads implements server.Loads.
+// NodeLoads implements server.Cluster.
 func (b *backend) NodeLoads() map[string]api.NodeLoad {
 	return b.withOwnLoad(map[string]api.NodeLoad{})
 }
 
-// NodeLoads implements server.Loads.
+// NodeLoads implements server.Cluster.
 func (b *clusterBackend) NodeLoads() map[string]api.NodeLoad {
 	return b.withOwnLoad(b.peerLoads.Loads(somePeers(b.m, b.cfg.Name, math.MaxInt)))
 }

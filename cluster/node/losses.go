@@ -7,10 +7,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// EventsLost implements server.Losses. A standalone node always commits its doubts.
-func (b *backend) EventsLost(uint32) api.EventsLost { return api.EventsLost{} }
-
-// EventsLost implements server.Losses.
+// EventsLost implements server.Cluster.
 func (b *clusterBackend) EventsLost(group uint32) api.EventsLost {
 	return eventsLost(b.m.AppendCleared(nil), group)
 }

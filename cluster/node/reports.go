@@ -20,7 +20,7 @@ const methodReport = "node.report"
 // the other nodes would consider the router vanished.
 var finalRepeats = []time.Duration{3 * time.Second, 9 * time.Second}
 
-// RelayReport implements server.ReportRelay.
+// RelayReport implements server.Cluster.
 func (b *clusterBackend) RelayReport(body []byte, final bool) {
 	if len(b.m.Node().View().Members) < 2 {
 		return
@@ -35,7 +35,7 @@ func (b *clusterBackend) RelayReport(body []byte, final bool) {
 	}
 }
 
-// CutOff implements server.ReportRelay.
+// CutOff implements server.Cluster.
 func (b *clusterBackend) CutOff() bool {
 	held, _ := b.m.Search().Lease()
 	self, _ := b.m.Node().View().Member(b.cfg.Name)

@@ -5,11 +5,9 @@ import (
 	"math"
 
 	"github.com/kvcluster/kvcluster/indexer"
-	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// Cluster and Searcher are released, so they cannot gain methods. This file completes a user's implementation once,
+// Searcher is released, so it cannot gain methods. This file completes a user's implementation once,
 // where it enters. No other file asks a value for optional methods (capabilities_test.go).
 
 // or returns v if it has the methods of the interface T, and substitute otherwise.
@@ -20,49 +18,11 @@ func or[T any](v any, substitute T) T {
 	return substitute
 }
 
-// completeCluster returns c, or a wrapper that keeps its optional methods and supplies the others.
-func completeCluster(c Cluster) CompleteCluster {
-	if complete, ok := c.(CompleteCluster); ok {
-		return complete
-	}
-	return &adaptedCluster{
-		Cluster:       c,
-		Backlogs:      or[Backlogs](c, unsupported{}),
-		Connectivity:  or[Connectivity](c, Standalone{}),
-		Drainer:       or[Drainer](c, unsupported{}),
-		IngestCounter: or[IngestCounter](c, unsupported{}),
-		Loads:         or[Loads](c, unsupported{}),
-		Losses:        or[Losses](c, unsupported{}),
-		Replicator:    or[Replicator](c, Standalone{}),
-		ReportRelay:   or[ReportRelay](c, Standalone{}),
-	}
-}
-
-type adaptedCluster struct {
-	Cluster
-	Backlogs
-	Connectivity
-	Drainer
-	IngestCounter
-	Loads
-	Losses
-	Replicator
-	ReportRelay
-}
-
 // unsupported has the substitutes that report nothing, or refuse.
 type unsupported struct{}
 
-func (unsupported) AppendBacklogs(dst []Backlog) []Backlog    { return dst }
-func (unsupported) IngestTotals() (uint64, indexer.Histogram) { return 0, indexer.Histogram{} }
-func (unsupported) NodeLoads() map[string]api.NodeLoad        { return nil }
-func (unsupported) EventsLost(uint32) api.EventsLost          { return api.EventsLost{} }
-func (unsupported) OnWait(func())                             {}
-func (unsupported) ReadFrom(string) bool                      { return true }
-
-func (unsupported) DrainWorker(context.Context, catalog.Drain) error {
-	return conflict("this server cannot drain workers; unregister the worker instead")
-}
+func (unsupported) OnWait(func())        {}
+func (unsupported) ReadFrom(string) bool { return true }
 
 // The optional methods of a Searcher.
 type (

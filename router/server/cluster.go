@@ -11,20 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// CompleteCluster has every method that the router calls on its node. New supplies those that a Cluster lacks.
-type CompleteCluster interface {
-	Cluster
-	Backlogs
-	Connectivity
-	Drainer
-	IngestCounter
-	Loads
-	Losses
-	Replicator
-	ReportRelay
-}
-
-// Cluster is the router's interface to the node that it runs in. All methods are safe for concurrent use.
+// Cluster is the node whose API a Router serves. All methods are safe for concurrent use.
 type Cluster interface {
 	// View returns the worker catalog as this node has applied it.
 	View() *catalog.View
@@ -37,12 +24,21 @@ type Cluster interface {
 	// them and closes them in Close.
 	NewSearcher() Searcher
 
+	// AppendBacklogs appends the nodes that are behind. EventsLost returns the ranks that have the doubt events_lost
+	// although the catalog lacks it. Every query calls both, so they must be cheap while there are none.
+	AppendBacklogs(dst []Backlog) []Backlog
+	EventsLost(group uint32) api.EventsLost
+	// Staleness is Searcher.Completeness for a response that is read from the catalog alone.
+	Staleness() (Completeness, error)
+
 	// Register adds one rank. It returns when the catalog has it, before the stream is
 	// connected. The errors are those of catalog.Register.
 	Register(ctx context.Context, r catalog.Registration) error
 	// Unregister removes a worker or a rank. It returns once its blocks are invisible to queries. The errors are
 	// those of catalog.Unregister.
 	Unregister(ctx context.Context, u catalog.Unregistration) error
+	// DrainWorker returns when View has the change. A refusal wraps catalog.ErrConflict.
+	DrainWorker(ctx context.Context, d catalog.Drain) error
 
 	// Streams returns the state of every rank's stream, in the order of View.Workers
 	// and their ranks. The slice belongs to the caller.
@@ -60,6 +56,20 @@ type Cluster interface {
 	Ready() (ok bool, wait Wait)
 	// Status returns counters of the node.
 	Status() NodeStatus
+	// IngestTotals returns this node's totals. Unlike Status, it does not wait for the lanes.
+	IngestTotals() (events uint64, lag indexer.Histogram)
+	// NodeLoads returns the loads that are known, by node name.
+	NodeLoads() map[string]api.NodeLoad
+	// Isolation has the reason ReasonIsolated, ReasonNoQuorum or "".
+	Isolation() Wait
+	// CutLinks returns the pairs of live members that have no direct link.
+	CutLinks() []api.CutLink
+
+	// RelayReport has the other nodes call Router.AcceptReport. It must not wait for them or keep body.
+	// final marks a router's last report, whose loss would make the router seem to have vanished.
+	RelayReport(body []byte, final bool)
+	// CutOff reports whether this node has lost contact with the cluster, and may be missing reports.
+	CutOff() bool
 
 	// Members returns every member of the cluster, sorted by name. The slice belongs to the caller.
 	Members() []MemberStatus
@@ -71,6 +81,10 @@ type Cluster interface {
 	// unknown member, and catalog.ErrConflict for a refusal, whose text gives the remedy.
 	Leave(ctx context.Context, name string) error
 	Remove(ctx context.Context, name string, force bool) error
+	// Replicas returns the replication factor. SetReplicas returns when its change is committed, before replicas
+	// have moved. A refusal wraps catalog.ErrConflict.
+	Replicas() int
+	SetReplicas(ctx context.Context, n int) error
 
 	// Snapshot writes this node's replicas to its disk and returns when they are written. The error wraps
 	// catalog.ErrConflict if the node has no snapshot directory, or another snapshot is in progress.
@@ -133,7 +147,7 @@ type Completeness struct {
 	// MapAge is an upper bound on the age of that map; 0 = unknown.
 	Stale  bool
 	MapAge time.Duration
-	// EventsLost is set by the router from Losses. A Searcher leaves it empty.
+	// EventsLost is set from Cluster.EventsLost. A Searcher leaves it empty.
 	EventsLost api.EventsLost
 
 	// AppendMissing, if a Searcher sets it, supplies further entries of Missing. The router calls it before the next
@@ -146,24 +160,6 @@ type Backlog struct {
 	api.Backlog
 	// Group is the index group of the streams. It is valid only if Streams is not 0.
 	Group uint32
-	// Scope tells which workers the late streams belong to; nil = any.
-	Scope BacklogScope
-}
-
-// BacklogScope narrows a Backlog of streams.
-type BacklogScope interface {
-	// Delays reports whether the backlog can include events of one of the workers.
-	Delays(instances []string) bool
-}
-
-// Backlogs is a Cluster that knows which of its nodes are behind.
-type Backlogs interface {
-	// AppendBacklogs is called for every query, so it must be cheap while there are none.
-	AppendBacklogs(dst []Backlog) []Backlog
-}
-
-// Losses is a Cluster that knows ranks with the doubt events_lost, although its catalog does not have that doubt.
-type Losses interface {
-	// EventsLost is called for every query, so it must be cheap while there are none.
-	EventsLost(group uint32) api.EventsLost
+	// Delays reports whether the late streams can include one of the workers'; nil = they always can.
+	Delays func(workers []string) bool
 }

@@ -10,17 +10,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/server/internal/score"
 )
 
-// Connectivity is implemented by a Cluster that a network partition can divide.
-type Connectivity interface {
-	// Staleness is Searcher.Completeness for a response that is read from the catalog alone.
-	Staleness() (Completeness, error)
-	// Isolation has the reason ReasonIsolated, ReasonNoQuorum or "".
-	Isolation() Wait
-	// CutLinks returns the pairs of live members that have no direct link.
-	CutLinks() []api.CutLink
-}
-
-// Reasons of Connectivity.Isolation. With both, this node's responses are partial or stale.
+// Reasons of Cluster.Isolation. With both, this node's responses are partial or stale.
 const (
 	ReasonIsolated = "isolated"  // other nodes are known to be healthy
 	ReasonNoQuorum = "no_quorum" // the others may be healthy or dead

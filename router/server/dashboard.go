@@ -1,7 +1,6 @@
 package server
 
 import (
-	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/server/internal/activity"
 	"github.com/kvcluster/kvcluster/router/server/internal/ui"
 )
@@ -10,11 +9,6 @@ import (
 func (c *call) dashboard() error {
 	c.code = ui.Serve(c.w, c.r)
 	return nil
-}
-
-// IngestCounter is a Cluster that can read this node's totals without waiting for its lanes, unlike Status.
-type IngestCounter interface {
-	IngestTotals() (events uint64, lag indexer.Histogram)
 }
 
 // activityTotals is called once per step.

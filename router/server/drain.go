@@ -1,19 +1,12 @@
 package server
 
 import (
-	"context"
 	"net/http"
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/server/internal/request"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
-
-// Drainer is implemented by a Cluster whose workers can be drained.
-type Drainer interface {
-	// DrainWorker returns when View has the change. A refusal wraps catalog.ErrConflict.
-	DrainWorker(ctx context.Context, d catalog.Drain) error
-}
 
 // drain serves POST /drain.
 func (c *call) drain() error { return c.changeDrain(false) }

@@ -39,12 +39,6 @@ func (e *apiError) reasonCode() string {
 
 func (e *apiError) Error() string { return e.text }
 
-// conflict is a catalog.ErrConflict with a text of its own.
-type conflict string
-
-func (e conflict) Error() string { return string(e) }
-func (conflict) Unwrap() error   { return catalog.ErrConflict }
-
 // plainError is any other error that is sent as plain text.
 type plainError struct {
 	status int

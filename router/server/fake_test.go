@@ -8,6 +8,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -15,9 +16,6 @@ import (
 // fakeCluster is an in-memory fake of Cluster: a catalog, and a map of the paths that each slot holds in each
 // tier. It shares no code with an index.
 type fakeCluster struct {
-	Standalone
-	unsupported
-
 	mu       sync.Mutex // guards catalog, index, held, children, streams and live; tests set the rest between requests
 	catalog  *catalog.Catalog
 	index    uint64                       // simulated Raft index
@@ -46,7 +44,7 @@ type fakeCluster struct {
 }
 
 var (
-	_ CompleteCluster  = (*fakeCluster)(nil)
+	_ Cluster          = (*fakeCluster)(nil)
 	_ CompleteSearcher = (*fakeSearcher)(nil)
 )
 
@@ -169,6 +167,21 @@ func (f *fakeCluster) Remove(_ context.Context, name string, force bool) error {
 	f.removed = append(f.removed, verb+name)
 	return f.member
 }
+
+// The fake has no peers. Tests of these methods override them.
+
+func (*fakeCluster) AppendBacklogs(dst []Backlog) []Backlog           { return dst }
+func (*fakeCluster) EventsLost(uint32) api.EventsLost                 { return api.EventsLost{} }
+func (*fakeCluster) Staleness() (Completeness, error)                 { return Completeness{}, nil }
+func (*fakeCluster) DrainWorker(context.Context, catalog.Drain) error { return catalog.ErrConflict }
+func (*fakeCluster) IngestTotals() (uint64, indexer.Histogram)        { return 0, indexer.Histogram{} }
+func (*fakeCluster) NodeLoads() map[string]api.NodeLoad               { return nil }
+func (*fakeCluster) Isolation() Wait                                  { return Wait{} }
+func (*fakeCluster) CutLinks() []api.CutLink                          { return nil }
+func (*fakeCluster) RelayReport([]byte, bool)                         {}
+func (*fakeCluster) CutOff() bool                                     { return false }
+func (*fakeCluster) Replicas() int                                    { return 1 }
+func (*fakeCluster) SetReplicas(context.Context, int) error           { return catalog.ErrConflict }
 
 // DumpSlot visits every block as a separate extent.
 func (f *fakeCluster) DumpSlot(_ context.Context, g indexer.GroupID, slot indexer.Slot, _ uint64, visit func(indexer.Extent) error) error {

@@ -67,10 +67,10 @@ func delays(b *Backlog, group uint32, l *request.Limits) bool {
 	if b.Streams > 0 && b.Group != group {
 		return false
 	}
-	if b.Replicas || b.Scope == nil {
+	if b.Replicas || b.Delays == nil {
 		return true
 	}
-	return !l.Restricted || b.Scope.Delays(l.Candidates)
+	return !l.Restricted || b.Delays(l.Candidates)
 }
 
 // indexReader implements score.Reader.

@@ -1,20 +1,11 @@
 package server
 
 import (
-	"context"
 	"net/http"
 	"strconv"
 
 	"github.com/kvcluster/kvcluster/router/api"
 )
-
-// Replicator is implemented by a Cluster whose replication factor can change.
-type Replicator interface {
-	Replicas() int
-	// SetReplicas returns when the change is committed, before replicas have moved. A refusal
-	// wraps catalog.ErrConflict.
-	SetReplicas(ctx context.Context, n int) error
-}
 
 // replicas serves GET /replicas.
 func (c *call) replicas() error {

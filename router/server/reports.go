@@ -8,15 +8,6 @@ import (
 	"github.com/kvcluster/kvcluster/router/server/internal/reports"
 )
 
-// ReportRelay is implemented by a Cluster that passes the reports of proxies and pickers to its other nodes.
-type ReportRelay interface {
-	// RelayReport has the other nodes call Router.AcceptReport. It must not wait for them or keep body.
-	// final marks a router's last report, whose loss would make the router seem to have vanished.
-	RelayReport(body []byte, final bool)
-	// CutOff reports whether this node has lost contact with the cluster, and may be missing reports.
-	CutOff() bool
-}
-
 // AcceptReport applies a body of POST /routing/report that another node has relayed, or that node's own figures.
 func (r *Router) AcceptReport(body []byte) error {
 	if r.receiveMatches(body) || r.reports.MergeLedger(body) {

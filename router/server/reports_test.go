@@ -59,7 +59,6 @@ func TestIsolatedNodeMarksItsResponseToAReport(t *testing.T) {
 
 type cutOffCluster struct {
 	*fakeCluster
-	Connectivity
 }
 
 func (cutOffCluster) Staleness() (Completeness, error) { return Completeness{Stale: true}, nil }

@@ -23,7 +23,7 @@ import (
 // New or synchronizes itself.
 type Router struct {
 	cfg     Config
-	cluster CompleteCluster
+	cluster Cluster
 	log     *slog.Logger
 	routes  map[string]*route // by path
 	unknown route             // stands for every path that is not served
@@ -74,7 +74,7 @@ func New(cfg Config, cluster Cluster, logger *slog.Logger) *Router {
 	cfg.applyDefaults()
 	r := &Router{
 		cfg:       cfg,
-		cluster:   completeCluster(cluster),
+		cluster:   cluster,
 		log:       logger,
 		routes:    map[string]*route{},
 		gate:      newGate(cfg),

@@ -4,34 +4,7 @@ import (
 	"context"
 
 	"github.com/kvcluster/kvcluster/indexer"
-	"github.com/kvcluster/kvcluster/router/api"
 )
-
-// Standalone implements Connectivity, Replicator and ReportRelay for a node without peers. Embed it in a Cluster.
-type Standalone struct{}
-
-// Staleness implements Connectivity.
-func (Standalone) Staleness() (Completeness, error) { return Completeness{}, nil }
-
-// Isolation implements Connectivity.
-func (Standalone) Isolation() Wait { return Wait{} }
-
-// CutLinks implements Connectivity.
-func (Standalone) CutLinks() []api.CutLink { return nil }
-
-// Replicas implements Replicator.
-func (Standalone) Replicas() int { return 1 }
-
-// SetReplicas implements Replicator. It always refuses.
-func (Standalone) SetReplicas(context.Context, int) error {
-	return conflict("a standalone node has one replica; start it with --data to form a cluster")
-}
-
-// RelayReport implements ReportRelay.
-func (Standalone) RelayReport([]byte, bool) {}
-
-// CutOff implements ReportRelay.
-func (Standalone) CutOff() bool { return false }
 
 // NewLocalSearcher returns the Searcher of a standalone node. It reads the local trees without RPCs, and its
 // results are always complete. mapIndex returns the shard map index of the node's view.

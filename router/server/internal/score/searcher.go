@@ -15,7 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// Node is the part of server.CompleteCluster that a search uses.
+// Node is the part of server.Cluster that a search uses.
 type Node interface {
 	View() *catalog.View
 	Layout() shard.Layout
