@@ -4,5 +4,5 @@ import "github.com/kvcluster/kvcluster/indexer/metric"
 
 // CollectMetrics implements metric.Source.
 func (n *Node) CollectMetrics(out metric.Sink) {
-	out.Include(n.ingest, n.deps.Index, n.deps.Network)
+	out.Include(n.ingest)
 }

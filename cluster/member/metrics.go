@@ -16,7 +16,7 @@ func (m *Member) CollectMetrics(out metric.Sink) {
 	if m.SnapshotFailure() != nil {
 		failing = 1
 	}
-	out.Include(m.node, m.hub, m.owner, m.search, m.control, m.raft)
+	out.Include(m.node, m.hub, m.owner, m.search, m.raft)
 	out.Gauge("kvcluster_index_stalled", "1 while a lane or event loop of this node makes no progress.", stalled)
 	out.Gauge("kvcluster_snapshot_failing", "1 if the latest index snapshot could not be written.", failing)
 	out.Gauge("kvcluster_disk_full", "1 while the disk is too full for this node to append to the Raft log.", full)

@@ -40,13 +40,10 @@ func (s Sink) Histogram(name, help string, count uint64, sum float64, cumulative
 	s.out <- prometheus.MustNewConstHistogram(prometheus.NewDesc(name, help, nil, nil), count, sum, cumulative)
 }
 
-// Include collects those components that implement Source. Listing a component that has no
-// metrics yet keeps its first metric a change to one package.
-func (s Sink) Include(components ...any) {
-	for _, c := range components {
-		if source, ok := c.(Source); ok {
-			source.CollectMetrics(s)
-		}
+// Include collects the metrics of a component's parts.
+func (s Sink) Include(parts ...Source) {
+	for _, part := range parts {
+		part.CollectMetrics(s)
 	}
 }
 
@@ -63,11 +60,12 @@ func (s Sink) send(name, help string, kind prometheus.ValueType, value float64, 
 	s.out <- m
 }
 
-// Collector returns a Prometheus collector for the components; see Sink.Include.
-func Collector(components ...any) prometheus.Collector { return collector(components) }
+// Collector returns a Prometheus collector for the sources.
+func Collector(sources ...Source) prometheus.Collector { return collector(sources) }
 
 // collector is an unchecked collector (it describes no metrics), because its series vary with the peers.
-type collector []any
+type collector []Source
 
-func (collector) Describe(chan<- *prometheus.Desc)       {}
+func (collector) Describe(chan<- *prometheus.Desc) {}
+
 func (c collector) Collect(out chan<- prometheus.Metric) { Sink{out}.Include(c...) }

@@ -94,7 +94,7 @@ func New(cfg Config, cluster Cluster, logger *slog.Logger) *Router {
 	r.access = newAccessLog(cfg)
 	r.metrics = metrics.New(r.collect)
 	r.guard = &guard{access: cfg.Access, log: logger}
-	r.metrics.Register(metric.Collector(r.guard), metric.Collector(&r.memory), metric.Collector(gateMetrics{r.gate}))
+	r.metrics.Register(metric.Collector(r.guard, &r.memory, gateMetrics{r.gate}))
 	for _, p := range cfg.Peers {
 		r.peers.add(p)
 	}
