@@ -12,8 +12,7 @@ import (
 )
 
 // methodReport passes a router's report to another node. Its request is the JSON body, compressed
-// with S2 because it shares a connection with frames and queries. Nodes before release 0.4 reject
-// the method without logging.
+// with S2 because it shares a connection with frames and queries.
 const methodReport = "node.report"
 
 // finalRepeats are the delays after which a router's last report is sent again. They end before

@@ -12,11 +12,8 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/server/internal/connlimit"
 	"github.com/kvcluster/kvcluster/router/server/internal/connqueue"
-	"github.com/kvcluster/kvcluster/router/server/internal/dialect"
 	"github.com/kvcluster/kvcluster/router/server/internal/gate"
 	"github.com/kvcluster/kvcluster/router/server/internal/request"
-	"github.com/kvcluster/kvcluster/router/server/internal/score"
-	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 func newGate(cfg Config) *gate.Gate {
@@ -53,18 +50,9 @@ const envoyRateLimited = "X-Envoy-Ratelimited"
 
 var overloaded = []string{"true"}
 
-// admitQuery precedes the parsing of a query, which can cost more than its scores. If it returns nil without a
-// ticket, the caller must use respondWithoutScores.
+// admitQuery precedes the parsing of a query, which can cost more than its scores.
 func (c *call) admitQuery(format int) error {
-	timeout := c.clientTimeout()
-	earlierRouter := timeout == 0 && format == formatPacked && dialect.Compact(request.Dynamo, c.r.Header)
-	if earlierRouter { // before release 1.0, they stated no timeout
-		timeout = gate.RouterTimeout
-	}
-	err := c.enterGate(timeout)
-	if err == errTooManyQueries && earlierRouter {
-		return nil
-	}
+	err := c.enterGate(c.clientTimeout())
 	if err != nil && format == formatJSON && !bytes.Contains(c.body.raw, []byte(`"model_name"`)) {
 		c.req.Dialect = request.MooncakeJSON // its errors have a further field
 	}
@@ -105,18 +93,6 @@ func (c *call) clientTimeout() time.Duration {
 	}
 	ms, _ := strconv.ParseUint(values[0], 10, 32)
 	return time.Duration(ms) * time.Millisecond
-}
-
-// respondWithoutScores refuses the query of an earlier router. It would send one that fails to three or more nodes, whose
-// refusals alone would then fill them. It takes a partial response as final.
-func (c *call) respondWithoutScores(view *catalog.View, g *catalog.Group) error {
-	if !dialect.Compact(c.req.Dialect, c.r.Header) {
-		return errTooManyQueries
-	}
-	c.announce(score.Marks{Partial: true})
-	c.out = dialect.AppendRanks(c.out[:0], c.r.Header, &api.RankScores{Table: c.router.names.Table(view, g), Partial: true})
-	c.send(http.StatusOK, api.CompactScores, c.out)
-	return nil
 }
 
 // QueryTotals returns how many queries the router has admitted since New, and how many it has refused for lack of CPU.

@@ -42,34 +42,21 @@ func TestRefusalPrecedesParsing(t *testing.T) {
 	f.register("1", 0) // other routes do not wait
 }
 
-func TestEachRouterGetsARefusalThatItDoesNotRepeat(t *testing.T) {
-	for _, statesTimeout := range []bool{true, false} {
-		f := setup(t, oneSlot)
-		f.register("1", 0)
-		f.fake.hold("1", 0, indexer.Device, 0, 1)
-		c, err := client.NewWithOptions("node", client.Options{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if !statesTimeout {
-				r.Header.Del(api.TimeoutHeader)
-			}
-			f.router.serve(w, r)
-		})})
-		if err != nil {
-			t.Fatal(err)
-		}
-		q := client.Query{Model: "m", Hashes: []uint64{1}}
-		before, err := c.QueryRanks(t.Context(), q)
-		if err != nil || len(before.Runs) != 1 {
-			t.Fatal(before, err)
-		}
-		leave := f.fillGate(t)
-		got, err := c.QueryRanks(t.Context(), q)
-		leave()
-		if statesTimeout && !errors.Is(err, client.ErrOverloaded) {
-			t.Errorf("a current router got %+v, %v", got, err)
-		}
-		if !statesTimeout && (err != nil || !got.Partial || len(got.Runs) > 0 || got.Table != before.Table) {
-			t.Errorf("an earlier router got %+v, %v", got, err)
-		}
+func TestARouterGetsARefusalThatItDoesNotRepeat(t *testing.T) {
+	f := setup(t, oneSlot)
+	f.register("1", 0)
+	f.fake.hold("1", 0, indexer.Device, 0, 1)
+	c, err := client.NewWithOptions("node", client.Options{Handler: f.router.Handler()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	q := client.Query{Model: "m", Hashes: []uint64{1}}
+	if got, err := c.QueryRanks(t.Context(), q); err != nil || len(got.Runs) != 1 {
+		t.Fatal(got, err)
+	}
+	defer f.fillGate(t)()
+	if got, err := c.QueryRanks(t.Context(), q); !errors.Is(err, client.ErrOverloaded) {
+		t.Errorf("got %+v, %v", got, err)
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 )
 
 // relayedMatches travels between nodes like a router's report. No valid report begins with matchesPrefix, so
-// clients cannot send one, and older nodes drop it.
+// clients cannot send one.
 type relayedMatches struct {
 	Process uint64      `json:"process"`
 	Window  api.Matches `json:"window"`

@@ -38,9 +38,6 @@ func (c *call) serveQuery(body request.Body, validate func(*request.Request) (re
 	if err := c.negotiateHashes(g, &q); err != nil {
 		return err
 	}
-	if !c.ticket.Held() {
-		return c.respondWithoutScores(view, g)
-	}
 	found, err := c.score(g, &q)
 	if err != nil {
 		return err

@@ -185,7 +185,7 @@ func (c *call) routingTag(view *catalog.View, streams map[streamKey]streamHealth
 			for _, text := range [...]string{w.Name, w.Group.Key.Model, w.Group.Key.RoutingGroup, r.ServingURL, r.EngineType, fault} {
 				b = append(binary.AppendUvarint(b, uint64(len(text))), text...)
 			}
-			if r.Pool != "" { // without it, nodes of release 1.0 have the same tag
+			if r.Pool != "" {
 				b = append(binary.AppendUvarint(b, uint64(len(r.Pool))), r.Pool...)
 			}
 			if r.Maintainers != "" { // a router adds its name again if another has overwritten it

@@ -62,15 +62,7 @@ func (c *call) status() error {
 		Routing:       r.describeRouting(),
 		Queries:       r.metrics.Latency("/query", "/query_by_hash"),
 	}
-	if out.Cluster == nil || out.Cluster.Protocol >= 9 {
-		out.Features = []string{api.FeatureNoFullReports}
-	}
-	if out.Cluster == nil || out.Cluster.Protocol >= 10 {
-		out.Features = append(out.Features, api.FeatureDynamo)
-	}
-	if out.Cluster == nil || out.Cluster.Protocol >= 14 {
-		out.Features = append(out.Features, api.FeaturePools)
-	}
+	out.Features = []string{api.FeatureNoFullReports, api.FeatureDynamo, api.FeaturePools}
 	if out.Cluster == nil || out.Cluster.Protocol >= 15 {
 		out.Features = append(out.Features, api.FeaturePoolStandbys, api.FeatureModelPath)
 	}

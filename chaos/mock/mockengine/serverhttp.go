@@ -14,7 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvcluster/kvcluster/router/server"
+	"github.com/kvcluster/kvcluster/router/tokenjson"
 )
 
 const (
@@ -47,7 +47,7 @@ func (c *completion) tokens() (tokens []uint32, err error) {
 			fmt.Fprintf(&b, "<%s> %s ", m.Role, m.Content)
 		}
 		text = b.String() + "<assistant>"
-	} else if tokens, err = server.ParseTokens(c.Prompt); err != nil {
+	} else if tokens, err = tokenjson.Parse(c.Prompt); err != nil {
 		tokens, err = nil, json.Unmarshal(c.Prompt, &text)
 	}
 	for word := range bytes.FieldsSeq([]byte(text)) {

@@ -18,7 +18,7 @@ const (
 	confirmEvery = time.Minute
 
 	// ledgerPrefix begins an encoded ledger, and has the number of its format. No valid report begins with it, so
-	// clients cannot send one, and older nodes drop it.
+	// clients cannot send one.
 	ledgerPrefix = "deployments 1 "
 
 	abandonment = "all its query servers have stopped; start kvcluster dynamo. " +
@@ -78,20 +78,6 @@ func (t *Table) MergeLedger(body []byte) bool {
 	return true
 }
 
-// isLegacy reports whether a report comes from a query server of release 0.8 or earlier that has found workers. It
-// names only its first routing group.
-func isLegacy(report *api.RouterReport) bool {
-	return report.Kind == api.KindDynamo && len(report.Deployments) == 0 && report.Group != "default"
-}
-
-func deploymentsOf(report *api.RouterReport) []api.DeploymentReport {
-	if !isLegacy(report) {
-		return report.Deployments
-	}
-	state := api.DeploymentState{Name: api.DeploymentOf(report.Group), ServedBy: api.ServedByUnknown}
-	return []api.DeploymentReport{{DeploymentState: state, Dependent: !report.Standby}}
-}
-
 func bytesOfDeployments(deployments []api.DeploymentReport) (n int) {
 	for _, d := range deployments {
 		n += deploymentBytes + len(d.Name) + len(d.Choice) + len(d.ServedBy) + len(d.Fallback) + len(d.Role)
@@ -131,7 +117,6 @@ func (t *Table) deployments(cutOff bool) (reported map[string]api.Deployment, si
 		if t.now.Sub(r.reportedAt) >= silentAfter {
 			continue
 		}
-		unsure = unsure || r.legacy
 		for _, d := range r.deployments {
 			reported[d.Name] = withServer(reported[d.Name], r.name, d)
 		}

@@ -72,17 +72,6 @@ func TestAbandonedDeployments(t *testing.T) {
 	})
 }
 
-func TestQueryServerOfRelease08(t *testing.T) {
-	run(t, func(r *rig) {
-		r.queryServer("new", true, "shop!")
-		time.Sleep(silentAfter)
-		r.accept(&api.RouterReport{Name: "old", Kind: api.KindDynamo, Group: "mail-0123abcd/backend", Number: 1})
-		r.wantAbandoned(r.Table, "while it may serve both")
-		time.Sleep(silentAfter)
-		r.wantAbandoned(r.Table, "after its crash", "mail", "shop")
-	})
-}
-
 func TestLedgerOutlivesTheNode(t *testing.T) {
 	run(t, func(r *rig) {
 		r.queryServer("a", true, "shop!", "mail")

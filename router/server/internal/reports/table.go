@@ -67,7 +67,6 @@ type router struct {
 	reportedAt           time.Time // when that report arrived
 	window               window
 	clients              clientWindow
-	legacy               bool // see isLegacy
 
 	// These are zero unless it is reporting.
 	ranks, ranksOut, ranksDrained int
@@ -205,8 +204,7 @@ func (t *Table) apply(r *router, report *api.RouterReport, rows []api.EngineRepo
 	t.total.add(t.step, &counts)
 	t.stepReported = true
 	t.addRows(r, rows)
-	r.legacy = isLegacy(report)
-	t.addDeployments(r, deploymentsOf(report))
+	t.addDeployments(r, report.Deployments)
 	for _, d := range r.deployments {
 		t.ledger.note(d.Name, d.Dependent, t.now)
 	}
@@ -222,7 +220,7 @@ func bytesOfRow(e *api.EngineReport) int {
 
 // bytesFor returns an upper bound for the memory of a report's rows, deployments and new ranks.
 func (t *Table) bytesFor(report *api.RouterReport) int {
-	n := bytesOfDeployments(deploymentsOf(report))
+	n := bytesOfDeployments(report.Deployments)
 	for i := range report.Engines {
 		e := &report.Engines[i]
 		if key := (rankKey{report.Group, e.Instance, e.Rank}); t.ranks[key] == nil {
