@@ -1,20 +1,6 @@
 package indexer
 
-// CompleteReaderOf returns r, or a wrapper that supplies MatchDetails by ExplainDetails.
-func CompleteReaderOf(r Reader) CompleteReader {
-	if complete, ok := r.(CompleteReader); ok {
-		return complete
-	}
-	return explainingReader{r}
-}
-
-type explainingReader struct{ Reader }
-
-func (r explainingReader) MatchDetails(q Query, want Details, out *Result) {
-	ExplainDetails(r.Reader, q, want, out)
-}
-
-// ExplainDetails computes CompleteReader.MatchDetails from each holder's block states. It costs the path for every
+// ExplainDetails computes Reader.MatchDetails from each holder's block states. It costs the path for every
 // holder, so it serves only as a test oracle and for the readers of older programs.
 func ExplainDetails(r Reader, q Query, want Details, out *Result) {
 	out.Reset()

@@ -29,21 +29,51 @@ type Index interface {
 	// Dump calls visit for every extent of live names that the slot holds in a partition. The extents
 	// form a consistent snapshot, taken between two frames. visit must not retain the slices.
 	Dump(ctx context.Context, g GroupID, p PartitionID, s Slot, visit func(Extent) error) error
+	// Capture fixes the content of the slot's replicas, each between two frames during the call. It separates the
+	// moment of a dump from its cost: its duration does not depend on their size, so a caller holds back the slot's
+	// frames only briefly.
+	Capture(ctx context.Context, g GroupID, s Slot, partitions []PartitionID) (Captured, error)
+	// Occupied reports, for each of the partitions, whether a Dump of the slot at some moment during the call could
+	// have visited anything. Most slots have blocks in few partitions, and each Dump is a round trip to a lane.
+	Occupied(ctx context.Context, g GroupID, s Slot, partitions []PartitionID) ([]bool, error)
 	// Stats returns a snapshot of the counters. Safe to call at any time.
 	Stats() Stats
 	// PartitionBlocks adds to blocks[p] the number of blocks held in partition p, summed over all slots,
 	// groups and tiers. Partitions beyond len(blocks) are skipped.
 	PartitionBlocks(ctx context.Context, blocks []uint64) error
+	// ReplicaBlocks returns the sizes of all replicas that hold blocks, in no order.
+	ReplicaBlocks(ctx context.Context) ([]ReplicaSize, error)
+	// AppendProgress appends one entry per lane. It never waits for a lane.
+	AppendProgress(dst []Progress) []Progress
+	// NextUses waits for a query that finds blocks, and returns the uses of a few slots with the highest score, so
+	// that a node that lacks memory can keep those blocks. Concurrent writes can make the result incomplete or wrong,
+	// so it is only a hint. Calls must not overlap.
+	NextUses(ctx context.Context) ([]Use, error)
 	// Close stops the lanes and releases all memory. No Writer or Reader may be in use.
 	Close() error
 }
 
-// ReplicaCounter is implemented by indexes that count blocks per slot and partition. Without
-// it, placement assumes that the slots in a partition are equally large. That estimate changes with
-// the placement, so the stripes of a few unequal slots may move repeatedly.
-type ReplicaCounter interface {
-	// ReplicaBlocks returns the sizes of all replicas that hold blocks, in no order.
-	ReplicaBlocks(ctx context.Context) ([]ReplicaSize, error)
+// Captured is the content of some replicas at the time of their capture. It is not safe for concurrent use.
+type Captured interface {
+	// Blocks estimates the number of names in all replicas.
+	Blocks() int
+	// Take returns what Dump would have visited in the i-th partition. Call it at most once for each.
+	Take(ctx context.Context, i int) ([]Extent, error)
+	// Close releases the replicas that were not taken.
+	Close()
+}
+
+// Progress distinguishes a busy lane from a hung one: a hung lane is not idle, and its Steps do not change.
+type Progress struct {
+	Steps uint64 // rises with every batch of frames and every request
+	Idle  bool   // the lane has no work
+}
+
+// Use names the last block that a query matched in one slot.
+type Use struct {
+	Group  GroupID
+	Slot   Slot
+	Engine uint64 // the slot's engine hash of that block
 }
 
 // ReplicaSize is the number of blocks that a slot holds in a partition, over all tiers.
@@ -73,6 +103,13 @@ type Writer interface {
 	Applied() uint64
 	// Flush waits until Applied reaches the value that Written had when Flush was called.
 	Flush(ctx context.Context) error
+	// Coalesce lets frames wait until flush or Flush is called. The caller must do so soon after every Write.
+	Coalesce() (flush func())
+	// AppendMark appends a mark that represents all frames written so far. Lanes progress independently, so a
+	// count of applied frames does not show which frames they are.
+	AppendMark(dst []uint64) []uint64
+	// Passed reports whether all frames of a mark are applied. It is safe for concurrent use.
+	Passed(mark []uint64) bool
 	// Close flushes pending frames and releases the handle.
 	Close()
 }
@@ -120,12 +157,18 @@ type BlockState struct {
 
 // Reader serves queries without locks. Only one goroutine at a time may use it.
 type Reader interface {
-	SequenceReader
 	// Match writes the scores of the query into out. A slot's score is exact for the frames that were
 	// applied before the call. With concurrent writes, each counted claim was held at some moment during the
 	// call, possibly between two operations of one frame. A prefix whose claims were held throughout the
 	// call is always counted, regardless of other writes.
 	Match(q Query, out *Scores)
+	MatchDetails(q Query, want Details, out *Result)
+	MatchSets(q Query, want Details, out *Sets)
+	// AppendPath appends the local hashes of the longest path in the tree whose sequence hashes
+	// (blockhash.NextSequence) are a prefix of q.Sequence. No slot holds a deeper block, so that path has the same
+	// scores as the whole sequence. A sequence hash cannot be inverted, so each step picks the child whose local hash
+	// produces the next one.
+	AppendPath(dst []uint64, q SequenceQuery) []uint64
 	// Explain appends the state of every block of the query for one slot.
 	Explain(q Query, s Slot, dst []BlockState) []BlockState
 	// Close releases the handle.
@@ -150,15 +193,6 @@ type SequenceQuery struct {
 
 // BeginsPrompt reports whether the path starts with a prompt's first block, whose sequence hash is its local hash.
 func (q *SequenceQuery) BeginsPrompt() bool { return q.Anchor == 0 || q.Anchor == HybridAnchor }
-
-// SequenceReader serves clients that send sequence hashes (blockhash.NextSequence) instead of local hashes.
-// A sequence hash cannot be inverted, so the implementation walks the tree. At each step it picks the child
-// whose local hash produces the next sequence hash.
-type SequenceReader interface {
-	// AppendPath appends the local hashes of the longest path in the tree whose sequence hashes are a prefix
-	// of q.Sequence. No slot holds a deeper block, so that path has the same scores as the whole sequence.
-	AppendPath(dst []uint64, q SequenceQuery) []uint64
-}
 
 // Extent is a contiguous part of a run whose names are live in the same tiers. Dump delivers extents
 // grouped by run, and ordered by position within a run.

@@ -100,14 +100,3 @@ func keepRows[T any](rows []T, keep func(*T) bool) []T {
 }
 
 func (r *Result) empty() bool { return len(r.Rows)+len(r.Tiers)+len(r.Own)+len(r.Open) == 0 }
-
-// CompleteReader is a Reader that also supplies details. See CompleteReaderOf, and SetReader.
-type CompleteReader interface {
-	Reader
-	// MatchDetails is Match with the wanted tables of a Result, for one tree and without traits. It costs the
-	// path plus one pass over its holders.
-	//
-	// Below HybridAnchor, the scores are those of Resumable, Mixed stays empty, and Open has the slots that hold the
-	// last block of the path on the way to a score or a wanted prefix. In other trees, Open stays empty.
-	MatchDetails(q Query, want Details, out *Result)
-}

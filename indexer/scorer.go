@@ -11,18 +11,17 @@ type Scorer struct {
 	union    union
 
 	// Only Score uses these.
-	reader rowReader
-	sets   Sets
+	sets Sets
 }
 
 // Score is ScoreSets with a row for each slot.
-func (x *Scorer) Score(r CompleteReader, q *Read, out *Result) {
-	x.ScoreSets(x.reader.adapt(r), q, &x.sets)
+func (x *Scorer) Score(r Reader, q *Read, out *Result) {
+	x.ScoreSets(r, q, &x.sets)
 	x.sets.Expand(out)
 }
 
 // ScoreSets replaces out by the result of q.
-func (x *Scorer) ScoreSets(r SetReader, q *Read, out *Sets) {
+func (x *Scorer) ScoreSets(r Reader, q *Read, out *Sets) {
 	plain := out
 	if q.Traits.Hybrid { // the hybrid tree usually has all the rows, so they are not copied
 		plain = &x.plain
@@ -38,7 +37,7 @@ func (x *Scorer) ScoreSets(r SetReader, q *Read, out *Sets) {
 }
 
 // match reads one of the group's trees.
-func (x *Scorer) match(r SetReader, q *Read, anchor uint64, out *Sets) {
+func (x *Scorer) match(r Reader, q *Read, anchor uint64, out *Sets) {
 	path := q.Query
 	path.Anchor = anchor
 	if q.Sequence {

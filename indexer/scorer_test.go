@@ -20,7 +20,7 @@ type holding struct {
 
 var testPath = []uint64{1, 2, 3, 4, 5, 6, 7, 8}
 
-func readerOf(t *testing.T, holdings []holding) indexer.CompleteReader {
+func readerOf(t *testing.T, holdings []holding) indexer.Reader {
 	x := reference.New(reference.Config{})
 	w := x.NewWriter()
 	for run, h := range holdings {
@@ -45,7 +45,7 @@ func readerOf(t *testing.T, holdings []holding) indexer.CompleteReader {
 			t.Fatal(err)
 		}
 	}
-	return x.NewReader().(indexer.CompleteReader)
+	return x.NewReader()
 }
 
 func TestScorer(t *testing.T) {

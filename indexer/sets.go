@@ -2,7 +2,6 @@ package indexer
 
 import (
 	"math/bits"
-	"reflect"
 	"slices"
 )
 
@@ -139,42 +138,4 @@ func (t *Table) addTierRows(rows []TierRow) {
 		d := &rows[i].Depth
 		t.Add(rows[i].Slot, d[0], d[1], d[2], d[3])
 	}
-}
-
-// SetReader has every method that a node calls on a reader of its index. A wrapper should embed it. See SetReaderOf.
-type SetReader interface {
-	CompleteReader
-	// MatchSets is MatchDetails without a row for each slot.
-	MatchSets(q Query, want Details, out *Sets)
-}
-
-// SetReaderOf returns r, or a wrapper that supplies MatchSets by MatchDetails.
-func SetReaderOf(r Reader) SetReader { return new(rowReader).adapt(r) }
-
-// InheritsSets reports whether v gets its methods for sets by embedding a concrete type, such as *tree.Reader. It may
-// then override only the methods for rows, so a node must call those. Such concrete types have a method
-// SetsReceiver that returns the receiver. To be read in sets, a wrapper overrides that too, or embeds an interface instead.
-func InheritsSets(v any) bool {
-	embedded, ok := v.(interface{ SetsReceiver() any })
-	return ok && reflect.TypeOf(embedded.SetsReceiver()) != reflect.TypeOf(v)
-}
-
-type rowReader struct {
-	CompleteReader
-	rows    Result
-	scratch SlotSet
-}
-
-// adapt is SetReaderOf with x as the wrapper.
-func (x *rowReader) adapt(r Reader) SetReader {
-	if complete, ok := r.(SetReader); ok && !InheritsSets(r) {
-		return complete
-	}
-	x.CompleteReader = CompleteReaderOf(r)
-	return x
-}
-
-func (x *rowReader) MatchSets(q Query, want Details, out *Sets) {
-	x.MatchDetails(q, want, &x.rows)
-	out.Collect(&x.rows, &x.scratch)
 }

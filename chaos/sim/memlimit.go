@@ -38,7 +38,7 @@ func (m *memoryLimit) noteExcess(p *process, bytes, limit uint64) {
 
 // metered is an index whose memory is proportional to its blocks.
 type metered struct {
-	indexer.CompleteIndex
+	indexer.Index
 	p *process
 }
 
@@ -49,7 +49,7 @@ func (x metered) Stats() indexer.Stats {
 	if limits.lifted.Load() {
 		perBlock = liftedBlockBytes
 	}
-	s := x.CompleteIndex.Stats()
+	s := x.Index.Stats()
 	s.Reserved = 0
 	for _, n := range s.Held {
 		s.Reserved += n * perBlock

@@ -268,7 +268,7 @@ func (w *world) stuckAfter() time.Duration {
 }
 
 // openIndex opens the index that the configuration selects, with its wrappers.
-func (p *process) openIndex(onFault indexer.FaultHandler) (indexer.CompleteIndex, error) {
+func (p *process) openIndex(onFault indexer.FaultHandler) (indexer.Index, error) {
 	w := p.node.w
 	wrong := func(problem string) {
 		if !p.killed.Load() {
@@ -290,7 +290,7 @@ func (p *process) openIndex(onFault indexer.FaultHandler) (indexer.CompleteIndex
 	return watched, nil
 }
 
-func (w *world) newIndex(onFault indexer.FaultHandler) (indexer.CompleteIndex, error) {
+func (w *world) newIndex(onFault indexer.FaultHandler) (indexer.Index, error) {
 	if w.cfg.Tree {
 		return tree.Open(tree.Config{Lanes: max(1, w.cfg.Lanes), OnFault: onFault})
 	}

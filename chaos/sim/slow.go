@@ -13,7 +13,7 @@ import (
 //
 // While its node is paused, queries block, and the reference index applies nothing.
 type slow struct {
-	indexer.CompleteIndex
+	indexer.Index
 	lanes     int                  // that slowWriter imitates; 0 for the tree, which has its own
 	pauseLeft func() time.Duration // the rest of the node's pause
 	stall     func() time.Duration // the rest of a stall, which delays only writes
@@ -25,9 +25,9 @@ type slow struct {
 	}
 }
 
-func newSlow(x indexer.CompleteIndex, p *process) *slow {
+func newSlow(x indexer.Index, p *process) *slow {
 	w := p.node.w
-	s := &slow{CompleteIndex: x, stall: p.stall}
+	s := &slow{Index: x, stall: p.stall}
 	s.pauseLeft = func() time.Duration { return w.net.pauseLeft(p.node.name) }
 	if !w.cfg.Tree {
 		s.lanes = max(1, w.cfg.Lanes)
@@ -53,14 +53,14 @@ func (x *slow) latency() time.Duration {
 	return max(d, x.pauseLeft())
 }
 
-// AppendProgress implements indexer.ProgressReporter.
+// AppendProgress implements indexer.Index.
 func (x *slow) AppendProgress(dst []indexer.Progress) []indexer.Progress {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for lane, steps := range x.mu.steps {
 		dst = append(dst, indexer.Progress{Steps: steps, Idle: x.mu.waiting[lane] == 0})
 	}
-	return x.CompleteIndex.AppendProgress(dst)
+	return x.Index.AppendProgress(dst)
 }
 
 // note adds to a lane's number of waiting writers and to its step count.
@@ -73,33 +73,33 @@ func (x *slow) note(lane, waiting int, steps uint64) {
 
 // NewWriter implements indexer.Index.
 func (x *slow) NewWriter() indexer.Writer {
-	inner := x.CompleteIndex.NewWriter().(indexer.CompleteWriter)
+	inner := x.Index.NewWriter()
 	if x.lanes == 0 {
-		return &lateWaker{CompleteWriter: inner, x: x, turn: make(chan struct{}, 1)}
+		return &lateWaker{Writer: inner, x: x, turn: make(chan struct{}, 1)}
 	}
 	return newSlowWriter(x, inner)
 }
 
 // NewReader implements indexer.Index.
 func (x *slow) NewReader() indexer.Reader {
-	return slowReader{indexer.SetReaderOf(x.CompleteIndex.NewReader()), x}
+	return slowReader{x.Index.NewReader(), x}
 }
 
 type slowReader struct {
-	indexer.SetReader
+	indexer.Reader
 	x *slow
 }
 
-// MatchSets implements indexer.SetReader.
+// MatchSets implements indexer.Reader.
 func (r slowReader) MatchSets(q indexer.Query, want indexer.Details, out *indexer.Sets) {
 	time.Sleep(r.x.latency())
-	r.SetReader.MatchSets(q, want, out)
+	r.Reader.MatchSets(q, want, out)
 	time.Sleep(r.x.latency())
 }
 
 // Match implements indexer.Reader.
 func (r slowReader) Match(q indexer.Query, out *indexer.Scores) {
 	time.Sleep(r.x.latency())
-	r.SetReader.Match(q, out)
+	r.Reader.Match(q, out)
 	time.Sleep(r.x.latency())
 }

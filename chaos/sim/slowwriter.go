@@ -10,8 +10,8 @@ import (
 )
 
 var (
-	_ indexer.CompleteWriter = (*slowWriter)(nil)
-	_ indexer.CompleteWriter = (*lateWaker)(nil)
+	_ indexer.Writer = (*slowWriter)(nil)
+	_ indexer.Writer = (*lateWaker)(nil)
 )
 
 // slowWriter gives the reference index lanes. Each applies its frames in order, after a delay of its own.
@@ -99,7 +99,7 @@ func (w *slowWriter) apply(lane int) {
 	l.empty = nil
 }
 
-// Coalesce implements indexer.CompleteWriter.
+// Coalesce implements indexer.Writer.
 func (w *slowWriter) Coalesce() (flush func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -107,7 +107,7 @@ func (w *slowWriter) Coalesce() (flush func()) {
 	return func() { w.wakeAll() }
 }
 
-// AppendMark implements indexer.CompleteWriter.
+// AppendMark implements indexer.Writer.
 func (w *slowWriter) AppendMark(dst []uint64) []uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -117,7 +117,7 @@ func (w *slowWriter) AppendMark(dst []uint64) []uint64 {
 	return dst
 }
 
-// Passed implements indexer.CompleteWriter. As in the tree, it wakes the lane that is awaited.
+// Passed implements indexer.Writer. As in the tree, it wakes the lane that is awaited.
 func (w *slowWriter) Passed(mark []uint64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -169,7 +169,7 @@ func (w *slowWriter) Close() {
 // lateWaker delays the wake-up that follows gathered frames. The tree's lanes take no virtual time, so they would
 // otherwise never be behind their writer.
 type lateWaker struct {
-	indexer.CompleteWriter
+	indexer.Writer
 	x *slow
 	// turn holds a token while a goroutine uses the writer. Waiting for a mutex would stop the virtual clock.
 	turn chan struct{}
@@ -178,9 +178,9 @@ type lateWaker struct {
 func (w *lateWaker) lock()   { w.turn <- struct{}{} }
 func (w *lateWaker) unlock() { <-w.turn }
 
-// Coalesce implements indexer.CompleteWriter.
+// Coalesce implements indexer.Writer.
 func (w *lateWaker) Coalesce() (flush func()) {
-	wake := w.CompleteWriter.Coalesce()
+	wake := w.Writer.Coalesce()
 	return func() {
 		if w.Applied() == w.Written() {
 			return
@@ -197,19 +197,19 @@ func (w *lateWaker) Coalesce() (flush func()) {
 func (w *lateWaker) Write(f indexer.Frame) error {
 	w.lock()
 	defer w.unlock()
-	return w.CompleteWriter.Write(f)
+	return w.Writer.Write(f)
 }
 
 // Flush implements indexer.Writer.
 func (w *lateWaker) Flush(ctx context.Context) error {
 	w.lock()
 	defer w.unlock()
-	return w.CompleteWriter.Flush(ctx)
+	return w.Writer.Flush(ctx)
 }
 
 // Close implements indexer.Writer.
 func (w *lateWaker) Close() {
 	w.lock()
 	defer w.unlock()
-	w.CompleteWriter.Close()
+	w.Writer.Close()
 }

@@ -11,7 +11,7 @@ import (
 
 // watched wraps an index. It checks the order of written frames and lets the driver query the index.
 type watched struct {
-	indexer.CompleteIndex
+	indexer.Index
 	wrong         func(problem string)   // reports a failed check
 	beforeCapture atomic.Pointer[func()] // if set, it stands for the time that a large replica takes
 	mu            struct {
@@ -21,8 +21,8 @@ type watched struct {
 	}
 }
 
-func newWatched(x indexer.CompleteIndex, wrong func(problem string)) *watched {
-	w := &watched{CompleteIndex: x, wrong: wrong}
+func newWatched(x indexer.Index, wrong func(problem string)) *watched {
+	w := &watched{Index: x, wrong: wrong}
 	w.mu.reader, w.mu.positions = x.NewReader(), positions{}
 	return w
 }
@@ -42,24 +42,24 @@ func (x *watched) Close() error {
 	x.mu.reader.Close()
 	x.mu.reader = nil
 	x.mu.Unlock()
-	return x.CompleteIndex.Close()
+	return x.Index.Close()
 }
 
-// Capture implements indexer.Capturer.
+// Capture implements indexer.Index.
 func (x *watched) Capture(ctx context.Context, g indexer.GroupID, s indexer.Slot, partitions []indexer.PartitionID) (indexer.Captured, error) {
 	if wait := x.beforeCapture.Load(); wait != nil {
 		(*wait)()
 	}
-	return x.CompleteIndex.Capture(ctx, g, s, partitions)
+	return x.Index.Capture(ctx, g, s, partitions)
 }
 
 // NewWriter implements indexer.Index.
 func (x *watched) NewWriter() indexer.Writer {
-	return watchedWriter{x.CompleteIndex.NewWriter().(indexer.CompleteWriter), x}
+	return watchedWriter{x.Index.NewWriter(), x}
 }
 
 type watchedWriter struct {
-	indexer.CompleteWriter
+	indexer.Writer
 	x *watched
 }
 
@@ -71,12 +71,12 @@ func (w watchedWriter) Write(f indexer.Frame) error {
 	if problem != "" {
 		w.x.wrong(problem)
 	}
-	return w.CompleteWriter.Write(f)
+	return w.Writer.Write(f)
 }
 
-// Passed implements indexer.CompleteWriter. In both indexes, a mark has the number of frames of each lane.
+// Passed implements indexer.Writer. In both indexes, a mark has the number of frames of each lane.
 func (w watchedWriter) Passed(mark []uint64) bool {
-	if !w.CompleteWriter.Passed(mark) {
+	if !w.Writer.Passed(mark) {
 		return false
 	}
 	var marked uint64

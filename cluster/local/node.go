@@ -10,7 +10,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/cluster/internal/watch"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/cluster/stream"
@@ -68,7 +67,7 @@ type Spread struct {
 
 // Fanout sends the frames of this node's ingest to every receiver (package send).
 type Fanout interface {
-	NewWriter() indexer.Writer
+	NewWriter() sink.Writer
 	// SetView is called with every view before ingest acts on it.
 	SetView(*state.View)
 	Run(ctx context.Context) error
@@ -145,7 +144,7 @@ func New(cfg Config, deps Deps) (*Node, error) {
 	n.batcher.propose, n.batcher.run = deps.Log.Propose, commands{n}.run
 	deps.Log.Subscribe(n.onView)
 	n.cfg.Ingest.Layout = shard.Layout{Partitions: n.View().Cluster.Partitions}
-	newWriter := func() indexer.Writer { return sink.Local{CompleteWriter: adapt.Writer(deps.Index.NewWriter())} }
+	newWriter := func() sink.Writer { return sink.Local{Writer: deps.Index.NewWriter()} }
 	if deps.Spread != nil {
 		newWriter = deps.Spread.Fanout.NewWriter
 	}

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/control"
-	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/cluster/internal/reach"
 	"github.com/kvcluster/kvcluster/cluster/local"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/adoption"
@@ -43,7 +42,7 @@ func (m *Member) openIndex(g *tasks.Group) (indexer.Index, error) {
 		return nil, err
 	}
 	g.OnStop("close index", index.Close)
-	m.index = adapt.MemberIndex(index, m.cfg.Self.Name, m.view)
+	m.index = index
 
 	// Background work uses the index, so it ends just before that is closed.
 	m.background = tasks.NewBackground()

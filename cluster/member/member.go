@@ -52,7 +52,7 @@ type Member struct {
 	load          measurement[[]byte]  // see SetLoad
 
 	// Run sets each of these once, in this order.
-	index      indexer.CompleteIndex
+	index      indexer.Index
 	background *tasks.Background
 	hub        *link.Hub
 	peers      *peers.Directory

@@ -79,7 +79,7 @@ func (b *backend) DumpSlot(ctx context.Context, g indexer.GroupID, s indexer.Slo
 	for p := range partitions {
 		partitions[p] = indexer.PartitionID(p)
 	}
-	occupied, err := indexer.Occupied(ctx, b.node.Index(), g, s, partitions)
+	occupied, err := b.node.Index().Occupied(ctx, g, s, partitions)
 	if err != nil {
 		return err
 	}

@@ -23,8 +23,8 @@ import (
 )
 
 var (
-	_ server.Cluster     = (*clusterBackend)(nil)
-	_ server.SetSearcher = clusterSearcher{}
+	_ server.Cluster  = (*clusterBackend)(nil)
+	_ server.Searcher = clusterSearcher{}
 )
 
 // clusterBackend implements server.Cluster for a cluster member. The embedded backend serves local
@@ -55,9 +55,6 @@ func (b *clusterBackend) NewSearcher() server.Searcher {
 }
 
 type clusterSearcher struct{ *search.Searcher }
-
-// SetsReceiver has the router read sets. See indexer.InheritsSets.
-func (s clusterSearcher) SetsReceiver() any { return s }
 
 // Completeness implements server.Searcher.
 func (s clusterSearcher) Completeness() (server.Completeness, error) {

@@ -9,7 +9,7 @@ import (
 )
 
 func adaptOwner(o Owner) completeOwner {
-	if complete, ok := o.(completeOwner); ok && !indexer.InheritsSets(o) {
+	if complete, ok := o.(completeOwner); ok {
 		return complete
 	}
 	return &adaptedOwner{

@@ -52,23 +52,23 @@ type pausingIndex struct {
 }
 
 type pausingReader struct {
-	indexer.CompleteReader
+	indexer.Reader
 	x *pausingIndex
 }
 
 func (x *pausingIndex) NewReader() indexer.Reader {
-	return pausingReader{x.Index.NewReader().(indexer.CompleteReader), x}
+	return pausingReader{x.Index.NewReader(), x}
 }
 
 func (r pausingReader) Match(q indexer.Query, out *indexer.Scores) {
 	time.Sleep(time.Duration(r.x.hold.Load()))
-	r.CompleteReader.Match(q, out)
+	r.Reader.Match(q, out)
 	time.Sleep(time.Duration(r.x.pause.Swap(0)))
 }
 
 func (r pausingReader) MatchDetails(q indexer.Query, want indexer.Details, out *indexer.Result) {
 	time.Sleep(time.Duration(r.x.hold.Load()))
-	r.CompleteReader.MatchDetails(q, want, out)
+	r.Reader.MatchDetails(q, want, out)
 	time.Sleep(time.Duration(r.x.pause.Swap(0)))
 }
 

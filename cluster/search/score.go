@@ -3,7 +3,6 @@ package search
 import (
 	"math"
 
-	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -22,13 +21,7 @@ func (x *Searcher) Score(reads []indexer.Read, out []indexer.Result) {
 // compute the final scores, and all reads share one round. Pin then returns the lowest of their map indexes.
 func (x *Searcher) ScoreSets(reads []indexer.Read, out []indexer.Sets) {
 	x.lowestPin = math.MaxUint64
-	if x.s.deps.View().Supports(state.Protocol13) {
-		x.scoreTogether(reads, out)
-	} else {
-		for i := range reads {
-			x.scoreInRounds(&reads[i], &out[i])
-		}
-	}
+	x.scoreTogether(reads, out)
 	x.pin = min(x.lowestPin, x.s.deps.View().Index)
 }
 
@@ -63,19 +56,6 @@ func (x *Searcher) companion() *Searcher {
 	return x.further
 }
 
-// scoreInRounds uses only the reads that owners before protocol 13 serve.
-func (x *Searcher) scoreInRounds(q *indexer.Read, out *indexer.Sets) {
-	ownersCanSelect := q.Traits == indexer.Traits{} && q.Details&indexer.MixedPrefixes == 0
-	if ownersCanSelect {
-		x.req.selection = sendable(&q.Selection)
-	}
-	if x.inRounds == nil {
-		x.inRounds = indexer.SetReaderOf(indexer.InRounds(x))
-	}
-	x.scratch.rounds.ScoreSets(x.inRounds, q, out)
-	x.req.selection = indexer.Selection{}
-}
-
 func (q *readRequest) setScore(r *indexer.Read) {
 	q.kind = kindScore
 	q.query = r.Query
@@ -86,6 +66,6 @@ func (q *readRequest) setScore(r *indexer.Read) {
 }
 
 // score serves a kindScore request from the local trees, without its selection.
-func (s *scratch) score(r indexer.SetReader, q *readRequest, out *indexer.Sets) {
+func (s *scratch) score(r indexer.Reader, q *readRequest, out *indexer.Sets) {
 	s.scorer.ScoreSets(r, &indexer.Read{Query: q.query, Sequence: q.sequence, Traits: q.traits, Details: q.details}, out)
 }

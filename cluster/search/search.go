@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard"
 )
@@ -20,7 +19,7 @@ type Search struct {
 	// The fields up to pacer are immutable after New. The others synchronize themselves.
 	cfg         Config
 	deps        Deps
-	index       indexer.CompleteIndex
+	index       indexer.Index
 	owner       completeOwner
 	log         *slog.Logger
 	lease       *lease
@@ -61,7 +60,7 @@ func New(cfg Config, deps Deps) (*Search, error) {
 		log:     cfg.Logger.With("component", "search"),
 		lease:   newLease(cfg.TServe, cfg.broken.noLease),
 		pacer:   newPacer(cfg.Hedge, cfg.Deadline),
-		index:   adapt.Index(deps.Index),
+		index:   deps.Index,
 		owner:   adaptOwner(deps.Owner),
 		servers: make(chan *server, maxIdleServers),
 	}
@@ -140,7 +139,7 @@ func (s *Search) catchUp(ctx context.Context, index uint64) error {
 
 // read serves q from the local trees, and validates the response after reading them. It retries a read
 // that raced with a handover.
-func (s *Search) read(r indexer.SetReader, scratch *scratch, q *readRequest, a *readResponse) {
+func (s *Search) read(r indexer.Reader, scratch *scratch, q *readRequest, a *readResponse) {
 	for range maxReads {
 		if raced := s.readOnce(r, scratch, q, a); !raced {
 			return
@@ -153,7 +152,7 @@ const maxReads = 3
 
 // readOnce makes one attempt. It reports whether slots were unreadable while the shard map changed or a
 // replica came in sync, as happens in a handover. The response is valid either way.
-func (s *Search) readOnce(r indexer.SetReader, scratch *scratch, q *readRequest, a *readResponse) (raced bool) {
+func (s *Search) readOnce(r indexer.Reader, scratch *scratch, q *readRequest, a *readResponse) (raced bool) {
 	before := s.plan()
 	a.index = before.view.Index
 	a.unreadable.Reset()
@@ -224,14 +223,13 @@ type scratch struct {
 	prefixes   indexer.PrefixReader
 	selector   indexer.Selector
 	scorer     indexer.Scorer  // reads the local trees
-	rounds     indexer.Scorer  // reads the cluster below protocol 13
 	creditable indexer.SlotSet // the slots that a response may credit
 	rows       indexer.Result  // of kindMatch
 	set        indexer.SlotSet
 }
 
 // readTrees fills a response with what the local trees hold.
-func (s *scratch) readTrees(r indexer.SetReader, q *readRequest, a *readResponse) {
+func (s *scratch) readTrees(r indexer.Reader, q *readRequest, a *readResponse) {
 	switch q.kind {
 	case kindMatch:
 		r.Match(q.query, &s.rows.Scores)

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard"
 )
@@ -18,13 +17,12 @@ import (
 //	Completeness
 type Searcher struct {
 	*request
-	s        *Search
-	reader   indexer.SetReader // reads the local trees
-	inRounds indexer.SetReader // reads the cluster below protocol 13; may be nil
-	scratch  *scratch
-	local    readResponse // the merged result
-	remote   readResponse // the latest response that is to be merged into local
-	further  *Searcher    // see companion; may be nil
+	s       *Search
+	reader  indexer.Reader // reads the local trees
+	scratch *scratch
+	local   readResponse // the merged result
+	remote  readResponse // the latest response that is to be merged into local
+	further *Searcher    // see companion; may be nil
 
 	// State of the current read.
 	req           readRequest
@@ -60,11 +58,8 @@ type request struct {
 
 // NewSearcher returns a Searcher, which the caller must close.
 func (s *Search) NewSearcher() *Searcher {
-	return &Searcher{request: new(request), s: s, reader: adapt.Reader(s.index.NewReader()), scratch: new(scratch)}
+	return &Searcher{request: new(request), s: s, reader: s.index.NewReader(), scratch: new(scratch)}
 }
-
-// SetsReceiver returns x. See indexer.InheritsSets.
-func (x *Searcher) SetsReceiver() any { return x }
 
 // Close releases the Searcher's index reader.
 func (x *Searcher) Close() { x.reader.Close() }
@@ -114,7 +109,7 @@ func (x *Searcher) Explain(q indexer.Query, slot indexer.Slot, dst []indexer.Blo
 	return dst
 }
 
-// AppendPath implements indexer.SequenceReader for the whole cluster.
+// AppendPath implements indexer.Reader for the whole cluster.
 func (x *Searcher) AppendPath(dst []uint64, q indexer.SequenceQuery) []uint64 {
 	x.req.kind = kindPath
 	x.req.before = q.Before

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -18,7 +17,7 @@ const (
 
 // server holds the reusable state for one incoming RPC. The handler owns it until release.
 type server struct {
-	reader  indexer.SetReader
+	reader  indexer.Reader
 	scratch *scratch
 	req     readRequest
 	resp    readResponse
@@ -82,7 +81,7 @@ func (s *Search) server() *server {
 	case x := <-s.servers:
 		return x
 	default:
-		return &server{reader: adapt.Reader(s.index.NewReader()), scratch: new(scratch)}
+		return &server{reader: s.index.NewReader(), scratch: new(scratch)}
 	}
 }
 

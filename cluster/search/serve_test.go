@@ -10,9 +10,9 @@ import (
 )
 
 // slowLongReads is an index in which a match of a long prompt takes a second.
-type slowLongReads struct{ indexer.CompleteIndex }
+type slowLongReads struct{ indexer.Index }
 
-func (x slowLongReads) NewReader() indexer.Reader { return slowLongReader{x.CompleteIndex.NewReader()} }
+func (x slowLongReads) NewReader() indexer.Reader { return slowLongReader{x.Index.NewReader()} }
 
 type slowLongReader struct{ indexer.Reader }
 

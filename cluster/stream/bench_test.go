@@ -7,10 +7,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
+	"github.com/kvcluster/kvcluster/indexer/sink"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -26,9 +26,12 @@ func (w *nullWriter) Write(f indexer.Frame) error {
 	w.words += uint64(len(f))
 	return nil
 }
-func (w *nullWriter) Written() uint64 { return w.frames }
-func (w *nullWriter) Applied() uint64 { return w.frames }
-func (w *nullWriter) Close()          {}
+func (w *nullWriter) Written() uint64                { return w.frames }
+func (*nullWriter) Coalesce() func()                 { return func() {} }
+func (*nullWriter) AppendMark(dst []uint64) []uint64 { return dst }
+func (*nullWriter) Passed([]uint64) bool             { return true }
+func (w *nullWriter) Applied() uint64                { return w.frames }
+func (w *nullWriter) Close()                         {}
 
 // noLog discards all commands.
 type noLog struct{}
@@ -66,14 +69,14 @@ func benchStreams(tb testing.TB, w indexer.Writer, blockSize uint32, n int) []*s
 
 func registerBenchStreams(tb testing.TB, w indexer.Writer, n int, complete func(*catalog.Registration)) (out []*stream) {
 	m, err := New(Config{Layout: shard.Layout{Partitions: 256}}, Deps{
-		Network: newScriptNet(), Log: noLog{}, NewWriter: func() indexer.Writer { return w },
+		Network: newScriptNet(), Log: noLog{}, NewWriter: func() sink.Writer { return sink.Local{Writer: w} },
 	})
 	if err != nil {
 		tb.Fatal(err)
 	}
 	l := m.loops[0]
 	l.tl = &benchLoop{scriptLoop: scriptLoop{net: newScriptNet()}, now: time.Unix(1757500000, 0)}
-	l.w = adapt.Sink(w)
+	l.w = sink.Local{Writer: w}
 	l.flush = func() {}
 	l.flushPosted = true // nothing runs the posts
 	c := catalog.New()

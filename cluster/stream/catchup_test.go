@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/sink"
 )
 
 // catchingUp reports whether the catalog marks rank 0 of w1 as catching up.
@@ -123,9 +124,17 @@ func TestCatchUpTimeout(t *testing.T) {
 
 // lateWriter stops acknowledging frames while held is true.
 type lateWriter struct {
-	indexer.Writer
+	sink.Writer
 	held *atomic.Bool
 	last *atomic.Uint64
+}
+
+func (s lateWriter) Reach(indexer.GroupID, indexer.Slot) func() bool { return appliedAll(s) }
+
+// appliedAll returns a predicate that becomes true once w reports the frames written so far as applied.
+func appliedAll(w sink.Writer) func() bool {
+	written := w.Written()
+	return func() bool { return w.Applied() >= written }
 }
 
 func (s lateWriter) Applied() uint64 {
@@ -142,7 +151,7 @@ func TestAcknowledged(t *testing.T) {
 	slow := func(_ *Config, d *Deps) {
 		held.Store(false)
 		make := d.NewWriter
-		d.NewWriter = func() indexer.Writer { return lateWriter{make(), &held, new(atomic.Uint64)} }
+		d.NewWriter = func() sink.Writer { return lateWriter{make(), &held, new(atomic.Uint64)} }
 	}
 	runWithOwners(t, []option{slow}, func(w *world, x *fakeOwners) {
 		check := func(when string, want int) {

@@ -14,6 +14,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
 	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/indexer/sink"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -201,7 +202,7 @@ func TestLagOfReplay(t *testing.T) {
 
 // slowWriter blocks the writes of one loop until gate is closed.
 type slowWriter struct {
-	indexer.Writer
+	sink.Writer
 	gate    chan struct{}
 	blocked *atomic.Int64
 }
@@ -222,7 +223,7 @@ func TestBackPressure(t *testing.T) {
 		blocked.Store(0)
 		gate = make(chan struct{})
 		n, inner := 0, d.NewWriter
-		d.NewWriter = func() indexer.Writer {
+		d.NewWriter = func() sink.Writer {
 			if n++; n == 1 {
 				return &slowWriter{inner(), gate, &blocked}
 			}
@@ -382,9 +383,11 @@ func TestDigests(t *testing.T) {
 
 // lazyWriter applies frames at once, but reports none as applied while lazy is true.
 type lazyWriter struct {
-	indexer.Writer
+	sink.Writer
 	lazy *atomic.Bool
 }
+
+func (l lazyWriter) Reach(indexer.GroupID, indexer.Slot) func() bool { return appliedAll(l) }
 
 func (l lazyWriter) Applied() uint64 {
 	if l.lazy.Load() {
@@ -399,7 +402,7 @@ func TestPurgedAwaitsTheClear(t *testing.T) {
 	run(t, []option{func(_ *Config, d *Deps) {
 		inner := d.NewWriter
 		lazy.Store(true)
-		d.NewWriter = func() indexer.Writer { return lazyWriter{inner(), &lazy} }
+		d.NewWriter = func() sink.Writer { return lazyWriter{inner(), &lazy} }
 	}}, func(w *world) {
 		e := w.engine("e1", false)
 		w.register("w1", e)

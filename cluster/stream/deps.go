@@ -10,6 +10,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/budget"
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+	"github.com/kvcluster/kvcluster/indexer/sink"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
@@ -106,7 +107,7 @@ type Deps struct {
 	Network transport.Network
 	Log     Log
 	// NewWriter creates the writer of one loop. The Manager closes it.
-	NewWriter func() indexer.Writer
+	NewWriter func() sink.Writer
 	// NewTranslator creates the translator of one incarnation; nil = translate.New.
 	NewTranslator func(translate.Config) translate.Interface
 	// NewDecoder creates the decoder of one loop; nil = event.NewDecoder.

@@ -14,6 +14,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
 	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/indexer/sink"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -44,7 +45,7 @@ func runWithOwners(t *testing.T, opts []option, test func(w *world, x *fakeOwner
 		d.Failover = x
 		d.Cursor = x.cursor
 		make := d.NewWriter
-		d.NewWriter = func() indexer.Writer { return positionChecker{make(), x} }
+		d.NewWriter = func() sink.Writer { return positionChecker{make(), x} }
 	}}, opts...)
 	runWith(t, all, func(w *world) {
 		x.w = w
@@ -56,7 +57,7 @@ func runWithOwners(t *testing.T, opts []option, test func(w *world, x *fakeOwner
 // increase within an incarnation, because replicas with equal positions are assumed to be equal (rule T2).
 // An incarnation with an unsound cursor is exempt, and so is a position that may repeat.
 type positionChecker struct {
-	indexer.Writer
+	sink.Writer
 	x *fakeOwners
 }
 

@@ -8,8 +8,8 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/state"
-	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
+	"github.com/kvcluster/kvcluster/indexer/sink"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/memory"
@@ -197,7 +197,7 @@ func TestMarkLastsUntilTheReplicasHaveTheBacklog(t *testing.T) {
 			var lazy atomic.Bool
 			run(t, []option{f.option, func(_ *Config, d *Deps) {
 				inner := d.NewWriter
-				d.NewWriter = func() indexer.Writer { return lazyWriter{inner(), &lazy} }
+				d.NewWriter = func() sink.Writer { return lazyWriter{inner(), &lazy} }
 			}}, func(w *world) {
 				f.start(w, 1)
 				f.play(6*time.Second, 0.5, func() {})

@@ -10,7 +10,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/cluster/stream/internal/diagnose"
 	"github.com/kvcluster/kvcluster/cluster/stream/internal/wire"
@@ -190,7 +189,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	for _, l := range m.loops {
-		l.w = adapt.Sink(m.deps.NewWriter())
+		l.w = m.deps.NewWriter()
 		l.flush = l.w.Coalesce()
 	}
 	m.hasWriters.Store(true)

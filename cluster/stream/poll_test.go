@@ -7,14 +7,17 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/sink"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // pollCounter counts the calls of Applied, of which each poll makes one.
 type pollCounter struct {
-	indexer.Writer
+	sink.Writer
 	polls *atomic.Int64
 }
+
+func (c pollCounter) Reach(indexer.GroupID, indexer.Slot) func() bool { return appliedAll(c) }
 
 func (c pollCounter) Applied() uint64 {
 	c.polls.Add(1)
@@ -27,7 +30,7 @@ func TestPollingCostsTheSameHoweverMuchWaits(t *testing.T) {
 		run(t, []option{func(c *Config, d *Deps) {
 			c.Loops = 1
 			inner := d.NewWriter
-			d.NewWriter = func() indexer.Writer { return pollCounter{inner(), &polls} }
+			d.NewWriter = func() sink.Writer { return pollCounter{inner(), &polls} }
 		}}, func(w *world) {
 			l := w.m.loops[0]
 			l.tl.Post(func() {

@@ -6,11 +6,12 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
+	"github.com/kvcluster/kvcluster/indexer/sink"
 )
 
 // observedWriter calls before ahead of each Write.
 type observedWriter struct {
-	indexer.Writer
+	sink.Writer
 	before func()
 }
 
@@ -24,7 +25,7 @@ func TestEachFrameIsAStep(t *testing.T) {
 	var observe func()
 	opt := func(_ *Config, d *Deps) {
 		inner := d.NewWriter
-		d.NewWriter = func() indexer.Writer { return observedWriter{inner(), func() { observe() }} }
+		d.NewWriter = func() sink.Writer { return observedWriter{inner(), func() { observe() }} }
 	}
 	run(t, []option{opt}, func(w *world) {
 		var steps [][]uint64

@@ -5,7 +5,6 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/cluster/internal/recency"
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -24,12 +23,11 @@ const (
 // SampleUses passes a sample of the index's matches to note while memory is filling, until ctx is done.
 // note must bring each to NoteUse at the slot's ingest node, and must not block. It needs a running KeepBudget.
 func (m *Manager) SampleUses(ctx context.Context, index indexer.Index, note func(indexer.Use)) {
-	sampler := adapt.Index(index)
 	for {
 		var due <-chan time.Time
 		measured := m.usageMeasured
 		if m.Usage().Utilization() >= sampleFromFill {
-			uses, _ := sampler.NextUses(ctx) // fails only at shutdown
+			uses, _ := index.NextUses(ctx) // fails only at shutdown
 			for _, use := range uses {
 				note(use)
 			}

@@ -17,6 +17,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/reference"
+	"github.com/kvcluster/kvcluster/indexer/sink"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -104,9 +105,11 @@ func newScriptCluster(t *testing.T) *scriptCluster {
 		var err error
 		n.m, err = New(Config{Layout: shard.Layout{Partitions: 8}, ProbeAfter: -1}, Deps{
 			Network: net, Log: n, Failover: n, Cursor: c.cursor, SetCondition: n.setCondition, Handover: n.advance,
-			NewWriter: func() indexer.Writer { return scriptWriter{positionChecker{c.w.index.NewWriter(), &c.fakeOwners}, n} },
-			Ready:     n.ready,
-			Logger:    slog.New(phaseHandler{n}),
+			NewWriter: func() sink.Writer {
+				return scriptWriter{positionChecker{sink.Local{Writer: c.w.index.NewWriter()}, &c.fakeOwners}, n}
+			},
+			Ready:  n.ready,
+			Logger: slog.New(phaseHandler{n}),
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -326,7 +329,7 @@ func (n *scriptNode) Adopt(group indexer.GroupID, slot indexer.Slot, incarnation
 }
 
 type scriptWriter struct {
-	indexer.Writer
+	sink.Writer
 	n *scriptNode
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/mock/mockdynamo"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/sink"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -128,7 +129,7 @@ func TestDynamoWorkerContinuesWithoutTheReleasedBatch(t *testing.T) {
 }
 
 type holdingWriter struct {
-	indexer.Writer
+	sink.Writer
 	holds *atomic.Bool
 }
 
@@ -139,7 +140,7 @@ func TestReleasedBatchIsNotAcknowledgedDuringAHold(t *testing.T) {
 	var holds atomic.Bool
 	withHolds := func(_ *Config, d *Deps) {
 		inner := d.NewWriter
-		d.NewWriter = func() indexer.Writer { return holdingWriter{inner(), &holds} }
+		d.NewWriter = func() sink.Writer { return holdingWriter{inner(), &holds} }
 	}
 	runSplice(t, false, func(w *world, _ *mockEngine, release func()) {
 		holds.Store(true)

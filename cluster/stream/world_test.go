@@ -17,6 +17,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
 	"github.com/kvcluster/kvcluster/indexer/reference"
+	"github.com/kvcluster/kvcluster/indexer/sink"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -68,7 +69,7 @@ func runWith(t *testing.T, opts []option, test func(w *world)) {
 			w.faults = append(w.faults, fmt.Sprintf("slot %d sequence %d: %v", h.Slot, h.Sequence, err))
 		}})
 		cfg := Config{Layout: shard.Layout{Partitions: 8}}
-		deps := Deps{Network: w.net, Log: w, NewWriter: w.index.NewWriter}
+		deps := Deps{Network: w.net, Log: w, NewWriter: func() sink.Writer { return sink.Local{Writer: w.index.NewWriter()} }}
 		for _, o := range opts {
 			o(&cfg, &deps)
 		}

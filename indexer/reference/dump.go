@@ -68,3 +68,49 @@ func (x *Index) extents(k replicaKey) ([]indexer.Extent, error) {
 	}
 	return out, nil
 }
+
+// Capture implements indexer.Index by dumping the replicas at once.
+func (x *Index) Capture(ctx context.Context, g indexer.GroupID, s indexer.Slot, partitions []indexer.PartitionID) (indexer.Captured, error) {
+	c := &captured{replicas: make([][]indexer.Extent, len(partitions))}
+	for i, p := range partitions {
+		err := x.Dump(ctx, g, p, s, func(e indexer.Extent) error {
+			e.Locals = slices.Clone(e.Locals)
+			e.Engines = slices.Clone(e.Engines)
+			c.replicas[i] = append(c.replicas[i], e)
+			c.blocks += len(e.Locals)
+			return nil
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return c, nil
+}
+
+type captured struct {
+	replicas [][]indexer.Extent
+	blocks   int
+}
+
+func (c *captured) Blocks() int { return c.blocks }
+
+func (c *captured) Take(_ context.Context, i int) ([]indexer.Extent, error) {
+	return c.replicas[i], nil
+}
+
+func (c *captured) Close() { c.replicas = nil }
+
+// Occupied implements indexer.Index.
+func (x *Index) Occupied(ctx context.Context, g indexer.GroupID, s indexer.Slot, partitions []indexer.PartitionID) ([]bool, error) {
+	occupied := make([]bool, len(partitions))
+	for i, p := range partitions {
+		err := x.Dump(ctx, g, p, s, func(indexer.Extent) error {
+			occupied[i] = true
+			return nil
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return occupied, nil
+}

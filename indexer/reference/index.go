@@ -142,7 +142,7 @@ func (x *Index) PartitionBlocks(_ context.Context, blocks []uint64) error {
 	return nil
 }
 
-// ReplicaBlocks implements indexer.ReplicaCounter.
+// ReplicaBlocks implements indexer.Index.
 func (x *Index) ReplicaBlocks(context.Context) (sizes []indexer.ReplicaSize, _ error) {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
@@ -157,6 +157,15 @@ func (x *Index) ReplicaBlocks(context.Context) (sizes []indexer.ReplicaSize, _ e
 		}
 	}
 	return sizes, nil
+}
+
+// AppendProgress implements indexer.Index. The index has no lanes.
+func (x *Index) AppendProgress(dst []indexer.Progress) []indexer.Progress { return dst }
+
+// NextUses implements indexer.Index. The index samples no query.
+func (x *Index) NextUses(ctx context.Context) ([]indexer.Use, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
 }
 
 // Close implements indexer.Index.
@@ -194,6 +203,15 @@ func (w *writer) Applied() uint64 { return w.written.Load() }
 
 // Flush implements indexer.Writer.
 func (w *writer) Flush(ctx context.Context) error { return ctx.Err() }
+
+// Coalesce implements indexer.Writer. Write applies its frame, so none waits for a flush.
+func (w *writer) Coalesce() (flush func()) { return func() {} }
+
+// AppendMark implements indexer.Writer.
+func (w *writer) AppendMark(dst []uint64) []uint64 { return append(dst, w.Written()) }
+
+// Passed implements indexer.Writer.
+func (w *writer) Passed(mark []uint64) bool { return w.Applied() >= mark[0] }
 
 // Close implements indexer.Writer.
 func (w *writer) Close() {}

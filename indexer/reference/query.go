@@ -88,3 +88,15 @@ func (r *reader) Explain(q indexer.Query, s indexer.Slot, dst []indexer.BlockSta
 
 // Close implements indexer.Reader.
 func (r *reader) Close() {}
+
+// MatchDetails implements indexer.Reader block by block.
+func (r *reader) MatchDetails(q indexer.Query, want indexer.Details, out *indexer.Result) {
+	indexer.ExplainDetails(r, q, want, out)
+}
+
+// MatchSets implements indexer.Reader block by block.
+func (r *reader) MatchSets(q indexer.Query, want indexer.Details, out *indexer.Sets) {
+	var rows indexer.Result
+	indexer.ExplainDetails(r, q, want, &rows)
+	out.Collect(&rows, new(indexer.SlotSet))
+}

@@ -5,7 +5,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// AppendPath implements indexer.SequenceReader. At each step it searches the children for the local hash
+// AppendPath implements indexer.Reader. At each step it searches the children for the local hash
 // that produces the next sequence hash.
 func (r *reader) AppendPath(dst []uint64, q indexer.SequenceQuery) []uint64 {
 	x := r.index

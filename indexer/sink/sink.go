@@ -3,6 +3,7 @@
 package sink
 
 import (
+	"context"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -11,7 +12,14 @@ import (
 
 // Writer has every method that an event loop calls on its writer.
 type Writer interface {
-	indexer.Writer
+	// The first methods are those of indexer.Writer, except that a frame counts as applied only once every readable
+	// replica has applied it.
+	Write(f indexer.Frame) error
+	Written() uint64
+	Applied() uint64
+	Flush(ctx context.Context) error
+	Close()
+
 	// Coalesce enables batching. The loop calls flush soon after every Write.
 	Coalesce() (flush func())
 	// CoalescePeriod returns the interval at which batched frames are sent to other nodes; 0 = immediately.
@@ -27,7 +35,7 @@ type Writer interface {
 }
 
 // Local is the Writer of a standalone node, whose index has the only replica.
-type Local struct{ indexer.CompleteWriter }
+type Local struct{ indexer.Writer }
 
 var _ Writer = Local{}
 

@@ -19,7 +19,7 @@ type captured struct {
 	size  int
 }
 
-// Capture implements indexer.Capturer.
+// Capture implements indexer.Index.
 func (x *Index) Capture(ctx context.Context, g indexer.GroupID, s indexer.Slot, partitions []indexer.PartitionID) (indexer.Captured, error) {
 	if err := x.running(); err != nil {
 		return nil, fmt.Errorf("capture slot %d of group %d: %w", s, g, err)

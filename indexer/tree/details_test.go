@@ -125,20 +125,14 @@ func TestPrefixReaderAgreesWithReadPrefix(t *testing.T) {
 	for slot := range indexer.Slot(12) {
 		rows = append(rows, indexer.Row{Slot: 5 * slot})
 	}
-	deviceOnly := map[bool]int{}
 	eachRandomQuery(t, func(r *Reader, q indexer.Query) {
-		onlyDevice := r.MatchDeviceOnly(q, &indexer.Scores{})
-		deviceOnly[onlyDevice]++
 		for i, got := range reader.Append(nil, withoutExplain{r, t}, q, rows) {
 			want, _ := indexer.ReadPrefix(r, q, rows[i].Slot, 0, nil)
-			if got != want || onlyDevice && got.Host+got.Lower > 0 {
-				t.Fatalf("%+v, slot %d: %+v, want %+v; device only: %v", q, rows[i].Slot, got, want, onlyDevice)
+			if got != want {
+				t.Fatalf("%+v, slot %d: %+v, want %+v", q, rows[i].Slot, got, want)
 			}
 		}
 	})
-	if deviceOnly[true] < 100 || deviceOnly[false] < 100 {
-		t.Errorf("queries by whether they met only the device: %v; the test needs both kinds", deviceOnly)
-	}
 }
 
 // withoutExplain fails a test that reads block by block, which costs the path once for every worker.

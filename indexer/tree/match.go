@@ -18,13 +18,13 @@ func (r *Reader) Match(q indexer.Query, out *indexer.Scores) {
 	r.sets.Scores.ExpandScores(out)
 }
 
-// MatchDetails implements indexer.CompleteReader.
+// MatchDetails implements indexer.Reader.
 func (r *Reader) MatchDetails(q indexer.Query, want indexer.Details, out *indexer.Result) {
 	r.MatchSets(q, want, &r.sets)
 	r.sets.Expand(out)
 }
 
-// MatchSets implements indexer.SetReader.
+// MatchSets implements indexer.Reader.
 func (r *Reader) MatchSets(q indexer.Query, want indexer.Details, out *indexer.Sets) {
 	r.match(q, walkPlan{checkpoints: q.Anchor == indexer.HybridAnchor, details: want}, out)
 }
@@ -70,7 +70,6 @@ func (r *Reader) matchLane(l *Lane, q indexer.Query, plan walkPlan, out *indexer
 // walk appends the result of one attempt to out. It returns false if the pin is revoked.
 func (r *Reader) walk(l *Lane, q indexer.Query, plan walkPlan, out *indexer.Sets) bool {
 	lower, ok := r.walkDevice(l, q, &out.Scores)
-	r.sawLower = r.sawLower || lower
 	r.crowd.found = false
 	switch {
 	case !ok:

@@ -8,7 +8,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Occupied implements indexer.Occupancy.
+// Occupied implements indexer.Index.
 func (x *Index) Occupied(ctx context.Context, g indexer.GroupID, s indexer.Slot, partitions []indexer.PartitionID) ([]bool, error) {
 	err := x.running()
 	partitions = slices.Clone(partitions) // a lane may still read them after ctx is done

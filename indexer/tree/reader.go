@@ -33,8 +33,6 @@ type Reader struct {
 	going    []uint32 // indexes in mixed of the slots that hold the whole path so far
 	island   [1]span  // backs the result of islands
 
-	sawLower bool // a walk met a chain with lower-tier coverage
-
 	sets indexer.Sets // a result before it is expanded to rows
 
 	// Results from one lane, before they are merged with the others.
@@ -55,10 +53,7 @@ func (p hop) end() uint32 { return p.base + p.extent }
 // contains reports whether the block after a prefix of the given length is in this chain.
 func (p hop) contains(depth uint32) bool { return depth-p.base < p.extent }
 
-var _ indexer.SetReader = (*Reader)(nil)
-
-// SetsReceiver returns r. See indexer.InheritsSets.
-func (r *Reader) SetsReceiver() any { return r }
+var _ indexer.Reader = (*Reader)(nil)
 
 // NewReader returns a Reader for only this lane.
 func (l *Lane) NewReader() *Reader { return newReader([]*Lane{l}, l.pins) }

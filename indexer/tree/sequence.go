@@ -5,7 +5,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// AppendPath implements indexer.SequenceReader.
+// AppendPath implements indexer.Reader.
 func (r *Reader) AppendPath(dst []uint64, q indexer.SequenceQuery) []uint64 {
 	at := len(dst)
 	for _, l := range r.lanes {

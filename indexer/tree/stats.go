@@ -83,7 +83,7 @@ func (x *Index) PartitionBlocks(ctx context.Context, blocks []uint64) error {
 	return nil
 }
 
-// ReplicaBlocks implements indexer.ReplicaCounter.
+// ReplicaBlocks implements indexer.Index.
 func (x *Index) ReplicaBlocks(ctx context.Context) ([]indexer.ReplicaSize, error) {
 	if err := x.running(); err != nil {
 		return nil, fmt.Errorf("count blocks by replica: %w", err)

@@ -28,7 +28,7 @@ type matchEnd struct {
 	offset uint32
 }
 
-// NextUses implements indexer.UseSampler.
+// NextUses implements indexer.Index.
 func (x *Index) NextUses(ctx context.Context) ([]indexer.Use, error) {
 	x.uses.wanted.Store(true)
 	var ends []matchEnd

@@ -22,8 +22,8 @@ type writer struct {
 }
 
 var (
-	_ indexer.CompleteIndex  = (*Index)(nil)
-	_ indexer.CompleteWriter = (*writer)(nil)
+	_ indexer.Index  = (*Index)(nil)
+	_ indexer.Writer = (*writer)(nil)
 )
 
 // gatherWords is about 60 frames of one block, or one prompt. Applying them takes longer than a wake-up.

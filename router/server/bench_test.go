@@ -21,10 +21,12 @@ type quietSearcher struct {
 	rows []indexer.Row
 }
 
-func (s *quietSearcher) Score(reads []indexer.Read, out []indexer.Result) {
+func (s *quietSearcher) ScoreSets(reads []indexer.Read, out []indexer.Sets) {
 	out[0].Reset()
 	out[0].Details = reads[0].Details
-	out[0].Rows = append(out[0].Rows, s.rows...)
+	for _, row := range s.rows {
+		out[0].Scores.Add(row.Slot, row.Depth, row.Depth, row.Depth, row.Depth)
+	}
 }
 
 func (s *quietSearcher) Close() {}

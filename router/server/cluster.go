@@ -101,32 +101,20 @@ const (
 // router responds with 503.
 var ErrUnavailable = errors.New("unavailable")
 
-// SetSearcher has every method that the router calls on a Searcher. The router supplies those that one lacks.
-type SetSearcher interface {
-	CompleteSearcher
-	// ScoreSets is Score without a row for each slot.
-	ScoreSets(reads []indexer.Read, out []indexer.Sets)
-}
-
-// CompleteSearcher is a Searcher that computes final scores. See SetSearcher.
-type CompleteSearcher interface {
-	Searcher
-	// Score replaces out[i] by the final scores of reads[i], in one round. Pin then covers all of them.
-	Score(reads []indexer.Read, out []indexer.Result)
-	// OnWait sets a function that the querying goroutine calls before each wait for other nodes.
-	OnWait(func())
-	// ReadFrom reports whether the request may have used the replicas of a node.
-	ReadFrom(node string) bool
-}
-
 // Searcher performs the index reads of one request at a time. It is not safe for concurrent use.
 type Searcher interface {
 	// Begin starts a request. Its reads share one deadline and are canceled with ctx.
 	Begin(ctx context.Context)
-	indexer.Reader
-	// Prefixes appends, for each row, the prefix of the query that the row's slot holds. A row's Depth is the
-	// length of the slot's tier walk, as far as the caller knows it.
-	Prefixes(q indexer.Query, rows []indexer.Row, dst []indexer.Prefix) []indexer.Prefix
+	// ScoreSets replaces out[i] by the final scores of reads[i], in one round. Pin then covers all of them.
+	ScoreSets(reads []indexer.Read, out []indexer.Sets)
+	// Only explanations read block by block. See indexer.Reader.
+	AppendPath(dst []uint64, q indexer.SequenceQuery) []uint64
+	Explain(q indexer.Query, slot indexer.Slot, dst []indexer.BlockState) []indexer.BlockState
+	// OnWait sets a function that the querying goroutine calls before each wait for other nodes.
+	OnWait(func())
+	// ReadFrom reports whether the request may have used the replicas of a node.
+	ReadFrom(node string) bool
+	Close()
 	// Pin returns the shard map index at which the latest read was served. Cluster.View has reached that index.
 	// A slot in the result belongs to the incarnation that holds it in a view taken after the read, provided
 	// that the incarnation began at or before the pin. Otherwise the slot must not be credited.

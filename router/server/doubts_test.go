@@ -158,12 +158,12 @@ func TestDoubtsInTheResponse(t *testing.T) {
 
 // overtakenSearcher lets the catalog change at the end of each read.
 type overtakenSearcher struct {
-	CompleteSearcher
+	Searcher
 	change func()
 }
 
-func (s overtakenSearcher) Score(reads []indexer.Read, out []indexer.Result) {
-	s.CompleteSearcher.Score(reads, out)
+func (s overtakenSearcher) ScoreSets(reads []indexer.Read, out []indexer.Sets) {
+	s.Searcher.ScoreSets(reads, out)
 	s.change()
 }
 
@@ -171,7 +171,7 @@ func TestDoubtThatEndsDuringTheReadIsNamed(t *testing.T) {
 	f := newFleet(t, fleetKinds[0], 20)
 	plain := f.newSearcher
 	f.newSearcher = func() Searcher {
-		return overtakenSearcher{completeSearcher(plain()), func() { f.setDoubts(t, f.view.Workers(), 0) }}
+		return overtakenSearcher{plain(), func() { f.setDoubts(t, f.view.Workers(), 0) }}
 	}
 	f.setDoubts(t, f.view.Workers()[:1], catalog.DoubtMemoryLimit)
 	query := f.query(t, f.router(t), queryForms[0])

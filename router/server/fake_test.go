@@ -44,8 +44,8 @@ type fakeCluster struct {
 }
 
 var (
-	_ Cluster          = (*fakeCluster)(nil)
-	_ CompleteSearcher = (*fakeSearcher)(nil)
+	_ Cluster  = (*fakeCluster)(nil)
+	_ Searcher = (*fakeSearcher)(nil)
 )
 
 type heldKey struct {
@@ -286,23 +286,25 @@ func (*fakeSearcher) OnWait(func()) {}
 
 func (*fakeSearcher) ReadFrom(string) bool { return true }
 
-// Score takes its pin before the first match.
-func (s *fakeSearcher) Score(reads []indexer.Read, out []indexer.Result) {
+// ScoreSets takes its pin before the first match.
+func (s *fakeSearcher) ScoreSets(reads []indexer.Read, out []indexer.Sets) {
 	pin := s.f.View().Index
 	for i := range reads {
-		s.scorer.Score(indexer.CompleteReaderOf(s), &reads[i], &out[i])
+		s.scorer.ScoreSets(s, &reads[i], &out[i])
 	}
 	s.pin = pin
 }
 
 func (s *fakeSearcher) Pin() uint64 { return s.pin }
 
-func (s *fakeSearcher) Prefixes(q indexer.Query, rows []indexer.Row, dst []indexer.Prefix) []indexer.Prefix {
-	for _, r := range rows {
-		p, _ := indexer.ReadPrefix(s, q, r.Slot, r.Depth, nil)
-		dst = append(dst, p)
-	}
-	return dst
+func (s *fakeSearcher) MatchDetails(q indexer.Query, want indexer.Details, out *indexer.Result) {
+	indexer.ExplainDetails(s, q, want, out)
+}
+
+func (s *fakeSearcher) MatchSets(q indexer.Query, want indexer.Details, out *indexer.Sets) {
+	var rows indexer.Result
+	s.MatchDetails(q, want, &rows)
+	out.Collect(&rows, new(indexer.SlotSet))
 }
 
 func (s *fakeSearcher) Match(q indexer.Query, out *indexer.Scores) {

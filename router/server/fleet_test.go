@@ -245,3 +245,14 @@ func BenchmarkFleet(b *testing.B) {
 		})
 	}
 }
+
+func (f *fleet) clear(t *testing.T, slot indexer.Slot) {
+	var b indexer.FrameBuilder
+	b.Reset(f.frame(f.view.Groups()[0].ID, slot).Header())
+	b.Clear(indexer.AllTiers)
+	w := f.index.NewWriter()
+	defer w.Close()
+	if err := w.Write(b.Frame()); err != nil {
+		t.Fatal(err)
+	}
+}

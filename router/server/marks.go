@@ -74,7 +74,7 @@ func delays(b *Backlog, group uint32, l *request.Limits) bool {
 }
 
 // indexReader implements score.Reader.
-type indexReader struct{ SetSearcher }
+type indexReader struct{ Searcher }
 
 func (r indexReader) Marks() (score.Marks, error) {
 	m, err := r.Completeness()

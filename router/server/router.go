@@ -86,7 +86,7 @@ func New(cfg Config, cluster Cluster, logger *slog.Logger) *Router {
 	r.pool = score.NewPool(score.Config{
 		Node:        r.cluster,
 		Names:       &r.names,
-		NewReader:   func() score.Reader { return indexReader{setSearcher(cluster.NewSearcher())} },
+		NewReader:   func() score.Reader { return indexReader{cluster.NewSearcher()} },
 		Concurrency: cmp.Or(cfg.MaxConcurrentQueries, gate.SlotsPerCore*threads()),
 	})
 	r.memory.init(cfg.Memory)

@@ -20,23 +20,23 @@ type remoteCluster struct {
 }
 
 type remoteSearcher struct {
-	CompleteSearcher
+	Searcher
 	cluster *remoteCluster
 	onWait  func()
 }
 
 func (c *remoteCluster) NewSearcher() Searcher {
-	return &remoteSearcher{CompleteSearcher: completeSearcher(c.fakeCluster.NewSearcher()), cluster: c}
+	return &remoteSearcher{Searcher: c.fakeCluster.NewSearcher(), cluster: c}
 }
 
 func (s *remoteSearcher) OnWait(fn func()) { s.onWait = fn }
 
-func (s *remoteSearcher) Score(reads []indexer.Read, out []indexer.Result) {
+func (s *remoteSearcher) ScoreSets(reads []indexer.Read, out []indexer.Sets) {
 	s.onWait()
 	s.onWait() // as for a second RPC
 	s.cluster.requested <- struct{}{}
 	<-s.cluster.responded
-	s.CompleteSearcher.Score(reads, out)
+	s.Searcher.ScoreSets(reads, out)
 }
 
 func TestWaitingQueriesHoldNoSlotUpToALimit(t *testing.T) {

@@ -9,18 +9,15 @@ import (
 // NewLocalSearcher returns the Searcher of a standalone node. It reads the local trees without RPCs, and its
 // results are always complete. mapIndex returns the shard map index of the node's view.
 func NewLocalSearcher(r indexer.Reader, mapIndex func() uint64) Searcher {
-	return &localSearcher{SetReader: indexer.SetReaderOf(r), mapIndex: mapIndex}
+	return &localSearcher{Reader: r, mapIndex: mapIndex}
 }
-
-var _ SetSearcher = (*localSearcher)(nil)
 
 // localSearcher is used by one goroutine at a time.
 type localSearcher struct {
-	indexer.SetReader
+	indexer.Reader
 	mapIndex func() uint64
 	pin      uint64 // mapIndex before the latest read
 	scorer   indexer.Scorer
-	prefixes indexer.PrefixReader
 }
 
 func (*localSearcher) Begin(context.Context) {}
@@ -38,28 +35,11 @@ func (*localSearcher) Completeness() (Completeness, error) { return Completeness
 func (s *localSearcher) ScoreSets(reads []indexer.Read, out []indexer.Sets) {
 	s.pin = s.mapIndex()
 	for i := range reads {
-		s.scorer.ScoreSets(s.SetReader, &reads[i], &out[i])
+		s.scorer.ScoreSets(s.Reader, &reads[i], &out[i])
 	}
-}
-
-func (s *localSearcher) Score(reads []indexer.Read, out []indexer.Result) {
-	s.pin = s.mapIndex()
-	for i := range reads {
-		s.scorer.Score(s.SetReader, &reads[i], &out[i])
-	}
-}
-
-func (s *localSearcher) Match(q indexer.Query, out *indexer.Scores) {
-	s.pin = s.mapIndex()
-	s.SetReader.Match(q, out)
 }
 
 func (s *localSearcher) Explain(q indexer.Query, slot indexer.Slot, dst []indexer.BlockState) []indexer.BlockState {
 	s.pin = s.mapIndex()
-	return s.SetReader.Explain(q, slot, dst)
-}
-
-func (s *localSearcher) Prefixes(q indexer.Query, rows []indexer.Row, dst []indexer.Prefix) []indexer.Prefix {
-	s.pin = s.mapIndex()
-	return s.prefixes.Append(dst, s.SetReader, q, rows)
+	return s.Reader.Explain(q, slot, dst)
 }

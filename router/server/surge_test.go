@@ -30,9 +30,9 @@ func (c slowCluster) NewSearcher() Searcher {
 	return slowSearcher{c.quietCluster.NewSearcher().(*quietSearcher)}
 }
 
-func (s slowSearcher) Score(reads []indexer.Read, out []indexer.Result) {
+func (s slowSearcher) ScoreSets(reads []indexer.Read, out []indexer.Sets) {
 	time.Sleep(time.Duration(len(reads[0].Locals)) * time.Millisecond)
-	s.quietSearcher.Score(reads, out)
+	s.quietSearcher.ScoreSets(reads, out)
 }
 
 // inSurge gives the test a function that reports whether a query got scores within its timeout.

@@ -12,39 +12,29 @@ import (
 
 // countingSearcher counts the reads of a query. On a cluster, each is a round of requests.
 type countingSearcher struct {
-	CompleteSearcher
+	Searcher
 	calls map[string]int
 }
 
-func (s countingSearcher) Score(reads []indexer.Read, out []indexer.Result) {
-	s.calls["Score"]++
-	s.CompleteSearcher.Score(reads, out)
-}
-
-func (s countingSearcher) Match(q indexer.Query, out *indexer.Scores) {
-	s.calls["Match"]++
-	s.CompleteSearcher.Match(q, out)
-}
-
-func (s countingSearcher) Prefixes(q indexer.Query, rows []indexer.Row, dst []indexer.Prefix) []indexer.Prefix {
-	s.calls["Prefixes"]++
-	return s.CompleteSearcher.Prefixes(q, rows, dst)
+func (s countingSearcher) ScoreSets(reads []indexer.Read, out []indexer.Sets) {
+	s.calls["ScoreSets"]++
+	s.Searcher.ScoreSets(reads, out)
 }
 
 func (s countingSearcher) AppendPath(dst []uint64, q indexer.SequenceQuery) []uint64 {
 	s.calls["AppendPath"]++
-	return s.CompleteSearcher.AppendPath(dst, q)
+	return s.Searcher.AppendPath(dst, q)
 }
 
 // countingReader counts the block-by-block walks of the index.
 type countingReader struct {
-	indexer.CompleteReader
+	indexer.Reader
 	calls map[string]int
 }
 
 func (r countingReader) Explain(q indexer.Query, slot indexer.Slot, dst []indexer.BlockState) []indexer.BlockState {
 	r.calls["Explain"]++
-	return r.CompleteReader.Explain(q, slot, dst)
+	return r.Reader.Explain(q, slot, dst)
 }
 
 func TestEveryQueryReadsTheIndexOnce(t *testing.T) {
@@ -52,17 +42,17 @@ func TestEveryQueryReadsTheIndexOnce(t *testing.T) {
 		f := newFleet(t, kind, 20)
 		calls := map[string]int{}
 		f.newSearcher = func() Searcher {
-			reader := countingReader{indexer.CompleteReaderOf(f.index.NewReader()), calls}
+			reader := countingReader{f.index.NewReader(), calls}
 			local := NewLocalSearcher(reader, func() uint64 { return f.view.Index })
-			return countingSearcher{completeSearcher(local), calls}
+			return countingSearcher{local, calls}
 		}
 		r := f.router(t)
 		for _, form := range queryForms {
 			clear(calls)
 			matched := r.matches.Totals().MatchedBlocks
 			f.query(t, r, form).run(t)
-			if !maps.Equal(calls, map[string]int{"Score": 1}) {
-				t.Errorf("%s, %s: calls %v, want one of Score", kind.name, form.name, calls)
+			if !maps.Equal(calls, map[string]int{"ScoreSets": 1}) {
+				t.Errorf("%s, %s: calls %v, want one of ScoreSets", kind.name, form.name, calls)
 			}
 			if r.matches.Totals().MatchedBlocks == matched {
 				t.Errorf("%s, %s: no worker holds the prompt", kind.name, form.name)

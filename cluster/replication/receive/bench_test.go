@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/cluster/replication/wire"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/tree"
@@ -29,6 +28,7 @@ type nullWriter struct{ indexer.Writer }
 func (nullIndex) NewWriter() indexer.Writer    { return nullWriter{} }
 func (nullWriter) Write(indexer.Frame) error   { return nil }
 func (nullWriter) Flush(context.Context) error { return nil }
+func (nullWriter) Coalesce() func()            { return func() {} }
 func (nullWriter) Close()                      {}
 func cpu() (d time.Duration) {
 	var u syscall.Rusage
@@ -95,7 +95,7 @@ func benchFrame(b *testing.B, x indexer.Index, blocks int) {
 	s := link.Session{Peer: "a", SenderBoot: 1, ReceiverBoot: 1, Number: 1}
 	o.OnSession(s)
 	w := o.route(s)
-	w.writer = adapt.Writer(x.NewWriter()) // the benchmark does the worker goroutine's job itself, in order to measure it
+	w.writer = x.NewWriter() // the benchmark does the worker goroutine's job itself, in order to measure it
 	defer w.writer.Close()
 	n := uint64(0)
 	push := func(p []byte) { n++; o.OnFrame(s, n, p) }
@@ -139,7 +139,7 @@ func BenchmarkUnreadable(b *testing.B) {
 	s := link.Session{Peer: "a", SenderBoot: 1, ReceiverBoot: 1, Number: 1}
 	o.OnSession(s)
 	w := o.route(s)
-	w.writer = adapt.Writer(nullWriter{})
+	w.writer = nullWriter{}
 	open, _ := benchFrames(2000, 1)
 	for i, p := range open {
 		o.OnFrame(s, uint64(i)+1, p)
@@ -165,7 +165,7 @@ func TestFrameDoesNotAllocate(t *testing.T) {
 	s := link.Session{Peer: "a", SenderBoot: 1, ReceiverBoot: 1, Number: 1}
 	o.OnSession(s)
 	w := o.route(s)
-	w.writer = adapt.Writer(nullWriter{})
+	w.writer = nullWriter{}
 	open, frames := benchFrames(8, 16)
 	var items []uint64
 	n := uint64(0)

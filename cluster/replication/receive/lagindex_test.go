@@ -99,6 +99,10 @@ func (w *lagWriter) Write(f indexer.Frame) error {
 func (w *lagWriter) Written() uint64 { return w.written.Load() }
 func (w *lagWriter) Applied() uint64 { return w.applied.Load() }
 
+func (*lagWriter) Coalesce() func()                   { return func() {} }
+func (w *lagWriter) AppendMark(dst []uint64) []uint64 { return append(dst, w.Written()) }
+func (w *lagWriter) Passed(mark []uint64) bool        { return w.Applied() >= mark[0] }
+
 func (w *lagWriter) Flush(ctx context.Context) error {
 	for w.Applied() < w.Written() {
 		select {

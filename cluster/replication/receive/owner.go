@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
@@ -27,10 +26,10 @@ import (
 // queue.mu, faults.mu and the lock inside applyBarrier are taken alone. No lock is held while waiting or
 // while calling the index, the links or a callback.
 type Owner struct {
-	cfg   Config                // immutable, with defaults applied
-	index indexer.CompleteIndex // immutable
-	log   *slog.Logger          // immutable
-	table table                 // all replicas; synchronizes itself
+	cfg   Config        // immutable, with defaults applied
+	index indexer.Index // immutable
+	log   *slog.Logger  // immutable
+	table table         // all replicas; synchronizes itself
 
 	// routes and carriers are copy-on-write and read without locks. They are replaced under mu, except
 	// that Run empties routes once mu.ended is set. A carrier ID is freed when no record refers to it.
@@ -87,7 +86,7 @@ func New(cfg Config) (*Owner, error) {
 	}
 	cfg = cfg.withDefaults()
 	o := &Owner{cfg: cfg, log: cfg.Logger.With("component", "owner", "node", cfg.Name), wake: make(chan struct{}, 1)}
-	o.index = adapt.Index(cfg.Index)
+	o.index = cfg.Index
 	o.mu.peers = map[string]*sessionWorker{}
 	o.routes.Store(&map[uint64]*sessionWorker{})
 	o.carriers.Store(&[]*carrier{nil, {}})

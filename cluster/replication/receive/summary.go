@@ -77,9 +77,6 @@ func (o *Owner) UnreadableOf(dst *indexer.SlotSet, since, index uint64, g indexe
 	summaries.publish()
 }
 
-// SetsReceiver returns o. See indexer.InheritsSets.
-func (o *Owner) SetsReceiver() any { return o }
-
 // unreadableOf checks some slots of a chunk one by one.
 func (n *readCheck) unreadableOf(word uint64, slots *slotChunk, records *[chunkSlots]record, incarnations *Incarnations) (unreadable uint64) {
 	for ; word != 0; word &= word - 1 {

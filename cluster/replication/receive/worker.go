@@ -8,7 +8,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/cluster/internal/watch"
 	"github.com/kvcluster/kvcluster/cluster/replication/wire"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -28,15 +27,15 @@ type sessionWorker struct {
 	applyBarrier // pending while this worker may have unapplied writes
 
 	// The remaining fields belong to the worker's goroutine.
-	writer   indexer.CompleteWriter // created by run
-	decoder  wire.Decoder           // holds the session's history for packed frames
-	handled  uint64                 // number of the last payload that was handled
-	acked    uint64                 // number of the last payload that was acknowledged
-	bytes    int                    // payload bytes since the last checkpoint
-	resynced []replica              // replicas whose resync is written but not yet applied
-	silence  uint64                 // the silence to end at the next checkpoint; 0 = none
-	dumping  sync.WaitGroup         // the goroutines that encode large dumps
-	stopped  bool                   // the session failed, so a handled message may not have been applied
+	writer   indexer.Writer // created by run
+	decoder  wire.Decoder   // holds the session's history for packed frames
+	handled  uint64         // number of the last payload that was handled
+	acked    uint64         // number of the last payload that was acknowledged
+	bytes    int            // payload bytes since the last checkpoint
+	resynced []replica      // replicas whose resync is written but not yet applied
+	silence  uint64         // the silence to end at the next checkpoint; 0 = none
+	dumping  sync.WaitGroup // the goroutines that encode large dumps
+	stopped  bool           // the session failed, so a handled message may not have been applied
 }
 
 // replica is a record and its slot.
@@ -67,7 +66,7 @@ func (w *sessionWorker) run(ctx context.Context) {
 		<-w.previous.done
 		w.previous = nil
 	}
-	w.writer = adapt.Writer(w.o.index.NewWriter())
+	w.writer = w.o.index.NewWriter()
 	w.writer.Coalesce() // every batch ends with Flush
 	ctx, cancel := context.WithCancel(ctx)
 	defer w.dumping.Wait()

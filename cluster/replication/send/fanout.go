@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/cluster/replication/wire"
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -26,7 +25,7 @@ import (
 // writers.mu, localResyncs.mu, suspects.mu, pacer.mu and gate.mu.
 type Fanout struct {
 	cfg        Config                // immutable
-	index      indexer.CompleteIndex // immutable
+	index      indexer.Index         // immutable
 	owner      Owner                 // immutable
 	links      Links                 // immutable
 	log        *slog.Logger          // immutable
@@ -95,7 +94,7 @@ func New(cfg Config) (*Fanout, error) {
 	f := &Fanout{
 		cfg: cfg, log: cfg.Logger.With("component", "fanout"), wake: make(chan struct{}, 1), workerIdle: make(chan struct{}, 1),
 		began: time.Now(),
-		index: adapt.Index(cfg.Index),
+		index: cfg.Index,
 		owner: cfg.Owner,
 		links: cfg.Links,
 	}

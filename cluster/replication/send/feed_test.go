@@ -12,6 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/replication/wire"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/sink"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -19,7 +20,7 @@ import (
 // The run goroutine owns rng, build, the three maps and purges.
 type feed struct {
 	n                *node
-	w                indexer.Writer // the fan-out's writer
+	w                sink.Writer    // the fan-out's writer
 	truth            indexer.Writer // writes the same frames to the reference index
 	rng              *rand.Rand
 	build            indexer.FrameBuilder

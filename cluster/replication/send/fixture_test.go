@@ -14,6 +14,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/cpucache"
 	"github.com/kvcluster/kvcluster/indexer/reference"
+	"github.com/kvcluster/kvcluster/indexer/sink"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
@@ -180,7 +181,7 @@ func must(t testing.TB, err error) {
 	}
 }
 
-func applied(t testing.TB, w indexer.Writer, want uint64) {
+func applied(t testing.TB, w sink.Writer, want uint64) {
 	t.Helper()
 	if got := w.Applied(); got != want {
 		t.Errorf("%d of %d frames acknowledged, want %d", got, w.Written(), want)

@@ -86,6 +86,8 @@ func (w *lateWriter) Applied() (n uint64) {
 	return n
 }
 
+func (*lateWriter) Coalesce() func() { return func() {} }
+
 func (w *lateWriter) AppendMark(dst []uint64) []uint64 {
 	for _, r := range w.rings {
 		dst = append(dst, r.written.Load())

@@ -6,20 +6,19 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/sink"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// writer is the indexer.Writer of one ingest loop. Written counts the frames passed to Write. Applied counts
+// writer is the sink.Writer of one ingest loop. Written counts the frames passed to Write. Applied counts
 // those that every readable replica has applied.
 type writer struct {
-	f        *Fanout                // immutable
-	local    indexer.CompleteWriter // writes to the local index; immutable
-	counts   []sendCount            // by peer index; incremented by the loop, read by Stats
-	batching bool                   // Coalesce was called, so frames are queued instead of sent; loop only
-	packed   []byte                 // reusable buffer for packed frames; loop only
+	f        *Fanout        // immutable
+	local    indexer.Writer // writes to the local index; immutable
+	counts   []sendCount    // by peer index; incremented by the loop, read by Stats
+	batching bool           // Coalesce was called, so frames are queued instead of sent; loop only
+	packed   []byte         // reusable buffer for packed frames; loop only
 
 	begun   atomic.Uint64 // valid Write calls that have started
 	written atomic.Uint64 // valid Write calls that have finished
@@ -28,19 +27,17 @@ type writer struct {
 	closing atomic.Bool   // ensures that only one call of Close closes local
 }
 
-var _ sink.Writer = (*writer)(nil)
-
 // NewWriter returns a writer for one ingest loop. Only one goroutine may use it, except that Applied is safe
 // for concurrent use.
-func (f *Fanout) NewWriter() indexer.Writer {
-	w := &writer{f: f, local: adapt.Writer(f.index.NewWriter()), counts: make([]sendCount, maxPeers)}
+func (f *Fanout) NewWriter() sink.Writer {
+	w := &writer{f: f, local: f.index.NewWriter(), counts: make([]sendCount, maxPeers)}
 	f.writers.mu.Lock()
 	f.writers.all = append(f.writers.all, w)
 	f.writers.mu.Unlock()
 	return w
 }
 
-// Write implements indexer.Writer. It drops a frame of a slot that this node does not write, and counts it
+// Write implements sink.Writer. It drops a frame of a slot that this node does not write, and counts it
 // in Stats.Strayed.
 func (w *writer) Write(fr indexer.Frame) error {
 	t := w.f.table.Load()
@@ -105,16 +102,16 @@ func (w *writer) sent(p *peer, bytes int, blocks uint64, known int) {
 	c.bytes.Add(uint64(bytes))
 }
 
-// Written implements indexer.Writer.
+// Written implements sink.Writer.
 func (w *writer) Written() uint64 { return w.written.Load() }
 
-// Applied implements indexer.Writer. It advances by whole checkpoints, so by many frames at a time.
+// Applied implements sink.Writer. It advances by whole checkpoints, so by many frames at a time.
 func (w *writer) Applied() uint64 { return w.acks.applied(w) }
 
 // Holding implements sink.Writer.
 func (w *writer) Holding() bool { return w.f.holding() }
 
-// Flush implements indexer.Writer. It waits for every peer that may serve reads.
+// Flush implements sink.Writer. It waits for every peer that may serve reads.
 func (w *writer) Flush(ctx context.Context) error {
 	target := w.written.Load()
 	for wait := 50 * time.Microsecond; w.Applied() < target; wait = min(2*wait, 2*time.Millisecond) {
@@ -125,7 +122,7 @@ func (w *writer) Flush(ctx context.Context) error {
 	return nil
 }
 
-// Close implements indexer.Writer. It waits at most Config.CloseTimeout for acknowledgements from peers.
+// Close implements sink.Writer. It waits at most Config.CloseTimeout for acknowledgements from peers.
 func (w *writer) Close() {
 	ctx, cancel := context.WithTimeout(context.Background(), w.f.cfg.CloseTimeout)
 	defer cancel()

@@ -20,7 +20,7 @@ type loops interface {
 // stallDetector finds lanes and loops that have work and take no step. It measures neither throughput nor
 // backlog, so a slow component never counts as stalled. It belongs to the goroutine of Watchdog.Run.
 type stallDetector struct {
-	lanes indexer.ProgressReporter
+	lanes indexer.Index
 	loops loops
 
 	laneMeters map[int]stepMeter  // by lane number
@@ -37,7 +37,7 @@ type stepMeter struct {
 	busy  bool // it had work at the previous poll; work that came later may have waited only a moment
 }
 
-func newStallDetector(lanes indexer.ProgressReporter, l loops) *stallDetector {
+func newStallDetector(lanes indexer.Index, l loops) *stallDetector {
 	return &stallDetector{
 		lanes:      lanes,
 		loops:      l,

@@ -10,6 +10,7 @@ import (
 
 // fakeParts is one lane and one loop. The loop steps only when it is probed.
 type fakeParts struct {
+	indexer.Index
 	lane      indexer.Progress
 	loopSteps uint64
 	loopHangs bool

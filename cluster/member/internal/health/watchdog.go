@@ -25,7 +25,7 @@ type Watchdog struct {
 
 // Watched lists what a Watchdog polls and suspends. All fields are required.
 type Watched struct {
-	Lanes indexer.ProgressReporter
+	Lanes indexer.Index
 	Loops *stream.Manager
 	Owner *receive.Owner
 	Hub   *link.Hub

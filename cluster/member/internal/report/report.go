@@ -43,7 +43,7 @@ type Report struct {
 // Deps holds the dependencies of a Reporter. All are required.
 type Deps struct {
 	Peers  *peers.Directory
-	Index  indexer.CompleteIndex
+	Index  indexer.Index
 	Fanout *send.Fanout
 	// Memory returns the latest sample of this node's memory, and whether there is one.
 	Memory func() (_ budget.Usage, sampled bool)

@@ -33,7 +33,7 @@ type Reader interface {
 	Close()
 
 	// Only explanations read block by block.
-	indexer.SequenceReader
+	AppendPath(dst []uint64, q indexer.SequenceQuery) []uint64
 	Explain(q indexer.Query, slot indexer.Slot, dst []indexer.BlockState) []indexer.BlockState
 }
 
