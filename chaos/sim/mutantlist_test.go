@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/kvcluster/kvcluster/chaos/internal/overlay"
 )
 
 // mutant is a cluster that lacks a rule: by switches (Config.Broken), by edits of its source, or both.
@@ -31,6 +33,17 @@ const wrongScore = "justified are"
 // switched returns a mutant that consists of one switch.
 func switched(name string, in family, wantFailure string) mutant {
 	return mutant{name: name, switches: []string{name}, in: in, wantFailure: wantFailure}
+}
+
+// replication returns a mutant of overlay.Replication.
+func replication(name string, in family, wantFailure string) mutant {
+	m := mutant{name: name, in: in, wantFailure: wantFailure}
+	for _, e := range overlay.Replication {
+		if e.Mutant == name {
+			m.edits = append(m.edits, edit{e.File, e.Old, e.New})
+		}
+	}
+	return m
 }
 
 // onTree is Schedule with the production index.
@@ -81,18 +94,18 @@ const (
 )
 
 var mutants = []mutant{
-	switched("fanout.noHold", Moves, ""),
-	switched("fanout.noClear", Schedule, ""),
-	switched("fanout.keepOpen", Schedule, ""),
-	switched("fanout.sendClosed", Schedule, ""),
-	switched("fanout.localLate", Moves, wrongScore),
-	switched("fanout.earlyDump", Moves, ""),
-	switched("fanout.openFirst", Moves, ""),
-	switched("fanout.early", Rebalance, "partial without"),
-	switched("link.ignoreBoot", Churn, ""),
-	switched("link.duplicates", Failovers, ""),
-	switched("owner.earlyAck", Moves, wrongScore),
-	switched("owner.lateDump", Moves, ""),
+	replication("fanout.noHold", Moves, ""),
+	replication("fanout.noClear", Schedule, ""),
+	replication("fanout.keepOpen", Schedule, ""),
+	replication("fanout.sendClosed", Schedule, ""),
+	replication("fanout.localLate", Moves, wrongScore),
+	replication("fanout.earlyDump", Moves, ""),
+	replication("fanout.openFirst", Moves, ""),
+	replication("fanout.early", Rebalance, "partial without"),
+	replication("link.ignoreBoot", Churn, ""),
+	replication("link.duplicates", Failovers, ""),
+	replication("owner.earlyAck", Moves, wrongScore),
+	replication("owner.lateDump", Moves, ""),
 	switched("search.unreadable", Schedule, ""),
 	switched("search.whole", Schedule, ""),
 	switched("search.behind", Rebalance, "partial without"),

@@ -101,9 +101,6 @@ func (m *Member) newHub(handler link.Handler) (*link.Hub, error) {
 	}
 	maps.Copy(cfg.Errors, control.CallErrors())
 	maps.Copy(cfg.Errors, receive.Errors())
-	if err := m.cfg.breakRules("link", cfg.Break); err != nil {
-		return nil, err
-	}
 	return link.New(cfg, m.deps.Links, handler)
 }
 
@@ -119,9 +116,6 @@ func (m *Member) newOwner() (*receive.Owner, error) {
 		FlushLocal: func(ctx context.Context, g indexer.GroupID, s indexer.Slot) error {
 			return m.fanout.FlushLocal(ctx, g, s)
 		},
-	}
-	if err := m.cfg.breakRules("owner", cfg.Break); err != nil {
-		return nil, err
 	}
 	return receive.New(cfg)
 }
@@ -145,9 +139,6 @@ func (m *Member) newFanout() (*send.Fanout, error) {
 	}
 	if m.cfg.TServe > 0 {
 		cfg.Linger = m.cfg.TServe + m.cfg.TServe/5 // the same margin as between the default linger and the default lease
-	}
-	if err := m.cfg.breakRules("fanout", cfg.Break); err != nil {
-		return nil, err
 	}
 	return send.New(cfg)
 }

@@ -59,8 +59,8 @@ type Config struct {
 	SharedViews bool
 	Logger      *slog.Logger // nil = discard
 
-	// Broken lists safety rules to disable, for mutation tests of the simulation. Each entry is "link.",
-	// "owner.", "fanout.", "raftlog." or "search." followed by the name of a mutant in that package.
+	// Broken lists safety rules to disable, for mutation tests of the simulation. Each entry is
+	// "raftlog." or "search." followed by the name of a mutant in that package.
 	Broken []string
 }
 

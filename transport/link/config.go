@@ -86,18 +86,6 @@ type Config struct {
 	Errors map[string]error
 	// Logger receives the hub's log; nil = slog.Default().
 	Logger *slog.Logger
-
-	broken mutant // for tests
-}
-
-// mutant disables protocol rules, so that tests can show that they detect the violation.
-type mutant struct {
-	duplicates  bool // deliver duplicate frames
-	earlyAck    bool // acknowledge frames on delivery, before they are applied
-	ignoreBoot  bool // without a current session, accept any session regardless of its boot IDs
-	noResend    bool // ignore requests for missing frames
-	mixSessions bool // accept frames of any session between the same two processes
-	ownClock    bool // treat any received message as fresh, regardless of its echo
 }
 
 func (c Config) withDefaults() Config {

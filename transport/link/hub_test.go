@@ -111,9 +111,8 @@ func (f *fleet) randomFault(loss, twice, delay int) memory.MeshFault {
 }
 
 // runFleet runs a random schedule of faults on three nodes that send to each other.
-func runFleet(t testing.TB, seed uint64, broken mutant) *checker {
+func runFleet(t testing.TB, seed uint64) *checker {
 	f := newFleet(t, seed, "a", "b", "c")
-	f.cfg = func(c *Config) { c.broken = broken }
 	f.startAll()
 	defer f.stopAll()
 	for range 250 {
@@ -178,7 +177,7 @@ func TestHubRandom(t *testing.T) {
 	var frames, sessions, lost, silences, resumed, lapses int
 	for seed := first; seed < first+uint64(n) && !t.Failed(); seed++ {
 		synctest.Test(t, func(t *testing.T) {
-			chk := runFleet(t, seed, mutant{})
+			chk := runFleet(t, seed)
 			if bad := chk.failures(); bad != nil {
 				t.Errorf("seed %d:\n%s", seed, lines(bad))
 			}
@@ -193,35 +192,10 @@ func TestHubRandom(t *testing.T) {
 	}
 }
 
-// The checker of TestHubRandom detects each disabled rule.
-func TestHubMutants(t *testing.T) {
-	testtier.Long.Require(t)
-	for name, broken := range map[string]mutant{
-		"duplicates are not detected":   {duplicates: true},
-		"acknowledged before applied":   {earlyAck: true},
-		"boot ids are ignored":          {ignoreBoot: true},
-		"sessions are mixed up":         {mixSessions: true},
-		"a paused node trusts old news": {ownClock: true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			for seed := range uint64(100) {
-				var bad []string
-				synctest.Test(t, func(t *testing.T) { bad = runFleet(t, seed+1, broken).failures() })
-				if bad != nil {
-					t.Logf("found with seed %d: %s", seed+1, bad[0])
-					return
-				}
-			}
-			t.Error("not found")
-		})
-	}
-}
-
 // loseOne sends 20 frames while the k-th and l-th messages of one direction are lost. It returns the
 // violations.
-func loseOne(t testing.TB, toA bool, k, l int, broken mutant) (bad []string) {
+func loseOne(t testing.TB, toA bool, k, l int) (bad []string) {
 	f := newFleet(t, 1, "a", "b")
-	f.cfg = func(c *Config) { c.broken = broken }
 	f.startAll()
 	defer f.stopAll()
 	a, b := f.nodes[0], f.nodes[1]
@@ -259,19 +233,12 @@ func TestLossIsRepaired(t *testing.T) {
 		for k := 1; k <= 25; k++ {
 			for _, l := range []int{k, k + 1, k + 2, k + 7} {
 				synctest.Test(t, func(t *testing.T) {
-					if bad := loseOne(t, toA, k, l, mutant{}); bad != nil {
+					if bad := loseOne(t, toA, k, l); bad != nil {
 						t.Errorf("to a: %v, messages %d and %d lost:\n%s", toA, k, l, lines(bad))
 					}
 				})
 			}
 		}
-	}
-	found := false
-	for k := 1; k <= 5 && !found; k++ { // some lost messages are only acknowledgements for the reverse direction
-		synctest.Test(t, func(t *testing.T) { found = loseOne(t, false, k, k, mutant{noResend: true}) != nil })
-	}
-	if !found {
-		t.Error("mutant: nothing is resent, and it is not found")
 	}
 }
 

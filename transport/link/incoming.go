@@ -95,12 +95,9 @@ func (in *incoming) known(s Session) bool {
 	}
 	i := slices.IndexFunc(in.pending, func(p pending) bool { return p.session == s })
 	if i < 0 {
-		if !in.cfg.broken.ignoreBoot || in.session.Number != 0 {
-			return false
-		}
-	} else {
-		in.pending = slices.Delete(in.pending, 0, i+1)
+		return false
 	}
+	in.pending = slices.Delete(in.pending, 0, i+1)
 	in.session = s
 	in.received, in.early, in.earlyBytes = 0, nil, 0
 	in.requested, in.requestedAt = 0, 0
@@ -111,9 +108,6 @@ func (in *incoming) known(s Session) bool {
 }
 
 func (in *incoming) same(s Session) bool {
-	if in.cfg.broken.mixSessions {
-		s.Number = in.session.Number
-	}
 	return s == in.session
 }
 
@@ -163,9 +157,6 @@ func (in *incoming) onData(now clock, m data, tx transmit) (from, to uint64) {
 	// Detect silence before applying the new echo: a node that was paused may see this message before its tick.
 	in.tick(now)
 	in.echo = max(in.echo, echo)
-	if in.cfg.broken.ownClock {
-		in.echo = now
-	}
 
 	n := m.first
 	for payload, ok := m.next(); ok; payload, ok = m.next() {
@@ -185,9 +176,6 @@ func (in *incoming) take(n uint64, payload []byte) {
 	switch {
 	case n <= in.received:
 		in.count.duplicates++
-		if in.cfg.broken.duplicates {
-			in.sink.onFrame(in.session, n, payload)
-		}
 	case n == in.received+1:
 		in.forget(n)
 		in.deliver(n, payload)

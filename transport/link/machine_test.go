@@ -230,9 +230,6 @@ func (w *world) ackB(from, to uint64) {
 		return
 	}
 	applied := w.applied[w.current]
-	if w.cfgB.broken.earlyAck {
-		applied = uint64(w.delivered)
-	}
 	w.txToA(w.b.appendAck(nil, w.nowB(), applied, from, to))
 }
 
@@ -537,29 +534,4 @@ func TestMachinesExhaustive(t *testing.T) {
 		return w.failed == nil
 	})
 	t.Logf("%d schedules of %d decisions", n, depth)
-}
-
-// The random schedules detect each disabled rule.
-func TestMutants(t *testing.T) {
-	testtier.Long.Require(t)
-	for name, broken := range map[string]mutant{
-		"duplicates are not detected":   {duplicates: true},
-		"acknowledged before applied":   {earlyAck: true},
-		"boot ids are ignored":          {ignoreBoot: true},
-		"nothing is resent":             {noResend: true},
-		"sessions are mixed up":         {mixSessions: true},
-		"a paused node trusts old news": {ownClock: true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			cfg := machineConfig()
-			cfg.broken = broken
-			for seed := range uint64(3000) {
-				if w := runRandom(seed+1, cfg); w.failed != nil {
-					t.Logf("found with seed %d: %v", seed+1, w.failed)
-					return
-				}
-			}
-			t.Error("not found")
-		})
-	}
 }

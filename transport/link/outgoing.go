@@ -226,9 +226,6 @@ func (o *outgoing) transmit(first, last uint64, tx transmit) bool {
 
 // resend transmits frames from..to-1 again, as far as they are sent and unacknowledged.
 func (o *outgoing) resend(from, to uint64, tx transmit) {
-	if o.cfg.broken.noResend {
-		return
-	}
 	from, to = max(from, o.acked+1), min(to, o.sent+1)
 	for from < to {
 		end, size := from, 0

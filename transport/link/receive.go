@@ -283,9 +283,6 @@ func (i *inSink) onFrame(s Session, n uint64, payload []byte) {
 	}
 	p.acks.delivered = n
 	p.acks.newBytes += int64(len(payload))
-	if i.h.cfg.broken.earlyAck {
-		p.acks.applied, p.acks.dirty = n, true
-	}
 	p.acks.Unlock()
 	i.h.handler.OnFrame(s, n, payload)
 }

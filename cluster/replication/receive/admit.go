@@ -77,7 +77,7 @@ func (o *Owner) admitLocked(sl *slot, kind transfer.MessageKind, h indexer.Heade
 	if next != old {
 		sl.become(next)
 	}
-	if v == transfer.Admitted || v == transfer.RefusedEpoch && kind == transfer.MessageFrame && o.cfg.broken.oldEpoch {
+	if v == transfer.Admitted {
 		return transfer.Admitted
 	}
 	o.count.ignored[ignoredFor[v]].Add(1)
@@ -94,7 +94,7 @@ func (o *Owner) admitLocked(sl *slot, kind transfer.MessageKind, h indexer.Heade
 // A nil slot means that the message must not be applied.
 func (w *sessionWorker) admit(ctx context.Context, kind transfer.MessageKind, h indexer.Header, carrier uint32) (*slot, error) {
 	sl, _ := w.o.admit(kind, h, carrier)
-	if sl == nil || sl.quiescedEpoch.Load() == h.AssignmentEpoch || kind == transfer.MessageFrame && w.o.cfg.broken.oldEpoch {
+	if sl == nil || sl.quiescedEpoch.Load() == h.AssignmentEpoch {
 		return sl, nil
 	}
 	return w.awaitTurn(ctx, h, carrier)

@@ -19,7 +19,7 @@ func TestHandoverRefusesAReplicaThatMissedAMessage(t *testing.T) {
 		"fill":  func(s *stream) []byte { return s.resyncPayloads(0)[0] },
 	} {
 		for _, fenceFirst := range []bool{false, true} {
-			err := inWorld(t, mutant{}, func(w *world) error {
+			err := inWorld(t, func(w *world) error {
 				a, s, err := opened(w)
 				if err != nil {
 					return err

@@ -27,10 +27,8 @@ func (o *Owner) Adopt(ctx context.Context, l wire.SlotIncarnation, epoch uint64)
 	case transfer.RefusedEpoch:
 		return fail(ErrAssignmentEpoch)
 	}
-	if !o.cfg.broken.adoptNoWait {
-		if err := o.quiesce(ctx, l.Group, l.Slot, nil); err != nil {
-			return fail(err)
-		}
+	if err := o.quiesce(ctx, l.Group, l.Slot, nil); err != nil {
+		return fail(err)
 	}
 	sl.quiescedEpoch.Store(epoch)
 	sl.reportedEpoch.Store(epoch)
@@ -123,10 +121,7 @@ func (o *Owner) retire(ctx context.Context, all []retirement) {
 			purge[i] = o.table.slot(g, s).update(func(g transfer.Gate) transfer.Gate { return g.Retire(r.slot.Incarnation) }).Incarnation == 0
 		}
 	}
-	var err error
-	if !o.cfg.broken.purgeNoWait {
-		err = o.awaitAll(ctx, nil)
-	}
+	err := o.awaitAll(ctx, nil)
 	for i, r := range all {
 		failed := err
 		if failed == nil && purge[i] && o.cfg.FlushLocal != nil {

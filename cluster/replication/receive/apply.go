@@ -21,7 +21,7 @@ func (w *sessionWorker) frame(ctx context.Context, m *wire.Message) error {
 		}
 	}
 	s := r.load()
-	if (phase(s) < resynced || carrierOf(s) != w.id) && (r == nil || !w.o.cfg.broken.closedFrame) {
+	if phase(s) < resynced || carrierOf(s) != w.id {
 		w.o.count.ignored[ignoredClosed].Add(1)
 		return nil
 	}
@@ -46,9 +46,6 @@ func (w *sessionWorker) write(sl *slot, r *record, h indexer.Header, f indexer.F
 // quiesce waits until the index has applied the other writers' frames for a slot. It flushes w's own frames
 // first, so that two workers never wait for each other.
 func (w *sessionWorker) quiesce(ctx context.Context, g indexer.GroupID, s indexer.Slot) error {
-	if w.o.cfg.broken.adoptNoWait {
-		return nil
-	}
 	if err := w.writer.Flush(ctx); err != nil {
 		return err
 	}
@@ -96,9 +93,7 @@ func (w *sessionWorker) resync(ctx context.Context, m *wire.Message) error {
 	}
 	sl.dropOlderCursor(h.AssignmentEpoch)
 	r.sequence.Store(h.Sequence)
-	if w.o.cfg.broken.openFaulty {
-		r.state.Store(sl, makeState(resynced, w.id, 0)|written)
-	} else if !r.state.CompareAndSwap(sl, s, makeState(resynced, w.id, 0)|written) {
+	if !r.state.CompareAndSwap(sl, s, makeState(resynced, w.id, 0)|written) {
 		return nil // a fault has closed the replica meanwhile
 	}
 	w.resynced = append(w.resynced, replica{sl, r})
@@ -165,7 +160,7 @@ func (w *sessionWorker) claim(ctx context.Context, m *wire.Message) (*slot, inde
 // openRecord opens a replica that has never had content, and reports success. It closes any other replica.
 func (o *Owner) openRecord(sl *slot, r *record, carrier uint32, epoch uint64) bool {
 	s := r.state.Load()
-	if s&written != 0 && !o.cfg.broken.reopen {
+	if s&written != 0 {
 		if s != freeing {
 			r.state.CompareAndSwap(sl, s, written)
 		}
@@ -202,7 +197,7 @@ func (o *Owner) noteCursor(c wire.Cursor) bool {
 	sl.mu.Lock()
 	defer sl.mu.Unlock()
 	if o.admitLocked(sl, transfer.MessageSequel, header(c.SlotIncarnation, c.AssignmentEpoch, 0), noCarrier) == transfer.Admitted {
-		if old := sl.mu.cursor; (old.Incarnation != c.Incarnation || c.Sequence > old.Sequence) && sl.mayHaveKept.Swap(false) && !o.cfg.broken.cursorForKept {
+		if old := sl.mu.cursor; (old.Incarnation != c.Incarnation || c.Sequence > old.Sequence) && sl.mayHaveKept.Swap(false) {
 			for _, r := range sl.group.ofSlot(c.Slot) {
 				r.abandon(sl, c.AssignmentEpoch)
 			}

@@ -72,28 +72,6 @@ type Config struct {
 	// of 1 MiB is an eighth of a link's window, so the sender does not stall during the flush.
 	Checkpoint int
 	Logger     *slog.Logger // nil = slog.Default()
-
-	broken mutant // for tests
-}
-
-// mutant disables protocol rules, so that tests can verify that they detect each omission.
-type mutant struct {
-	closedFrame  bool // apply frames to closed replicas
-	oldEpoch     bool // accept frames of older epochs
-	earlyAck     bool // acknowledge before frames are applied
-	lateDump     bool // dump before the frames that precede the fence are applied
-	keepReplicas bool // leave the old session's replicas open when a peer begins a new session
-	earlyResume  bool // resume reads when the link resumes, before the backlog is applied
-	noMark       bool // let a query read replicas that became readable while it ran
-	earlyOpen    bool // open a resynced replica before its content is applied
-	openFaulty   bool // open a resynced replica although the index rejected one of its frames
-	reopen       bool // let Open open a replica that has had content
-	adoptNoWait  bool // do not wait for frames of the older epoch to be applied
-	fencedOpen   bool // let queries read replicas of a fenced epoch
-	purgeNoWait  bool // purge a slot while its frames may be in flight to the index
-	forgetBroken bool // do not retry a failed fault report
-	// let a cursor also apply to replicas that its sender has neither resynced nor carried over
-	cursorForKept bool
 }
 
 func (c Config) withDefaults() Config {

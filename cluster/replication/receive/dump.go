@@ -185,15 +185,13 @@ func (d *dumps) end() {
 // fence handles a Fence message: it applies all earlier messages and then captures the replicas. If the dump
 // fails, the error goes to the RPC that fetches it, and the session continues.
 func (w *sessionWorker) fence(ctx context.Context, m *wire.Message) error {
-	if !w.o.cfg.broken.lateDump {
-		if err := w.writer.Flush(ctx); err != nil {
+	if err := w.writer.Flush(ctx); err != nil {
+		return err
+	}
+	w.openResynced()
+	if w.hasOtherCarrier(m) {
+		if err := w.quiesce(ctx, m.Group, m.Slot); err != nil {
 			return err
-		}
-		w.openResynced()
-		if w.hasOtherCarrier(m) {
-			if err := w.quiesce(ctx, m.Group, m.Slot); err != nil {
-				return err
-			}
 		}
 	}
 	k := dumpKey{w.carrier.session.Peer, m.Token}

@@ -44,9 +44,6 @@ func (o *Owner) OnFault(h indexer.Header, err error) {
 // fault closes a replica whose frame was rejected, and queues a report to its ingest node.
 func (o *Owner) fault(sl *slot, r *record, h indexer.Header, err error) {
 	o.count.faults.Add(1)
-	if o.cfg.broken.openFaulty {
-		return
-	}
 	for {
 		s := r.state.Load()
 		if phase(s) == closed {
@@ -134,7 +131,7 @@ func (o *Owner) reportFaults(ctx context.Context, peer string) {
 			if err != nil && ctx.Err() == nil {
 				o.log.Warn("ingest node not told of a closed copy", "peer", peer, "slot", wire.IncarnationOf(h).String(), "partition", h.Partition, "error", err)
 			}
-			return err == nil || o.cfg.broken.forgetBroken
+			return err == nil
 		})
 		if len(failed) == 0 {
 			wait = minRetryDelay

@@ -36,9 +36,7 @@ func (o *Owner) OnSession(s link.Session) {
 
 // endSession makes a session's replicas unreadable, stops its worker and drops its dumps. The caller holds mu.
 func (o *Owner) endSession(w *sessionWorker) {
-	if !o.cfg.broken.keepReplicas {
-		w.carrier.superseded.Store(true)
-	}
+	w.carrier.superseded.Store(true)
 	close(w.ended)
 	routes := maps.Clone(*o.routes.Load())
 	delete(routes, w.carrier.session.Number)
@@ -89,9 +87,6 @@ func (o *Owner) OnResume(s link.Session) {
 		return
 	}
 	silence := w.carrier.silences.Load()
-	if o.cfg.broken.earlyResume {
-		o.resume(w.carrier, silence)
-	}
 	w.queue.mark(silence)
 	o.log.Debug("session is heard again", "session", s)
 	w.signal()

@@ -45,7 +45,7 @@ func TestResyncWaitsForOlderFrames(t *testing.T) {
 		},
 	} {
 		for _, shut := range []bool{false, true} {
-			err := inWorld(t, mutant{}, func(w *world) error {
+			err := inWorld(t, func(w *world) error {
 				a, s, err := opened(w)
 				if err != nil {
 					return err
@@ -80,7 +80,7 @@ func TestFenceHoldsForAnIncarnationThatArrivesLater(t *testing.T) {
 		},
 	} {
 		for incarnation, fenced := range map[uint64]bool{10: true, 9: false} {
-			err := inWorld(t, mutant{}, func(w *world) error {
+			err := inWorld(t, func(w *world) error {
 				w.owner.Fence(newStream(3, incarnation, 4).SlotIncarnation, 6)
 				s, err := arrive(w)
 				if !fenced {
@@ -100,7 +100,7 @@ func TestFenceHoldsForAnIncarnationThatArrivesLater(t *testing.T) {
 
 // An ingest node that is fenced while it waits for its predecessor's frames does not change the replica.
 func TestReplacedWhileWaiting(t *testing.T) {
-	err := inWorld(t, mutant{}, func(w *world) error {
+	err := inWorld(t, func(w *world) error {
 		a, s, err := opened(w)
 		if err != nil {
 			return err

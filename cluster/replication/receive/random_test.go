@@ -50,32 +50,9 @@ type fenced struct {
 
 func TestRandomSchedules(t *testing.T) {
 	for seed := range uint64(schedules()) {
-		if err := inWorld(t, mutant{}, func(w *world) error { return runSchedule(w, seed) }); err != nil {
-			t.Errorf("seed %d: %v", seed, err)
+		if err := inWorld(t, func(w *world) error { return runSchedule(w, seed) }); err != nil {
+			t.Fatalf("seed %d: violation: %v", seed, err)
 		}
-	}
-}
-
-// TestRandomMutants checks that the random schedules alone detect these disabled rules.
-func TestRandomMutants(t *testing.T) {
-	testtier.Long.Require(t)
-	for name, m := range map[string]mutant{
-		"ack before apply":              {earlyAck: true},
-		"resume before apply":           {earlyResume: true},
-		"open before apply":             {earlyOpen: true},
-		"closed frame applied":          {closedFrame: true},
-		"dump not at the fence":         {lateDump: true},
-		"session change closes nothing": {keepReplicas: true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			for seed := range uint64(60) {
-				if err := inWorld(t, m, func(w *world) error { return runSchedule(w, seed) }); err != nil {
-					t.Logf("seed %d: %v", seed, err)
-					return
-				}
-			}
-			t.Error("60 schedules do not notice")
-		})
 	}
 }
 

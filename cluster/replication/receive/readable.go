@@ -89,10 +89,10 @@ func (n *readCheck) readable(sl *slot, r *record) bool {
 	// An ingest node that has fenced the replica's epoch need not wait for the replica until it is carried
 	// over or resynced.
 	epoch := r.epoch.Load()
-	if epoch != sl.epoch.Load() && !sl.gate().Readable(epoch) && !n.o.cfg.broken.fencedOpen || epoch > n.index {
+	if epoch != sl.epoch.Load() && !sl.gate().Readable(epoch) || epoch > n.index {
 		return false
 	}
-	if phase(st) != open || versionOf(st) > n.since && !n.o.cfg.broken.noMark {
+	if phase(st) != open || versionOf(st) > n.since {
 		return false
 	}
 	return n.current(carrierOf(st))
@@ -116,5 +116,5 @@ func (n *readCheck) current(id uint32) bool {
 // first, and after the tree was read. If a silence has ended since the mark, the query may have read a
 // replica that was behind, and resumedAt detects that.
 func (o *Owner) current(c *carrier, since uint64) bool {
-	return o.cfg.Links.Current(c.session) && !c.superseded.Load() && !c.silent() && (c.resumedAt.Load() <= since || o.cfg.broken.noMark)
+	return o.cfg.Links.Current(c.session) && !c.superseded.Load() && !c.silent() && c.resumedAt.Load() <= since
 }

@@ -13,7 +13,7 @@ import (
 
 // Resync messages that arrive after their incarnation has ended allocate no records.
 func TestLateResyncCreatesNoRecords(t *testing.T) {
-	if err := inWorld(t, mutant{}, func(w *world) error {
+	if err := inWorld(t, func(w *world) error {
 		a := w.start("a")
 		tab := &w.owner.table
 		sl := tab.slot(9, 0)
@@ -44,7 +44,7 @@ func TestLateResyncCreatesNoRecords(t *testing.T) {
 
 // An incarnation ends while frames of a local resync are in flight to the index.
 func TestRetireWaitsForLocalResync(t *testing.T) {
-	if err := inWorld(t, mutant{}, func(w *world) error {
+	if err := inWorld(t, func(w *world) error {
 		l := wire.SlotIncarnation{Group: testGroup, Slot: 3, Incarnation: 5}
 		if !w.owner.BeginLocal(l, 5, 0) {
 			t.Fatal("not begun")

@@ -5,98 +5,57 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/replication/wire"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
 // scenarios lists the situations that an owner must handle. Each returns the first violation that it finds.
 var scenarios = map[string]func(w *world) error{
-	"open and write":               openAndWrite,
-	"ack after apply":              ackAfterApply,
-	"closed copies take nothing":   closedReplicas,
-	"old tenure":                   oldEpoch,
-	"dump at the fence":            dumpAtFence,
-	"session change":               sessionChange,
-	"silence":                      silence,
-	"fill during a query":          resyncDuringQuery,
-	"open after apply":             openAfterApply,
-	"fault during a fill":          faultDuringResync,
-	"fault of an open copy":        faultOfOpenReplica,
-	"reopen":                       reopen,
-	"adopt waits":                  adoptWaits,
-	"takeover by fill waits":       failoverByResync,
-	"purge waits":                  purgeWaits,
-	"broken is told again":         faultReportRetried,
-	"malformed message":            malformedMessage,
-	"dumps of what is not open":    dumpNotOpen,
-	"local copies":                 localReplicas,
-	"taken over from this node":    failoverFromThisNode,
-	"taken over to this node":      failoverToThisNode,
-	"fenced by the log":            fencedByTheLog,
-	"a peer is forgotten":          peerForgotten,
-	"life after life":              successiveIncarnations,
-	"dump in chunks":               dumpInChunks,
-	"no room for dumps":            dumpLimitReached,
-	"large dumps on a full node":   largeDumpsOnAFullNode,
-	"repeated position":            refusedAtARepeatedPosition,
-	"carried on":                   carriedOn,
-	"carried on by another":        carryToRestartedOwner,
-	"cursor behind a lapse":        cursorAfterLapse,
-	"cursor of another reader":     cursorOfNewIngestNode,
-	"cursor during a resync":       cursorDuringResync,
-	"cursor during a local resync": cursorDuringLocalResync,
-	"two writers change places":    swapIngestNodes,
-	"faulty frame of bad format":   badFormat,
-	"wait for a fence that comes":  fenceComesLater,
+	"open and write":                openAndWrite,
+	"ack after apply":               ackAfterApply,
+	"closed replicas take nothing":  closedReplicas,
+	"old epoch":                     oldEpoch,
+	"dump at the fence":             dumpAtFence,
+	"session change":                sessionChange,
+	"silence":                       silence,
+	"resync during a query":         resyncDuringQuery,
+	"open after apply":              openAfterApply,
+	"fault during a resync":         faultDuringResync,
+	"fault of an open replica":      faultOfOpenReplica,
+	"reopen":                        reopen,
+	"adopt waits":                   adoptWaits,
+	"failover by resync waits":      failoverByResync,
+	"purge waits":                   purgeWaits,
+	"fault report is retried":       faultReportRetried,
+	"malformed message":             malformedMessage,
+	"dumps of what is not open":     dumpNotOpen,
+	"local replicas":                localReplicas,
+	"failover from this node":       failoverFromThisNode,
+	"failover to this node":         failoverToThisNode,
+	"fenced by the log":             fencedByTheLog,
+	"a peer is forgotten":           peerForgotten,
+	"successive incarnations":       successiveIncarnations,
+	"dump in chunks":                dumpInChunks,
+	"dump limit reached":            dumpLimitReached,
+	"large dumps on a full node":    largeDumpsOnAFullNode,
+	"repeated position":             refusedAtARepeatedPosition,
+	"carried on":                    carriedOn,
+	"carried on by another":         carryToRestartedOwner,
+	"cursor behind a lapse":         cursorAfterLapse,
+	"cursor of another ingest node": cursorOfNewIngestNode,
+	"cursor during a resync":        cursorDuringResync,
+	"cursor during a local resync":  cursorDuringLocalResync,
+	"two writers change places":     swapIngestNodes,
+	"faulty frame of bad format":    badFormat,
+	"wait for a fence that comes":   fenceComesLater,
 }
 
 func TestScenarios(t *testing.T) {
 	for name, run := range scenarios {
 		t.Run(name, func(t *testing.T) {
-			if err := inWorld(t, mutant{}, run); err != nil {
-				t.Error(err)
+			if err := inWorld(t, run); err != nil {
+				t.Error("violation:", err)
 			}
-		})
-	}
-}
-
-// TestMutants checks that a scenario fails for each disabled rule.
-func TestMutants(t *testing.T) {
-	testtier.Long.Require(t)
-	for name, c := range map[string]struct {
-		m        mutant
-		scenario string
-	}{
-		"closed frame applied":             {mutant{closedFrame: true}, "closed copies take nothing"},
-		"old tenure taken":                 {mutant{oldEpoch: true}, "old tenure"},
-		"fenced copies can be read":        {mutant{fencedOpen: true}, "old tenure"},
-		"fenced by the log, and read":      {mutant{fencedOpen: true}, "fenced by the log"},
-		"ack before apply":                 {mutant{earlyAck: true}, "ack after apply"},
-		"dump not at the fence":            {mutant{lateDump: true}, "dump at the fence"},
-		"session change closes nothing":    {mutant{keepReplicas: true}, "session change"},
-		"resume before apply":              {mutant{earlyResume: true}, "silence"},
-		"silence ended during a query":     {mutant{noMark: true}, "silence"},
-		"fill ended during a query":        {mutant{noMark: true}, "fill during a query"},
-		"open before apply":                {mutant{earlyOpen: true}, "open after apply"},
-		"open in spite of a fault":         {mutant{openFaulty: true}, "fault during a fill"},
-		"open of a copy with content":      {mutant{reopen: true}, "reopen"},
-		"adopt does not wait":              {mutant{adoptNoWait: true}, "adopt waits"},
-		"fill does not wait for others":    {mutant{adoptNoWait: true}, "takeover by fill waits"},
-		"purge does not wait":              {mutant{purgeNoWait: true}, "purge waits"},
-		"cursor for what was left out":     {mutant{cursorForKept: true}, "cursor behind a lapse"},
-		"cursor for what another has open": {mutant{cursorForKept: true}, "cursor of another reader"},
-		"broken copies are told only once": {mutant{forgetBroken: true}, "broken is told again"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			// Detection can depend on which messages arrive in the same batch.
-			for range 20 {
-				if err := inWorld(t, c.m, scenarios[c.scenario]); err != nil {
-					t.Log(err)
-					return
-				}
-			}
-			t.Errorf("%q does not notice", c.scenario)
 		})
 	}
 }

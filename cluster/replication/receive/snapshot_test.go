@@ -20,7 +20,7 @@ func TestKeep(t *testing.T) {
 		"of an older life": keptOld, "saved": saveOpened, "saved while written": saveBusy, "saved when applied": saveWaits,
 	} {
 		t.Run(name, func(t *testing.T) {
-			if err := inWorld(t, mutant{}, run); err != nil {
+			if err := inWorld(t, run); err != nil {
 				t.Error(err)
 			}
 		})
@@ -30,7 +30,7 @@ func TestKeep(t *testing.T) {
 // A starting owner refuses incarnations that ended before the log listed its process. An ingest node may not
 // have seen the end yet, and the slot ID may be reused at any time.
 func TestEnter(t *testing.T) {
-	err := inWorld(t, mutant{}, func(w *world) error {
+	err := inWorld(t, func(w *world) error {
 		there, older, unknown, later := newStream(3, 20, 20), newStream(3, 10, 10), newStream(4, 10, 10), newStream(5, 60, 60)
 		w.owner.Enter(50, slices.Values([]wire.SlotIncarnation{there.SlotIncarnation}))
 		a := w.start("a")

@@ -47,7 +47,7 @@ func TestSweep(t *testing.T) {
 		{"owned stripe", placed{^otherStripes, 6}, placed{^otherStripes, 6}, true, false},
 		{"local map is behind", gone, placed{shard.AllStripes, 6}, true, false},
 	} {
-		if err := inWorld(t, mutant{}, func(w *world) error {
+		if err := inWorld(t, func(w *world) error {
 			a, s := w.start("a"), newStream(1, 5, 5)
 			sendResync(a, s)
 			if err := a.awaitAcks(); err != nil {
@@ -84,7 +84,7 @@ func TestSweep(t *testing.T) {
 // The partition returns to this node during a sweep. The clear must not hit the new content.
 func TestResyncDuringSweep(t *testing.T) {
 	for _, beforeClear := range []bool{true, false} {
-		if err := inWorld(t, mutant{}, func(w *world) error {
+		if err := inWorld(t, func(w *world) error {
 			a, b, s := w.start("a"), w.start("b"), newStream(1, 5, 5)
 			sendResync(a, s)
 			if err := a.awaitAcks(); err != nil {

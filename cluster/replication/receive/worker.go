@@ -95,9 +95,6 @@ func (w *sessionWorker) run(ctx context.Context) {
 func (w *sessionWorker) end() {
 	w.writer.Close()
 	w.markApplied()
-	if w.o.cfg.broken.keepReplicas {
-		return
-	}
 	for k, r := range w.o.table.all() {
 		if carrierOf(r.load()) != w.id {
 			continue
@@ -147,12 +144,6 @@ func (w *sessionWorker) batch(ctx context.Context, items []uint64) bool {
 // checkpoint waits until the index has applied all handled messages. It then opens resynced replicas,
 // acknowledges, ends a silence and wakes waiting goroutines. It reports whether the worker may continue.
 func (w *sessionWorker) checkpoint(ctx context.Context) bool {
-	if w.o.cfg.broken.earlyOpen {
-		w.openResynced()
-	}
-	if w.o.cfg.broken.earlyAck {
-		w.o.cfg.Links.Ack(w.carrier.session, w.handled)
-	}
 	if err := w.writer.Flush(ctx); err != nil {
 		return w.stop(ctx, fmt.Errorf("frames are not applied: %w", err))
 	}

@@ -57,9 +57,9 @@ func hubConfig(name string, boot uint64) link.Config {
 }
 
 // inWorld runs a scenario in a synctest bubble and returns its error.
-func inWorld(t *testing.T, m mutant, scenario func(w *world) error) (err error) {
+func inWorld(t *testing.T, scenario func(w *world) error) (err error) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, Config{broken: m})
+		w := newWorld(t, Config{})
 		defer w.stop()
 		err = scenario(w)
 	})

@@ -14,8 +14,8 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // threeNodes returns a world with nodes a, b and c. Nodes a and b own all partitions, and a ingests
 // four streams.
-func threeNodes(t *testing.T, broken mutant, tune func(*Config)) *world {
-	w := newWorld(t, 4, broken, tune)
+func threeNodes(t *testing.T, tune func(*Config)) *world {
+	w := newWorld(t, 4, tune)
 	for _, name := range []string{"a", "b", "c"} {
 		w.start(name)
 	}
@@ -63,7 +63,7 @@ func (w *world) endWith(within time.Duration, strict bool) {
 		}
 	}
 	for _, f := range w.failed() {
-		w.t.Error(f)
+		w.t.Error("violation:", f)
 	}
 	w.stopAll()
 	time.Sleep(time.Minute) // let RPC timers expire
@@ -81,7 +81,7 @@ func first(errs []string) string {
 func TestDualWriteAndMove(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := threeNodes(t, mutant{}, nil)
+		w := threeNodes(t, nil)
 		time.Sleep(2 * time.Second)
 		for p := range w.partitions {
 			drop := []string{"a", "b"}[p%2]

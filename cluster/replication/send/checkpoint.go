@@ -74,9 +74,6 @@ func (c *checkpoints) addLocked(w *writer) {
 	cp.local = w.local.AppendMark(cp.local[:0])
 	cp.waits = cp.waits[:0]
 	for _, s := range *w.f.peers.counted.Load() {
-		if w.f.cfg.broken.uncounted && !w.f.ownsAnything(s.peer.name) {
-			continue
-		}
 		if x := s.wait(); x.n > s.acked.Load() {
 			cp.waits = append(cp.waits, x)
 		}
@@ -103,7 +100,7 @@ func (cp *checkpoint) passed(w *writer) bool {
 			return false
 		}
 	}
-	return w.local.Passed(cp.local) || w.f.cfg.broken.localLate
+	return w.local.Passed(cp.local)
 }
 
 // applied returns the number of acknowledged frames. If frames are written that no checkpoint covers and

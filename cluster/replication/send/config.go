@@ -106,23 +106,6 @@ type Config struct {
 	// CloseTimeout limits how long a writer's Close waits for acknowledgements; 0 = 1 s.
 	CloseTimeout time.Duration
 	Logger       *slog.Logger // nil = discard
-
-	broken mutant // for tests
-}
-
-// mutant disables protocol rules, so that tests can show that they detect the violation.
-type mutant struct {
-	noHold             bool // do not buffer frames that arrive during a resync
-	uncounted          bool // Applied does not wait for the targets of layout changes
-	noClear            bool // a resync adds to the replica instead of replacing it
-	sendClosed         bool // send frames to out-of-sync replicas
-	early              bool // report a layout change before its targets have acknowledged
-	keepOpen           bool // replicas stay open across sessions
-	openFirst          bool // a resync opens the replica before sending the buffered frames
-	earlyDump          bool // dump local replicas before their frames are applied
-	beside             bool // a local resync overlaps the writes of the ingest loop
-	localLate          bool // Applied does not wait for the local index
-	anyAppliedPosition bool // accept a peer's dump at any applied position
 }
 
 func (c Config) withDefaults() Config {

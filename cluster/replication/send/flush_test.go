@@ -70,7 +70,7 @@ func TestFlushLocalWhileAWriterCloses(t *testing.T) {
 func TestFlushLocalCancelsResync(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 1, mutant{}, func(c *Config) { c.Throttle = 2_000 })
+		w := newWorld(t, 1, func(c *Config) { c.Throttle = 2_000 })
 		w.open = newLateIndex
 		for _, name := range []string{"a", "b"} {
 			w.start(name)

@@ -55,9 +55,6 @@ func (rs *resync) capture(ctx context.Context) (capturedReplicas, error) {
 		if try < maxUnlockedAttempts {
 			s.mu.Unlock()
 		}
-		if s.f.cfg.broken.earlyDump {
-			w = nil
-		}
 		if err := rs.awaitMark(ctx, w, m); err != nil {
 			if try >= maxUnlockedAttempts {
 				s.mu.Unlock()
@@ -119,9 +116,6 @@ func (rs *resync) beginLocal(ctx context.Context) error {
 		m = w.local.AppendMark(nil)
 	}
 	rs.s.mu.Unlock()
-	if rs.f.cfg.broken.beside {
-		return nil
-	}
 	return rs.awaitMark(ctx, w, m)
 }
 
@@ -190,9 +184,6 @@ func (rs *resync) writeBuffered(ctx context.Context, w *workerState, frames []bu
 		if err := rs.awaitIndex(func() error { return w.writer().Write(m.Frame) }); err != nil {
 			return fmt.Errorf("fill this node's copy: %w", err)
 		}
-	}
-	if rs.f.cfg.broken.beside {
-		return nil
 	}
 	return rs.awaitApplied(ctx, w)
 }

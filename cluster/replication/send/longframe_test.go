@@ -14,7 +14,7 @@ import (
 func TestFrameTooLongForTheLink(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := threeNodes(t, mutant{}, func(c *Config) { c.Throttle = 20_000 })
+		w := threeNodes(t, func(c *Config) { c.Throttle = 20_000 })
 		time.Sleep(2 * time.Second)
 		feed := w.node("a").feed()
 		feed.setQuiet(true)

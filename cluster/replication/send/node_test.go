@@ -91,7 +91,6 @@ func (w *world) start(name string) *node {
 	cfg := Config{
 		Name: name, Index: n.index, Owner: n.owner, Links: n.hub, Logger: w.log.With("node", name),
 		Report: n.report, Renew: n.renew, ResyncWindow: 4 << 10, ResyncFrame: 1024, Linger: 2 * time.Second, CallTimeout: 2 * time.Second,
-		broken: w.broken,
 	}
 	if w.tune != nil {
 		w.tune(&cfg)

@@ -15,7 +15,7 @@ import (
 func TestIsolatedMemberGetsNoFrames(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := threeNodes(t, mutant{}, nil)
+		w := threeNodes(t, nil)
 		w.must(state.Command{RaiseProtocol: new(state.Protocol10), Boots: []uint64{w.node("a").boot, w.node("b").boot, w.node("c").boot}})
 		quarantine := func(q state.Quarantine) {
 			w.must(state.Command{Quarantine: &state.SetQuarantine{Member: "b", Boot: w.node("b").boot, To: q}})
@@ -38,7 +38,7 @@ func TestSidelinedMemberGetsNoFramesThatAJobDrops(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var stalled atomic.Bool
-		w := threeNodes(t, mutant{}, func(c *Config) {
+		w := threeNodes(t, func(c *Config) {
 			report := c.Report
 			c.Report = func(ctx context.Context, r state.Report) error {
 				if stalled.Load() {

@@ -31,10 +31,10 @@ type chaos struct {
 }
 
 // random runs one random world and returns the violations that it found.
-func random(t *testing.T, seed int64, broken mutant) (w *world, wrong []string) {
+func random(t *testing.T, seed int64) (w *world, wrong []string) {
 	rng := rand.New(rand.NewPCG(uint64(seed), 5))
 	partitions := uint32(2 + rng.IntN(5))
-	w = newWorld(t, partitions, broken, func(c *Config) {
+	w = newWorld(t, partitions, func(c *Config) {
 		if seed%3 == 0 {
 			c.HoldBytes = 8 << 10 // make some resync buffers overflow
 		}
@@ -255,9 +255,9 @@ func TestRandomWorlds(t *testing.T) {
 	for seed := first; seed < first+n; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w, wrong := random(t, seed, mutant{})
+				w, wrong := random(t, seed)
 				for _, e := range wrong {
-					t.Error(e)
+					t.Error("violation:", e)
 				}
 				if r := w.mu.read; r.complete < 1000 {
 					t.Errorf("only %d of %d scores were complete", r.complete, r.all)

@@ -72,7 +72,7 @@ func (f *Fanout) report(ctx context.Context, wg *sync.WaitGroup, t *table, now t
 			r.inSync, r.waits = true, f.sentTo(j)
 		}
 		waiting = true
-		if !f.cfg.broken.early && !reached(r.waits) {
+		if !reached(r.waits) {
 			continue
 		}
 		r.sending, r.sent = true, version

@@ -23,7 +23,7 @@ func TestReplacedOwnerHadContentOnDisk(t *testing.T) {
 
 func replacedOwner(t *testing.T, unreached bool) {
 	synctest.Test(t, func(t *testing.T) {
-		w := threeNodes(t, mutant{}, func(c *Config) { c.Workers, c.Throttle = 1, 1000 })
+		w := threeNodes(t, func(c *Config) { c.Workers, c.Throttle = 1, 1000 })
 		time.Sleep(time.Second)
 		w.node("a").feed().setQuiet(true)
 		time.Sleep(time.Second)

@@ -69,7 +69,7 @@ type resync struct {
 
 // buffer queues a frame until the end of the resync. The caller holds the slot's lock.
 func (rs *resync) buffer(e bufferedFrame) {
-	if rs.overflowed || rs.f.cfg.broken.noHold {
+	if rs.overflowed {
 		return
 	}
 	if !rs.f.enqueue(&rs.queue, e) {
@@ -247,8 +247,7 @@ func (rs *resync) whileAlive(ctx context.Context) (context.Context, context.Canc
 // It may not if the peer learned of a newer epoch before this node did. The peer has then rejected frames,
 // and its replica is consistent but old.
 func (rs *resync) current(c *wire.Replica) bool {
-	return rs.from != fromPeer || rs.f.cfg.broken.anyAppliedPosition ||
-		c.AssignmentEpoch == rs.s.epoch && c.Sequence == rs.positions[c.Partition]
+	return rs.from != fromPeer || c.AssignmentEpoch == rs.s.epoch && c.Sequence == rs.positions[c.Partition]
 }
 
 func (rs *resync) sourceName() string {

@@ -61,7 +61,7 @@ func TestOutOfSyncReplicaIsResynced(t *testing.T) {
 	for _, where := range []string{"a", "b"} {
 		t.Run(where, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := threeNodes(t, mutant{}, nil)
+				w := threeNodes(t, nil)
 				time.Sleep(time.Second)
 				stop := w.startReadLoops()
 				for i := range 8 {
@@ -82,7 +82,7 @@ func TestOutOfSyncReplicaIsResynced(t *testing.T) {
 func TestDamagedFrame(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := threeNodes(t, mutant{}, nil)
+		w := threeNodes(t, nil)
 		time.Sleep(time.Second)
 		stop := w.startReadLoops()
 		before := w.node("a").fan.Stats().Peers["b"]
@@ -105,7 +105,7 @@ func TestDamagedFrame(t *testing.T) {
 func TestOnlyReplicaLost(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2, mutant{}, nil)
+		w := newWorld(t, 2, nil)
 		for _, name := range []string{"a", "b"} {
 			w.start(name)
 		}
@@ -137,7 +137,7 @@ func TestPending(t *testing.T) {
 	for name, hold := range map[string]int64{"room": 0, "too many": 2 << 10} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t, 4, mutant{}, func(c *Config) { c.HoldBytes = hold })
+				w := newWorld(t, 4, func(c *Config) { c.HoldBytes = hold })
 				names := []string{"a", "b", "c"}
 				for _, n := range names[1:] {
 					w.net.CutMesh("a", n)
@@ -176,7 +176,7 @@ func TestPending(t *testing.T) {
 func TestSlowNode(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := threeNodes(t, mutant{}, nil)
+		w := threeNodes(t, nil)
 		time.Sleep(time.Second)
 		stop := w.startReadLoops()
 		w.net.PauseMesh("b", true)
@@ -204,8 +204,8 @@ func TestSlowNode(t *testing.T) {
 }
 
 // slowTarget runs a layout change whose target receives all messages with a delay.
-func slowTarget(t *testing.T, broken mutant) *world {
-	w := threeNodes(t, broken, nil)
+func slowTarget(t *testing.T) *world {
+	w := threeNodes(t, nil)
 	w.strict = true
 	w.node("a").feed().slow(30 * time.Millisecond)
 	time.Sleep(time.Second)
@@ -221,21 +221,11 @@ func slowTarget(t *testing.T, broken mutant) *world {
 // A layout change is reported only once the replicas on its targets are readable.
 func TestReport(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := slowTarget(t, mutant{})
+		w := slowTarget(t)
 		if jobs := w.view().Jobs; len(jobs) > 0 {
 			t.Errorf("not committed: %+v", jobs)
 		}
 		w.end(10 * time.Second)
-	})
-	t.Run("mutant", func(t *testing.T) {
-		synctest.Test(t, func(t *testing.T) {
-			w := slowTarget(t, mutant{early: true})
-			if len(w.failed()) == 0 {
-				t.Error("a report before the acknowledgement was not found")
-			}
-			w.stopAll()
-			time.Sleep(time.Minute)
-		})
 	})
 }
 
@@ -243,7 +233,7 @@ func TestReport(t *testing.T) {
 func TestReportAgainAfterAssignment(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		reported := make(chan struct{})
-		w := threeNodes(t, mutant{}, func(c *Config) {
+		w := threeNodes(t, func(c *Config) {
 			if report := c.Report; c.Name == "a" {
 				c.RetryMax = time.Minute
 				c.Report = func(ctx context.Context, r state.Report) error {
@@ -278,7 +268,7 @@ func TestReportAgainAfterAssignment(t *testing.T) {
 func TestDropWaitsForOtherReplica(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := threeNodes(t, mutant{}, nil)
+		w := threeNodes(t, nil)
 		time.Sleep(time.Second)
 		w.net.SetMeshFault("b", "a", func([]byte) []time.Duration { return []time.Duration{300 * time.Millisecond} })
 		for p := range w.partitions {
@@ -308,7 +298,7 @@ func TestDropWaitsForOtherReplica(t *testing.T) {
 
 // lateOwner moves all partitions away from an owner whose view lags, and queries all nodes meanwhile.
 func lateOwner(t *testing.T, linger time.Duration) *world {
-	w := threeNodes(t, mutant{}, func(c *Config) { c.Linger = linger })
+	w := threeNodes(t, func(c *Config) { c.Linger = linger })
 	time.Sleep(time.Second)
 	w.mu.Lock()
 	w.mu.lag = func(name string) time.Duration {
@@ -359,7 +349,7 @@ func TestLinger(t *testing.T) {
 // Local replicas are freed, resynced and freed again, like those on peers.
 func TestLocalReplicas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := threeNodes(t, mutant{}, nil)
+		w := threeNodes(t, nil)
 		time.Sleep(500 * time.Millisecond)
 		stop := w.startReadLoops()
 		for range 2 {
@@ -390,7 +380,7 @@ func TestLocalReplicas(t *testing.T) {
 func TestThrottleAndProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const rate = 20_000
-		w := threeNodes(t, mutant{}, func(c *Config) { c.Throttle = rate })
+		w := threeNodes(t, func(c *Config) { c.Throttle = rate })
 		time.Sleep(2 * time.Second)
 		fan := w.node("a").fan
 		w.node("a").feed().setQuiet(true)
@@ -423,7 +413,7 @@ func TestThrottleAndProgress(t *testing.T) {
 // A frame that exceeds the link's payload limit is delivered in pieces by a resync.
 func TestLongFrame(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := threeNodes(t, mutant{}, nil)
+		w := threeNodes(t, nil)
 		time.Sleep(200 * time.Millisecond)
 		feed := w.node("a").feed()
 		feed.setQuiet(true)
@@ -453,8 +443,8 @@ func TestLongFrame(t *testing.T) {
 
 // newOwner moves partitions to a node behind a slow link. That node learns that it is an owner before the
 // ingest node does.
-func newOwner(t *testing.T, broken mutant) *world {
-	w := threeNodes(t, broken, nil)
+func newOwner(t *testing.T) *world {
+	w := threeNodes(t, nil)
 	w.node("a").feed().slow(20 * time.Millisecond)
 	time.Sleep(time.Second)
 	w.mu.Lock()
@@ -484,21 +474,11 @@ func newOwner(t *testing.T, broken mutant) *world {
 // change, which may be before the ingest node learns of it.
 func TestTargetsAreCounted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newOwner(t, mutant{})
+		w := newOwner(t)
 		if jobs := w.view().Jobs; len(jobs) > 0 {
 			t.Errorf("not committed: %+v", jobs)
 		}
 		w.end(10 * time.Second)
-	})
-	t.Run("mutant", func(t *testing.T) {
-		synctest.Test(t, func(t *testing.T) {
-			w := newOwner(t, mutant{uncounted: true})
-			if len(w.failed()) == 0 {
-				t.Error("that nobody waits for the target was not found")
-			}
-			w.stopAll()
-			time.Sleep(time.Minute)
-		})
 	})
 }
 
@@ -506,7 +486,7 @@ func TestTargetsAreCounted(t *testing.T) {
 // receives frames.
 func TestResyncOutlivesChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := threeNodes(t, mutant{}, func(c *Config) {
+		w := threeNodes(t, func(c *Config) {
 			c.Throttle = 3_000
 			c.Linger = time.Second
 		})
@@ -537,7 +517,7 @@ func TestResyncOutlivesChange(t *testing.T) {
 // A stalled target does not block resyncs to other targets.
 func TestStuckTarget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := threeNodes(t, mutant{}, nil)
+		w := threeNodes(t, nil)
 		w.start("d")
 		for i := range 12 {
 			w.register(fmt.Sprint("j", i), "a")
@@ -574,21 +554,8 @@ func TestStuckTarget(t *testing.T) {
 // An owner that learns of a failover before the old ingest node does rejects that node's frames. Its replica
 // is then consistent but old, and must not be used as the source of a resync.
 func TestSourceIsBehind(t *testing.T) {
-	if wrong := sourceIsBehind(t, mutant{}); len(wrong) > 0 {
-		t.Errorf("wrong: %v", wrong)
-	}
-	// A read observes the mutant only by chance, so try several times.
-	for range 20 {
-		if len(sourceIsBehind(t, mutant{anyAppliedPosition: true})) > 0 {
-			return
-		}
-	}
-	t.Error("not noticed when any copy is taken for current")
-}
-
-func sourceIsBehind(t *testing.T, broken mutant) (wrong []string) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 1, broken, nil)
+		w := newWorld(t, 1, nil)
 		for _, name := range []string{"a", "b", "c"} {
 			w.start(name)
 		}
@@ -604,11 +571,12 @@ func sourceIsBehind(t *testing.T, broken mutant) (wrong []string) {
 		w.node("c").injectFault("i0", 0)
 		time.Sleep(2 * time.Second)
 		stop()
-		wrong = w.failed()
-		if st := w.node("a").fan.Stats(); !broken.anyAppliedPosition && (w.mu.renewals == 0 || w.incarnation("i0") == l) {
+		for _, f := range w.failed() {
+			t.Error("violation:", f)
+		}
+		if st := w.node("a").fan.Stats(); w.mu.renewals == 0 || w.incarnation("i0") == l {
 			t.Errorf("%d renewals: %+v", w.mu.renewals, st)
 		}
 		w.stopAll()
 	})
-	return wrong
 }

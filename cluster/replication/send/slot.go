@@ -89,9 +89,7 @@ func (s *slot) replicasAt(p *peer) *replicas {
 		n := 64 * len(s.touched)
 		c.open, c.buffering, c.had, c.freed = newSet(n), newSet(n), newSet(n), newSet(n)
 	} else if c.sess != cur {
-		if !s.f.cfg.broken.keepOpen {
-			clear(c.open)
-		}
+		clear(c.open)
 		clear(c.buffering)
 		if c.sess != nil && c.sess.acked.Load() < c.freedBy {
 			c.had.or(c.freed)
@@ -115,13 +113,6 @@ func (s *slot) live(p *peer) *replicas {
 		return nil
 	}
 	c := &s.replicas[p.index]
-	if s.f.cfg.broken.keepOpen {
-		if c.open == nil || p.cur.Load() == nil {
-			return nil
-		}
-		c.sess = p.cur.Load()
-		return c
-	}
 	if c.sess == nil || c.sess != p.cur.Load() || c.sess.broken.Load() {
 		return nil
 	}
@@ -151,7 +142,7 @@ func (s *slot) write(w *writer, t *table, h indexer.Header, fr indexer.Frame) (e
 			continue
 		}
 		switch {
-		case c.open.has(p) || s.f.cfg.broken.sendClosed:
+		case c.open.has(p):
 			if pe.self() {
 				err = errors.Join(err, s.writeLocal(w, c, h, fr))
 				continue
@@ -181,7 +172,7 @@ func (s *slot) write(w *writer, t *table, h indexer.Header, fr indexer.Frame) (e
 
 // writeLocal writes a frame to the local replica. The caller holds s.mu.
 func (s *slot) writeLocal(w *writer, c *replicas, h indexer.Header, fr indexer.Frame) error {
-	if !s.f.owner.NoteLocal(h) && !s.f.cfg.broken.sendClosed {
+	if !s.f.owner.NoteLocal(h) {
 		c.open.del(int(h.Partition)) // the Owner has taken the replica out of sync
 		s.f.wakeFor(s)
 		return nil

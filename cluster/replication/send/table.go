@@ -222,13 +222,3 @@ func (t *table) keepRetired(old *table, toPurge []catalog.Retired) {
 		s.mu.Unlock()
 	}
 }
-
-// ownsAnything reports whether the shard map lists the node as an owner of any partition.
-func (f *Fanout) ownsAnything(name string) bool {
-	for _, owners := range f.table.Load().view.Owners {
-		if slices.ContainsFunc(owners, func(o state.Owner) bool { return o.Name == name }) {
-			return true
-		}
-	}
-	return false
-}

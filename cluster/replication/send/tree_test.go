@@ -14,7 +14,7 @@ import (
 // TestTree moves replicas between all nodes while frames flow and reads are checked. It uses the real index,
 // whose lanes apply frames asynchronously, and the real clock.
 func TestTree(t *testing.T) {
-	w := newWorld(t, 4, mutant{}, nil)
+	w := newWorld(t, 4, nil)
 	w.open = func(h indexer.FaultHandler) indexer.Index {
 		x, err := tree.Open(tree.Config{Lanes: 2, OnFault: h})
 		if err != nil {

@@ -86,12 +86,6 @@ func (rs *resync) run(ctx context.Context, w *workerState) error {
 // sendContent sends a dump to the target, as frames that clear the replica and rebuild it.
 func (rs *resync) sendContent(ctx context.Context, w *workerState, p indexer.PartitionID, c wire.Replica) error {
 	return wire.Rebuild(&w.build, rs.s.header(p, c.Sequence), c.Extents, rs.f.cfg.ResyncFrame/8, func(first, last bool, fr indexer.Frame) error {
-		if rs.f.cfg.broken.noClear {
-			if first {
-				fr = withoutClear(fr)
-			}
-			first = false
-		}
 		if err := errors.Join(rs.awaitPace(ctx, 8*len(fr)), rs.check()); err != nil {
 			return err
 		}
@@ -99,13 +93,6 @@ func (rs *resync) sendContent(ctx context.Context, w *workerState, p indexer.Par
 		if rs.target.self() {
 			return rs.writeLocal(w, fr)
 		}
-		return rs.send(ctx, wire.AppendResync(nil, first, last && rs.f.cfg.broken.openFirst, fr))
+		return rs.send(ctx, wire.AppendResync(nil, first, false, fr))
 	})
-}
-
-// withoutClear removes a frame's leading clear operation, for the noClear mutant.
-func withoutClear(fr indexer.Frame) indexer.Frame {
-	out := append(append(indexer.Frame{}, fr[:frameHeader]...), fr[frameHeader+1:]...)
-	out[0] = uint64(len(out)) | uint64(fr.NumOps()-1)<<32
-	return out
 }

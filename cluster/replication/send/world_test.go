@@ -28,7 +28,6 @@ type world struct {
 	t          *testing.T
 	net        *memory.Network
 	partitions uint32
-	broken     mutant
 	tune       func(*Config)
 	open       func(indexer.FaultHandler) indexer.Index // creates a node's index
 	truth      *reference.Index                         // receives every frame directly
@@ -54,8 +53,8 @@ type world struct {
 	}
 }
 
-func newWorld(t *testing.T, partitions uint32, broken mutant, tune func(*Config)) *world {
-	w := &world{t: t, net: memory.New(memory.Config{}), partitions: partitions, broken: broken, tune: tune, truth: reference.New(reference.Config{})}
+func newWorld(t *testing.T, partitions uint32, tune func(*Config)) *world {
+	w := &world{t: t, net: memory.New(memory.Config{}), partitions: partitions, tune: tune, truth: reference.New(reference.Config{})}
 	w.log = slog.New(slog.DiscardHandler)
 	if os.Getenv("FANOUT_LOG") != "" {
 		w.log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
