@@ -60,7 +60,7 @@ func TestRefusals(t *testing.T) {
 		}{
 			{"n0'", func(n *node) {}, "the name n0 belongs to another node"},
 			{"x1", func(n *node) { n.set(func(p *process) { p.clusterID = "d" }) }, "belongs to cluster d"},
-			{"x2", func(n *node) { n.set(func(p *process) { p.protocol = 7 }) }, "protocol 7"},
+			{"x2", func(n *node) { n.set(func(p *process) { p.protocol = 99 }) }, "protocol 99"},
 		} {
 			n := w.add(c.name)
 			c.setup(n)

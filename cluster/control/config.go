@@ -58,9 +58,8 @@ type Config struct {
 	Self state.Member
 	// ClusterID is the cluster that this node belongs to. It is empty while a new node joins.
 	ClusterID string
-	// Protocol and MaxProtocol are the range of versions that this node supports. MaxProtocol
-	// defaults to Protocol.
-	Protocol, MaxProtocol int
+	// MaxProtocol is the highest protocol version that this node supports. Default state.LatestProtocol.
+	MaxProtocol int
 	// Grace is how long a member must be dead before its replicas are rebuilt elsewhere. The default
 	// of 60 s outlasts a restart, and limits the exposure to a second failure.
 	Grace time.Duration
@@ -94,7 +93,7 @@ func (c *Config) applyDefaults() {
 	c.Settle = cmp.Or(c.Settle, 2*time.Second)
 	c.Tick = cmp.Or(c.Tick, 200*time.Millisecond)
 	c.WeighEvery = cmp.Or(c.WeighEvery, weighEvery)
-	c.MaxProtocol = max(c.MaxProtocol, c.Protocol)
+	c.MaxProtocol = cmp.Or(c.MaxProtocol, state.LatestProtocol)
 	if c.MaxMoves == 0 {
 		c.MaxMoves = plan.DefaultMaxMoves
 	}

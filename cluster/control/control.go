@@ -143,7 +143,7 @@ func (c *Control) Run(ctx context.Context) error {
 	defer timer.Stop()
 	for {
 		leads := c.step(ctx)
-		if err := c.checkOwnProtocol(leads); err != nil {
+		if err := c.checkOwnProtocol(); err != nil {
 			return err
 		}
 		removed := c.removed

@@ -61,15 +61,9 @@ func TestDeadMemberDoesNotExhaustSlots(t *testing.T) {
 
 func TestReplicaCountChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := protocol7Cluster(t)
+		w := newWorld(t)
 		defer w.close()
-		if err := w.ctl("n1").SetReplicas(w.ctx, 3); !errors.Is(err, state.ErrRefused) {
-			t.Errorf("at protocol 7: %v", err)
-		}
-		for _, name := range []string{"n0", "n1", "n2"} {
-			w.install(name, 7, 8)
-		}
-		w.wantProtocol("after the upgrade", 8)
+		w.cluster(3)
 		w.register("n0", 4)
 		for _, n := range []int{3, 1, 2} {
 			if err := w.ctl("n1").SetReplicas(w.ctx, n); err != nil {

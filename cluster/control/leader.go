@@ -38,8 +38,11 @@ func (c *Control) lead(ctx context.Context, peers map[string]gossip.Peer, health
 	if c.View().Cluster.ClusterID == "" {
 		return nil // the bootstrap is in progress
 	}
-	if c.checkOwnProtocol(true) != nil {
+	if c.checkOwnProtocol() != nil {
 		return nil // Run returns the error
+	}
+	if err := c.commitLowestProtocol(ctx); err != nil {
+		return err
 	}
 	c.logRecoveries()
 	// A failed duty must not block the others.

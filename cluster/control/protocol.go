@@ -13,10 +13,9 @@ import (
 // ErrProtocol means that this node does not support the cluster's protocol version.
 var ErrProtocol = errors.New("unsupported protocol version")
 
-// Protocol returns the cluster's protocol version, as far as this node has applied the log.
-func (c *Control) Protocol() int {
-	return cmp.Or(c.View().Protocol, min(c.cfg.Protocol, state.Protocol7))
-}
+// Protocol returns the cluster's protocol version, as far as this node has applied the log. For the log of an old
+// release it returns the version that commitLowestProtocol will commit.
+func (c *Control) Protocol() int { return max(c.View().Protocol, state.LowestProtocol) }
 
 // protocolMismatch explains why a node with the given range cannot be a member, or returns "".
 func (c *Control) protocolMismatch(lowest, highest int) string {
@@ -31,16 +30,25 @@ func (c *Control) protocolMismatch(lowest, highest int) string {
 		gossip.FormatProtocols(lowest, highest), c.Protocol(), remedy)
 }
 
-// checkOwnProtocol fails if this node cannot run at the cluster's version. Only a leader can tell
-// that the version is too low, because a follower may still be replaying the log.
-func (c *Control) checkOwnProtocol(leads bool) error {
-	why := c.protocolMismatch(c.cfg.Protocol, c.cfg.MaxProtocol)
-	tooLow := c.Protocol() < c.cfg.Protocol
-	knowsVersion := leads && c.View().Cluster.ClusterID != ""
-	if why == "" || (tooLow && !knowsVersion) {
+// checkOwnProtocol fails if the cluster's version has risen beyond this node's.
+func (c *Control) checkOwnProtocol() error {
+	if why := c.protocolMismatch(state.LowestProtocol, c.cfg.MaxProtocol); why != "" {
+		return fmt.Errorf("%w on node %s: %s", ErrProtocol, c.cfg.Self.Name, why)
+	}
+	return nil
+}
+
+// commitLowestProtocol raises the log of an old release to state.LowestProtocol. It precedes every other duty of the
+// leader. A process serves only after its admission, so it never serves at an earlier version.
+//
+// Dead members do not block this raise, because nothing could serve without it. The quorum that has elected this node
+// supports the version. Gossip and the Raft transport refuse a member that returns without it.
+func (c *Control) commitLowestProtocol(ctx context.Context) error {
+	view := c.View()
+	if view.Supports(state.LowestProtocol) {
 		return nil
 	}
-	return fmt.Errorf("%w on node %s: %s", ErrProtocol, c.cfg.Self.Name, why)
+	return c.commitProtocol(ctx, view, state.LowestProtocol)
 }
 
 // raiseProtocol commits the highest version that all members support. A dead member blocks it,
@@ -48,14 +56,8 @@ func (c *Control) checkOwnProtocol(leads bool) error {
 // raise closes the cluster.
 func (c *Control) raiseProtocol(ctx context.Context, peers map[string]gossip.Peer) error {
 	view := c.View()
-	from := c.Protocol()
 	to := c.cfg.MaxProtocol
-	if to <= from {
-		return nil
-	}
-	var boots []uint64
 	for _, m := range view.Members {
-		boots = append(boots, m.Boot)
 		if m.ServerID == c.cfg.Self.ServerID && m.Boot == c.cfg.Self.Boot {
 			continue
 		}
@@ -65,12 +67,21 @@ func (c *Control) raiseProtocol(ctx context.Context, peers map[string]gossip.Pee
 		}
 		to = min(to, p.HighestProtocol())
 	}
-	if to <= from {
+	if view.Supports(to) {
 		return nil
+	}
+	return c.commitProtocol(ctx, view, to)
+}
+
+// commitProtocol raises the version, unless the members' processes have changed since view.
+func (c *Control) commitProtocol(ctx context.Context, view *state.View, to int) error {
+	var boots []uint64
+	for _, m := range view.Members {
+		boots = append(boots, m.Boot)
 	}
 	if err := c.proposePlan(ctx, view.Index, []state.Command{{RaiseProtocol: &to, Boots: boots}}); err != nil {
 		return fmt.Errorf("raise the protocol version to %d: %w", to, err)
 	}
-	c.log.Info("raised the cluster's protocol version", "from", from, "to", to)
+	c.log.Info("raised the cluster's protocol version", "from", cmp.Or(view.Protocol, state.Protocol7), "to", to)
 	return nil
 }

@@ -7,6 +7,11 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/kvcluster/kvcluster/cluster/raftlog"
+	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
 // install restarts a node with another protocol range.
@@ -25,53 +30,93 @@ func (w *world) wantProtocol(when string, want int) {
 	w.t.Helper()
 	time.Sleep(10 * time.Second)
 	for _, n := range w.running() {
-		if got := n.p().ctl.Protocol(); got != want {
+		if got := n.p().ctl.View().Protocol; got != want {
 			w.t.Fatalf("%s: %s is at protocol %d, want %d", when, n.name, got, want)
 		}
 	}
 }
 
-// protocol7Cluster returns three members that support only protocol 7.
-func protocol7Cluster(t *testing.T) *world {
-	w := newWorld(t)
-	w.cluster(3)
-	for _, name := range []string{"n0", "n1", "n2"} {
+// backdate stops all nodes, and rewrites their logs as if an old release had bootstrapped the cluster.
+func (w *world) backdate(protocol int) {
+	for name, n := range w.all() {
 		w.kill(name)
+		last, err := n.stores.Log.LastIndex()
+		for i := uint64(1); i <= last && err == nil; i++ {
+			var entry raft.Log
+			err = n.stores.Log.GetLog(i, &entry)
+			if c, _ := state.DecodeCommand(entry.Data); entry.Type == raft.LogCommand && c.Bootstrap != nil {
+				c.Protocol = protocol
+				entry.Data, _ = c.Encode()
+				err = n.stores.Log.StoreLog(&entry)
+			}
+		}
+		stored, storedErr := raftlog.Stored(n.stores)
+		if err := errors.Join(err, storedErr); err != nil || stored.Supports(state.LowestProtocol) {
+			w.t.Fatalf("the log of %s is not backdated: %v", name, err)
+		}
 	}
-	for _, name := range []string{"n0", "n1", "n2"} {
-		w.install(name, 7, 7)
+}
+
+func TestOldLogIsRaisedBeforeAnyAdmission(t *testing.T) {
+	for _, old := range []int{state.Protocol7, state.LowestProtocol - 1} {
+		inWorld(t, func(w *world) {
+			w.cluster(3)
+			w.backdate(old)
+			upgrade := func(name string) {
+				w.install(name, state.LowestProtocol, state.LatestProtocol)
+				p := w.node(name).p()
+				p.log.Subscribe(func(v *state.View) {
+					if m, _ := v.Member(name); m.Boot == p.boot && !v.Supports(state.LowestProtocol) {
+						t.Errorf("%s is admitted at protocol %d", name, v.Protocol)
+					}
+				})
+			}
+			upgrade("n0")
+			upgrade("n1")
+			for _, name := range []string{"n0", "n1"} {
+				ctx, cancel := context.WithTimeout(w.ctx, 20*time.Second)
+				defer cancel()
+				if err := w.ctl(name).WaitMember(ctx); err != nil {
+					t.Fatalf("%s, from protocol %d: %v", name, old, err)
+				}
+			}
+			w.wantProtocol("with a dead member", state.LowestProtocol)
+			upgrade("n2")
+			w.settle()
+			w.wantProtocol("with all members", state.LatestProtocol)
+		})
 	}
-	w.settle()
-	return w
 }
 
 func TestProtocolRisesWithTheLastMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := protocol7Cluster(t)
+		w := newWorld(t)
 		defer w.close()
+		w.cluster(3)
 		for _, name := range []string{"n0", "n1"} {
-			w.install(name, 7, 9)
+			w.install(name, 14, 16)
 			w.settle()
 		}
-		w.wantProtocol("with an old member", 7)
+		w.wantProtocol("with an old member", 14)
 		w.kill("n2")
-		w.wantProtocol("with a dead old member", 7)
-		w.install("n2", 7, 8)
+		w.wantProtocol("with a dead old member", 14)
+		w.install("n2", 14, 15)
 		w.settle()
-		w.wantProtocol("with all members upgraded", 8)
+		w.wantProtocol("with all members upgraded", 15)
 
-		w.install("n2", 7, 7)
+		w.install("n2", 14, 14)
 		w.await("the downgraded member stops", time.Minute, func() bool { return errors.Is(w.node("n2").p().err, ErrProtocol) })
-		w.install("n2", 8, 9)
+		w.install("n2", 15, 16)
 		w.settle()
-		w.wantProtocol("after the next upgrade", 9)
+		w.wantProtocol("after the next upgrade", 16)
 	})
 }
 
 func TestProtocolWaitsForEveryMembersKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := protocol7Cluster(t)
+		w := newWorld(t)
 		defer w.close()
+		w.cluster(3)
 		lackKey := func(lack bool) {
 			for _, n := range w.running() {
 				n.set(func(p *process) { p.lacksKey = lack })
@@ -79,12 +124,12 @@ func TestProtocolWaitsForEveryMembersKey(t *testing.T) {
 		}
 		for _, name := range []string{"n0", "n1", "n2"} {
 			lackKey(true)
-			w.install(name, 7, 9)
+			w.install(name, 14, 16)
 			w.settle()
 		}
-		w.wantProtocol("without proofs of the key", 7)
+		w.wantProtocol("without proofs of the key", 14)
 		lackKey(false)
-		w.wantProtocol("with them", 9)
+		w.wantProtocol("with them", 16)
 	})
 }
 
@@ -106,14 +151,15 @@ func TestOnlyMembersMayLackTheKey(t *testing.T) {
 
 func TestNodeOutsideTheProtocolRangeIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := protocol7Cluster(t)
+		w := newWorld(t)
 		defer w.close()
+		w.cluster(3)
 		w.join("x")
-		w.install("x", 8, 9)
+		w.install("x", 15, 16)
 		ctx, cancel := context.WithTimeout(w.ctx, 20*time.Second)
 		defer cancel()
 		err := w.ctl("x").WaitMember(ctx)
-		if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "it supports protocol 8 to 9, but the cluster runs protocol 7: first upgrade") {
+		if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "it supports protocol 15 to 16, but the cluster runs protocol 14: first upgrade") {
 			t.Errorf("a node that skips a release: %v", err)
 		}
 	})
@@ -121,10 +167,11 @@ func TestNodeOutsideTheProtocolRangeIsRefused(t *testing.T) {
 
 func TestFormerLeaderForgetsItsRefusals(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := protocol7Cluster(t)
+		w := newWorld(t)
 		defer w.close()
+		w.cluster(3)
 		w.join("x")
-		w.install("x", 8, 9)
+		w.install("x", 15, 16)
 		leader := w.leader()
 		refusals := func() int {
 			c := leader.p().ctl

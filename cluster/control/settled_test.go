@@ -114,7 +114,7 @@ func (w *world) unsettled() string {
 		alive++
 	}
 	for name, n := range w.all() {
-		if _, ok := v.Member(name); !ok && n.p().running && n.p().err == nil && w.reach(l.name, name) && n.p().protocol == 1 {
+		if _, ok := v.Member(name); !ok && n.p().running && n.p().err == nil && w.reach(l.name, name) && n.p().protocol == state.LowestProtocol {
 			return name + " is no member"
 		}
 	}

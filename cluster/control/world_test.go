@@ -17,6 +17,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/gossip"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
@@ -29,11 +30,11 @@ const (
 
 // world is a cluster in memory and virtual time. It has in-memory Raft, a fake gossip based on
 // reachability, and RPCs as function calls. A fake fanout on each node reports every job complete
-// shortly after it begins.
+// shortly after it begins, and a fake ingest completes every handover.
 type world struct {
 	t           *testing.T
 	heartbeat   time.Duration // Raft's heartbeat timeout; 0 selects the default
-	protocol    int           // the highest version of new nodes and clusters; 0 = none
+	protocol    int           // the highest version of new nodes and clusters
 	removeAfter time.Duration // Config.RemoveAfter
 	mu          struct {
 		sync.Mutex
@@ -98,7 +99,7 @@ func (n *node) set(fn func(p *process)) {
 }
 
 func newWorld(t *testing.T) *world {
-	w := &world{t: t}
+	w := &world{t: t, protocol: state.LowestProtocol}
 	w.mu.nodes = map[string]*node{}
 	w.mu.isolated = map[string]bool{}
 	w.mu.changed = map[string]time.Time{}
@@ -139,7 +140,7 @@ func (w *world) close() {
 // add creates a node with an empty data directory and starts its first process. The name "a.1" puts it in zone a.
 func (w *world) add(name string) *node {
 	n := &node{w: w, name: name, serverID: fmt.Sprintf("id-%s-%d", name, len(w.all())), poke: make(chan struct{}, 1)}
-	n.mu.protocol = 1
+	n.mu.protocol = state.LowestProtocol
 	n.mu.maxProtocol = w.protocol
 	if zone, _, ok := strings.Cut(name, "."); ok {
 		n.mu.zone = zone
@@ -176,7 +177,7 @@ func (n *node) start() {
 	fwd.Serve(p.log)
 	p.log.Subscribe(n.w.notePlannedEmpty)
 	p.ctl, err = New(Config{
-		Self: n.member(), ClusterID: p.clusterID, Protocol: p.protocol, MaxProtocol: p.maxProtocol, Grace: testGrace, StartGrace: 5 * time.Second,
+		Self: n.member(), ClusterID: p.clusterID, MaxProtocol: p.maxProtocol, Grace: testGrace, StartGrace: 5 * time.Second,
 		RemoveAfter: n.w.removeAfter, Settle: time.Second, MaxMoves: moveBound, Logger: n.logger(),
 	}, Deps{Log: p.log, Gossip: gossip, Calls: n, LowSpace: func() bool { return n.p().low }, Weights: n.weights,
 		Congested: func() bool { return n.p().congested },
@@ -192,6 +193,7 @@ func (n *node) start() {
 	go func() {
 		var fanout sync.WaitGroup
 		fanout.Go(func() { n.report(ctx, p.ctl) })
+		fanout.Go(func() { n.advanceHandovers(ctx, p.ctl) })
 		err := p.ctl.Run(ctx)
 		n.set(func(q *process) { q.err = err })
 		stop()
@@ -250,6 +252,27 @@ func (n *node) report(ctx context.Context, ctl *Control) {
 			}
 			actx, cancel := context.WithTimeout(ctx, 3*time.Second)
 			_, _ = ctl.Propose(actx, state.Command{Report: &state.Report{Job: j.ID, Node: n.name, Version: v.Versions[n.name], Boots: j.Boots}})
+			cancel()
+		}
+	}
+}
+
+// advanceHandovers is the fake ingest. It takes this node's next step in each handover.
+func (n *node) advanceHandovers(ctx context.Context, ctl *Control) {
+	for transport.Sleep(ctx, 150*time.Millisecond) == nil {
+		v := ctl.View()
+		for _, source := range v.Handovers() {
+			a := v.Assignment(source)
+			actor := a.Handover.To
+			if a.Handover.Step == state.HandoverSubscribed {
+				actor = a.Handover.From
+			}
+			if actor != n.name {
+				continue
+			}
+			next := state.AdvanceHandover{Source: source, AssignmentEpoch: a.AssignmentEpoch, ID: a.Handover.ID, Step: a.Handover.Step + 1}
+			actx, cancel := context.WithTimeout(ctx, 3*time.Second)
+			_, _ = ctl.Propose(actx, state.Command{Handover: &next})
 			cancel()
 		}
 	}

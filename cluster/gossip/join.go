@@ -223,8 +223,8 @@ func (g *Gossip) examine(t target, strict bool) (Meta, error) {
 		return other, err
 	}
 	if !own.sharesProtocol(other) {
-		return other, fault(ErrOtherProtocol, "The node %q at %s speaks protocol version %s (software %s), and this node %s (software %s). Run the same release as the cluster or the next one, and check --max-protocol.",
-			other.Name, t, other.protocols(), orUnknown(other.Version), own.protocols(), orUnknown(own.Version))
+		return other, fault(ErrOtherProtocol, "The node %q at %s speaks protocol version %s (software %s), and this node %s (software %s). %s",
+			other.Name, t, other.protocols(), orUnknown(other.Version), own.protocols(), orUnknown(own.Version), protocolRemedy(other))
 	}
 	if cluster == "" { // members keep their cluster, also while its addresses change
 		if err := g.checkNetwork(own, other, t); err != nil {

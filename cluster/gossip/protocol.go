@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strconv"
 	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
 // HighestProtocol returns the upper end of the node's protocol range.
@@ -17,7 +19,18 @@ func (m Meta) sharesProtocol(other Meta) bool {
 
 func (m Meta) protocols() string { return FormatProtocols(m.Protocol, m.HighestProtocol()) }
 
-// FormatProtocols returns a range of protocol versions as "7" or "7 to 8".
+// OldClusterRemedy tells an operator how to upgrade a cluster that runs a version before state.LowestProtocol.
+const OldClusterRemedy = "upgrade all nodes to release 1.1 first, without --max-protocol, or stop all nodes and start them with this release"
+
+// protocolRemedy says what to do about a peer that shares no version with this node.
+func protocolRemedy(peer Meta) string {
+	if peer.HighestProtocol() < state.LowestProtocol {
+		return "If the cluster still runs that version, " + OldClusterRemedy + ". Otherwise upgrade that node."
+	}
+	return "Run the same release as the cluster or the next one, and check --max-protocol."
+}
+
+// FormatProtocols returns a range of protocol versions as "14" or "14 to 15".
 func FormatProtocols(lowest, highest int) string {
 	if highest <= lowest {
 		return strconv.Itoa(lowest)

@@ -257,7 +257,6 @@ func (m *Member) makeControl() (err error) {
 	cfg := control.Config{
 		Self:        m.cfg.Self,
 		ClusterID:   m.cfg.ClusterID,
-		Protocol:    Protocol,
 		MaxProtocol: m.cfg.MaxProtocol,
 		Grace:       m.cfg.Grace,
 		Settle:      m.cfg.Settle,

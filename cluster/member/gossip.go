@@ -9,9 +9,9 @@ import (
 )
 
 // Protocol and MaxProtocol are the lowest and highest node protocol versions of this build.
-// docs/upgrading.md explains when to change them.
+// docs/design/formats.md explains when to change them.
 const (
-	Protocol    = state.Protocol7
+	Protocol    = state.LowestProtocol
 	MaxProtocol = state.LatestProtocol
 )
 
@@ -41,7 +41,7 @@ func announce(g Gossip, cfg *Config) error {
 // version, so that gossip and the Raft transport refuse a downgraded node.
 func announceLowestProtocol(g Gossip, cfg *Config, clusterProtocol int) error {
 	meta := g.Meta()
-	lowest := min(max(Protocol, clusterProtocol), cfg.MaxProtocol)
+	lowest := min(clusterProtocol, cfg.MaxProtocol)
 	if meta.Protocol == lowest {
 		return nil
 	}

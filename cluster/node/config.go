@@ -23,6 +23,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/gossip"
 	"github.com/kvcluster/kvcluster/cluster/member"
 	"github.com/kvcluster/kvcluster/cluster/node/keyring"
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -169,7 +170,8 @@ func (c *ClusterConfig) validate() error {
 		errs = append(errs, fmt.Errorf("--drain-delay is %v and --drain-timeout is %v: neither may be negative, and the delay must fit in the timeout", c.DrainDelay, c.DrainTimeout))
 	}
 	if p := c.MaxProtocol; p != 0 && (p < member.Protocol || p > member.MaxProtocol) {
-		errs = append(errs, fmt.Errorf("invalid --max-protocol %d: this release supports %d to %d", p, member.Protocol, member.MaxProtocol))
+		errs = append(errs, fmt.Errorf("invalid --max-protocol %d: this release supports %d to %d, so use one of those or remove the flag; if the cluster runs a protocol before %[2]d, %[4]s",
+			p, member.Protocol, member.MaxProtocol, gossip.OldClusterRemedy))
 	}
 	if c.RemoveAfter < 0 {
 		errs = append(errs, fmt.Errorf("--remove-after is %v, must be positive, or 0 for never", c.RemoveAfter))

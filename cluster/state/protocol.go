@@ -33,6 +33,10 @@ const (
 	// Protocol15 closes the cluster: members that have a key no longer accept peers or clients without credentials.
 	// It also adds the flag of reads that are not counted.
 	Protocol15 = 15
+
+	// LowestProtocol is the lowest version at which this build serves. A leader commits it before it admits any process,
+	// so only the state machine, which replays old logs, checks for earlier versions.
+	LowestProtocol = Protocol14
 	// LatestProtocol is the highest version that this build can apply.
 	LatestProtocol = Protocol15
 )
