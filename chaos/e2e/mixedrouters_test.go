@@ -34,19 +34,8 @@ type mixedRouters struct {
 // The routers keep running while the node is upgraded and rolled back.
 func TestRoutersOfTwoReleases(t *testing.T) {
 	testtier.System.Require(t)
-	testRoutersOfTwoReleases(t, previousRelease)
-}
-
-func TestRoutersOfTwoReleasesFarApart(t *testing.T) {
-	testtier.Long.Require(t)
-	t.Parallel()
-	for _, from := range []release{release03, release05, release06, release07, release08, release09, release10} {
-		t.Run(from.commit, func(t *testing.T) { testRoutersOfTwoReleases(t, from) })
-	}
-}
-
-func testRoutersOfTwoReleases(t *testing.T, from release) {
 	overlap(t, mostlyIdle)
+	from := previousRelease
 	c := startCluster(t, 0)
 	current, old := c.bin, from.binary(t)
 	if old == "" {

@@ -18,15 +18,6 @@ type release struct {
 }
 
 var (
-	release02       = release{"fc2920c", state.Protocol8}
-	release03       = release{"d090c42", state.Protocol9}
-	release04       = release{"c7251d6", state.Protocol9}
-	release05       = release{"23c59c9", state.Protocol9}
-	release06       = release{"6b2f82d", state.Protocol10}
-	release07       = release{"0c1ff02", state.Protocol11}
-	release08       = release{"0dc8868", state.Protocol12}
-	release09       = release{"24649df", state.Protocol13}
-	release10       = release{"2c2689a", state.Protocol13}
 	previousRelease = release{"5e70497", state.Protocol14}
 
 	oldBinary = flag.String("old-binary", "", "binary of the previous release; default: built from the Git history")

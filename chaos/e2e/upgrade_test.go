@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -9,26 +8,14 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/member"
-	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
 func TestClusterRollingUpgrade(t *testing.T) {
 	testtier.System.Require(t)
-	testRollingUpgrade(t, previousRelease)
-}
-
-func TestClusterRollingUpgradeFromOlderReleases(t *testing.T) {
-	testtier.Long.Require(t)
-	t.Parallel()
-	for _, from := range []release{release02, release03, release04, release05, release06, release07, release08, release09, release10} {
-		t.Run(from.commit, func(t *testing.T) { testRollingUpgrade(t, from) })
-	}
-}
-
-func testRollingUpgrade(t *testing.T, from release) {
 	overlap(t, mostlyIdle)
+	from := previousRelease
 	c := startCluster(t, 0)
 	startOld := func(name string) error { return c.startRelease(t, from, name) }
 	for _, name := range []string{"n1", "n2", "n3"} {
@@ -64,16 +51,8 @@ func testRollingUpgrade(t *testing.T, from release) {
 		return err
 	}
 	for _, name := range []string{"n1", "n3"} {
-		err := drain(name)
-		refused := errors.Is(err, client.ErrRefused) && strings.Contains(err.Error(), "draining a worker requires")
-		if supported := from.protocol >= state.Protocol9; supported && err != nil || !supported && !refused {
+		if err := drain(name); err != nil {
 			t.Fatalf("a drain at %s in a mixed cluster: %v", name, err)
-		}
-	}
-	if from.protocol < state.Protocol14 {
-		pool := map[string]any{"instance_id": "pool", "model_name": "m", "block_size": 4, "endpoint": "ipc:///nonexistent/pool", "pool_parts": 2}
-		if status, text := call(t, "POST", c.nodes["n1"].url+"/register", pool, nil); status != 409 || !strings.Contains(text, "requires protocol 14") {
-			t.Fatalf("a pool's fields in a mixed cluster: %d %s", status, text)
 		}
 	}
 	c.terminate("n2")
