@@ -3,7 +3,6 @@ package kvcluster_test
 import (
 	"fmt"
 	"go/ast"
-	"go/token"
 	"go/types"
 	"maps"
 	"reflect"
@@ -40,8 +39,7 @@ type codecInput struct {
 // decode as zero without an error, which for an assignment epoch turns off fencing.
 func TestEncodedFieldsHaveExplicitKeys(t *testing.T) {
 	testtier.System.Require(t)
-	set := token.NewFileSet()
-	search := findEncodedFields(set, typedPackages(t, set))
+	search := findEncodedFields(typedPackages(t))
 	for _, problem := range slices.Sorted(maps.Keys(search.problems)) {
 		t.Error(problem)
 	}
@@ -60,6 +58,7 @@ func TestFieldsWithoutKeysAreFound(t *testing.T) {
 		func send(v any) { json.Marshal(v) }
 		func receive[T any]() (v T) { json.Unmarshal(nil, &v); return v }
 		func f() { `
+	imports := importerFor(t, "encoding/json")
 	for statement, want := range map[string]int{
 		"json.Marshal(tagged{})":                               0,
 		"json.Marshal(map[string][]*bare{})":                   1,
@@ -72,9 +71,8 @@ func TestFieldsWithoutKeysAreFound(t *testing.T) {
 		"receive[[]bare]()": 1,
 		"_ = bare{}":        0,
 	} {
-		set := token.NewFileSet()
-		p := typeCheck(t, set, "p", map[string]any{"p.go": prelude + statement + "}"})
-		if got := findEncodedFields(set, []typedPackage{p}).problems; len(got) != want {
+		p := typeCheck(t, imports, "p", map[string]any{"p.go": prelude + statement + "}"})
+		if got := findEncodedFields([]typedPackage{p}).problems; len(got) != want {
 			t.Errorf("%s: %v", statement, got)
 		}
 	}
@@ -84,14 +82,13 @@ type encodedType struct{ name, tags string }
 
 // keySearch follows values to the codecs, also through functions that take any value or a type parameter.
 type keySearch struct {
-	set      *token.FileSet
 	inputs   map[codecInput]string
 	seen     map[encodedType]bool
 	problems map[string]bool
 }
 
-func findEncodedFields(set *token.FileSet, packages []typedPackage) *keySearch {
-	s := &keySearch{set: set, inputs: maps.Clone(codecs), problems: map[string]bool{}}
+func findEncodedFields(packages []typedPackage) *keySearch {
+	s := &keySearch{inputs: maps.Clone(codecs), problems: map[string]bool{}}
 	for known := 0; known < len(s.inputs); {
 		known = len(s.inputs)
 		s.seen = map[encodedType]bool{}
@@ -199,7 +196,7 @@ func (s *keySearch) checkField(field *types.Var, tag reflect.StructTag, tags str
 		_, inlined = pointer.Elem().Underlying().(*types.Struct)
 	}
 	if key == "" && !(field.Embedded() && inlined) {
-		at := s.set.Position(field.Pos())
+		at := positions.Position(field.Pos())
 		s.problems[fmt.Sprintf("%s:%d: field %s needs a key in a %s tag", at.Filename, at.Line, field.Name(), tags)] = true
 	}
 	s.checkType(field.Type(), tags, caller)

@@ -11,9 +11,11 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 )
+
+// positions has the files of all typed packages.
+var positions = token.NewFileSet()
 
 // typedPackage is the syntax of a package without its tests, and the types in it.
 type typedPackage struct {
@@ -21,19 +23,29 @@ type typedPackage struct {
 	info  *types.Info
 }
 
-// exportFiles returns the compiler's export data for each package that this module builds.
-var exportFiles = sync.OnceValues(func() (map[string]string, error) {
-	out, err := exec.Command("go", "list", "-export", "-deps", "-f", "{{.ImportPath}} {{.Export}}", "./...").Output()
+// importerFor reads the compiler's export data of the packages that match a pattern, and of their dependencies.
+func importerFor(t *testing.T, pattern string) types.Importer {
+	out, err := exec.Command("go", "list", "-export", "-deps", "-f", "{{.ImportPath}} {{.Export}}", pattern).Output()
+	if err != nil {
+		t.Fatal(err)
+	}
 	files := map[string]string{}
 	for line := range strings.Lines(string(out)) {
 		path, file, _ := strings.Cut(strings.TrimSpace(line), " ")
 		files[path] = file
 	}
-	return files, err
-})
+	return importer.ForCompiler(positions, "gc", func(path string) (io.ReadCloser, error) { return os.Open(files[path]) })
+}
 
-// typedPackages checks the packages of the product, which excludes chaos.
-func typedPackages(t *testing.T, set *token.FileSet) (typed []typedPackage) {
+var typedProduct []typedPackage
+
+// typedPackages checks the packages of the product, without chaos, contracts and fakes. Parallel tests must not call it.
+func typedPackages(t *testing.T) []typedPackage {
+	if typedProduct != nil {
+		return typedProduct
+	}
+	var typed []typedPackage
+	imports := importerFor(t, "./cmd/kvcluster")
 	for _, p := range packages(t) {
 		dir, inside := strings.CutPrefix(p.ImportPath, module)
 		if !inside || strings.HasPrefix(dir, "chaos/") || strings.HasSuffix(dir, "test") {
@@ -46,18 +58,15 @@ func typedPackages(t *testing.T, set *token.FileSet) (typed []typedPackage) {
 		for _, name := range p.CgoFiles {
 			sources[filepath.Join(dir, name)] = nil
 		}
-		typed = append(typed, typeCheck(t, set, p.ImportPath, sources))
+		typed = append(typed, typeCheck(t, imports, p.ImportPath, sources))
 	}
+	typedProduct = typed
 	return typed
 }
 
 // typeCheck reads each source from its file if it is nil.
-func typeCheck(t *testing.T, set *token.FileSet, path string, sources map[string]any) typedPackage {
+func typeCheck(t *testing.T, imports types.Importer, path string, sources map[string]any) typedPackage {
 	t.Helper()
-	exports, err := exportFiles()
-	if err != nil {
-		t.Fatal(err)
-	}
 	p := typedPackage{info: &types.Info{
 		Types:     map[ast.Expr]types.TypeAndValue{},
 		Defs:      map[*ast.Ident]types.Object{},
@@ -65,15 +74,14 @@ func typeCheck(t *testing.T, set *token.FileSet, path string, sources map[string
 		Instances: map[*ast.Ident]types.Instance{},
 	}}
 	for name, source := range sources {
-		file, err := parser.ParseFile(set, name, source, parser.SkipObjectResolution)
+		file, err := parser.ParseFile(positions, name, source, parser.SkipObjectResolution)
 		if err != nil {
 			t.Fatal(err)
 		}
 		p.files = append(p.files, file)
 	}
-	openExport := func(path string) (io.ReadCloser, error) { return os.Open(exports[path]) }
-	config := types.Config{Importer: importer.ForCompiler(set, "gc", openExport), FakeImportC: true}
-	if _, err := config.Check(path, set, p.files, p.info); err != nil {
+	config := types.Config{Importer: imports, FakeImportC: true}
+	if _, err := config.Check(path, positions, p.files, p.info); err != nil {
 		t.Fatal(err)
 	}
 	return p
