@@ -3,7 +3,6 @@ package node
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"log/slog"
 	"math"
 	"os"
@@ -13,14 +12,9 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/node/nodeload"
 	"github.com/kvcluster/kvcluster/cluster/node/resources"
 	"github.com/kvcluster/kvcluster/cluster/node/threads"
-	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
 )
-
-// methodLoad returns a node's api.NodeLoad as JSON. Nodes before 0.5 refuse it, and the member's report replaces
-// it from protocol 12 on.
-const methodLoad = "node.load"
 
 // measureLoad feeds the meter until ctx ends. resyncWaits is nil on a standalone node.
 func (b *backend) measureLoad(ctx context.Context, resyncWaits func() map[string]time.Duration) {
@@ -109,13 +103,6 @@ func (b *clusterBackend) exchangeLoads() {
 		own, _ := b.meter.Load()
 		return max(own.Card, own.CPU)
 	})
-	b.m.Handle(methodLoad, func(context.Context, string, []byte) ([]byte, error) {
-		own, ok := b.ownLoad()
-		if !ok {
-			return nil, errors.New("the load is unknown while a lane is stalled")
-		}
-		return json.Marshal(own)
-	})
 	b.m.SetLoad(func() []byte {
 		own, ok := b.meter.Load()
 		if !ok {
@@ -129,13 +116,6 @@ func (b *clusterBackend) exchangeLoads() {
 }
 
 func (b *clusterBackend) fetchLoad(ctx context.Context, name string) (load api.NodeLoad, err error) {
-	if !b.node.View().Supports(state.Protocol12) {
-		encoded, err := b.m.Call(ctx, name, methodLoad, nil)
-		if err == nil {
-			err = json.Unmarshal(encoded, &load)
-		}
-		return load, err
-	}
 	memory, encoded, err := b.m.Report(ctx, name)
 	if err == nil {
 		err = json.Unmarshal(encoded, &load)

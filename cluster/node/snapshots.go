@@ -5,11 +5,11 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"math"
 	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/member"
-	"github.com/kvcluster/kvcluster/router/server"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -44,22 +44,21 @@ type streamProgress struct{ saved, seen int64 }
 // due reports whether, at its present rate, a stream will have used half of its engine's
 // replay buffer by the next poll. The other half is for the time that a node is down. elapsed is the time since
 // the previous poll.
-func (p *snapshotPacer) due(streams []server.StreamStatus, elapsed time.Duration) (due bool) {
+func (p *snapshotPacer) due(streams []streamPosition, elapsed time.Duration) (due bool) {
 	next := make(map[streamIncarnation]streamProgress, len(streams))
 	for _, s := range streams {
-		if !s.CanReplay || s.Sequence < 0 {
-			continue
-		}
-		key, depth := streamIncarnation{s.Instance, s.Rank, s.Incarnation}, int64(cmp.Or(s.ReplayDepth, defaultReplayDepth))
+		key := streamIncarnation{s.Worker, s.Rank, s.Incarnation}
+		depth := int64(cmp.Or(s.ReplayDepth, defaultReplayDepth))
+		sequence := int64(min(s.Sequence, math.MaxInt64))
 		was, known := p.streams[key]
 		if !known { // no snapshot has this incarnation, so it needs the engine's whole history
-			was.seen = s.Sequence
+			was.seen = sequence
 		}
 		// A stream that passes its whole buffer within snapshotPoll does so before any restart is complete.
-		step := s.Sequence - was.seen
-		usable := step < depth*int64(max(1, elapsed/snapshotPoll)) && s.Sequence > was.saved
-		due = due || usable && s.Sequence-was.saved+step >= depth/2
-		next[key] = streamProgress{was.saved, s.Sequence}
+		step := sequence - was.seen
+		usable := step < depth*int64(max(1, elapsed/snapshotPoll)) && sequence > was.saved
+		due = due || usable && sequence-was.saved+step >= depth/2
+		next[key] = streamProgress{was.saved, sequence}
 	}
 	p.streams = next
 	return due
@@ -67,9 +66,9 @@ func (p *snapshotPacer) due(streams []server.StreamStatus, elapsed time.Duration
 
 // withoutDynamo removes the streams of Dynamo's workers. Their buffers hold only 1,024 events, and they supply
 // their whole cache to a node whose snapshot is older.
-func withoutDynamo(v *catalog.View, streams []server.StreamStatus) []server.StreamStatus {
-	return slices.DeleteFunc(streams, func(s server.StreamStatus) bool {
-		w, _ := v.Worker(s.Instance)
+func withoutDynamo(v *catalog.View, streams []streamPosition) []streamPosition {
+	return slices.DeleteFunc(streams, func(s streamPosition) bool {
+		w, _ := v.Worker(s.Worker)
 		return len(w.Ranks) > 0 && w.Ranks[0].DynamoPublisher != 0
 	})
 }

@@ -3,7 +3,7 @@ package node
 import (
 	"testing"
 
-	"github.com/kvcluster/kvcluster/router/server"
+	"github.com/kvcluster/kvcluster/cluster/stream"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -24,7 +24,8 @@ func TestSnapshotsKeepPaceWithReplayBuffers(t *testing.T) {
 		var pacer snapshotPacer
 		snapshots := 0
 		for poll := range int64(100) {
-			if pacer.due([]server.StreamStatus{{Instance: "w", Incarnation: 1, Sequence: poll * c.perPoll, CanReplay: c.canReplay, ReplayDepth: c.depth}}, snapshotPoll) {
+			rank := stream.RankStatus{Incarnation: 1, Sequence: uint64(poll * c.perPoll), HasSequence: true, CanReplay: c.canReplay, ReplayDepth: c.depth}
+			if pacer.due(positionsOf([]*stream.SourceStatus{{Worker: "w", Ranks: []stream.RankStatus{rank}}}), snapshotPoll) {
 				pacer.saved()
 				snapshots++
 			}
@@ -39,7 +40,7 @@ func TestLoadingDynamoWorkersCausesNoSnapshot(t *testing.T) {
 	for publisher, want := range []bool{true, false} {
 		c := catalog.New()
 		err := c.Register(1, catalog.Registration{Worker: "7", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://a:1", DynamoPublisher: uint64(publisher)})
-		streams := withoutDynamo(c.View(), []server.StreamStatus{{Instance: "7", Incarnation: 1, Sequence: 1e6, CanReplay: true}})
+		streams := withoutDynamo(c.View(), []streamPosition{{Worker: "7", Incarnation: 1, Sequence: 1e6}})
 		if due := new(snapshotPacer).due(streams, snapshotPoll); err != nil || due != want {
 			t.Errorf("Dynamo's publisher %d: due %t, %v", publisher, due, err)
 		}

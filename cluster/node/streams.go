@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"math"
 	"slices"
 	"sync"
 	"time"
@@ -12,7 +11,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"github.com/kvcluster/kvcluster/cluster/member"
-	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/cluster/stream"
 	"github.com/kvcluster/kvcluster/router/server"
 )
 
@@ -168,8 +167,10 @@ type streamPosition struct {
 	ReplayDepth uint64   `msgpack:"ReplayDepth"`
 }
 
-func (s *streams) ownPositions() (out []streamPosition) {
-	for _, source := range s.m.Node().Ingest().Status() {
+func (s *streams) ownPositions() []streamPosition { return positionsOf(s.m.Node().Ingest().Status()) }
+
+func positionsOf(sources []*stream.SourceStatus) (out []streamPosition) {
+	for _, source := range sources {
 		for i := range source.Ranks {
 			if r := &source.Ranks[i]; r.CanReplay && r.HasSequence {
 				out = append(out, streamPosition{Worker: source.Worker, Rank: r.Rank, Incarnation: r.Incarnation, Sequence: r.Sequence, ReplayDepth: r.ReplayDepth})
@@ -179,23 +180,13 @@ func (s *streams) ownPositions() (out []streamPosition) {
 	return out
 }
 
-// positions is like all, but sets only the fields that pace snapshots and is cheap enough to poll.
-func (s *streams) positions(ctx context.Context) []server.StreamStatus {
-	if !s.m.Node().View().Supports(state.Protocol8) {
-		return s.all()
-	}
+// positions returns those of every node. Unlike all, it is cheap enough to poll.
+func (s *streams) positions(ctx context.Context) []streamPosition {
 	ctx, cancel := context.WithTimeout(ctx, streamsTimeout)
 	defer cancel()
 	all := s.ownPositions()
 	for _, theirs := range callAll[[]streamPosition](ctx, s.m, s.ingestPeers(), methodPositions, nil) {
 		all = append(all, theirs...)
 	}
-	out := make([]server.StreamStatus, len(all))
-	for i, p := range all {
-		out[i] = server.StreamStatus{
-			Instance: p.Worker, Rank: p.Rank, Incarnation: p.Incarnation, CanReplay: true,
-			Sequence: int64(min(p.Sequence, math.MaxInt64)), ReplayDepth: p.ReplayDepth,
-		}
-	}
-	return out
+	return all
 }
