@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/bench"
-	"github.com/kvcluster/kvcluster/chaos/bench/churnbench"
 	"github.com/kvcluster/kvcluster/chaos/bench/compare"
 	"github.com/kvcluster/kvcluster/chaos/bench/peerbench"
 	"github.com/kvcluster/kvcluster/chaos/bench/releasebench"
@@ -48,15 +47,6 @@ func TestSizeInItsShortForm(t *testing.T) {
 		if measures := r.Rows[0].Measures; len(measures) != 3 || slices.ContainsFunc(measures, func(m report.MeasureReport) bool { return !(m.Median > 0) }) {
 			t.Errorf("own first blocks %t: measures %+v", c.OwnFirstBlocks, measures)
 		}
-	}
-}
-
-func TestChurnInItsShortForm(t *testing.T) {
-	testtier.Long.Require(t)
-	t.Parallel()
-	r, err := churnbench.Measure(t.Context(), churnbench.Config{Command: []string{buildCommand(t)}, Cores: 8, Operations: 1})
-	if err != nil || !(r.Rows[0].Measures[0].Median > 0) {
-		t.Errorf("report %+v, error %v", r, err)
 	}
 }
 

@@ -2,7 +2,7 @@
 // those that need the kvcluster binary.
 //
 // Each package whose name ends in "bench" implements the `kvcluster bench` command of that name;
-// indexbench also implements `bench oplist`, and routebench `bench routing`, `bench routers` and `bench streams`.
+// indexbench also implements `bench oplist`.
 // Command overload is `make overload` and `make bench-scale-out`, and package overflow is `make overflow`.
 // The other packages support them, and import only those listed below them:
 //
@@ -12,7 +12,6 @@
 //	routerload  a proxy or picker process, and requests through it
 //	pacedfleet  thousands of engines that generate events in real time
 //	mockfleet   mock engines that serve requests
-//	cpuprofile  a node's CPU profile, divided by component
 //	report      measures, targets, tables and charts
 //	meter       this process's clocks, memory and core affinity
 //

@@ -19,17 +19,13 @@ type benchCmd struct {
 	Load      benchLoadCmd      `cmd:"" role:"register" help:"The load that your running cluster holds, with a mock fleet of your shape."`
 	Oplist    benchOplistCmd    `cmd:"" help:"The common op list: rate, query latency and memory, beside a plain index of Go maps."`
 	Index     benchIndexCmd     `cmd:"" help:"All measures of the index: op list, lane, open-loop replay, shapes that could collapse."`
-	Cluster   benchClusterCmd   `cmd:"" help:"Clusters of 1, 2, 4 and 8 node processes on the same work: CPU by part, bytes on the wire, balance."`
 	Realtime  benchRealtimeCmd  `cmd:"" help:"2,000 workers in real time: cores, memory, lag and latency of nodes, and CPU of the proxy and the picker."`
 	Release   benchReleaseCmd   `cmd:"" help:"Ingest CPU, query CPU and query latency beside another kvcluster binary."`
 	Fleet     benchFleetCmd     `cmd:"" help:"Registration, failover, join, stop, rollout, memory and tools on three nodes with thousands of workers."`
-	Routing   benchRoutingCmd   `cmd:"" help:"Cache reuse and load balance of the proxy, round robin and an exact picker on one trace."`
-	Routers   benchRoutersCmd   `cmd:"" help:"Reuse, time to first token and CPU of the proxy and the picker beside smg and vllm-router."`
 	Streams   benchStreamsCmd   `cmd:"" help:"CPU per streamed request of the proxy and the picker beside smg."`
 	Goodput   benchGoodputCmd   `cmd:"" help:"The highest load within latency targets, for the routing policy and published formulas on simulated engines."`
 	Peer      benchPeerCmd      `cmd:"" help:"Ingest rate, memory, query CPU and lag beside Dynamo's standalone indexer and smg's chain index."`
 	Size      benchSizeCmd      `cmd:"" help:"Failover time, restart time and peak memory with 10 and 100 million held blocks."`
-	Churn     benchChurnCmd     `cmd:"" help:"Peak memory of a node on a large host whose index stays empty."`
 	Floor     benchFloorCmd     `cmd:"" hidden:"" help:"The trivial server of the served rows."`
 	Generator benchGeneratorCmd `cmd:"" hidden:"" help:"The mock engines of bench fleet."`
 	Child     benchChildCmd     `cmd:"" hidden:"" help:"One repetition, described on standard input."`

@@ -23,9 +23,6 @@ func TestBenchRefusesWhatCannotBeMeasured(t *testing.T) {
 		{"bench index --repeat=-1", "--repeat"},
 		{"bench index --only lame", "lame"},
 		{"bench index --trace a --traces b", "trace"},
-		{"bench cluster --nodes 0", "nodes"},
-		{"bench cluster --replicas 9", "replicas"},
-		{"bench cluster --repeat=-1", "repetitions"},
 		{"bench fleet --workers 20,10", "ascending"},
 		{"bench fleet --phases kill,crash", `unknown phase "crash"`},
 		{"bench fleet --prompts mixed", "unknown kind of prompt"},
@@ -51,7 +48,7 @@ func TestBenchRefusesWhatCannotBeMeasured(t *testing.T) {
 func TestAnInterruptedBenchmarkFails(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	for _, args := range []string{"bench realtime --quick", "bench routers --routers round-robin --workloads generated --requests 10"} {
+	for _, args := range []string{"bench realtime --quick", "bench goodput"} {
 		var out, errs strings.Builder
 		if code := run(ctx, strings.Fields(args), &out, &errs); code != exitFailed || !strings.Contains(errs.String(), "interrupted") {
 			t.Errorf("%s: exit code %d: %s", args, code, errs.String())

@@ -49,7 +49,6 @@ var (
 			with("record", "endpoint replay speedup rate stay settle register model block-size keep server token-file key-file ca-file"),
 			without("register", "model block-size keep server token-file key-file ca-file"),
 		},
-		"bench cluster": {with("no-parts", "cpuprofile")},
 		"bench goodput": {with("trace", "workloads traces")},
 	}
 )

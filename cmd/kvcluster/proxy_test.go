@@ -73,7 +73,6 @@ func TestProxyAndDiscoveryUsage(t *testing.T) {
 		"picker --session-header a:b":         "header name",
 		"proxy --load-peers h":                "host:port",
 		"picker --load-peers h:1":             "needs --metrics-listen",
-		"bench routing --engines 0":           "1 to 256",
 	} {
 		if code, _, errs := kvcluster(t, strings.Fields(args)...); code != exitUsage || !strings.Contains(errs, want) || strings.Contains(errs, "secret") {
 			t.Errorf("%s: exit code %d, %q", args, code, errs)

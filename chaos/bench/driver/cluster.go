@@ -46,7 +46,6 @@ type Config struct {
 	Dir        string   // for the logs and data; "" = a temporary one
 	Env, Flags []string // of every node
 	Replicas   int
-	Standalone bool    // the nodes do not join each other
 	Limits     *Limits // nil = none, and the nodes listen on loopback
 	Watch      bool    // polls every node's view of the members, which a timeline needs
 	// Timeout limits each Await, and RequestTimeout each request through Node.HTTP.
@@ -150,7 +149,7 @@ func (c *Cluster) launch(i int) *Node {
 		inside = &http.Transport{DialContext: hostOf(i).Dial, DisableCompression: true}
 	}
 	switch others := c.Nodes(); {
-	case len(others) == 0 || c.Standalone:
+	case len(others) == 0:
 		flags = append(flags, "--replicas", fmt.Sprint(c.Replicas))
 	case c.Limits != nil:
 		l.Seed = hostOf(others[0].Index).IP()

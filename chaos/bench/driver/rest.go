@@ -61,9 +61,6 @@ func (c *Cluster) Balanced() error {
 func (c *Cluster) shardsAt(n *Node) (api.Shards, error) {
 	shards, err := Get[api.Shards](c, n, "shards")
 	members := len(c.Nodes())
-	if c.Standalone {
-		members = 1
-	}
 	switch what := rig.Unbalanced(shards, members, c.Replicas); {
 	case err != nil:
 		return shards, err
@@ -77,9 +74,6 @@ func (c *Cluster) shardsAt(n *Node) (api.Shards, error) {
 
 // Copies returns how many nodes hold each block.
 func (c *Cluster) Copies() int {
-	if c.Standalone {
-		return 1
-	}
 	return min(c.Replicas, len(c.Nodes()))
 }
 

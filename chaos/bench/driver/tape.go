@@ -41,15 +41,11 @@ func (c *Cluster) OpenTape(tape *workload.Tape) *Recording {
 	return r
 }
 
-// AwaitActive waits until all streams are active. A standalone node has only its share.
+// AwaitActive waits until all streams are active.
 func (r *Recording) AwaitActive() {
 	r.Await("the streams", func() error {
-		statuses := r.statuses()
-		for i, status := range statuses {
-			want := len(r.publishers)
-			if r.Standalone {
-				want = (want + len(statuses) - 1 - i) / len(statuses)
-			}
+		want := len(r.publishers)
+		for _, status := range r.statuses() {
 			if status.Listeners["active"] != want {
 				return fmt.Errorf("%s sees the streams %v, expected %d active ones", status.Node, status.Listeners, want)
 			}

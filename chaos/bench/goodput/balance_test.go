@@ -7,8 +7,6 @@ import (
 	"slices"
 	"testing"
 	"time"
-
-	"github.com/kvcluster/kvcluster/chaos/bench/routebench"
 )
 
 // clock returns the time at which a router sees an event. tokens is the prompt of an arrival, and otherwise 0.
@@ -31,7 +29,7 @@ func jitteryClock(random *rand.Rand) clock {
 	}
 }
 
-// unpacedClock is the proxy's in `kvcluster bench routing`. It advances with the CPU time of each
+// unpacedClock is a router's in a replay at full speed. It advances with the CPU time of each
 // event, which is unrelated to the engines' time.
 func unpacedClock(random *rand.Rand) clock {
 	var seen time.Duration
@@ -91,8 +89,11 @@ func imbalance(byEngine []int) float64 {
 	return float64(slices.Max(byEngine)*len(byEngine)) / float64(sum)
 }
 
-// The trace, the engines and the limits are those of `kvcluster bench routing`.
 func TestEqualEnginesAreUsedEvenly(t *testing.T) {
+	const (
+		minReuse     = 0.95 // of the reuse on the engines' clock
+		maxImbalance = 1.25 // busiest engine over the mean
+	)
 	const seed, traceLoad, capacity = 7, 3.4, 1 << 20
 	w, err := LoadWorkload("conversation", t.TempDir(), 0)
 	if err != nil {
@@ -126,10 +127,10 @@ func TestEqualEnginesAreUsedEvenly(t *testing.T) {
 		r := clocked{newReplicas(s, c.replicas, Kvcluster, random), c.clock(random), s.requests, make([]int, len(s.fleet)), make([]int, len(s.fleet))}
 		s.router = r
 		reuse := s.run(c.load, 1).cached
-		if requests, tokens := imbalance(r.sent), imbalance(r.uncached); max(requests, tokens) > routebench.MaxImbalance {
+		if requests, tokens := imbalance(r.sent), imbalance(r.uncached); max(requests, tokens) > maxImbalance {
 			t.Errorf("%s: the busiest engine has %.2f times the mean of requests, and %.2f of tokens", c.name, requests, tokens)
 		}
-		if exactReuse = cmp.Or(exactReuse, reuse); float64(reuse) < routebench.MinReuse*float64(exactReuse) {
+		if exactReuse = cmp.Or(exactReuse, reuse); float64(reuse) < minReuse*float64(exactReuse) {
 			t.Errorf("%s: %d tokens reused, and %d on the engines' clock", c.name, reuse, exactReuse)
 		}
 	}

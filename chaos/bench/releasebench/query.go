@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/bench"
-	"github.com/kvcluster/kvcluster/chaos/bench/clusterbench"
 	"github.com/kvcluster/kvcluster/chaos/bench/compare"
 	"github.com/kvcluster/kvcluster/chaos/bench/driver"
 	"github.com/kvcluster/kvcluster/chaos/bench/report"
@@ -25,6 +24,9 @@ const (
 	// releaseLoadRate bounds the block operations per second that load a cluster. A burst starves
 	// 16 nodes on two cores until they fail over.
 	releaseLoadRate = 400_000
+	// releaseSettle is how long the shard map must be stable before a measurement. The leader takes up to 12 s to react
+	// to a hot partition, and replaced owners receive frames for 6 s.
+	releaseSettle = 14 * time.Second
 )
 
 // queryTarget is a loaded cluster and a way to query it.
@@ -34,13 +36,13 @@ type queryTarget struct {
 	bodies  []json.RawMessage // of queries, with top_k; nil = use client.Query
 }
 
-// queryCost loads a cluster of each program once, with the nodes of clusterbench. The first row records the work.
+// queryCost loads a cluster of each program once. The first row records the work.
 func queryCost(work *workload.Work, nodes int, measure func(queryTarget) float64) prepareRow {
 	return func(b *compare.Bench) measureArm {
-		c := clusterbench.Config{Trace: b.Trace, Workers: b.Size(192, 12), Blocks: b.Size(4_000_000, 20_000), Settle: time.Duration(b.Size(0, 1))}
-		c.SetDefaults()
+		c := workload.Config{Trace: b.Trace, Workers: b.Size(192, 12), Blocks: b.Size(4_000_000, 20_000), BlockSize: 16, Capacity: 16384}
+		settle := time.Duration(b.Size(int(releaseSettle), 1))
 		if work.Engines == nil {
-			*work = *workload.New(b, c.Workload())
+			*work = *workload.New(b, c)
 		}
 		bodies := bench.Map(work.Queries, func(q workload.Query) json.RawMessage {
 			return append(fmt.Appendf(nil, `{"top_k":%d,`, workload.TopK), q.Body[1:]...)
@@ -52,7 +54,7 @@ func queryCost(work *workload.Work, nodes int, measure func(queryTarget) float64
 			r.AwaitActive()
 			r.Play(releaseLoadRate, r.Tape.Batches)
 			if nodes > 1 {
-				r.AwaitRest(c.Settle)
+				r.AwaitRest(settle)
 			} else {
 				r.AwaitRead()
 			}

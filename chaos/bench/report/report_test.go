@@ -87,3 +87,14 @@ func TestPlaceOnTheChart(t *testing.T) {
 		t.Errorf("a ratio of 1 is at %v", x)
 	}
 }
+
+func TestMostOverMean(t *testing.T) {
+	for _, c := range []struct {
+		v    []float64
+		want float64
+	}{{[]float64{2, 2, 2}, 1}, {[]float64{4, 0}, 2}, {[]float64{0, 0}, 0}, {nil, 0}, {[]float64{3, 1, 2}, 1.5}} {
+		if got := MostOverMean(c.v); got != c.want {
+			t.Errorf("%v: %g, want %g", c.v, got, c.want)
+		}
+	}
+}

@@ -19,13 +19,8 @@ import (
 type Tape struct {
 	Engines []Engine
 	Batches []Batch // in the order in which they are published
-	Warm    int     // number of leading batches that are the warm-up
 	Stats   mockengine.Stats
 }
-
-// warmUpShare is the share of the batches that is played before the measurement. First use of memory is
-// expensive, and a cluster would pay for it in each of its processes.
-const warmUpShare = 0.5
 
 // Engine is a recorded engine and the configuration of its sockets.
 type Engine struct {
@@ -82,9 +77,6 @@ func recordEngines(ctx context.Context, c Config, requests *trace.Trace, sink mo
 	}
 	// Interleave the engines so that all finish at about the same time.
 	slices.SortStableFunc(t.Batches, func(a, b Batch) int { return cmp.Compare(a.part, b.part) })
-	for t.Warm < len(t.Batches) && t.Batches[t.Warm].part < warmUpShare {
-		t.Warm++
-	}
 	return t
 }
 

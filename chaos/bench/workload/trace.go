@@ -20,11 +20,7 @@ func traceOf(c Config) (t *trace.Trace) {
 		g.SystemTokens = trace.LogNormal{Median: 1500, Sigma: 0.5}
 		t = bench.Must(trace.Generate(g))
 	}
-	t = fitTrace(t, c.Blocks*c.BlockSize/t.TokensPerID)
-	if len(c.Prompts) > 0 {
-		setPrompts(t, c.Prompts, c.ChangePrompts)
-	}
-	return t
+	return fitTrace(t, c.Blocks*c.BlockSize/t.TokensPerID)
 }
 
 // fitTrace returns a new trace with about the given number of distinct IDs. It repeats a short trace,
@@ -34,7 +30,7 @@ func fitTrace(t *trace.Trace, ids int) *trace.Trace {
 	top, _ := t.MaxID()
 	span, sessions := t.Span(), t.Sessions()
 	for lap := uint64(0); ; lap++ {
-		bench.Require(lap == 0 || (lap+1)*(uint64(top)+1) <= math.MaxInt32, trace.ErrRange, "the trace's ids are too large to repeat it; lower --blocks")
+		bench.Require(lap == 0 || (lap+1)*(uint64(top)+1) <= math.MaxInt32, trace.ErrRange, "the trace's ids are too large to repeat it")
 		before := len(seen)
 		for _, r := range t.Requests {
 			r.IDs = slices.Clone(r.IDs)
@@ -55,31 +51,6 @@ func fitTrace(t *trace.Trace, ids int) *trace.Trace {
 		}
 	}
 }
-
-// setPrompts replaces the first id of every request with one of several system prompts, in the
-// given shares. A conversation, recognized by its second id, keeps its prompt. With change,
-// other prompts take over in the middle of the trace.
-func setPrompts(t *trace.Trace, shares []int, change bool) {
-	var prompts []uint32
-	top, _ := t.MaxID()
-	for i, share := range shares {
-		prompts = append(prompts, slices.Repeat([]uint32{top + 1 + uint32(i)}, share)...)
-	}
-	for i, r := range t.Requests {
-		if len(r.IDs) == 0 {
-			continue
-		}
-		conversation := uint64(r.IDs[min(1, len(r.IDs)-1)] * 0x9e3779b1)
-		r.IDs[0] = prompts[conversation*uint64(len(prompts))>>32]
-		if change && i >= len(t.Requests)*changeAt/100 {
-			r.IDs[0] += uint32(len(shares))
-		}
-	}
-}
-
-// changeAt is the percentage of requests after which Config.ChangePrompts takes effect. That is after
-// the warm-up, so the cluster has adapted to the first prompts.
-const changeAt = 100 * warmUpShare
 
 // LoadTrace reads the first requests of a trace file. If path is empty, it generates a trace shaped
 // like the public one.

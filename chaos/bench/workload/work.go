@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/kvcluster/kvcluster/chaos/bench/pacedfleet"
-	"github.com/kvcluster/kvcluster/chaos/mock/trace"
 )
 
 const (
@@ -23,15 +22,10 @@ type Config struct {
 	Workers   int    // mock engines
 	BlockSize int    // tokens
 	Capacity  int    // blocks in each engine's cache
-	// Prompts, if set, gives all requests system prompts in these shares. ChangePrompts replaces
-	// those prompts after the warm-up.
-	Prompts       []int
-	ChangePrompts bool
 }
 
 // Work is a tape and its queries. All cluster sizes and repetitions share it.
 type Work struct {
-	Trace   *trace.Trace
 	Queries []Query
 	Engines *Tape
 }
@@ -45,18 +39,5 @@ func New(ctx context.Context, c Config) *Work {
 	for i := 0; i < len(t.Requests); i += step {
 		prompts = append(prompts, t.AppendTokens(nil, i))
 	}
-	return &Work{Trace: t, Queries: events.Queries(prompts, tape.Engines), Engines: tape}
-}
-
-// FirstIDs returns the number of distinct first IDs, and the number of requests with the most frequent
-// one.
-func (w *Work) FirstIDs() (distinct, largest int) {
-	n := map[uint32]int{}
-	for i := range w.Trace.Requests {
-		if ids := w.Trace.Requests[i].IDs; len(ids) > 0 {
-			n[ids[0]]++
-			largest = max(largest, n[ids[0]])
-		}
-	}
-	return len(n), largest
+	return &Work{Queries: events.Queries(prompts, tape.Engines), Engines: tape}
 }

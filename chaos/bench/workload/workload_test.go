@@ -2,7 +2,6 @@ package workload
 
 import (
 	"errors"
-	"math"
 	"testing"
 
 	"github.com/kvcluster/kvcluster/chaos/bench"
@@ -18,15 +17,6 @@ func TestQueryCheck(t *testing.T) {
 		if _, err := q.Check(Response{Instances: []byte(response)}); errors.Is(err, bench.ErrWrongAnswers) == right {
 			t.Errorf("%s: %v", response, err)
 		}
-	}
-}
-
-func TestClusterTraceHasTheGivenPrompts(t *testing.T) {
-	c := Config{Blocks: 2_000_000, BlockSize: 16, Prompts: []int{75, 25}, ChangePrompts: true}
-	requests := traceOf(c)
-	w := Work{Trace: requests}
-	if first, largest := w.FirstIDs(); first != 4 || math.Abs(float64(largest)/float64(len(requests.Requests))-0.375) > 0.06 {
-		t.Errorf("%d first ids, the most frequent in %d of %d requests", first, largest, len(requests.Requests))
 	}
 }
 

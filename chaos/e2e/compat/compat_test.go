@@ -6,6 +6,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -15,6 +17,9 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
 )
+
+// withdrawnCommands matches the flags of the commands that the changelog lists as removed.
+var withdrawnCommands = regexp.MustCompile(`^bench (routing|routers|cluster|churn) `)
 
 func TestCompatibility(t *testing.T) {
 	testtier.System.Require(t)
@@ -26,7 +31,8 @@ func TestCompatibility(t *testing.T) {
 	for _, f := range fixtures {
 		dir := filepath.Join("testdata", f.Name())
 		t.Run(f.Name()+"/flags", func(t *testing.T) {
-			must(t, missing(readJSON[[]string](t, filepath.Join(dir, "flags.json")), flags))
+			recorded := readJSON[[]string](t, filepath.Join(dir, "flags.json"))
+			must(t, missing(slices.DeleteFunc(recorded, withdrawnCommands.MatchString), flags))
 		})
 		if export, _ := filepath.Glob(filepath.Join(dir, "export.json")); export != nil { // since 0.2
 			t.Run(f.Name()+"/export", func(t *testing.T) { checkImport(t, newCluster(t, bin, topologies[0]), export[0]) })

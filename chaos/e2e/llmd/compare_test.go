@@ -10,8 +10,6 @@ import (
 	"slices"
 	"testing"
 	"text/tabwriter"
-
-	"github.com/kvcluster/kvcluster/chaos/bench/routebench"
 )
 
 var (
@@ -19,7 +17,7 @@ var (
 	picker      = flag.String("picker", "", "the kvcluster-llmd executable")
 	envoyBinary = flag.String("envoy", "", "Envoy's executable")
 	envoyConfig = flag.String("envoy-config", "deploy/envoy.yaml", "Envoy's configuration")
-	workload    = flag.String("workload", "generated", "a workload of `kvcluster bench routers`")
+	workload    = flag.String("workload", "generated", "generated, agents, or the public trace conversation or synthetic")
 	traces      = flag.String("traces", "traces", "directory of the public traces")
 	requests    = flag.Int("requests", 600, "requests of each replay")
 	engines     = flag.Int("engines", 8, "mock engines")
@@ -46,9 +44,9 @@ func TestComparison(t *testing.T) {
 	if min(*requests, *engines, *repeats) < 1 || !(*speed > 0) {
 		t.Fatal("-requests, -engines, -repeat and -speed must be positive")
 	}
-	w, err := routebench.LoadWorkload(*workload, *traces, *requests)
+	w, err := loadWorkload(*workload, *traces, *requests)
 	if err == nil {
-		w, err = w.AtLoad(*load, *engines)
+		w, err = w.atLoad(*load, *engines)
 	}
 	must(t, err)
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)

@@ -110,14 +110,6 @@ func (s *Server) dropRequests() {
 // Close closes the event sockets. Advance and Run must have returned.
 func (s *Server) Close() error { return s.engine.pub.Close() }
 
-// Cached returns how many leading tokens of a prompt, given as its sequence hashes, the device
-// cache can reuse.
-func (s *Server) Cached(pathKeys []uint64) int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return int(s.sched.depths(pathKeys).Device) * s.sched.cfg.BlockSize
-}
-
 func (s *Server) submit(j *job) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

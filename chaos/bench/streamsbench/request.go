@@ -1,4 +1,4 @@
-package routebench
+package streamsbench
 
 import (
 	"bufio"
@@ -10,35 +10,17 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"slices"
-	"strconv"
 
 	"github.com/kvcluster/kvcluster/chaos/bench/workload"
 	"github.com/kvcluster/kvcluster/chaos/mock/trace"
 )
 
-// wire is how a request reaches its engine.
-type wire int
-
-const (
-	direct   wire = iota // a function call
-	tokenIDs             // HTTP, with a prompt of token IDs
-	text                 // HTTP, with a chat of words
-)
-
 const chatPath = "/v1/chat/completions"
 
-// requestBody returns the path and body of a streamed request.
-func (r *replayer) requestBody(request, output int) (path string, body []byte) {
-	tr := r.cfg.Trace
-	body = fmt.Appendf(make([]byte, 0, 128+4*tr.PromptTokens(request)), `{"model":%q,"stream":true,"max_tokens":%d,`, model, output)
-	if r.wire == text {
-		return chatPath, append(appendMessages(body, tr, request, r.turnEnds), '}')
-	}
-	body = append(body, `"prompt":[`...)
-	for _, token := range tr.AppendTokens(nil, request) {
-		body = append(strconv.AppendUint(body, uint64(token), 10), ',')
-	}
-	return "/v1/completions", append(bytes.TrimSuffix(body, []byte(",")), "]}"...)
+// chatBody returns the body of a streamed request for two tokens.
+func chatBody(tr *trace.Trace, request int, turnEnds map[uint32]bool) []byte {
+	body := fmt.Appendf(make([]byte, 0, 128+4*tr.PromptTokens(request)), `{"model":%q,"stream":true,"max_tokens":2,`, model)
+	return append(appendMessages(body, tr, request, turnEnds), '}')
 }
 
 // asChats returns a trace in which each later turn begins with all of the previous one, and the
@@ -80,24 +62,14 @@ func appendMessages(dst []byte, tr *trace.Trace, request int, turnEnds map[uint3
 	return append(dst, `"}]`...)
 }
 
-// chunk reports that the client received the first or the last part of a response.
-type chunk struct {
-	request   int
-	via       *generation // nil without a router
-	last      bool
-	predicted int
-	basis     string
-	err       error
-}
-
-// stream posts a request, reports the first chunk, and returns at the end of the response.
-func (r *replayer) stream(ctx context.Context, url string, body []byte, c *chunk) error {
+// stream posts a request, and returns at the end of the response.
+func stream(ctx context.Context, client *http.Client, url string, body []byte) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url, bytes.NewReader(body))
 	if err != nil {
 		return err
 	}
 	req.Header.Set("Content-Type", "application/json")
-	res, err := r.http.Do(req)
+	res, err := client.Do(req)
 	if err != nil {
 		return err
 	}
@@ -106,17 +78,12 @@ func (r *replayer) stream(ctx context.Context, url string, body []byte, c *chunk
 		reason, _ := io.ReadAll(io.LimitReader(res.Body, 500)) // the status is the error
 		return fmt.Errorf("%s: %q", res.Status, reason)
 	}
-	c.basis = res.Header.Get("X-Kvcluster-Basis")
-	c.predicted, _ = strconv.Atoi(res.Header.Get("X-Kvcluster-Predicted-Tokens")) // only kvcluster sets it
-	lines, events, complete := bufio.NewScanner(res.Body), 0, false
+	lines, complete := bufio.NewScanner(res.Body), false
 	lines.Buffer(nil, 1<<20)
 	for lines.Scan() {
 		data, ok := bytes.CutPrefix(lines.Bytes(), []byte("data: "))
 		if !ok {
 			continue // a separator or a keep-alive comment
-		}
-		if events++; events == 1 {
-			r.chunks <- *c
 		}
 		complete = string(data) == "[DONE]"
 	}

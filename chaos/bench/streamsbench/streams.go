@@ -1,4 +1,6 @@
-package routebench
+// Package streamsbench measures the CPU that a router spends on a streamed chat: the proxy, the picker behind Envoy,
+// and smg. The chats run in real time, and the mock engines compute at once.
+package streamsbench
 
 import (
 	"bytes"
@@ -16,12 +18,20 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/kvcluster/kvcluster/chaos/bench"
+	"github.com/kvcluster/kvcluster/chaos/bench/mockfleet"
 	"github.com/kvcluster/kvcluster/chaos/bench/report"
+	"github.com/kvcluster/kvcluster/chaos/mock/enginemodel"
 	"github.com/kvcluster/kvcluster/chaos/mock/mockengine"
 	"github.com/kvcluster/kvcluster/chaos/mock/trace"
 )
 
 const (
+	model     = "bench"
+	blockSize = 16
+	// replayBuffer is vLLM's default number of batches kept for replay.
+	replayBuffer   = 10000
+	requestTimeout = 2 * time.Minute
+
 	streamEngines, eventGap = 4, 20 * time.Millisecond
 	streamEvent             = `data: {"id":"chatcmpl-0123456789abcdef","object":"chat.completion.chunk","created":1,"model":"` + model + `",` +
 		`"choices":[{"index":0,"delta":{"content":" word"},"logprobs":null,"finish_reason":null}]}` + "\n\n"
@@ -59,7 +69,7 @@ func (t Traffic) trace() *trace.Trace {
 	return tr
 }
 
-// Streams describes a comparison of the routers' CPU in real time. The engines compute at once.
+// Streams describes a comparison of the routers' CPU.
 type Streams struct {
 	Programs
 	Traffic  []Traffic
@@ -71,7 +81,7 @@ type Streams struct {
 // Run prints each router's CPU per request, as the median and range of interleaved repeats.
 func (s Streams) Run(ctx context.Context, w io.Writer) error {
 	return bench.Run(ctx, func(all *bench.Scenario) {
-		if slices.ContainsFunc(s.Policies, Policy.rival) {
+		if slices.Contains(s.Policies, SMG) {
 			bench.Check(bench.OnlyLoopback("smg", "bench-streams"))
 		}
 		table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
@@ -97,20 +107,29 @@ func (s Streams) Run(ctx context.Context, w io.Writer) error {
 
 // measure returns the CPU milliseconds per request of a new router, and of its index node.
 func (s Streams) measure(outer context.Context, run *bench.Scenario, t Traffic, p Policy) (router, node float64) {
-	d := deploy(outer, run, s.Programs, p, 1, startEngines(run, streamEngines, mockengine.Config{Capacity: 1 << 16}, t.front, s.Log))
+	engines := mockengine.Config{
+		Model:     model,
+		BlockSize: blockSize,
+		Hash:      mockengine.HashFast,
+		Capacity:  1 << 16,
+		Buffer:    replayBuffer,
+		Hardware:  enginemodel.Sparse(),
+	}
+	fleet := bench.Must(mockfleet.Start(streamEngines, engines, t.front, s.Log))
+	run.Cleanup(func() { bench.Check(fleet.Close()) })
+	d := deploy(outer, run, s.Programs, p, fleet)
 	tr, turnEnds := asChats(t.trace())
-	client := &replayer{cfg: Config{Trace: tr}, wire: text, turnEnds: turnEnds, chunks: make(chan chunk, len(tr.Requests))}
-	client.http = &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: t.Chats, DisableCompression: true}, Timeout: 2 * stallTimeout}
-	defer client.http.CloseIdleConnections()
+	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: t.Chats, DisableCompression: true}, Timeout: requestTimeout}
+	defer client.CloseIdleConnections()
 	for turn := range t.Later + 1 {
 		if turn == 1 { // the first turns count as start-up
-			d.current.skipCPU()
+			d.router.skipCPU()
 			d.index.skipCPU()
 		}
 		var sending errgroup.Group
 		for chat := range t.Chats {
-			path, body := client.requestBody(turn*t.Chats+chat, 2)
-			sending.Go(func() error { return client.stream(run, d.current.urls[0]+path, body, &chunk{}) })
+			body := chatBody(tr, turn*t.Chats+chat, turnEnds)
+			sending.Go(func() error { return stream(run, client, d.url+chatPath, body) })
 			run.Sleep(t.Gap)
 		}
 		bench.Check(sending.Wait())

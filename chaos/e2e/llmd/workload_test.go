@@ -1,4 +1,6 @@
-package routebench
+//go:build ondemand
+
+package llmd
 
 import (
 	"cmp"
@@ -8,28 +10,29 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/mock/enginemodel"
 	"github.com/kvcluster/kvcluster/chaos/mock/trace"
 )
 
 // generatedRequests is the default length of a generated workload.
 const generatedRequests = 4000
 
-// Workload is a named trace.
-type Workload struct {
+// namedTrace is a workload.
+type namedTrace struct {
 	Name  string
 	Trace *trace.Trace
 }
 
-// LoadWorkload returns the first requests (0 = all) of "agents", or of the public trace
+// loadWorkload returns the first requests (0 = all) of "agents", or of the public trace
 // "conversation" or "synthetic" in dir. "generated" imitates the conversation trace.
-func LoadWorkload(name, dir string, requests int) (w Workload, err error) {
+func loadWorkload(name, dir string, requests int) (w namedTrace, err error) {
 	var tr *trace.Trace
 	switch name {
 	case "agents":
-		return Workload{name, agents(cmp.Or(requests, generatedRequests))}, nil
+		return namedTrace{name, agents(cmp.Or(requests, generatedRequests))}, nil
 	case "generated":
 		tr, err = trace.Generate(trace.DefaultGenerate(cmp.Or(requests, generatedRequests)))
-		return Workload{name, tr}, err
+		return namedTrace{name, tr}, err
 	}
 	if tr, err = trace.ReadFile(filepath.Join(dir, name+"_trace.jsonl")); err != nil {
 		return w, err
@@ -37,16 +40,17 @@ func LoadWorkload(name, dir string, requests int) (w Workload, err error) {
 	if len(tr.Requests) == 0 {
 		return w, fmt.Errorf("the %s trace has no requests", name)
 	}
-	return Workload{name, tr.Head(cmp.Or(requests, len(tr.Requests))).InferSessions()}, nil
+	return namedTrace{name, tr.Head(cmp.Or(requests, len(tr.Requests))).InferSessions()}, nil
 }
 
-// AtLoad changes the workload's pace, so that its requests need a share of the engines' time even
+// atLoad changes the workload's pace, so that its requests need a share of the engines' time even
 // with a perfect cache. The fixed cost of forward passes is not counted, since batching shares it.
 // Load 0 keeps the trace's own pace.
-func (w Workload) AtLoad(load float64, engines int) (Workload, error) {
+func (w namedTrace) atLoad(load float64, engines int) (namedTrace, error) {
 	if load == 0 {
 		return w, nil
 	}
+	hardware := enginemodel.Sparse()
 	tr, seen, work := w.Trace, map[uint32]bool{}, 0.0
 	for i, r := range tr.Requests {
 		known := 0
@@ -60,7 +64,7 @@ func (w Workload) AtLoad(load float64, engines int) (Workload, error) {
 		work += hardware.Prefill(min(known*tr.TokensPerID, prompt), prompt) + float64(r.Output)*(hardware.Decode(1, prompt)-hardware.Pass)
 	}
 	paced, err := tr.AtRate(load * float64(engines*len(tr.Requests)) / work)
-	return Workload{fmt.Sprintf("%s at %.3g%% load", w.Name, 100*load), paced}, err
+	return namedTrace{fmt.Sprintf("%s at %.3g%% load", w.Name, 100*load), paced}, err
 }
 
 // agents generates tasks that each start eight agents at once. All share a system prompt of
