@@ -49,7 +49,7 @@ type Mesh interface {
 	Close() error
 }
 
-// MeshNetwork creates meshes. Packages zmtp and memory implement it.
+// MeshNetwork creates meshes. Packages zmtp and transporttest implement it.
 type MeshNetwork interface {
 	// NewMesh binds and starts to receive before it returns.
 	NewMesh(cfg MeshConfig) (Mesh, error)

@@ -17,7 +17,7 @@ var (
 )
 
 // Network creates loops and the engine side of sockets. Package zmq implements it with real sockets. Package
-// memory has an in-memory fake that can run inside a testing/synctest bubble.
+// transporttest has an in-memory fake that can run inside a testing/synctest bubble.
 type Network interface {
 	// NewLoop returns a loop that has not started. name appears in logs and metrics.
 	NewLoop(name string) (Loop, error)

@@ -14,7 +14,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/transport"
-	"github.com/kvcluster/kvcluster/transport/memory"
+	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
 const (
@@ -156,8 +156,8 @@ func (w *world) setDistance(d time.Duration) {
 	w.net.setDistance(d)
 	for _, e := range w.engines {
 		for _, address := range []string{e.endpoint, e.replay} {
-			w.net.mem.SetDelay(address, memory.ToIndexer, d)
-			w.net.mem.SetDelay(address, memory.ToEngine, d)
+			w.net.mem.SetDelay(address, transporttest.ToIndexer, d)
+			w.net.mem.SetDelay(address, transporttest.ToEngine, d)
 		}
 	}
 }

@@ -1,7 +1,7 @@
 // Package sim runs a whole cluster in virtual time, inside one testing/synctest bubble. Each node is a
 // production cluster/member.Member, and everything outside it is an in-memory fake:
 //
-//	links, engine sockets   transport/memory
+//	links, engine sockets   transport/transporttest
 //	Raft                    a transport in which each direction can be cut; like raftlog.Wire,
 //	                        it delivers only to the intended server ID
 //	disk                    cluster/disk/disktest: synced data survives a kill; it also holds the

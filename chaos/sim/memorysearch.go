@@ -39,9 +39,9 @@ var keptOnPurpose = map[string]string{
 	"state.View.Removed":  "the same",
 	"state.State.results": "the latest commands, so that a retry is applied once",
 	"sizes.Collector.mu":  "one measurement with its time, which the next request for sizes replaces",
-	"send.peer.name":    "one record for each name that a member has had, because its counters must not fall",
-	"send.peers.mu":     "the same records by name",
-	"send.session.id":   "a slot's latest session with each of those",
+	"send.peer.name":      "one record for each name that a member has had, because its counters must not fall",
+	"send.peers.mu":       "the same records by name",
+	"send.session.id":     "a slot's latest session with each of those",
 }
 
 type visited struct {
@@ -57,7 +57,7 @@ func belongsToNode(t reflect.Type) bool {
 	if !ours {
 		return t.PkgPath() == "" || strings.HasSuffix(t.PkgPath(), "/btree")
 	}
-	return !slices.Contains([]string{"chaos/sim", "transport/memory", "cluster/disk/disktest"}, name)
+	return !slices.Contains([]string{"chaos/sim", "transport/transporttest", "cluster/disk/disktest"}, name)
 }
 
 func (s *memorySearch) visit(v reflect.Value) {

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvcluster/kvcluster/transport/memory"
+	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
 // plane is a set of the protocols between nodes: links, Raft and gossip.
@@ -33,7 +33,7 @@ var calm = weather{delay: 2 * time.Millisecond}
 
 // network drops, delays and duplicates messages between nodes. Only the cards' locks are taken under its mutex.
 type network struct {
-	mem    *memory.Network
+	mem    *transporttest.Network
 	relays bool // see Config.Relays
 	mu     struct {
 		sync.Mutex
@@ -55,7 +55,7 @@ type network struct {
 }
 
 func newNetwork(seed uint64, relays bool) *network {
-	n := &network{relays: relays, mem: memory.New(memory.Config{Reconnect: 50 * time.Millisecond, Heartbeat: 2 * time.Second})}
+	n := &network{relays: relays, mem: transporttest.NewNetwork(transporttest.NetworkConfig{Reconnect: 50 * time.Millisecond, Heartbeat: 2 * time.Second})}
 	n.mu.rng = rand.New(rand.NewPCG(seed, 2))
 	n.mu.dead, n.mu.cut, n.mu.paused = map[string]bool{}, map[pair]plane{}, map[string]time.Time{}
 	n.mu.arrival, n.mu.silentSince, n.mu.known = map[pair]time.Time{}, map[pair]time.Time{}, map[pair]bool{}

@@ -12,7 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/shard/catalog"
-	"github.com/kvcluster/kvcluster/transport/memory"
+	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
 // slowLog counts entries, and delays each as a disk and a network would.
@@ -37,7 +37,7 @@ func TestRemovalOfManyWorkers(t *testing.T) {
 			t.Fatal(err)
 		}
 		log := &slowLog{SoloLog: solo}
-		n, err := New(Config{Name: "n"}, Deps{Log: log, Index: reference.New(reference.Config{}), Network: memory.New(memory.Config{})})
+		n, err := New(Config{Name: "n"}, Deps{Log: log, Index: reference.New(reference.Config{}), Network: transporttest.NewNetwork(transporttest.NetworkConfig{})})
 		if err != nil {
 			t.Fatal(err)
 		}

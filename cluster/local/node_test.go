@@ -9,7 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/shard/catalog"
-	"github.com/kvcluster/kvcluster/transport/memory"
+	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
 // lossyLog applies every command, but reports an unknown outcome for Purged while loseResults is set.
@@ -45,7 +45,7 @@ func TestSlotIsPurgedOnce(t *testing.T) {
 	}
 	log := &lossyLog{SoloLog: solo, loseResults: true}
 	index := &countingIndex{Index: reference.New(reference.Config{})}
-	n, err := New(Config{Name: "n"}, Deps{Log: log, Index: index, Network: memory.New(memory.Config{})})
+	n, err := New(Config{Name: "n"}, Deps{Log: log, Index: index, Network: transporttest.NewNetwork(transporttest.NetworkConfig{})})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -80,7 +80,7 @@ func TestOwnerRetiresEverySlot(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n, err := New(Config{Name: "n"}, Deps{Log: log, Index: reference.New(reference.Config{}), Network: memory.New(memory.Config{})})
+	n, err := New(Config{Name: "n"}, Deps{Log: log, Index: reference.New(reference.Config{}), Network: transporttest.NewNetwork(transporttest.NetworkConfig{})})
 	if err != nil {
 		t.Fatal(err)
 	}

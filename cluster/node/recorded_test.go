@@ -23,7 +23,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/server"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
-	"github.com/kvcluster/kvcluster/transport/memory"
+	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
 const rigEndpoint = "tcp://engine:5557"
@@ -31,7 +31,7 @@ const rigEndpoint = "tcp://engine:5557"
 // engineRig is a node with default settings and one worker, in virtual time.
 type engineRig struct {
 	t         *testing.T
-	net       *memory.Network
+	net       *transporttest.Network
 	node      *local.Node
 	router    *server.Router
 	publisher transport.Publisher
@@ -52,7 +52,7 @@ func runEngineRigAs(t *testing.T, first recorded.Step, test func(*engineRig)) {
 				t.Fatal(err)
 			}
 		}
-		net, logger := memory.New(memory.Config{}), slog.New(slog.DiscardHandler)
+		net, logger := transporttest.NewNetwork(transporttest.NetworkConfig{}), slog.New(slog.DiscardHandler)
 		index, err := tree.Open(tree.Config{Lanes: 1, OnFault: func(_ indexer.Header, err error) { t.Error(err) }})
 		must(err)
 		defer index.Close()

@@ -20,7 +20,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/link"
-	"github.com/kvcluster/kvcluster/transport/memory"
+	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -36,7 +36,7 @@ var testGroup = catalog.GroupKey{Model: "m", RoutingGroup: "default"}
 // reference index and link hub. It runs in a synctest bubble.
 type rig struct {
 	t      testing.TB
-	net    *memory.Network
+	net    *transporttest.Network
 	layout shard.Layout
 	tune   func(*Config)
 	mu     sync.Mutex // guards state, index and nodes
@@ -55,7 +55,7 @@ type heldKey struct {
 // newRig starts a cluster. owners lists the owners of each partition.
 func newRig(t testing.TB, tune func(*Config), names []string, owners ...[]string) *rig {
 	r := &rig{
-		t: t, net: memory.New(memory.Config{}), layout: shard.Layout{Partitions: testParts}, tune: tune,
+		t: t, net: transporttest.NewNetwork(transporttest.NetworkConfig{}), layout: shard.Layout{Partitions: testParts}, tune: tune,
 		state: state.New(), nodes: map[string]*rigNode{}, held: map[heldKey]uint32{},
 	}
 	r.apply(state.Command{Bootstrap: &state.BootstrapConfig{ClusterID: "test", Partitions: testParts, Replicas: 2}, Protocol: state.LatestProtocol})

@@ -7,7 +7,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
-	"github.com/kvcluster/kvcluster/transport/memory"
+	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
 // fakeEngine is an engine on the in-memory fake transport, which simulates queues, reconnections and delays.
@@ -22,7 +22,7 @@ const (
 	fakeReplay   = "tcp://e1:5558"
 )
 
-func (w *world) fakeEngine(net *memory.Network) *fakeEngine {
+func (w *world) fakeEngine(net *transporttest.Network) *fakeEngine {
 	p, err := net.NewPublisher(transport.PublisherConfig{Endpoint: fakeEndpoint, ReplayEndpoint: fakeReplay})
 	if err != nil {
 		w.t.Fatal(err)
@@ -44,10 +44,10 @@ func (e *fakeEngine) publish(payload []byte) {
 	e.next++
 }
 
-func runOnFakeNetwork(t *testing.T, cfg memory.Config, test func(w *world, net *memory.Network)) {
-	var net *memory.Network
+func runOnFakeNetwork(t *testing.T, cfg transporttest.NetworkConfig, test func(w *world, net *transporttest.Network)) {
+	var net *transporttest.Network
 	run(t, []option{func(_ *Config, d *Deps) {
-		net = memory.New(cfg)
+		net = transporttest.NewNetwork(cfg)
 		d.Network = net
 	}}, func(w *world) { test(w, net) })
 }
@@ -60,39 +60,39 @@ func (w *world) registerFakeEngine() {
 func TestFakeNetworkFaults(t *testing.T) {
 	for _, c := range []struct {
 		name  string
-		fault func(net *memory.Network)
+		fault func(net *transporttest.Network)
 	}{
-		{"none", func(*memory.Network) {}},
-		{"lost batches", func(net *memory.Network) {
+		{"none", func(*transporttest.Network) {}},
+		{"lost batches", func(net *transporttest.Network) {
 			n := 0
-			net.SetDrop(fakeEndpoint, memory.ToIndexer, func([][]byte) bool { n++; return n%3 == 0 })
+			net.SetDrop(fakeEndpoint, transporttest.ToIndexer, func([][]byte) bool { n++; return n%3 == 0 })
 		}},
-		{"a connection lost", func(net *memory.Network) { net.Disconnect(fakeEndpoint) }},
-		{"frozen for 10 s", func(net *memory.Network) {
+		{"a connection lost", func(net *transporttest.Network) { net.Disconnect(fakeEndpoint) }},
+		{"frozen for 10 s", func(net *transporttest.Network) {
 			net.Freeze(fakeEndpoint)
 			time.AfterFunc(10*time.Second, func() { net.Heal(fakeEndpoint) })
 		}},
-		{"frozen for a minute", func(net *memory.Network) {
+		{"frozen for a minute", func(net *transporttest.Network) {
 			net.Freeze(fakeEndpoint)
 			time.AfterFunc(time.Minute, func() { net.Heal(fakeEndpoint) })
 		}},
-		{"other shape, no marker for 5 s", func(net *memory.Network) {
-			net.SetReplayFault(fakeReplay, memory.ReplayFault{OtherShape: true, NoEnd: true})
-			time.AfterFunc(5*time.Second, func() { net.SetReplayFault(fakeReplay, memory.ReplayFault{OtherShape: true}) })
+		{"other shape, no marker for 5 s", func(net *transporttest.Network) {
+			net.SetReplayFault(fakeReplay, transporttest.ReplayFault{OtherShape: true, NoEnd: true})
+			time.AfterFunc(5*time.Second, func() { net.SetReplayFault(fakeReplay, transporttest.ReplayFault{OtherShape: true}) })
 			net.Disconnect(fakeEndpoint)
 		}},
-		{"replies dropped", func(net *memory.Network) {
-			net.SetReplayFault(fakeReplay, memory.ReplayFault{HighWater: 3})
+		{"replies dropped", func(net *transporttest.Network) {
+			net.SetReplayFault(fakeReplay, transporttest.ReplayFault{HighWater: 3})
 			net.Disconnect(fakeEndpoint)
 		}},
-		{"replay cut for 5 s", func(net *memory.Network) {
+		{"replay cut for 5 s", func(net *transporttest.Network) {
 			net.Cut(fakeReplay)
 			net.Disconnect(fakeEndpoint)
 			time.AfterFunc(5*time.Second, func() { net.Heal(fakeReplay) })
 		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			runOnFakeNetwork(t, memory.Config{SubscribeDelay: 30 * time.Millisecond}, func(w *world, net *memory.Network) {
+			runOnFakeNetwork(t, transporttest.NetworkConfig{SubscribeDelay: 30 * time.Millisecond}, func(w *world, net *transporttest.Network) {
 				e := w.fakeEngine(net)
 				e.grow(0, 5)
 				w.registerFakeEngine()
@@ -102,7 +102,7 @@ func TestFakeNetworkFaults(t *testing.T) {
 				c.fault(net)
 				e.grow(8, 6)
 				e.publish(batch(remove(letters(2)), store("", "xy")))
-				net.SetDrop(fakeEndpoint, memory.ToIndexer, nil)
+				net.SetDrop(fakeEndpoint, transporttest.ToIndexer, nil)
 				w.wait(2 * time.Minute)
 				e.publish(batch(store("xy", "z")))
 				w.settle()
@@ -121,7 +121,7 @@ func TestFakeNetworkFaults(t *testing.T) {
 
 // The subscription takes effect late and misses the first batches. The initial replay ran before they existed.
 func TestFakeNetworkSlowSubscription(t *testing.T) {
-	runOnFakeNetwork(t, memory.Config{SubscribeDelay: 200 * time.Millisecond}, func(w *world, net *memory.Network) {
+	runOnFakeNetwork(t, transporttest.NetworkConfig{SubscribeDelay: 200 * time.Millisecond}, func(w *world, net *transporttest.Network) {
 		e := w.fakeEngine(net)
 		w.registerAs(catalog.Registration{Worker: "w1", Endpoint: fakeEndpoint, ReplayEndpoint: fakeReplay})
 		w.wait(110 * time.Millisecond)
@@ -134,7 +134,7 @@ func TestFakeNetworkSlowSubscription(t *testing.T) {
 }
 
 func TestFakeNetworkRestart(t *testing.T) {
-	runOnFakeNetwork(t, memory.Config{}, func(w *world, net *memory.Network) {
+	runOnFakeNetwork(t, transporttest.NetworkConfig{}, func(w *world, net *transporttest.Network) {
 		e := w.fakeEngine(net)
 		w.registerFakeEngine()
 		e.grow(0, 9)
@@ -156,7 +156,7 @@ func TestFakeNetworkRestart(t *testing.T) {
 
 // Engines push over the in-memory fake transport.
 func TestFakeNetworkPush(t *testing.T) {
-	runOnFakeNetwork(t, memory.Config{}, func(w *world, net *memory.Network) {
+	runOnFakeNetwork(t, transporttest.NetworkConfig{}, func(w *world, net *transporttest.Network) {
 		w.registerAs(catalog.Registration{Worker: "w1", Endpoint: "tcp://*:5557", Topic: "kv@1@m"})
 		w.registerAs(catalog.Registration{Worker: "w2", Endpoint: "tcp://*:5557", Topic: "kv@2@m"})
 		for i, topic := range []string{"kv@1@m", "kv@2@m"} {
@@ -177,7 +177,7 @@ func TestFakeNetworkPush(t *testing.T) {
 }
 
 func TestLostConnectionBeforeTheFirstBatchStatesNoAge(t *testing.T) {
-	runOnFakeNetwork(t, memory.Config{}, func(w *world, net *memory.Network) {
+	runOnFakeNetwork(t, transporttest.NetworkConfig{}, func(w *world, net *transporttest.Network) {
 		e := w.fakeEngine(net)
 		w.registerFakeEngine()
 		e.p.Close()

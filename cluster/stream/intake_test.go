@@ -12,7 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/sink"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
-	"github.com/kvcluster/kvcluster/transport/memory"
+	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
 const cardBatchEvery, cardBatchBytes = 100 * time.Millisecond, 8 << 10
@@ -20,13 +20,13 @@ const cardBatchEvery, cardBatchBytes = 100 * time.Millisecond, 8 << 10
 // cardFleet is engines without replay that publish at a steady pace to a node with a limited card.
 type cardFleet struct {
 	w       *world
-	card    *memory.Host
+	card    *transporttest.Host
 	engines []*fakeEngine
 	clock   func() float64
 }
 
 func (f *cardFleet) option(_ *Config, d *Deps) {
-	f.card, f.clock = memory.New(memory.Config{}).Host("node"), func() float64 { return float64(time.Now().UnixMicro()) / 1e6 }
+	f.card, f.clock = transporttest.NewNetwork(transporttest.NetworkConfig{}).Host("node"), func() float64 { return float64(time.Now().UnixMicro()) / 1e6 }
 	d.Network = f.card
 }
 
@@ -66,11 +66,11 @@ func (f *cardFleet) play(d time.Duration, capacity float64, each func()) {
 // playDelayed publishes one batch per engine. Those of the first engines take the given times, and hold up later ones.
 func (f *cardFleet) playDelayed(delays ...time.Duration) {
 	for i, d := range delays {
-		f.card.SetDelay(f.engines[i].p.Endpoint(), memory.ToIndexer, d)
+		f.card.SetDelay(f.engines[i].p.Endpoint(), transporttest.ToIndexer, d)
 	}
 	f.play(cardBatchEvery, 10, func() {})
 	for i := range delays {
-		f.card.SetDelay(f.engines[i].p.Endpoint(), memory.ToIndexer, 0)
+		f.card.SetDelay(f.engines[i].p.Endpoint(), transporttest.ToIndexer, 0)
 	}
 }
 
@@ -174,7 +174,7 @@ func TestBacklogBeforeAnUnknownClockIsMarked(t *testing.T) {
 			var f cardFleet
 			run(t, []option{f.option}, func(w *world) {
 				begin(w, &f)
-				f.card.SetDelay(f.engines[0].p.Endpoint(), memory.ToIndexer, 8*time.Second)
+				f.card.SetDelay(f.engines[0].p.Endpoint(), transporttest.ToIndexer, 8*time.Second)
 				w.m.cfg.Admission.Observe(admission.Sample{Late: true})
 				f.play(2*time.Second, 10, func() {})
 				f.play(20*time.Second, 10, func() {
@@ -182,7 +182,7 @@ func TestBacklogBeforeAnUnknownClockIsMarked(t *testing.T) {
 						w.t.Fatal("a stream that is 8 s behind marks no response")
 					}
 				})
-				f.card.SetDelay(f.engines[0].p.Endpoint(), memory.ToIndexer, 0)
+				f.card.SetDelay(f.engines[0].p.Endpoint(), transporttest.ToIndexer, 0)
 				f.play(20*time.Second, 10, func() {})
 				equal(w.t, "cause afterwards", f.cause(), "")
 			})

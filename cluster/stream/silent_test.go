@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
-	"github.com/kvcluster/kvcluster/transport/memory"
+	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
 func wantWarning(w *world, text string, want bool) {
@@ -156,9 +156,9 @@ func TestSilentReplayIsRetriedWithGrowingDelays(t *testing.T) {
 
 func TestOversizedFirstBatchIsSkipped(t *testing.T) {
 	for _, busy := range []bool{true, false} {
-		var net *memory.Network
+		var net *transporttest.Network
 		run(t, []option{func(c *Config, d *Deps) {
-			net = memory.New(memory.Config{})
+			net = transporttest.NewNetwork(transporttest.NetworkConfig{})
 			c.MaxMessage, d.Network = 1000, net
 		}}, func(w *world) {
 			e := w.fakeEngine(net)
@@ -186,9 +186,9 @@ func TestOversizedFirstBatchIsSkipped(t *testing.T) {
 
 // Each replay request skips one more oversized batch. The blocks of live batches count in the meantime.
 func TestManyOversizedBatchesClearOnce(t *testing.T) {
-	var net *memory.Network
+	var net *transporttest.Network
 	run(t, []option{func(c *Config, d *Deps) {
-		net = memory.New(memory.Config{})
+		net = transporttest.NewNetwork(transporttest.NetworkConfig{})
 		c.MaxMessage, d.Network = 1000, net
 	}}, func(w *world) {
 		e := w.fakeEngine(net)

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/shard/catalog"
-	"github.com/kvcluster/kvcluster/transport/memory"
+	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
 // Every replay stops before the removal of "ab", without an end marker.
@@ -59,9 +59,9 @@ func TestUnfinishedReplayIsALoss(t *testing.T) {
 
 // A batch above the limit clears the worker once. The batches after it are recovered.
 func TestReplayRespectsMaxMessage(t *testing.T) {
-	var net *memory.Network
+	var net *transporttest.Network
 	run(t, []option{func(c *Config, d *Deps) {
-		net = memory.New(memory.Config{})
+		net = transporttest.NewNetwork(transporttest.NetworkConfig{})
 		c.MaxMessage, d.Network = 1000, net
 	}}, func(w *world) {
 		e, long := w.fakeEngine(net), strings.Repeat("z", 200)

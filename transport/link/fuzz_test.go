@@ -4,7 +4,7 @@ import (
 	"context"
 	"testing"
 
-	"github.com/kvcluster/kvcluster/transport/memory"
+	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
 // discard is a Handler that ignores all events.
@@ -43,7 +43,7 @@ func FuzzReceive(f *testing.F) {
 		f.Add(pair[0], pair[1])
 	}
 	f.Fuzz(func(t *testing.T, first, second []byte) {
-		h, err := New(testConfig("a", 1, "mem://a"), memory.New(memory.Config{}), discard{})
+		h, err := New(testConfig("a", 1, "mem://a"), transporttest.NewNetwork(transporttest.NetworkConfig{}), discard{})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -11,7 +11,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/transport"
-	"github.com/kvcluster/kvcluster/transport/memory"
+	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
 var hubSchedules = testtier.Long.SizeFlag("link.hubs", 8, 40, "random schedules over the in-memory mesh")
@@ -19,7 +19,7 @@ var hubSchedules = testtier.Long.SizeFlag("link.hubs", 8, 40, "random schedules 
 // fleet is a set of test nodes on one in-memory network.
 type fleet struct {
 	chk   *checker
-	net   *memory.Network
+	net   *transporttest.Network
 	rng   *rand.Rand
 	mu    sync.Mutex // guards rng, which mesh faults use from many goroutines
 	nodes []*testNode
@@ -29,7 +29,7 @@ type fleet struct {
 }
 
 func newFleet(t testing.TB, seed uint64, names ...string) *fleet {
-	f := &fleet{chk: newChecker(t), net: memory.New(memory.Config{}), rng: rand.New(rand.NewPCG(seed, 2))}
+	f := &fleet{chk: newChecker(t), net: transporttest.NewNetwork(transporttest.NetworkConfig{}), rng: rand.New(rand.NewPCG(seed, 2))}
 	f.delay = func() time.Duration { return time.Duration(f.intN(3000)) * time.Microsecond }
 	f.nodes = make([]*testNode, len(names))
 	for i, name := range names {
@@ -95,7 +95,7 @@ func (f *fleet) heal() {
 
 // randomFault returns a fault that loses and duplicates the given percentages of messages, and delays each by
 // up to delay milliseconds.
-func (f *fleet) randomFault(loss, twice, delay int) memory.MeshFault {
+func (f *fleet) randomFault(loss, twice, delay int) transporttest.MeshFault {
 	return func([]byte) (arrivals []time.Duration) {
 		if f.intN(100) < loss {
 			return nil
@@ -703,11 +703,11 @@ func TestConfig(t *testing.T) {
 	} {
 		c := good
 		change(&c)
-		if _, err := New(c, memory.New(memory.Config{}), nil); !errors.Is(err, ErrConfig) && !errors.Is(err, transport.ErrMeshConfig) {
+		if _, err := New(c, transporttest.NewNetwork(transporttest.NetworkConfig{}), nil); !errors.Is(err, ErrConfig) && !errors.Is(err, transport.ErrMeshConfig) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	h, err := New(good, memory.New(memory.Config{}), nil)
+	h, err := New(good, transporttest.NewNetwork(transporttest.NetworkConfig{}), nil)
 	if err != nil {
 		t.Fatal(err)
 	}

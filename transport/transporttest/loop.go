@@ -1,363 +1,197 @@
 package transporttest
 
 import (
-	"errors"
+	"context"
 	"fmt"
-	"slices"
 	"sync"
 	"sync/atomic"
-	"testing"
 	"time"
 
 	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/internal/timers"
 )
 
-func testPost(t *testing.T, h Harness) {
-	l := start(t, h.New(t), "post")
-	const goroutines, n = 8, 2000
-	// got belongs to the loop goroutine.
-	got := make([][]int, goroutines)
-	var wg sync.WaitGroup
-	for g := range goroutines {
-		wg.Go(func() {
-			for i := range n {
-				if !l.Post(func() { got[g] = append(got[g], i) }) {
-					t.Error("a running loop refused a post")
-				}
-			}
-		})
+// eventsPerTurn bounds the events of one socket that are handled before other sockets, posts and timers run.
+const eventsPerTurn = 256
+
+// loop implements transport.Loop with a goroutine and a channel.
+type loop struct {
+	// Immutable after construction.
+	net  *Network
+	host *Host // nil if the loop has no network card
+	name string
+	wake chan struct{} // holds a token when there may be work
+
+	// These fields belong to the goroutine of Run.
+	timers  timers.Heap               // timers of AfterFunc
+	sockets map[*socket]struct{}      // open sockets; end closes them
+	running []func()                  // posts that runPosts is executing
+	closing bool                      // end has begun; new sockets and timers are refused
+	replays int                       // open replay sockets
+	pace    func() time.Duration      // see SetPace; may be nil
+	report  func([]transport.Backlog) // see OnBacklog; may be nil
+	wasLate bool                      // the latest report was not empty
+
+	// count holds the atomic counters that Stats reads.
+	count struct {
+		sockets                                                atomic.Int64
+		messages, bytes, wakeups, tasks, connects, disconnects atomic.Uint64
 	}
-	wg.Wait()
-	on(t, l, func() {
-		for g := range got {
-			if len(got[g]) != n || !slices.IsSorted(got[g]) {
-				t.Errorf("goroutine %d: %d of %d posts ran, in order: %v", g, len(got[g]), n, slices.IsSorted(got[g]))
-			}
-		}
-	})
-	nested := make(chan string, 2)
-	l.Post(func() {
-		l.Post(func() { nested <- "inner" })
-		nested <- "outer"
-	})
-	if a, b := <-nested, <-nested; a != "outer" || b != "inner" {
-		t.Errorf("a post from the loop ran first: %s, %s", a, b)
+
+	// mu guards the fields that it contains, and the inboxes of the loop's sockets.
+	mu struct {
+		sync.Mutex
+		posts   []func()  // posted functions that runPosts has not taken yet
+		ready   []*socket // sockets with events in their inbox, each at most once
+		started bool      // Run was called
+		ended   bool      // posts are refused
+		// unreported is the arrival of the oldest input that is neither handled nor reported as late; zero = none.
+		unreported time.Time
 	}
 }
 
-// testPostAtEnd checks that every accepted post runs, even while the loop is ending. A caller that waits for
-// its post therefore never hangs.
-func testPostAtEnd(t *testing.T, h Harness) {
-	net := h.New(t)
-	for range 20 {
-		l, end := startStoppable(t, net, "ending")
-		var accepted, ran atomic.Int64
-		begun := make(chan struct{})
-		var once sync.Once
-		var wg sync.WaitGroup
-		for range 4 {
-			wg.Go(func() {
-				for i := 0; ; i++ {
-					if !l.Post(func() { ran.Add(1) }) {
-						return
-					}
-					accepted.Add(1)
-					if i == 100 {
-						once.Do(func() { close(begun) })
-					}
-				}
-			})
-		}
-		<-begun
-		end()
-		wg.Wait()
-		if accepted.Load() != ran.Load() {
-			t.Fatalf("%d posts were accepted, %d ran", accepted.Load(), ran.Load())
-		}
-		if l.Post(func() { t.Error("ran after the end") }) {
-			t.Fatal("a post was accepted after the end")
-		}
-	}
-	l, end := startStoppable(t, net, "ending")
-	result := make(chan error, 1)
-	l.Post(func() {
-		go end()
-		// Post from the loop while it is about to end.
-		l.Post(func() {})
-	})
-	end()
-	l2, end2 := startStoppable(t, net, "ending with a late subscription")
-	hold := make(chan struct{})
-	l2.Post(func() { <-hold })
-	l2.Post(func() {
-		_, err := l2.Subscribe(transport.SubscribeConfig{Endpoint: h.Fixed(t)}, NewRecorder())
-		result <- err
-	})
-	go end2()
-	close(hold)
-	// Subscribe either ran before the loop ended or returned ErrClosed.
-	if err := <-result; err != nil && !errors.Is(err, transport.ErrClosed) {
-		t.Errorf("subscribe at the end: %v", err)
+func newLoop(n *Network, name string) *loop {
+	return &loop{net: n, name: name, wake: make(chan struct{}, 1), sockets: map[*socket]struct{}{}}
+}
+
+func (l *loop) signal() {
+	select {
+	case l.wake <- struct{}{}:
+	default:
 	}
 }
 
-func testTimers(t *testing.T, h Harness) {
-	l := start(t, h.New(t), "timers")
-	fired := make(chan string, 100)
-	set := func(d time.Duration, name string) (tm transport.Timer) {
-		return l.AfterFunc(d, func() { fired <- name })
+// Post implements transport.Loop.
+func (l *loop) Post(fn func()) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.mu.ended {
+		return false
 	}
-	var began time.Time
-	on(t, l, func() {
-		began = l.Now()
-		set(30*time.Millisecond, "d")
-		set(10*time.Millisecond, "b")
-		stopped := set(15*time.Millisecond, "stopped")
-		set(20*time.Millisecond, "c")
-		set(0, "a")
-		set(-time.Second, "a2")
-		if !stopped.Stop() {
-			t.Error("Stop of a waiting timer reports false")
-		}
-		if stopped.Stop() {
-			t.Error("the second Stop reports true")
-		}
-	})
-	for _, want := range []string{"b", "c", "d"} {
-		got := <-fired
-		for got == "a" || got == "a2" {
-			got = <-fired
-		}
-		if got != want {
-			t.Fatalf("timer %s ran, want %s", got, want)
-		}
-	}
-	on(t, l, func() {
-		if d := l.Now().Sub(began); d < 30*time.Millisecond {
-			t.Errorf("timers of 30 ms had run after %v", d)
-		}
-	})
-	// A timer that re-arms itself must not block posts or other timers.
-	var again func()
-	var stop atomic.Bool
-	again = func() {
-		if !stop.Load() {
-			l.AfterFunc(time.Microsecond, again)
-		}
-	}
-	on(t, l, again)
-	on(t, l, func() { set(5*time.Millisecond, "late") })
-	if got := <-fired; got != "late" {
-		t.Errorf("timer %s ran, want late", got)
-	}
-	stop.Store(true)
+	l.mu.posts = append(l.mu.posts, fn)
+	l.signal()
+	return true
+}
 
-	on(t, l, func() {
-		var tm transport.Timer
-		tm = l.AfterFunc(0, func() { fired <- fmt.Sprint("stop in its own function: ", tm.Stop()) })
-	})
-	if got := <-fired; got != "stop in its own function: false" {
-		t.Error(got)
+// Run implements transport.Loop.
+func (l *loop) Run(ctx context.Context) error {
+	l.mu.Lock()
+	started := l.mu.started
+	l.mu.started = true
+	l.mu.Unlock()
+	if started {
+		return fmt.Errorf("run loop %s: already running or ended: %w", l.name, transport.ErrClosed)
 	}
-	// Timers with the same delay run in the order in which they were set.
-	on(t, l, func() {
-		for i := range 50 {
-			set(time.Millisecond, fmt.Sprint(i))
+	for ctx.Err() == nil {
+		l.runPosts()
+		l.timers.Run(time.Now())
+		l.auditInput()
+		handled := l.count.messages.Load()
+		if l.drain() {
+			continue
 		}
-	})
-	last := -1
-	for range 50 {
-		var i int
-		fmt.Sscan(<-fired, &i)
-		if i < last {
-			t.Errorf("timer %d ran after %d", i, last)
+		l.auditInput()
+		if l.count.messages.Load() > handled {
+			l.pause()
 		}
-		last = i
+		l.wait(ctx)
+	}
+	l.end()
+	return nil
+}
+
+// SetPace implements transport.Loop. A loop counts as busy whenever it has handled a message.
+func (l *loop) SetPace(period func() time.Duration) { l.pace = period }
+
+// pause lets messages accumulate until the next period begins. As in package zmq, a replay is never paced.
+func (l *loop) pause() {
+	if l.pace == nil || l.replays > 0 {
+		return
+	}
+	if period := l.pace(); period > 0 {
+		time.Sleep(transport.UntilTogether(time.Now(), period))
 	}
 }
 
-func testTimersEndWithLoop(t *testing.T, h Harness) {
-	l, end := startStoppable(t, h.New(t), "timers")
-	on(t, l, func() {
-		for i := range 10 {
-			l.AfterFunc(time.Hour+time.Duration(i), func() { t.Error("a timer ran after the end of its loop") })
-		}
-	})
-	end()
+// wait blocks until there is work.
+func (l *loop) wait(ctx context.Context) {
+	var due <-chan time.Time
+	if at, ok := l.timers.Next(); ok {
+		t := time.NewTimer(time.Until(at))
+		defer t.Stop()
+		due = t.C
+	}
+	select {
+	case <-l.wake:
+	case <-due:
+	case <-ctx.Done():
+	}
+	l.count.wakeups.Add(1)
 }
 
-func testCloseInHandler(t *testing.T, h Harness) {
-	net := h.New(t)
-	p := publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t)})
-	l, r, other := start(t, net, "close"), NewRecorder(), NewRecorder()
-	var s transport.Socket
-	r.Do = func(frames [][]byte) bool {
-		if bigEndian(frames[1]) == 50 {
-			s.Close()
-			s.Close() // Close is idempotent
-		}
-		return true
+// end refuses further posts, runs the accepted ones, and closes all sockets.
+func (l *loop) end() {
+	l.closing = true
+	l.mu.Lock()
+	l.mu.ended = true
+	l.mu.Unlock()
+	l.runPosts()
+	for s := range l.sockets {
+		s.Close()
 	}
-	s = subscribe(t, l, transport.SubscribeConfig{Endpoint: p.Endpoint()}, r)
-	subscribe(t, l, transport.SubscribeConfig{Endpoint: p.Endpoint()}, other)
-	r.AwaitStream(t, p, "")
-	other.AwaitStream(t, p, "")
-	for seq := uint64(1); seq <= 200; seq++ {
-		publish(t, p, "", seq, nil)
-	}
-	other.Await(t, "all batches", func(s Seen) bool { return len(s.Batches()) == 200 })
-	r.Await(t, "the batch at which it closes", func(s Seen) bool { return len(s.Batches()) >= 50 })
-	for seq := uint64(201); seq <= 300; seq++ {
-		publish(t, p, "", seq, nil)
-	}
-	other.Await(t, "all batches", func(s Seen) bool { return len(s.Batches()) == 300 })
-	// Any further message of the closed socket would have arrived by this point.
-	if got := r.Seen().Sequences(); !slices.Equal(got, numbers(1, 50)) {
-		t.Errorf("a socket closed at 50 got %v", got)
-	}
-	if n := l.Stats().Sockets; n != 1 {
-		t.Errorf("%d sockets are open, want 1", n)
+	l.timers.Clear()
+}
+
+func (l *loop) runPosts() {
+	l.mu.Lock()
+	l.running, l.mu.posts = l.mu.posts, l.running[:0]
+	l.mu.Unlock()
+	for i, fn := range l.running {
+		l.running[i] = nil
+		fn()
+		l.count.tasks.Add(1)
 	}
 }
 
-func testCloseWhileBusy(t *testing.T, h Harness) {
-	net := h.New(t)
-	p := publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t), ReplayEndpoint: h.Bind(t)})
-	stop := make(chan struct{})
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		payload := make([]byte, 256)
-		for seq := uint64(1); ; seq++ {
-			select {
-			case <-stop:
-				return
-			default:
-			}
-			if err := p.Publish("", seq, payload); err != nil {
-				t.Errorf("publish: %v", err)
-				return
-			}
-			if seq%100 == 0 {
-				time.Sleep(100 * time.Microsecond) // limits the send rate; not for synchronization
-			}
-		}
-	})
-	for range 5 {
-		l, end := startStoppable(t, net, "busy")
-		got := newCountdown(100)
-		r := NewRecorder()
-		r.Do = func([][]byte) bool { got.done(); return false }
-		for range 5 {
-			subscribe(t, l, transport.SubscribeConfig{Endpoint: p.Endpoint()}, r)
-		}
-		replay := openReplay(t, l, p.ReplayEndpoint(), r)
-		request(t, l, replay, 0)
-		got.await(t, "some batches", nil)
-		end()
-		if s := l.Stats(); s.Sockets != 0 {
-			t.Errorf("%d sockets are open after the end", s.Sockets)
-		}
+// drain drains each ready socket once, and reports whether sockets or posts are still pending.
+func (l *loop) drain() (more bool) {
+	l.mu.Lock()
+	list := l.mu.ready
+	l.mu.ready = nil
+	l.mu.Unlock()
+	for _, s := range list {
+		s.drain()
 	}
-	close(stop)
-	wg.Wait()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.mu.ready) > 0 || len(l.mu.posts) > 0
 }
 
-// testOneAtATime modifies one variable from messages, posts and timers without a lock. The race detector
-// reports it if they do not run one at a time.
-func testOneAtATime(t *testing.T, h Harness) {
-	net := h.New(t)
-	p := publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t)})
-	l, r := start(t, net, "one"), NewRecorder()
-	n := 0
-	done := newCountdown(300)
-	r.Do = func(frames [][]byte) bool {
-		if !isProbe(frames) {
-			n++
-			done.done()
-			return false
-		}
-		return true
+// AfterFunc implements transport.Loop.
+func (l *loop) AfterFunc(d time.Duration, fn func()) transport.Timer {
+	if l.closing {
+		return timers.Expired()
 	}
-	subscribe(t, l, transport.SubscribeConfig{Endpoint: p.Endpoint()}, r)
-	r.AwaitStream(t, p, "")
-	for i := range uint64(100) {
-		publish(t, p, "", i, nil)
-		l.Post(func() {
-			n++
-			done.done()
-			l.AfterFunc(time.Millisecond, func() { n++; done.done() })
-		})
-	}
-	done.await(t, "300 things", nil)
-	on(t, l, func() {
-		if n != 300 {
-			t.Errorf("%d of 300 counted", n)
-		}
-	})
+	return l.timers.Add(time.Now().Add(max(d, 0)), fn)
 }
 
-func testStats(t *testing.T, h Harness) {
-	net := h.New(t)
-	p := publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t)})
-	l, r := start(t, net, "counted"), NewRecorder()
-	s := subscribe(t, l, transport.SubscribeConfig{Endpoint: p.Endpoint()}, r)
-	r.AwaitStream(t, p, "")
-	before := l.Stats()
-	r.Forget()
-	for i := range uint64(10) {
-		publish(t, p, "four", i, make([]byte, 88))
-	}
-	seen := r.Await(t, "ten batches", func(s Seen) bool { return len(s.Batches()) == 10 })
-	on(t, l, func() {}) // the counters may be updated after the handler returns
-	after := l.Stats()
-	var bytes uint64 // includes probes that were still in flight
-	for _, m := range seen.Messages {
-		for _, f := range m {
-			bytes += uint64(len(f))
-		}
-	}
-	if d := after.Messages - before.Messages; d < 10 || d < uint64(len(seen.Messages)) {
-		t.Errorf("%d messages counted, want at least %d", d, len(seen.Messages))
-	}
-	if d := after.Bytes - before.Bytes; d < 1000 {
-		t.Errorf("%d bytes counted, want at least %d", d, bytes)
-	}
-	if after.Name != "counted" || after.Sockets != 1 || after.Connects != 1 || after.Disconnects != 0 || after.Wakeups == 0 {
-		t.Errorf("stats: %+v", after)
-	}
-	closePublisher(t, p)
-	r.Await(t, "OnDisconnect", func(s Seen) bool { return s.Disconnects == 1 })
-	hold, held := make(chan struct{}), make(chan struct{})
-	l.Post(func() { close(held); <-hold })
-	<-held
-	l.Post(func() {})
-	l.Post(s.Close)
-	if n := l.Stats().PendingPosts; n != 2 {
-		t.Errorf("%d posts are pending, want 2", n)
-	}
-	close(hold)
-	on(t, l, func() {})
-	if st := l.Stats(); st.Sockets != 0 || st.Disconnects != 1 || st.PendingPosts != 0 {
-		t.Errorf("stats at the end: %+v", st)
-	}
-}
+// Now implements transport.Loop.
+func (l *loop) Now() time.Time { return time.Now() }
 
-func testClosedPublisher(t *testing.T, h Harness) {
-	net := h.New(t)
-	p := publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t), ReplayEndpoint: h.Bind(t)})
-	if p.Endpoint() == "" || p.ReplayEndpoint() == "" || p.Endpoint() == p.ReplayEndpoint() {
-		t.Errorf("endpoints %q and %q", p.Endpoint(), p.ReplayEndpoint())
-	}
-	closePublisher(t, p)
-	closePublisher(t, p)
-	for op, err := range map[string]error{
-		"publish": p.Publish("", 1, nil),
-		"record":  p.Record("", 1, nil),
-		"raw":     p.SendRaw([]byte("x")),
-		"forget":  p.ForgetReplay(),
-	} {
-		if !errors.Is(err, transport.ErrClosed) {
-			t.Errorf("%s on a closed publisher: %v, want ErrClosed", op, err)
-		}
+// Stats implements transport.Loop.
+func (l *loop) Stats() transport.LoopStats {
+	l.mu.Lock()
+	pending := len(l.mu.posts)
+	l.mu.Unlock()
+	return transport.LoopStats{
+		Name:         l.name,
+		Sockets:      int(l.count.sockets.Load()),
+		Messages:     l.count.messages.Load(),
+		Bytes:        l.count.bytes.Load(),
+		Wakeups:      l.count.wakeups.Load(),
+		Tasks:        l.count.tasks.Load(),
+		Connects:     l.count.connects.Load(),
+		Disconnects:  l.count.disconnects.Load(),
+		PendingPosts: pending,
 	}
 }

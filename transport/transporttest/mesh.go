@@ -1,328 +1,360 @@
 package transporttest
 
 import (
-	"errors"
+	"container/heap"
 	"fmt"
-	"strings"
+	"slices"
 	"sync"
-	"testing"
 	"time"
 
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// MeshHarness adapts the mesh suite to an implementation. BadEndpoints and Run are as in Harness.
-type MeshHarness struct {
-	// New returns a network and closes it at the end of the test.
-	New func(t testing.TB) transport.MeshNetwork
-	// Fixed returns an unbound address that can be bound repeatedly, by one mesh at a time.
-	Fixed        func(t testing.TB) string
-	BadEndpoints []string
-	Run          func(t *testing.T, name string, f func(t *testing.T))
+// maxMeshInbox bounds the messages in flight to one endpoint. Further messages are lost, as at libzmq's
+// high-water mark.
+const maxMeshInbox = 65_536
+
+var (
+	_ transport.MeshNetwork = (*Network)(nil)
+	_ transport.Mesh        = (*mesh)(nil)
+)
+
+// MeshFault decides the fate of one message. The message arrives once per returned delay, so no delay loses
+// it and two duplicate it. Messages with equal delays keep their order; others may overtake. A MeshFault is
+// called for one message at a time, and must neither call the network nor retain the message.
+type MeshFault func(message []byte) []time.Duration
+
+// meshes is the mesh state of a Network. Its mutex guards its fields, all boxes and the state of each mesh.
+type meshes struct {
+	sync.Mutex
+	boxes     map[string]*meshBox     // by endpoint
+	wildcards int                     // number of wildcard addresses assigned
+	faults    map[[2]string]MeshFault // by sender and receiver name
+	cut       map[[2]string]bool      // directions that CutMesh has blocked
+	order     uint64                  // counter for envelope.order
 }
 
-// RunMesh runs the mesh suite.
-func RunMesh(t *testing.T, h MeshHarness) {
-	for _, c := range []struct {
-		name string
-		f    func(*testing.T, MeshHarness)
-	}{
-		{"OrderBothWays", testMeshOrder},
-		{"Parts", testMeshParts},
-		{"Restart", testMeshRestart},
-		{"TwoRunsOfOneName", testMeshDuplicateName},
-		{"UnknownAndGone", testMeshGone},
-		{"TooLong", testMeshTooLong},
-		{"Endpoints", testMeshEndpoints},
-		{"SendFromManyGoroutines", testMeshConcurrent},
-		{"CloseWhileBusy", testMeshClose},
-	} {
-		h.Run(t, c.name, func(t *testing.T) { c.f(t, h) })
+// meshBox holds the messages in flight to an endpoint. It outlives the mesh that is bound there, so a message
+// for a node that has been replaced reaches its successor.
+type meshBox struct {
+	bound *mesh // nil while the endpoint is unbound
+	inbox inbox
+}
+
+func (n *Network) boxLocked(endpoint string) *meshBox {
+	if n.meshes.boxes == nil {
+		n.meshes.boxes = map[string]*meshBox{}
 	}
-}
-
-// meshNode is a mesh that records the messages that it receives.
-type meshNode struct {
-	transport.Mesh
-	t    testing.TB
-	name string
-	mu   sync.Mutex
-	got  []string // "from:message", in order of arrival; guarded by mu
-}
-
-func newMeshNode(t testing.TB, net transport.MeshNetwork, cfg transport.MeshConfig) *meshNode {
-	t.Helper()
-	n := &meshNode{t: t, name: cfg.Name}
-	cfg.Handler = func(from string, message []byte) {
-		n.mu.Lock()
-		defer n.mu.Unlock()
-		n.got = append(n.got, from+":"+string(message))
+	b := n.meshes.boxes[endpoint]
+	if b == nil {
+		b = &meshBox{}
+		n.meshes.boxes[endpoint] = b
 	}
-	m, err := net.NewMesh(cfg)
-	if err != nil {
-		t.Fatalf("new mesh: %v", err)
+	return b
+}
+
+// SetMeshFault applies f to every message from one node to another; nil removes the fault. The fault persists
+// when the nodes restart.
+func (n *Network) SetMeshFault(from, to string, f MeshFault) {
+	n.meshes.Lock()
+	defer n.meshes.Unlock()
+	if f == nil {
+		delete(n.meshes.faults, [2]string{from, to})
+		return
 	}
-	n.Mesh = m
-	t.Cleanup(n.close)
-	return n
-}
-
-func (n *meshNode) close() {
-	if err := n.Close(); err != nil {
-		n.t.Errorf("close mesh %s: %v", n.name, err)
+	if n.meshes.faults == nil {
+		n.meshes.faults = map[[2]string]MeshFault{}
 	}
+	n.meshes.faults[[2]string{from, to}] = f
 }
 
-func (n *meshNode) peer(name, endpoint string) {
-	n.t.Helper()
-	if err := n.SetPeer(name, endpoint); err != nil {
-		n.t.Fatal(err)
+// CutMesh drops all messages from one node to another, in that direction only, until HealMesh. Messages
+// already in flight still arrive. Send still returns true.
+func (n *Network) CutMesh(from, to string) { n.setCut(from, to, true) }
+
+// HealMesh ends CutMesh.
+func (n *Network) HealMesh(from, to string) { n.setCut(from, to, false) }
+
+func (n *Network) setCut(from, to string, cut bool) {
+	n.meshes.Lock()
+	defer n.meshes.Unlock()
+	if n.meshes.cut == nil {
+		n.meshes.cut = map[[2]string]bool{}
 	}
+	n.meshes.cut[[2]string{from, to}] = cut
 }
 
-func (n *meshNode) messages() []string {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return append([]string(nil), n.got...)
-}
-
-// await polls until done accepts the received messages, and returns them. It fails the test after 20 s.
-func (n *meshNode) await(what string, done func(got []string) bool) []string {
-	n.t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(time.Millisecond) {
-		got := n.messages()
-		if done(got) {
-			return got
-		}
-		if time.Now().After(deadline) {
-			n.t.Fatalf("node %s: %s did not come; last seen %d messages: %.200q", n.name, what, len(got), got)
+// PauseMesh pauses or resumes delivery to a node, like SIGSTOP. Messages wait and arrive together when the
+// node resumes. A paused node can still send.
+func (n *Network) PauseMesh(name string, paused bool) {
+	n.meshes.Lock()
+	defer n.meshes.Unlock()
+	for _, b := range n.meshes.boxes {
+		if b.bound != nil && b.bound.cfg.Name == name {
+			b.bound.paused = paused
+			b.bound.signal()
 		}
 	}
 }
 
-// sendUntilReceived resends message until it arrives, because a mesh may lose messages that are sent before
-// the connection is established.
-func (n *meshNode) sendUntilReceived(to *meshNode, message string) {
-	n.t.Helper()
-	want := n.name + ":" + message
-	to.await(want, func(got []string) bool {
-		for _, g := range got {
-			if g == want {
-				return true
-			}
+// NewMesh implements transport.MeshNetwork.
+func (n *Network) NewMesh(cfg transport.MeshConfig) (transport.Mesh, error) {
+	if err := cfg.Validate(); err != nil {
+		return nil, fmt.Errorf("new mesh: %w", err)
+	}
+	cfg = cfg.WithDefaults()
+	if err := checkName(cfg.Bind, true); err != nil {
+		return nil, fmt.Errorf("new mesh %s: %w", cfg.Name, err)
+	}
+	n.meshes.Lock()
+	defer n.meshes.Unlock()
+	endpoint := cfg.Bind
+	if w := wildcard(endpoint); w != "" {
+		n.meshes.wildcards++
+		endpoint = fmt.Sprintf("%s%d", endpoint[:len(endpoint)-len(w)], 100_000+n.meshes.wildcards)
+	}
+	box := n.boxLocked(endpoint)
+	if box.bound != nil {
+		return nil, fmt.Errorf("new mesh %s: bind %s: %w", cfg.Name, endpoint, transport.ErrAddressInUse)
+	}
+	m := &mesh{
+		net: n, cfg: cfg, endpoint: endpoint, box: box, peers: map[string]string{}, outboxes: map[string]*outbox{},
+		wake: make(chan struct{}, 1), stop: make(chan struct{}), done: make(chan struct{}),
+	}
+	box.bound = m
+	// Drop the messages that arrived while the endpoint was unbound.
+	for now := time.Now(); len(box.inbox) > 0 && !box.inbox[0].at.After(now); {
+		heap.Pop(&box.inbox)
+	}
+	go m.run()
+	return m, nil
+}
+
+// mesh implements transport.Mesh.
+type mesh struct {
+	// Immutable after construction.
+	net      *Network
+	cfg      transport.MeshConfig
+	endpoint string
+	wake     chan struct{} // holds a token when run should check the inbox
+	stop     chan struct{} // closed by Close
+	done     chan struct{} // closed when run returns
+
+	// Guarded by Network.meshes.
+	box      *meshBox           // messages in flight to endpoint
+	peers    map[string]string  // endpoints by name
+	outboxes map[string]*outbox // by peer, while messages wait for a card
+	queued   []queuedMessage    // see Queue; oldest first
+	paused   bool               // see PauseMesh
+	closed   bool               // Close was called
+}
+
+// Endpoint implements transport.Mesh.
+func (m *mesh) Endpoint() string { return m.endpoint }
+
+// SetPeer implements transport.Mesh.
+func (m *mesh) SetPeer(name, endpoint string) error {
+	if err := transport.CheckNodeName(name); err != nil {
+		return fmt.Errorf("mesh %s: set peer: %w", m.cfg.Name, err)
+	}
+	if endpoint != "" {
+		if err := checkName(endpoint, false); err != nil {
+			return fmt.Errorf("mesh %s: set peer %s: %w", m.cfg.Name, name, err)
 		}
-		n.Send(to.name, []byte(message))
+	}
+	m.net.meshes.Lock()
+	defer m.net.meshes.Unlock()
+	if m.closed {
+		return fmt.Errorf("mesh %s: set peer %s: %w", m.cfg.Name, name, transport.ErrClosed)
+	}
+	if endpoint == "" {
+		delete(m.peers, name)
+	} else {
+		m.peers[name] = endpoint
+	}
+	return nil
+}
+
+// Send implements transport.Mesh.
+func (m *mesh) Send(to string, parts ...[]byte) bool {
+	message := slices.Concat(parts...)
+	if int64(len(message)) > m.cfg.MaxMessage {
 		return false
-	})
+	}
+	m.net.meshes.Lock()
+	defer m.net.meshes.Unlock()
+	m.flushLocked(to)
+	return m.peers[to] != "" && !m.closed && m.transmitLocked(to, message)
 }
 
-func (n *meshNode) mustSend(to string, parts ...[]byte) {
-	n.t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); !n.Send(to, parts...); time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			n.t.Fatalf("%s cannot send to %s", n.name, to)
+type queuedMessage struct {
+	to      string
+	message []byte
+}
+
+// Queue implements transport.Mesh. The message always waits, which exposes a missing Flush.
+func (m *mesh) Queue(to string, parts ...[]byte) bool {
+	message := slices.Concat(parts...)
+	if int64(len(message)) > m.cfg.MaxMessage {
+		return false
+	}
+	m.net.meshes.Lock()
+	defer m.net.meshes.Unlock()
+	if m.peers[to] == "" || m.closed {
+		return false
+	}
+	if m.net.boxLocked(m.peers[to]).bound == nil { // the result must be that of Send
+		return m.transmitLocked(to, message)
+	}
+	m.queued = append(m.queued, queuedMessage{to, message})
+	return true
+}
+
+// Flush implements transport.Mesh.
+func (m *mesh) Flush() {
+	m.net.meshes.Lock()
+	defer m.net.meshes.Unlock()
+	for len(m.queued) > 0 {
+		m.flushLocked(m.queued[0].to)
+	}
+}
+
+// flushLocked transmits the messages that are queued for one peer.
+func (m *mesh) flushLocked(to string) {
+	for _, q := range m.queued {
+		if q.to == to && !m.closed {
+			m.transmitLocked(to, q.message)
 		}
 	}
+	m.queued = slices.DeleteFunc(m.queued, func(q queuedMessage) bool { return q.to == to })
 }
 
-func meshPair(t testing.TB, h MeshHarness) (a, b *meshNode) {
-	net := h.New(t)
-	a = newMeshNode(t, net, transport.MeshConfig{Name: "a", Bind: h.Fixed(t)})
-	b = newMeshNode(t, net, transport.MeshConfig{Name: "b", Bind: h.Fixed(t)})
-	a.peer("b", b.Endpoint())
-	b.peer("a", a.Endpoint())
-	a.sendUntilReceived(b, "hello")
-	b.sendUntilReceived(a, "hello")
-	return a, b
-}
-
-// numbered returns the messages from one sender that begin with "#", without that prefix.
-func numbered(got []string, from string) []string {
-	var out []string
-	for _, g := range got {
-		if rest, ok := strings.CutPrefix(g, from+":#"); ok {
-			out = append(out, rest)
+// deliverLocked applies the faults to a message that has passed the cards.
+func (m *mesh) deliverLocked(to string, message []byte) bool {
+	ms := &m.net.meshes
+	endpoint, ok := m.peers[to]
+	if !ok {
+		return false
+	}
+	direction := [2]string{m.cfg.Name, to}
+	if ms.cut[direction] {
+		return true
+	}
+	box := m.net.boxLocked(endpoint)
+	if fault := ms.faults[direction]; fault != nil {
+		for _, d := range fault(message) {
+			m.putLocked(box, d, slices.Clone(message))
 		}
+		return true
 	}
-	return out
+	// An unbound endpoint has no connection, which Send reports.
+	return box.bound != nil && m.putLocked(box, 0, message)
 }
 
-func testMeshOrder(t *testing.T, h MeshHarness) {
-	a, b := meshPair(t, h)
-	const n = 2000
-	for i := range n {
-		a.mustSend("b", fmt.Append(nil, "#", i))
-		b.mustSend("a", fmt.Append(nil, "#", i))
+// putLocked schedules a message to arrive after d. It returns false if the inbox is full or the message too long.
+func (m *mesh) putLocked(box *meshBox, d time.Duration, message []byte) bool {
+	if len(box.inbox) >= maxMeshInbox || box.bound != nil && int64(len(message)) > box.bound.cfg.MaxMessage {
+		return false
 	}
-	for _, c := range []struct{ from, to *meshNode }{{a, b}, {b, a}} {
-		got := numbered(c.to.await("the last number", func(got []string) bool { return len(numbered(got, c.from.name)) >= n }), c.from.name)
-		for i, g := range got {
-			if g != fmt.Sprint(i) {
-				t.Fatalf("from %s: message %d is %s", c.from.name, i, g)
+	m.net.meshes.order++
+	heap.Push(&box.inbox, envelope{time.Now().Add(max(d, 0)), m.net.meshes.order, m.cfg.Name, message})
+	if box.bound != nil {
+		box.bound.signal()
+	}
+	return true
+}
+
+func (m *mesh) signal() {
+	select {
+	case m.wake <- struct{}{}:
+	default:
+	}
+}
+
+// run passes each message to the handler when it is due, until Close.
+func (m *mesh) run() {
+	defer close(m.done)
+	timer := time.NewTimer(time.Hour)
+	defer timer.Stop()
+	for {
+		e, wait := m.next()
+		if e.from != "" {
+			m.cfg.Handler(e.from, e.message)
+			m.net.meshes.Lock()
+			m.flushLocked(e.from)
+			m.net.meshes.Unlock()
+			// Overwrite the message to expose a handler that retains it.
+			for i := range e.message {
+				e.message[i] = 0xdb
 			}
+			continue
+		}
+		var due <-chan time.Time
+		timer.Stop()
+		if wait > 0 {
+			timer.Reset(wait)
+			due = timer.C
+		}
+		select {
+		case <-m.wake:
+		case <-due:
+		case <-m.stop:
+			return
 		}
 	}
 }
 
-func testMeshParts(t *testing.T, h MeshHarness) {
-	a, b := meshPair(t, h)
-	part := []byte("part")
-	a.mustSend("b", part, nil, []byte{}, part, []byte("!"))
-	copy(part, "XXXX") // Send must have copied the part
-	b.await("the joined message", func(got []string) bool { return got[len(got)-1] == "a:partpart!" })
-	a.mustSend("b")
-	b.await("the empty message", func(got []string) bool { return got[len(got)-1] == "a:" })
-	long := []byte(strings.Repeat("0123456789", 300_000))
-	a.mustSend("b", []byte("#"), long)
-	got := b.await("the long message", func(got []string) bool { return len(numbered(got, "a")) > 0 })
-	if g := numbered(got, "a")[0]; g != string(long) {
-		t.Fatalf("the long message came with %d bytes, want %d", len(g), len(long))
+// next removes and returns a message that is due. Otherwise it returns an empty envelope and the time until
+// the next message is due, or 0 if run must wait for a signal.
+func (m *mesh) next() (envelope, time.Duration) {
+	m.net.meshes.Lock()
+	defer m.net.meshes.Unlock()
+	if m.closed || m.paused || len(m.box.inbox) == 0 {
+		return envelope{}, 0
 	}
+	if d := time.Until(m.box.inbox[0].at); d > 0 {
+		return envelope{}, d
+	}
+	return heap.Pop(&m.box.inbox).(envelope), 0
 }
 
-func testMeshRestart(t *testing.T, h MeshHarness) {
-	net := h.New(t)
-	at := h.Fixed(t)
-	a := newMeshNode(t, net, transport.MeshConfig{Name: "a", Bind: h.Fixed(t)})
-	for run := range 3 {
-		b := newMeshNode(t, net, transport.MeshConfig{Name: "b", Bind: at})
-		a.peer("b", b.Endpoint())
-		b.peer("a", a.Endpoint())
-		a.sendUntilReceived(b, fmt.Sprint("to run ", run))
-		b.sendUntilReceived(a, fmt.Sprint("from run ", run))
-		b.close() // the address must be free when Close returns
+// Close implements transport.Mesh.
+func (m *mesh) Close() error {
+	m.net.meshes.Lock()
+	if !m.closed {
+		m.closed = true
+		m.box.bound = nil
+		close(m.stop)
 	}
+	m.net.meshes.Unlock()
+	<-m.done
+	return nil
 }
 
-func testMeshDuplicateName(t *testing.T, h MeshHarness) {
-	net := h.New(t)
-	a := newMeshNode(t, net, transport.MeshConfig{Name: "a", Bind: h.Fixed(t)})
-	first := newMeshNode(t, net, transport.MeshConfig{Name: "b", Bind: h.Fixed(t)})
-	first.peer("a", a.Endpoint())
-	first.sendUntilReceived(a, "first")
-	// The previous node of this name is still connected when its successor starts.
-	for i := range 2 {
-		next := newMeshNode(t, net, transport.MeshConfig{Name: "b", Bind: h.Fixed(t)})
-		next.peer("a", a.Endpoint())
-		next.sendUntilReceived(a, fmt.Sprint("successor ", i))
-	}
+// envelope is a mesh message in flight.
+type envelope struct {
+	at      time.Time // arrival time
+	order   uint64    // send order, which breaks ties
+	from    string    // sender's name
+	message []byte
 }
 
-func testMeshGone(t *testing.T, h MeshHarness) {
-	a, b := meshPair(t, h)
-	if a.Send("nobody", []byte("x")) {
-		t.Error("sent to an unknown node")
-	}
-	a.peer("b", "")
-	if a.Send("b", []byte("x")) {
-		t.Error("sent to a forgotten node")
-	}
-	a.peer("b", b.Endpoint())
-	a.sendUntilReceived(b, "again")
-	b.close()
-	for deadline := time.Now().Add(20 * time.Second); a.Send("b", []byte("x")); time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatal("a closed node can still be sent to")
-		}
-	}
-	if b.Send("a", []byte("x")) {
-		t.Error("a closed mesh sends")
-	}
-	if err := b.SetPeer("c", a.Endpoint()); !errors.Is(err, transport.ErrClosed) {
-		t.Errorf("a closed mesh takes a peer: %v", err)
-	}
-}
+// inbox is a min-heap of envelopes, ordered by arrival time and then by send order.
+type inbox []envelope
 
-func testMeshTooLong(t *testing.T, h MeshHarness) {
-	net := h.New(t)
-	a := newMeshNode(t, net, transport.MeshConfig{Name: "a", Bind: h.Fixed(t), MaxMessage: 1000})
-	b := newMeshNode(t, net, transport.MeshConfig{Name: "b", Bind: h.Fixed(t), MaxMessage: 1000})
-	a.peer("b", b.Endpoint())
-	a.sendUntilReceived(b, "hello")
-	if a.Send("b", make([]byte, 600), make([]byte, 401)) {
-		t.Error("a message above the limit was taken")
+func (b inbox) Len() int { return len(b) }
+func (b inbox) Less(i, j int) bool {
+	if !b[i].at.Equal(b[j].at) {
+		return b[i].at.Before(b[j].at)
 	}
-	a.mustSend("b", make([]byte, 1000))
-	b.await("the longest message", func(got []string) bool { return len(got[len(got)-1]) == 1002 })
+	return b[i].order < b[j].order
 }
-
-func testMeshEndpoints(t *testing.T, h MeshHarness) {
-	net := h.New(t)
-	a := newMeshNode(t, net, transport.MeshConfig{Name: "a", Bind: h.Fixed(t)})
-	ignore := func(string, []byte) {}
-	for _, bad := range h.BadEndpoints {
-		if _, err := net.NewMesh(transport.MeshConfig{Name: "b", Bind: bad, Handler: ignore}); !errors.Is(err, transport.ErrEndpoint) {
-			t.Errorf("bind %q: %v", bad, err)
-		}
-		if bad == "" {
-			continue // an empty endpoint is valid and removes the peer
-		}
-		if err := a.SetPeer("b", bad); !errors.Is(err, transport.ErrEndpoint) {
-			t.Errorf("set peer at %q: %v", bad, err)
-		}
-	}
-	if _, err := net.NewMesh(transport.MeshConfig{Name: "b", Bind: a.Endpoint(), Handler: ignore}); !errors.Is(err, transport.ErrAddressInUse) {
-		t.Errorf("bind where another mesh is bound: %v", err)
-	}
-	for _, cfg := range []transport.MeshConfig{
-		{Bind: a.Endpoint(), Handler: ignore},
-		{Name: "with blank", Handler: ignore},
-		{Name: strings.Repeat("x", 201), Handler: ignore},
-		{Name: "b"},
-		{Name: "b", Handler: ignore, MaxMessage: -1},
-	} {
-		if _, err := net.NewMesh(cfg); !errors.Is(err, transport.ErrMeshConfig) {
-			t.Errorf("config %+v: %v", cfg, err)
-		}
-	}
-}
-
-func testMeshConcurrent(t *testing.T, h MeshHarness) {
-	a, b := meshPair(t, h)
-	const senders, each = 4, 500
-	var wg sync.WaitGroup
-	for s := range senders {
-		wg.Go(func() {
-			for i := range each {
-				a.mustSend("b", fmt.Append(nil, "#", s, " ", i))
-			}
-		})
-	}
-	wg.Wait()
-	got := numbered(b.await("everything", func(got []string) bool { return len(numbered(got, "a")) >= senders*each }), "a")
-	next := map[string]int{}
-	for _, g := range got {
-		sender, i, _ := strings.Cut(g, " ")
-		if i != fmt.Sprint(next[sender]) {
-			t.Fatalf("sender %s: got %s, want %d", sender, i, next[sender])
-		}
-		next[sender]++
-	}
-}
-
-func testMeshClose(t *testing.T, h MeshHarness) {
-	a, b := meshPair(t, h)
-	stop := make(chan struct{})
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		for {
-			select {
-			case <-stop:
-				return
-			default:
-				if !a.Send("b", []byte("#x")) {
-					time.Sleep(time.Millisecond)
-				}
-			}
-		}
-	})
-	b.await("traffic", func(got []string) bool { return len(numbered(got, "a")) > 10 })
-	b.close()
-	after := len(b.messages())
-	a.close()
-	close(stop)
-	wg.Wait()
-	if n := len(b.messages()); n != after {
-		t.Errorf("%d messages came after Close had returned", n-after)
-	}
+func (b inbox) Swap(i, j int) { b[i], b[j] = b[j], b[i] }
+func (b *inbox) Push(x any)   { *b = append(*b, x.(envelope)) }
+func (b *inbox) Pop() any {
+	old := *b
+	e := old[len(old)-1]
+	old[len(old)-1] = envelope{}
+	*b = old[:len(old)-1]
+	return e
 }

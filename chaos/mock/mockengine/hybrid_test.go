@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/chaos/engines/recorded"
-	"github.com/kvcluster/kvcluster/transport/memory"
+	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
 func TestHybridCachesHitAsVLLMDoes(t *testing.T) {
@@ -15,7 +15,7 @@ func TestHybridCachesHitAsVLLMDoes(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			s, err := NewServer(cfg, memory.New(memory.Config{}))
+			s, err := NewServer(cfg, transporttest.NewNetwork(transporttest.NetworkConfig{}))
 			if err != nil {
 				t.Fatal(err)
 			}

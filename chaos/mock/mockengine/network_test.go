@@ -8,7 +8,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/transport"
-	"github.com/kvcluster/kvcluster/transport/memory"
+	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
 // listener subscribes to one publisher and asks for a replay from 0 when it is told.
@@ -63,7 +63,7 @@ func (r replays) OnDisconnect() {}
 // sequence.
 func TestOverMemoryNetwork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		net := memory.New(memory.Config{})
+		net := transporttest.NewNetwork(transporttest.NetworkConfig{})
 		log := &MemoryLog{}
 		f, err := New(Config{
 			Workers: 3, Formats: []Format{VLLMMap, SGLangArray, TRTLLM}, Trace: traffic(t, 300), Capacity: 500, Speedup: 10,

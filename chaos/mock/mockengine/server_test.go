@@ -6,11 +6,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/transport/memory"
+	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
 func TestServerQueuesPrefillsAndReusesThoseAhead(t *testing.T) {
-	s, err := NewServer(Config{BlockSize: 10, Capacity: 100, PrefillRate: 100, DecodeRate: 1, PrefillChunk: 200}, memory.New(memory.Config{}))
+	s, err := NewServer(Config{BlockSize: 10, Capacity: 100, PrefillRate: 100, DecodeRate: 1, PrefillChunk: 200}, transporttest.NewNetwork(transporttest.NetworkConfig{}))
 	if err != nil {
 		t.Fatal(err)
 	}

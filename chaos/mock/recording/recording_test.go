@@ -17,7 +17,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/kvcluster/kvcluster/transport"
-	"github.com/kvcluster/kvcluster/transport/memory"
+	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
 var base = time.Unix(1757500000, 250)
@@ -233,7 +233,7 @@ func TestPlayAndCapture(t *testing.T) {
 		"default rate":   {PlayerConfig{}, time.Millisecond},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			net := memory.New(memory.Config{})
+			net := transporttest.NewNetwork(transporttest.NetworkConfig{})
 			c.cfg.Path, c.cfg.Endpoint, c.cfg.Settle = path, "tcp://127.0.0.1:0", time.Second
 			p, err := NewPlayer(c.cfg)
 			if err != nil {
@@ -278,7 +278,7 @@ func TestPlayAndCapture(t *testing.T) {
 // A capture skips messages that are not batches, and ends with its context.
 func TestCaptureGarbage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		net := memory.New(memory.Config{})
+		net := transporttest.NewNetwork(transporttest.NetworkConfig{})
 		pub, err := net.NewPublisher(transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:7000"})
 		if err != nil {
 			t.Fatal(err)
@@ -338,10 +338,10 @@ func TestPlayerErrors(t *testing.T) {
 		if err := p.Run(t.Context()); !errors.Is(err, ErrState) {
 			t.Errorf("run before open: %v", err)
 		}
-		if err := p.Open(memory.New(memory.Config{})); err != nil {
+		if err := p.Open(transporttest.NewNetwork(transporttest.NetworkConfig{})); err != nil {
 			t.Fatal(err)
 		}
-		if err := p.Open(memory.New(memory.Config{})); !errors.Is(err, ErrState) {
+		if err := p.Open(transporttest.NewNetwork(transporttest.NetworkConfig{})); !errors.Is(err, ErrState) {
 			t.Errorf("open twice: %v", err)
 		}
 		return p.Run(t.Context())

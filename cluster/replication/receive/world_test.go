@@ -17,14 +17,14 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/replication/wire"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/transport/link"
-	"github.com/kvcluster/kvcluster/transport/memory"
+	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
 const testGroup = indexer.GroupID(1)
 
 // world is a test cluster of one owner, "o", and the ingest nodes that send to it.
 type world struct {
-	net   *memory.Network
+	net   *transporttest.Network
 	index *lagIndex
 	owner *Owner
 	hub   *link.Hub
@@ -67,7 +67,7 @@ func inWorld(t *testing.T, scenario func(w *world) error) (err error) {
 }
 
 func newWorld(t *testing.T, cfg Config) *world {
-	w := &world{net: memory.New(memory.Config{}), peers: map[string]*sender{}}
+	w := &world{net: transporttest.NewNetwork(transporttest.NetworkConfig{}), peers: map[string]*sender{}}
 	w.index = newLagIndex(func(h indexer.Header, err error) { w.owner.OnFault(h, err) })
 	w.local.Writer = w.index.NewWriter()
 	cfg.Name, cfg.Index, cfg.Logger = "o", w.index, quietLog

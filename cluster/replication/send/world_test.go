@@ -19,14 +19,14 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/shard/catalog"
-	"github.com/kvcluster/kvcluster/transport/memory"
+	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
 // world is a cluster on an in-memory network, with a shared state machine in place of Raft and a reference
 // index. Most tests run it in a synctest bubble.
 type world struct {
 	t          *testing.T
-	net        *memory.Network
+	net        *transporttest.Network
 	partitions uint32
 	tune       func(*Config)
 	open       func(indexer.FaultHandler) indexer.Index // creates a node's index
@@ -54,7 +54,7 @@ type world struct {
 }
 
 func newWorld(t *testing.T, partitions uint32, tune func(*Config)) *world {
-	w := &world{t: t, net: memory.New(memory.Config{}), partitions: partitions, tune: tune, truth: reference.New(reference.Config{})}
+	w := &world{t: t, net: transporttest.NewNetwork(transporttest.NetworkConfig{}), partitions: partitions, tune: tune, truth: reference.New(reference.Config{})}
 	w.log = slog.New(slog.DiscardHandler)
 	if os.Getenv("FANOUT_LOG") != "" {
 		w.log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))

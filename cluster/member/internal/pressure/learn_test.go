@@ -13,7 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/transport/link"
-	"github.com/kvcluster/kvcluster/transport/memory"
+	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
 type noSessions struct{}
@@ -33,7 +33,7 @@ func (g fixedGossip) Peers() []gossip.Peer { return g }
 // startPair links the ingest node "old" with the starting node "new", which receives no broadcast. stopOld ends
 // the link.
 func startPair(t *testing.T, aliveInGossip bool) (old, starting *Monitor, stopOld func()) {
-	network := memory.New(memory.Config{})
+	network := transporttest.NewNetwork(transporttest.NetworkConfig{})
 	view := &state.View{Members: []state.Member{{Name: "new"}, {Name: "old"}}}
 	start := func(name, other string) (*Monitor, func()) {
 		cfg := link.Config{Name: name, Cluster: "c", Boot: 1, Bind: "mem://" + name, Logger: slog.New(slog.DiscardHandler)}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/transport/link"
-	"github.com/kvcluster/kvcluster/transport/memory"
+	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
 func TestSilenceThatProvesADeath(t *testing.T) {
@@ -32,7 +32,7 @@ func TestSilenceThatProvesADeath(t *testing.T) {
 		"starved, past the bound":         {starved, true, 5500 * ms, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			hub, err := link.New(link.Config{Name: "self", Cluster: "c", Boot: 1, Bind: "mem://self"}, memory.New(memory.Config{}), nil)
+			hub, err := link.New(link.Config{Name: "self", Cluster: "c", Boot: 1, Bind: "mem://self"}, transporttest.NewNetwork(transporttest.NetworkConfig{}), nil)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -55,7 +55,7 @@ func ended(s Seen) bool {
 
 func testReplay(t *testing.T, h Harness, fourFrames bool) {
 	net := h.New(t)
-	p := publisher(t, net, transport.PublisherConfig{
+	p := openPublisher(t, net, transport.PublisherConfig{
 		Endpoint: h.Bind(t), ReplayEndpoint: h.Bind(t), FourFrames: fourFrames,
 	})
 	l, r := start(t, net, "replay"), NewRecorder()
@@ -106,7 +106,7 @@ func testReplayWaitsForPeer(t *testing.T, h Harness) {
 	address := h.Fixed(t)
 	s := openReplay(t, l, address, r)
 	request(t, l, s, 3)
-	p := publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t), ReplayEndpoint: address})
+	p := openPublisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t), ReplayEndpoint: address})
 	for seq := range uint64(5) {
 		publish(t, p, "", seq, []byte("x"))
 	}
@@ -127,7 +127,7 @@ func testReplayRestart(t *testing.T, h Harness) {
 	address := h.Fixed(t)
 	s := openReplay(t, l, address, r)
 	for incarnation := 1; incarnation <= 2; incarnation++ {
-		p := publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t), ReplayEndpoint: address})
+		p := openPublisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t), ReplayEndpoint: address})
 		publish(t, p, "", 0, fmt.Append(nil, "incarnation ", incarnation))
 		r.Await(t, "OnConnect", func(s Seen) bool { return s.Connects == incarnation })
 		r.Forget()
@@ -144,7 +144,7 @@ func testReplayRestart(t *testing.T, h Harness) {
 
 func testReplayBuffer(t *testing.T, h Harness) {
 	net := h.New(t)
-	p := publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t), ReplayEndpoint: h.Bind(t), Buffer: 7})
+	p := openPublisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t), ReplayEndpoint: h.Bind(t), Buffer: 7})
 	l, r := start(t, net, "replay"), NewRecorder()
 	s := openReplay(t, l, p.ReplayEndpoint(), r)
 	for seq := uint64(1); seq <= 100; seq++ {

@@ -1,4 +1,4 @@
-package memory_test
+package transporttest_test
 
 import (
 	"bytes"
@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/transport"
-	"github.com/kvcluster/kvcluster/transport/memory"
 	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
@@ -22,7 +21,7 @@ const (
 // fixture is one engine and one loop that is connected to it, in a synctest bubble.
 type fixture struct {
 	t      *testing.T
-	net    *memory.Network
+	net    *transporttest.Network
 	engine transport.Publisher
 	loop   transport.Loop
 	stream *transporttest.Recorder
@@ -32,10 +31,10 @@ type fixture struct {
 }
 
 // withFixture runs f once the subscription and the replay socket are connected.
-func withFixture(t *testing.T, cfg memory.Config, sub transport.SubscribeConfig, f func(*fixture)) {
+func withFixture(t *testing.T, cfg transporttest.NetworkConfig, sub transport.SubscribeConfig, f func(*fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		w := &fixture{t: t, net: memory.New(cfg), stream: transporttest.NewRecorder(), replay: transporttest.NewRecorder()}
+		w := &fixture{t: t, net: transporttest.NewNetwork(cfg), stream: transporttest.NewRecorder(), replay: transporttest.NewRecorder()}
 		w.newEngine()
 		w.loop = runLoop(t, w.net)
 		sub.Endpoint = live
@@ -54,7 +53,7 @@ func withFixture(t *testing.T, cfg memory.Config, sub transport.SubscribeConfig,
 	})
 }
 
-func runLoop(t *testing.T, n *memory.Network) transport.Loop {
+func runLoop(t *testing.T, n *transporttest.Network) transport.Loop {
 	t.Helper()
 	l, err := n.NewLoop("test")
 	if err != nil {
@@ -146,17 +145,17 @@ func span(from, to uint64) (out []uint64) {
 }
 
 func TestDrop(t *testing.T) {
-	withFixture(t, memory.Config{}, transport.SubscribeConfig{}, func(w *fixture) {
-		w.net.SetDrop(live, memory.ToIndexer, func(frames [][]byte) bool {
+	withFixture(t, transporttest.NetworkConfig{}, transport.SubscribeConfig{}, func(w *fixture) {
+		w.net.SetDrop(live, transporttest.ToIndexer, func(frames [][]byte) bool {
 			return binary.BigEndian.Uint64(frames[1])%3 == 0
 		})
 		w.publish(1, 7)
 		w.expect([]uint64{1, 2, 4, 5, 7}, 1, 0)
-		w.net.SetDrop(live, memory.ToIndexer, nil)
+		w.net.SetDrop(live, transporttest.ToIndexer, nil)
 		w.publish(8, 9)
 		w.expect([]uint64{1, 2, 4, 5, 7, 8, 9}, 1, 0)
 
-		w.net.SetDrop(replayAt, memory.ToEngine, func(frames [][]byte) bool {
+		w.net.SetDrop(replayAt, transporttest.ToEngine, func(frames [][]byte) bool {
 			return binary.BigEndian.Uint64(frames[1]) == 1
 		})
 		w.request(1) // lost
@@ -171,19 +170,19 @@ func TestDrop(t *testing.T) {
 }
 
 func TestDelay(t *testing.T) {
-	withFixture(t, memory.Config{}, transport.SubscribeConfig{}, func(w *fixture) {
-		w.net.SetDelay(live, memory.ToIndexer, time.Second)
+	withFixture(t, transporttest.NetworkConfig{}, transport.SubscribeConfig{}, func(w *fixture) {
+		w.net.SetDelay(live, transporttest.ToIndexer, time.Second)
 		w.publish(1, 2)
 		time.Sleep(500 * time.Millisecond)
-		w.net.SetDelay(live, memory.ToIndexer, 0)
+		w.net.SetDelay(live, transporttest.ToIndexer, 0)
 		w.publish(3, 3) // must not overtake the delayed batches
 		time.Sleep(500*time.Millisecond - 1)
 		w.expect(nil, 1, 0)
 		time.Sleep(time.Nanosecond)
 		w.expect(span(1, 3), 1, 0)
 
-		w.net.SetDelay(replayAt, memory.ToEngine, 2*time.Second)
-		w.net.SetDelay(replayAt, memory.ToIndexer, 3*time.Second)
+		w.net.SetDelay(replayAt, transporttest.ToEngine, 2*time.Second)
+		w.net.SetDelay(replayAt, transporttest.ToIndexer, 3*time.Second)
 		w.request(0)
 		time.Sleep(5*time.Second - 1)
 		if seqs, end := w.replies(2); len(seqs) > 0 || end {
@@ -197,10 +196,10 @@ func TestDelay(t *testing.T) {
 }
 
 func TestDisconnect(t *testing.T) {
-	withFixture(t, memory.Config{}, transport.SubscribeConfig{}, func(w *fixture) {
+	withFixture(t, transporttest.NetworkConfig{}, transport.SubscribeConfig{}, func(w *fixture) {
 		w.publish(1, 2)
 		w.expect(span(1, 2), 1, 0)
-		w.net.SetDelay(live, memory.ToIndexer, time.Millisecond)
+		w.net.SetDelay(live, transporttest.ToIndexer, time.Millisecond)
 		w.publish(3, 3) // in flight, and lost with the connection
 		w.net.Disconnect(live)
 		w.expect(span(1, 2), 1, 1)
@@ -223,7 +222,7 @@ func TestDisconnect(t *testing.T) {
 }
 
 func TestCutAndHeal(t *testing.T) {
-	withFixture(t, memory.Config{}, transport.SubscribeConfig{}, func(w *fixture) {
+	withFixture(t, transporttest.NetworkConfig{}, transport.SubscribeConfig{}, func(w *fixture) {
 		w.net.Cut(live)
 		w.expect(nil, 1, 1)
 		w.publish(1, 1)
@@ -244,7 +243,7 @@ func TestCutAndHeal(t *testing.T) {
 }
 
 func TestFreeze(t *testing.T) {
-	withFixture(t, memory.Config{}, transport.SubscribeConfig{}, func(w *fixture) {
+	withFixture(t, transporttest.NetworkConfig{}, transport.SubscribeConfig{}, func(w *fixture) {
 		w.net.Freeze(live)
 		w.publish(1, 3)
 		time.Sleep(14 * time.Second)
@@ -273,23 +272,23 @@ func TestFreeze(t *testing.T) {
 
 func TestReplayFaults(t *testing.T) {
 	for name, c := range map[string]struct {
-		fault  memory.ReplayFault
+		fault  transporttest.ReplayFault
 		frames int
 		want   []uint64
 		end    bool
 	}{
-		"healthy":           {memory.ReplayFault{}, 2, span(3, 20), true},
-		"hangs":             {memory.ReplayFault{Hang: true}, 2, nil, false},
-		"stops mid-way":     {memory.ReplayFault{StopAfter: 4}, 2, span(3, 6), false},
-		"starts late":       {memory.ReplayFault{StartAt: 9}, 2, span(9, 20), true},
-		"other shape":       {memory.ReplayFault{OtherShape: true}, 3, span(3, 20), true},
-		"no end":            {memory.ReplayFault{NoEnd: true}, 2, span(3, 20), false},
-		"drops above marks": {memory.ReplayFault{HighWater: 5}, 2, span(3, 7), false},
-		"holes": {memory.ReplayFault{Skip: func(seq uint64) bool { return seq%2 == 0 }}, 2,
+		"healthy":           {transporttest.ReplayFault{}, 2, span(3, 20), true},
+		"hangs":             {transporttest.ReplayFault{Hang: true}, 2, nil, false},
+		"stops mid-way":     {transporttest.ReplayFault{StopAfter: 4}, 2, span(3, 6), false},
+		"starts late":       {transporttest.ReplayFault{StartAt: 9}, 2, span(9, 20), true},
+		"other shape":       {transporttest.ReplayFault{OtherShape: true}, 3, span(3, 20), true},
+		"no end":            {transporttest.ReplayFault{NoEnd: true}, 2, span(3, 20), false},
+		"drops above marks": {transporttest.ReplayFault{HighWater: 5}, 2, span(3, 7), false},
+		"holes": {transporttest.ReplayFault{Skip: func(seq uint64) bool { return seq%2 == 0 }}, 2,
 			[]uint64{3, 5, 7, 9, 11, 13, 15, 17, 19}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withFixture(t, memory.Config{}, transport.SubscribeConfig{}, func(w *fixture) {
+			withFixture(t, transporttest.NetworkConfig{}, transport.SubscribeConfig{}, func(w *fixture) {
 				for seq := uint64(1); seq <= 20; seq++ {
 					if err := w.engine.Record("kv", seq, []byte("x")); err != nil {
 						t.Fatal(err)
@@ -306,7 +305,7 @@ func TestReplayFaults(t *testing.T) {
 				if !slices.Equal(seqs, c.want) || end != c.end {
 					t.Errorf("got %v and end %v, want %v and %v", seqs, end, c.want, c.end)
 				}
-				w.net.SetReplayFault(replayAt, memory.ReplayFault{})
+				w.net.SetReplayFault(replayAt, transporttest.ReplayFault{})
 				w.request(19)
 				if seqs, end := w.replies(2); !slices.Equal(seqs, span(19, 20)) || !end {
 					t.Errorf("after the fault: %v, end %v", seqs, end)
@@ -319,7 +318,7 @@ func TestReplayFaults(t *testing.T) {
 // TestHighWater checks that a blocked receiver keeps the messages that fit within both high-water marks,
 // loses the following ones, and then continues with new messages.
 func TestHighWater(t *testing.T) {
-	withFixture(t, memory.Config{}, transport.SubscribeConfig{HighWater: 15}, func(w *fixture) {
+	withFixture(t, transporttest.NetworkConfig{}, transport.SubscribeConfig{HighWater: 15}, func(w *fixture) {
 		hold, held := make(chan struct{}), make(chan struct{})
 		w.loop.Post(func() { close(held); <-hold })
 		<-held
@@ -332,7 +331,7 @@ func TestHighWater(t *testing.T) {
 }
 
 func TestSubscribeDelay(t *testing.T) {
-	withFixture(t, memory.Config{SubscribeDelay: time.Millisecond}, transport.SubscribeConfig{}, func(w *fixture) {
+	withFixture(t, transporttest.NetworkConfig{SubscribeDelay: time.Millisecond}, transport.SubscribeConfig{}, func(w *fixture) {
 		w.publish(1, 1)
 		w.expect(nil, 1, 0)
 		time.Sleep(time.Millisecond)
@@ -350,7 +349,7 @@ type frameRetainer struct {
 func (k *frameRetainer) OnMessage(frames [][]byte) { k.kept = frames[2] }
 
 func TestFramesArePoisonedAfterHandler(t *testing.T) {
-	withFixture(t, memory.Config{}, transport.SubscribeConfig{}, func(w *fixture) {
+	withFixture(t, transporttest.NetworkConfig{}, transport.SubscribeConfig{}, func(w *fixture) {
 		k := &frameRetainer{}
 		w.on(func() {
 			if _, err := w.loop.Subscribe(transport.SubscribeConfig{Endpoint: live}, k); err != nil {
@@ -375,8 +374,8 @@ func TestFramesArePoisonedAfterHandler(t *testing.T) {
 // TestGracefulCloseDeliversInFlightMessages checks the order of events when a publisher restarts: its
 // messages in flight, the disconnection, the new connection, and then the new publisher's messages.
 func TestGracefulCloseDeliversInFlightMessages(t *testing.T) {
-	withFixture(t, memory.Config{}, transport.SubscribeConfig{}, func(w *fixture) {
-		w.net.SetDelay(live, memory.ToIndexer, time.Second)
+	withFixture(t, transporttest.NetworkConfig{}, transport.SubscribeConfig{}, func(w *fixture) {
+		w.net.SetDelay(live, transporttest.ToIndexer, time.Second)
 		w.publish(1, 3)
 		if err := w.engine.Close(); err != nil {
 			t.Fatal(err)
@@ -398,7 +397,7 @@ func TestGracefulCloseDeliversInFlightMessages(t *testing.T) {
 }
 
 func TestMismatchedSocketsDoNotConnect(t *testing.T) {
-	withFixture(t, memory.Config{}, transport.SubscribeConfig{}, func(w *fixture) {
+	withFixture(t, transporttest.NetworkConfig{}, transport.SubscribeConfig{}, func(w *fixture) {
 		r := transporttest.NewRecorder()
 		w.on(func() {
 			if _, err := w.loop.Subscribe(transport.SubscribeConfig{Endpoint: replayAt}, r); err != nil {
@@ -408,7 +407,7 @@ func TestMismatchedSocketsDoNotConnect(t *testing.T) {
 				t.Error(err)
 			}
 		})
-		other := memory.New(memory.Config{})
+		other := transporttest.NewNetwork(transporttest.NetworkConfig{})
 		l := runLoop(w.t, other)
 		done := make(chan error, 1)
 		l.Post(func() {
@@ -431,7 +430,7 @@ func TestMismatchedSocketsDoNotConnect(t *testing.T) {
 // must arrive in order, and all subscriptions must be connected at the end.
 func TestReconnectStorm(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := memory.New(memory.Config{})
+		n := transporttest.NewNetwork(transporttest.NetworkConfig{})
 		p, err := n.NewPublisher(transport.PublisherConfig{Endpoint: live})
 		if err != nil {
 			t.Fatal(err)

@@ -11,7 +11,7 @@ import (
 
 func testMaxMessage(t *testing.T, h Harness) {
 	net := h.New(t)
-	p := publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t)})
+	p := openPublisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t)})
 	l, small, large := start(t, net, "limit"), NewRecorder(), NewRecorder()
 	subscribe(t, l, transport.SubscribeConfig{Endpoint: p.Endpoint(), MaxMessage: 1000}, small)
 	subscribe(t, l, transport.SubscribeConfig{Endpoint: p.Endpoint()}, large)
@@ -45,7 +45,7 @@ func (r limitedRecorder) OnOversize(frames [][]byte, limit int64) {
 
 func testReplayMaxMessage(t *testing.T, h Harness) {
 	net := h.New(t)
-	p := publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t), ReplayEndpoint: h.Bind(t)})
+	p := openPublisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t), ReplayEndpoint: h.Bind(t)})
 	publish(t, p, "", 1, make([]byte, 1000))
 	publish(t, p, "", 2, make([]byte, 1001))
 	l, r := start(t, net, "limit"), NewRecorder()
@@ -73,7 +73,7 @@ func testReplayMaxMessage(t *testing.T, h Harness) {
 
 func testGarbageFrames(t *testing.T, h Harness) {
 	net := h.New(t)
-	p := publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t)})
+	p := openPublisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t)})
 	l, r := start(t, net, "garbage"), NewRecorder()
 	subscribe(t, l, transport.SubscribeConfig{Endpoint: p.Endpoint()}, r)
 	r.AwaitStream(t, p, "")
@@ -118,7 +118,7 @@ func testGarbageFrames(t *testing.T, h Harness) {
 // order, and receives new messages once it runs again.
 func testHighWater(t *testing.T, h Harness) {
 	net := h.New(t)
-	p := publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t), HighWater: 10})
+	p := openPublisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t), HighWater: 10})
 	l, r := start(t, net, "behind"), NewRecorder()
 	subscribe(t, l, transport.SubscribeConfig{Endpoint: p.Endpoint(), HighWater: 10}, r)
 	r.AwaitStream(t, p, "")
@@ -157,7 +157,7 @@ func testHighWater(t *testing.T, h Harness) {
 
 func testLargeMessage(t *testing.T, h Harness) {
 	net := h.New(t)
-	p := publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t)})
+	p := openPublisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t)})
 	l, r := start(t, net, "large"), NewRecorder()
 	subscribe(t, l, transport.SubscribeConfig{Endpoint: p.Endpoint()}, r)
 	r.AwaitStream(t, p, "")

@@ -46,7 +46,7 @@ func testAddressInUse(t *testing.T, h Harness) {
 	l, r := start(t, net, "in use"), NewRecorder()
 	first, second := h.Fixed(t), h.Fixed(t)
 	s := subscribe(t, l, transport.SubscribeConfig{Endpoint: first, Bind: true}, r)
-	p := publisher(t, net, transport.PublisherConfig{Endpoint: second})
+	p := openPublisher(t, net, transport.PublisherConfig{Endpoint: second})
 	for _, taken := range []string{first, second} {
 		on(t, l, func() {
 			if _, err := l.Subscribe(transport.SubscribeConfig{Endpoint: taken, Bind: true}, r); !errors.Is(err, transport.ErrAddressInUse) {
@@ -61,14 +61,14 @@ func testAddressInUse(t *testing.T, h Harness) {
 		}
 	}
 	// The sockets that hold the addresses still work.
-	q := publisher(t, net, transport.PublisherConfig{Endpoint: first, Connect: true})
+	q := openPublisher(t, net, transport.PublisherConfig{Endpoint: first, Connect: true})
 	r.AwaitStream(t, q, "")
 	other := NewRecorder()
 	subscribe(t, l, transport.SubscribeConfig{Endpoint: second}, other)
 	other.AwaitStream(t, p, "")
 	// An address can be bound again once its socket is closed.
 	closePublisher(t, p)
-	publisher(t, net, transport.PublisherConfig{Endpoint: second})
+	openPublisher(t, net, transport.PublisherConfig{Endpoint: second})
 	on(t, l, s.Close)
 	// Closing a subscription need not free its address immediately, so retry.
 	other.awaitRetrying(t, "the address of a closed subscription", func() {

@@ -42,7 +42,7 @@ func testManySubscriptions(t *testing.T, h Harness) {
 	ready, done := newCountdown(subscriptions), newCountdown(subscriptions)
 	var ps []transport.Publisher
 	for range publishers {
-		ps = append(ps, publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t)}))
+		ps = append(ps, openPublisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t)}))
 	}
 	for i := range subscriptions {
 		subscribe(t, l, transport.SubscribeConfig{Endpoint: ps[i%publishers].Endpoint()},

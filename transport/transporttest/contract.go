@@ -132,8 +132,8 @@ func request(t testing.TB, l transport.Loop, s transport.ReplaySocket, start uin
 	}
 }
 
-// publisher opens a publisher and closes it at the end of the test.
-func publisher(t testing.TB, net transport.Network, cfg transport.PublisherConfig) transport.Publisher {
+// openPublisher opens a publisher and closes it at the end of the test.
+func openPublisher(t testing.TB, net transport.Network, cfg transport.PublisherConfig) transport.Publisher {
 	t.Helper()
 	p, err := net.NewPublisher(cfg)
 	if err != nil {

@@ -1,4 +1,4 @@
-package memory
+package transporttest
 
 import (
 	"fmt"
@@ -10,8 +10,8 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// Config configures a Network. Zero values select the defaults.
-type Config struct {
+// NetworkConfig configures a Network. Zero values select the defaults.
+type NetworkConfig struct {
 	// Reconnect is the delay before a socket connects after losing its connection, or after its address
 	// was bound; 0 = 100 ms, the first back-off step of package zmq.
 	Reconnect time.Duration
@@ -23,7 +23,7 @@ type Config struct {
 	SubscribeDelay time.Duration
 }
 
-func (c Config) withDefaults() Config {
+func (c NetworkConfig) withDefaults() NetworkConfig {
 	if c.Reconnect <= 0 {
 		c.Reconnect = 100 * time.Millisecond
 	}
@@ -35,9 +35,9 @@ func (c Config) withDefaults() Config {
 
 // Network implements transport.Network. Safe for concurrent use.
 type Network struct {
-	cfg    Config   // immutable
-	meshes meshes   // has its own mutex
-	hosts  sync.Map // *Host by name
+	cfg    NetworkConfig // immutable
+	meshes meshes        // has its own mutex
+	hosts  sync.Map      // *Host by name
 
 	// mu guards the fields that it contains, and all addresses, ends, connections and publishers.
 	mu struct {
@@ -52,8 +52,8 @@ var (
 	_ transport.Loop    = (*loop)(nil)
 )
 
-// New returns an empty network.
-func New(cfg Config) *Network {
+// NewNetwork returns an empty network.
+func NewNetwork(cfg NetworkConfig) *Network {
 	n := &Network{cfg: cfg.withDefaults()}
 	n.mu.addresses = map[string]*address{}
 	return n

@@ -1,4 +1,4 @@
-package memory
+package transporttest
 
 import (
 	"slices"
@@ -40,7 +40,7 @@ func newHostRig(t *testing.T) *hostRig {
 			t.Fatal(err)
 		}
 	}
-	n := New(Config{})
+	n := NewNetwork(NetworkConfig{})
 	r := &hostRig{host: n.Host("a")}
 	r.host.SetBandwidth(20 * 2 * quantum)
 	own, err := n.NewMesh(transport.MeshConfig{Name: "a", Bind: "a", Handler: func(string, []byte) { r.locked(func() { r.frames++ }) }})

@@ -1,4 +1,4 @@
-package memory_test
+package transporttest_test
 
 import (
 	"fmt"
@@ -11,7 +11,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/kvcluster/kvcluster/transport"
-	"github.com/kvcluster/kvcluster/transport/memory"
 	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
@@ -28,7 +27,7 @@ func TestMeshContract(t *testing.T) {
 		t.Run(mode.name, func(t *testing.T) {
 			var next atomic.Int64
 			transporttest.RunMesh(t, transporttest.MeshHarness{
-				New:          func(testing.TB) transport.MeshNetwork { return memory.New(memory.Config{}) },
+				New:          func(testing.TB) transport.MeshNetwork { return transporttest.NewNetwork(transporttest.NetworkConfig{}) },
 				Fixed:        func(testing.TB) string { return fmt.Sprint("mem://fixed-", next.Add(1)) },
 				BadEndpoints: []string{"", "mem://", "mem://with blank"},
 				Run:          mode.run,
@@ -38,7 +37,7 @@ func TestMeshContract(t *testing.T) {
 }
 
 // meshLog returns a mesh and a function that lists its received messages with their virtual arrival times.
-func meshLog(t *testing.T, net *memory.Network, name, bind string) (transport.Mesh, func() []string) {
+func meshLog(t *testing.T, net *transporttest.Network, name, bind string) (transport.Mesh, func() []string) {
 	t.Helper()
 	start := time.Now()
 	var mu sync.Mutex
@@ -61,7 +60,7 @@ func meshLog(t *testing.T, net *memory.Network, name, bind string) (transport.Me
 
 func TestMeshFaults(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		net := memory.New(memory.Config{})
+		net := transporttest.NewNetwork(transporttest.NetworkConfig{})
 		a, gotA := meshLog(t, net, "a", "mem://a")
 		b, gotB := meshLog(t, net, "b", "mem://b")
 		for _, err := range []error{a.SetPeer("b", "mem://b"), b.SetPeer("a", "mem://a")} {
@@ -103,7 +102,7 @@ func TestMeshFaults(t *testing.T) {
 // at that address, and that a message that arrives while the address is unbound is lost.
 func TestMeshDelayedMessageReachesSuccessor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		net := memory.New(memory.Config{})
+		net := transporttest.NewNetwork(transporttest.NetworkConfig{})
 		a, _ := meshLog(t, net, "a", "mem://a")
 		first, _ := meshLog(t, net, "b", "mem://b")
 		if err := a.SetPeer("b", "mem://b"); err != nil {

@@ -1,4 +1,4 @@
-package memory_test
+package transporttest_test
 
 import (
 	"fmt"
@@ -9,7 +9,6 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/kvcluster/kvcluster/transport"
-	"github.com/kvcluster/kvcluster/transport/memory"
 	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
@@ -18,7 +17,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 func harness(run func(t *testing.T, name string, f func(t *testing.T))) transporttest.Harness {
 	var next atomic.Int64
 	return transporttest.Harness{
-		New:          func(testing.TB) transport.Network { return memory.New(memory.Config{}) },
+		New:          func(testing.TB) transport.Network { return transporttest.NewNetwork(transporttest.NetworkConfig{}) },
 		Bind:         func(testing.TB) string { return "mem://*" },
 		Fixed:        func(testing.TB) string { return fmt.Sprint("mem://fixed-", next.Add(1)) },
 		Run:          run,

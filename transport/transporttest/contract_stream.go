@@ -23,7 +23,7 @@ func numbers(from, to uint64) []uint64 {
 
 func testOrder(t *testing.T, h Harness) {
 	net := h.New(t)
-	p := publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t)})
+	p := openPublisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t)})
 	l, r := start(t, net, "order"), NewRecorder()
 	subscribe(t, l, transport.SubscribeConfig{Endpoint: p.Endpoint()}, r)
 	r.AwaitStream(t, p, "")
@@ -52,7 +52,7 @@ func testOrder(t *testing.T, h Harness) {
 
 func testTopicPrefix(t *testing.T, h Harness) {
 	net := h.New(t)
-	p := publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t)})
+	p := openPublisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t)})
 	l := start(t, net, "topics")
 	topics := []string{"", "kv", "kv-events", "kv@", "kv@a@m", "other", "k", "kv@b\x00\xff"}
 	for _, prefix := range []string{"", "kv", "kv@", "kv@a@m"} {
@@ -91,7 +91,7 @@ func testBoundSubscription(t *testing.T, h Harness) {
 	const publishers, n = 5, 200
 	var ps []transport.Publisher
 	for i := range publishers {
-		p := publisher(t, net, transport.PublisherConfig{Endpoint: address, Connect: true})
+		p := openPublisher(t, net, transport.PublisherConfig{Endpoint: address, Connect: true})
 		r.AwaitStream(t, p, fmt.Sprint("p", i))
 		ps = append(ps, p)
 	}
@@ -138,7 +138,7 @@ func testConnectBeforeBind(t *testing.T, h Harness) {
 	if s := r.Seen(); s.Connects != 0 {
 		t.Errorf("connected to nothing: %+v", s)
 	}
-	p := publisher(t, net, transport.PublisherConfig{Endpoint: address})
+	p := openPublisher(t, net, transport.PublisherConfig{Endpoint: address})
 	r.AwaitStream(t, p, "")
 	publish(t, p, "", 1, []byte("x"))
 	r.Await(t, "the batch", func(s Seen) bool { return slices.Equal(s.Sequences(), []uint64{1}) && s.Connects == 1 })
@@ -150,7 +150,7 @@ func testPublisherRestart(t *testing.T, h Harness) {
 	address := h.Fixed(t)
 	subscribe(t, l, transport.SubscribeConfig{Endpoint: address}, r)
 	for incarnation := 1; incarnation <= 3; incarnation++ {
-		p := publisher(t, net, transport.PublisherConfig{Endpoint: address})
+		p := openPublisher(t, net, transport.PublisherConfig{Endpoint: address})
 		r.AwaitStream(t, p, "")
 		for seq := range uint64(10) {
 			publish(t, p, fmt.Sprint("life", incarnation), seq, []byte("x"))
@@ -199,7 +199,7 @@ func testConnectionBoundary(t *testing.T, h Harness) {
 	subscribe(t, l, transport.SubscribeConfig{Endpoint: address}, r)
 	subscribe(t, witnessLoop, transport.SubscribeConfig{Endpoint: address}, witness)
 
-	p := publisher(t, net, transport.PublisherConfig{Endpoint: address})
+	p := openPublisher(t, net, transport.PublisherConfig{Endpoint: address})
 	r.AwaitStream(t, p, "")
 	witness.AwaitStream(t, p, "")
 	publish(t, p, "life1", 0, nil)
@@ -217,7 +217,7 @@ func testConnectionBoundary(t *testing.T, h Harness) {
 	witness.Await(t, "the first incarnation", func(s Seen) bool { return len(s.Batches()) == n+1 })
 	closePublisher(t, p)
 	witness.Await(t, "the end of the first incarnation", func(s Seen) bool { return s.Disconnects == 1 })
-	p = publisher(t, net, transport.PublisherConfig{Endpoint: address})
+	p = openPublisher(t, net, transport.PublisherConfig{Endpoint: address})
 	// The blocked loop cannot report a reconnection, so wait for the witness's instead.
 	witness.AwaitStream(t, p, "")
 	close(release)
@@ -244,7 +244,7 @@ func testConnectionBoundary(t *testing.T, h Harness) {
 func testUnreachablePeer(t *testing.T, h Harness) {
 	net := h.New(t)
 	l := start(t, net, "unreachable")
-	p := publisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t)})
+	p := openPublisher(t, net, transport.PublisherConfig{Endpoint: h.Bind(t)})
 	lost, r := NewRecorder(), NewRecorder()
 	subscribe(t, l, transport.SubscribeConfig{Endpoint: h.Fixed(t)}, lost)
 	openReplay(t, l, h.Fixed(t), lost)
