@@ -312,7 +312,7 @@ func (m *Member) startSearch(g *tasks.Group) (err error) {
 			m.hub.Handle(method, fn)
 		},
 		HandleQuickly: func(method string, fn func(string, []byte) ([]byte, bool)) {
-			m.hub.HandleInParallel(method, fn)
+			m.hub.HandleQuickly(method, fn)
 		},
 	})
 	if err != nil {

@@ -158,6 +158,7 @@ func (noLinks) End(link.Session)          {}
 func (x *Searcher) withReplicas(t testing.TB, p indexer.PartitionID, workers int) *Searcher {
 	o, err := receive.New(receive.Config{
 		Name: "a", Index: x.s.deps.Index, Links: noLinks{}, Broken: func(context.Context, string, indexer.Header) error { return nil },
+		FlushLocal: func(context.Context, indexer.GroupID, indexer.Slot) error { return nil },
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -48,8 +48,7 @@ type calls struct {
 	errors map[string]error // sentinel errors by code
 	cores  int64            // limits the offloaded requests of one peer
 
-	quick  atomic.Pointer[map[string]quickMethod] // replaced under mu
-	serial sync.Mutex                             // held while a handler of HandleQuickly runs
+	quick atomic.Pointer[map[string]quickMethod] // replaced under mu
 
 	made, served, late, busy atomic.Uint64 // see Stats
 
@@ -279,7 +278,7 @@ func (c *calls) onRequest(p *peer, now clock, body []byte, direct bool) error {
 		return err
 	}
 	quick := (*c.quick.Load())[m.method]
-	offload := quick.parallel && p.inline.shouldOffload(now, c.cores)
+	offload := quick.offloads && p.inline.shouldOffload(now, c.cores)
 	if quick.serve != nil && !offload && c.serveQuickly(p, now, m, quick, direct) {
 		return nil
 	}

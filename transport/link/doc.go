@@ -128,7 +128,7 @@
 // An error travels as a code (Config.Errors) and unwraps to the same sentinel at the caller. A response that
 // arrives after the RPC has ended is dropped. Each served RPC has its own goroutine, up to CallsPerPeer for one
 // peer, and further requests fail with ErrBusy. A QuickHandler responds on the goroutine that receives the peer's
-// messages instead. With HandleInParallel it takes no lock of the hub, and the requests of a peer that keeps
+// messages instead. It takes no lock of the hub, and the requests of a peer that keeps
 // that goroutine busy get their own goroutines again, up to one for each core (quick.go).
 //
 // Nearly all the cost of an RPC is for waking goroutines: the server's mesh, the handler, and the same on the

@@ -6,7 +6,6 @@ import (
 )
 
 // methodServing asks whether the peer is serving an RPC of the caller: boot | id -> one byte, 1 = yes.
-// Release 0.3 and earlier respond with ErrMethod, so an RPC to them waits for its timeout.
 const methodServing = "link.serving"
 
 // lossCheckEvery is the interval at which Call checks that the peer is still serving its RPC.

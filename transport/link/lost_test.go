@@ -33,10 +33,6 @@ func TestLostCall(t *testing.T) {
 		"response":          {func(f *fleet) { f.loseNext("b", "a", 1) }, 0, lossCheckEvery, ErrLost, 1},
 		"request and check": {func(f *fleet) { f.loseNext("a", "b", 2) }, 0, 2 * lossCheckEvery, ErrLost, 0},
 		"slow handler":      {func(*fleet) {}, 3200 * time.Millisecond, 3200 * time.Millisecond, nil, 1},
-		"peer of release 0.3": {func(f *fleet) {
-			f.nodes[1].HandleQuickly(methodServing, nil)
-			f.loseNext("a", "b", 1)
-		}, 0, timeout, context.DeadlineExceeded, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -14,27 +14,14 @@ type QuickHandler func(peer string, req []byte) (res []byte, ok bool)
 // quickMethod is a registered QuickHandler.
 type quickMethod struct {
 	serve    QuickHandler // nil = none
-	parallel bool         // see HandleInParallel
+	offloads bool         // a CallHandler can serve it too; false for the hub's own methods
 }
 
-// HandleQuickly registers a handler that is tried first. The method must also be registered with Handle. The
-// handlers that are registered in this way run one at a time.
+// HandleQuickly registers a handler that is tried first. The method must also be registered with Handle. fn runs for
+// several peers at once. When a peer's requests keep its goroutine busy, further ones go to the CallHandler, and so
+// to other cores.
 func (h *Hub) HandleQuickly(method string, fn QuickHandler) {
-	var m quickMethod
-	if fn != nil {
-		m.serve = func(peer string, req []byte) ([]byte, bool) {
-			h.calls.serial.Lock()
-			defer h.calls.serial.Unlock()
-			return fn(peer, req)
-		}
-	}
-	h.calls.setQuick(method, m)
-}
-
-// HandleInParallel is HandleQuickly for a handler that is safe for concurrent use. It runs for several peers at
-// once. When a peer's requests keep its goroutine busy, further ones go to the CallHandler, and so to other cores.
-func (h *Hub) HandleInParallel(method string, fn QuickHandler) {
-	h.calls.setQuick(method, quickMethod{serve: fn, parallel: fn != nil})
+	h.calls.setQuick(method, quickMethod{serve: fn, offloads: true})
 }
 
 func (c *calls) setQuick(method string, m quickMethod) {

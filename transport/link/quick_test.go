@@ -2,7 +2,6 @@ package link
 
 import (
 	"context"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -37,7 +36,7 @@ func TestAReadDelaysNoOtherPeer(t *testing.T) {
 	entered, release := make(chan struct{}), make(chan struct{})
 	defer close(release)
 	b.Handle("read", func(context.Context, string, []byte) ([]byte, error) { return nil, nil })
-	b.HandleInParallel("read", func(peer string, _ []byte) ([]byte, bool) {
+	b.HandleQuickly("read", func(peer string, _ []byte) ([]byte, bool) {
 		if peer == "c" {
 			close(entered)
 			<-release
@@ -60,31 +59,6 @@ func TestAReadDelaysNoOtherPeer(t *testing.T) {
 	}
 }
 
-// Handlers that were written for release 0.8 rely on this.
-func TestHandleQuicklyRunsOneHandlerAtATime(t *testing.T) {
-	a, b, c := socketTrio(t)
-	var running atomic.Int32
-	b.HandleQuickly("read", func(string, []byte) ([]byte, bool) {
-		if running.Add(1) > 1 {
-			t.Error("two handlers run at once")
-		}
-		defer running.Add(-1)
-		time.Sleep(time.Millisecond)
-		return nil, true
-	})
-	var wg sync.WaitGroup
-	for _, n := range []*testNode{a, c} {
-		wg.Go(func() {
-			for range 20 {
-				if _, err := n.Call(t.Context(), "b", "read", nil); err != nil {
-					t.Error(err)
-				}
-			}
-		})
-	}
-	wg.Wait()
-}
-
 func TestBurstsOfOnePeerUseSeveralCores(t *testing.T) {
 	const work = inlineBurst / 5
 	for _, c := range []struct {
@@ -104,7 +78,7 @@ func TestBurstsOfOnePeerUseSeveralCores(t *testing.T) {
 				a, b := f.nodes[0], f.nodes[1]
 				b.calls.cores = 2
 				var inline, offloaded, responses atomic.Int32
-				b.HandleInParallel("read", func(string, []byte) ([]byte, bool) {
+				b.HandleQuickly("read", func(string, []byte) ([]byte, bool) {
 					inline.Add(1)
 					time.Sleep(work)
 					return nil, true

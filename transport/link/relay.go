@@ -6,8 +6,7 @@ import (
 	"time"
 )
 
-// Routing messages are requests and responses with the RPC ID 0, which no RPC uses. A node that does not
-// support relaying responds to such a request with ErrMethod, which counts as a reply to a probe.
+// Routing messages are requests and responses with the RPC ID 0, which no RPC uses.
 const (
 	methodProbe   = "link.probe"   // no body
 	methodRelay   = "link.relay"   // destination | message

@@ -228,7 +228,7 @@ func BenchmarkCall(b *testing.B) {
 			from, to, _ := benchPair(b)
 			to.hub.Handle("echo", func(_ context.Context, _ string, req []byte) ([]byte, error) { return req[:256], nil })
 			if strings.HasSuffix(name, "quick") {
-				to.hub.HandleInParallel("echo", func(_ string, req []byte) ([]byte, bool) { return req[:256], true })
+				to.hub.HandleQuickly("echo", func(_ string, req []byte) ([]byte, bool) { return req[:256], true })
 			}
 			req := make([]byte, 4096)
 			used := cpu()

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// methodRoundTrip has no body. Releases up to 0.5 respond with ErrMethod, which serves as well.
+	// methodRoundTrip has no body.
 	methodRoundTrip = "link.roundtrip"
 	// suspectFrom is a delay that is worth a round trip. A faster round trip shows that there is no queue.
 	suspectFrom = 100 * time.Millisecond
@@ -117,7 +117,7 @@ func (t *transit) ageLocked(now clock) clock {
 // timeRoundTrip measures one round trip to a peer. It does not wait.
 func (h *Hub) timeRoundTrip(p *peer) {
 	cancel := h.Ask(p.name, methodRoundTrip, h.cfg.Timeout, nil, func(_ []byte, err error) {
-		p.transit.onRoundTrip(h.now(), err == nil || errors.Is(err, ErrMethod) || errors.Is(err, context.DeadlineExceeded))
+		p.transit.onRoundTrip(h.now(), err == nil || errors.Is(err, context.DeadlineExceeded))
 	})
 	time.AfterFunc(h.cfg.Timeout, func() { cancel(context.DeadlineExceeded) })
 }
@@ -164,18 +164,6 @@ func (h *Hub) SinceSuspect() time.Duration {
 	}
 	return since
 }
-
-// SinceLate returns the lowest Transit.SinceLate.
-func (h *Hub) SinceLate() time.Duration {
-	since := time.Duration(math.MaxInt64)
-	for _, x := range h.AppendTransits(nil) {
-		since = min(since, x.SinceLate)
-	}
-	return since
-}
-
-// TransitDelay returns the Delays of all peers.
-func (h *Hub) TransitDelay() (worst, common time.Duration) { return Delays(h.AppendTransits(nil)) }
 
 // Delays returns the highest delay, and the highest that a majority of the peers have, which points to this node's
 // own network card. Silent peers do not count.

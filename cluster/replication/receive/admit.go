@@ -121,31 +121,11 @@ func header(l wire.SlotIncarnation, epoch uint64, p indexer.PartitionID) indexer
 // message arrives later. Replicas of those epochs are unreadable until they are carried into a later epoch.
 // Replicas of the epoch readable are exempt (rule H3); 0 exempts none. SetFence does not block.
 func (o *Owner) SetFence(l wire.SlotIncarnation, epoch, readable uint64) {
-	o.fence(l, func(transfer.Fence) transfer.Fence {
-		return transfer.Fence{Incarnation: l.Incarnation, Epoch: epoch, Readable: readable}
-	})
-}
-
-// Fence is SetFence without a readable epoch, but does not end a handover to the same epoch.
-func (o *Owner) Fence(l wire.SlotIncarnation, epoch uint64) {
-	o.fence(l, func(f transfer.Fence) transfer.Fence {
-		if f.Incarnation != l.Incarnation || f.Epoch != epoch {
-			f = transfer.Fence{Incarnation: l.Incarnation, Epoch: epoch}
-		}
-		return f
-	})
-}
-
-// BeginHandover is SetFence(l, to, from). The returned function ends the handover.
-func (o *Owner) BeginHandover(l wire.SlotIncarnation, from, to uint64) (end func()) {
-	o.SetFence(l, to, from)
-	return func() { o.SetFence(l, to, 0) }
-}
-
-func (o *Owner) fence(l wire.SlotIncarnation, next func(transfer.Fence) transfer.Fence) {
-	if inBounds(l.Group, l.Slot) && l.Incarnation != 0 {
-		o.table.slot(l.Group, l.Slot).update(func(g transfer.Gate) transfer.Gate { return g.Fenced(next(g.Fence)) })
+	if !inBounds(l.Group, l.Slot) || l.Incarnation == 0 {
+		return
 	}
+	fence := transfer.Fence{Incarnation: l.Incarnation, Epoch: epoch, Readable: readable}
+	o.table.slot(l.Group, l.Slot).update(func(g transfer.Gate) transfer.Gate { return g.Fenced(fence) })
 }
 
 // update applies a transition to the slot's gate under sl.mu and returns the result.

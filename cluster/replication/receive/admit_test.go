@@ -24,11 +24,12 @@ func TestHandoverRefusesAReplicaThatMissedAMessage(t *testing.T) {
 				if err != nil {
 					return err
 				}
-				begin := func() { w.owner.BeginHandover(s.SlotIncarnation, s.epoch, successor) }
-				if !fenceFirst {
+				begin := func() { w.owner.SetFence(s.SlotIncarnation, successor, s.epoch) }
+				if fenceFirst {
+					w.owner.SetFence(s.SlotIncarnation, successor, 0)
+				} else {
 					begin()
 				}
-				w.owner.Fence(s.SlotIncarnation, successor)
 				a.send(last(s))
 				if err := a.awaitAcks(); err != nil {
 					return err

@@ -124,7 +124,7 @@ func (o *Owner) retire(ctx context.Context, all []retirement) {
 	err := o.awaitAll(ctx, nil)
 	for i, r := range all {
 		failed := err
-		if failed == nil && purge[i] && o.cfg.FlushLocal != nil {
+		if failed == nil && purge[i] {
 			// A local replica may be in a resync, whose writer awaitAll does not cover.
 			failed = o.cfg.FlushLocal(ctx, indexer.GroupID(r.slot.Group), indexer.Slot(r.slot.Slot))
 		}

@@ -60,10 +60,7 @@ func (o *Owner) quiesce(ctx context.Context, g indexer.GroupID, s indexer.Slot, 
 	if err := o.awaitAll(ctx, except); err != nil {
 		return err
 	}
-	if o.cfg.FlushLocal != nil {
-		return o.cfg.FlushLocal(ctx, g, s)
-	}
-	return nil
+	return o.cfg.FlushLocal(ctx, g, s)
 }
 
 // resync handles one Resync message. The first part makes this session the replica's carrier. After the last

@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/transport/link"
@@ -44,8 +43,8 @@ type Links interface {
 	End(s link.Session)
 }
 
-// Config configures an Owner. Name, Index, Links and Broken are required. For other fields, zero selects
-// the default.
+// Config configures an Owner. Name, Index, Links, Broken and FlushLocal are required. For other fields, zero
+// selects the default.
 type Config struct {
 	Name  string // this node's name
 	Index indexer.Index
@@ -55,7 +54,6 @@ type Config struct {
 	// Broken returns nil, the replica no longer needs the resync, or the peer's session ends.
 	Broken func(ctx context.Context, peer string, h indexer.Header) error
 	// FlushLocal blocks until the index has applied every frame of the slot that NoteLocal admitted.
-	// It may be nil if this node writes no replicas itself.
 	FlushLocal func(ctx context.Context, g indexer.GroupID, s indexer.Slot) error
 	// MaxDumps limits the number of dumps retained for fetching (default 64), and DumpBytes their total
 	// size (default 256 MiB). A dump that would exceed either limit fails with ErrBusy, or with ErrLarge
@@ -64,8 +62,6 @@ type Config struct {
 	DumpBytes int64
 	// Buffers admits the memory of dumps; nil = unlimited.
 	Buffers *buffers.Pool
-	// Admission has no effect. It remains for programs that set it.
-	Admission *admission.Node
 	// DumpTTL is how long a dump is retained after it was created or last requested (default 30 s).
 	DumpTTL time.Duration
 	// Checkpoint is the number of payload bytes after which a session flushes and acknowledges. The default
@@ -98,6 +94,7 @@ func (c Config) Validate() error {
 	bad(c.Index == nil, "Index is nil")
 	bad(c.Links == nil, "Links is nil")
 	bad(c.Broken == nil, "Broken is nil")
+	bad(c.FlushLocal == nil, "FlushLocal is nil")
 	bad(c.MaxDumps < 0 || c.DumpBytes < 0 || c.DumpTTL < 0 || c.Checkpoint < 0, "negative limit or time")
 	return errors.Join(errs...)
 }

@@ -92,7 +92,7 @@
 // # Ordering between writers
 //
 // The frames of a slot pass through one index writer at a time. A session's goroutine starts working only
-// after the goroutine of the peer's previous session has exited. Once a slot has a higher epoch (Fence, Adopt,
+// after the goroutine of the peer's previous session has exited. Once a slot has a higher epoch (SetFence, Adopt,
 // Open, Resync), frames of older epochs are refused. Regardless of what raised the epoch, the new carrier gets a
 // replica only after older frames in flight to the index are applied. For this, each goroutine has a counter
 // that is odd while it may have unapplied writes (applyBarrier). A goroutine flushes its own writes before it

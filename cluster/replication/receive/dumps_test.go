@@ -201,7 +201,7 @@ func refusedAtARepeatedPosition(w *world) error {
 		if err := a.awaitAcks(); err != nil {
 			return err
 		}
-		w.owner.Fence(s.SlotIncarnation, 9)
+		w.owner.SetFence(s.SlotIncarnation, 9, 0)
 	}
 	b := w.start("b")
 	for token, adopted := range []bool{false, true} {

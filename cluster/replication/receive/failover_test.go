@@ -220,13 +220,13 @@ func fencedByTheLog(w *world) error {
 		return errors.New("not written")
 	}
 	for _, other := range []wire.SlotIncarnation{{Group: 99, Slot: 6, Incarnation: 10}, {Group: s.Group, Slot: s.Slot, Incarnation: s.Incarnation + 1}} {
-		w.owner.Fence(other, 9)
+		w.owner.SetFence(other, 9, 0)
 	}
-	w.owner.Fence(s.SlotIncarnation, 2)
+	w.owner.SetFence(s.SlotIncarnation, 2, 0)
 	if err := w.wantReadable("not fenced", s, 0); err != nil {
 		return err
 	}
-	w.owner.Fence(s.SlotIncarnation, 3)
+	w.owner.SetFence(s.SlotIncarnation, 3, 0)
 	if w.readable(s, 0, w.owner.Mark()) || w.localWrite(s.frame(0, 1)) {
 		return errors.New("this node goes on")
 	}

@@ -37,7 +37,7 @@ func TestResyncWaitsForOlderFrames(t *testing.T) {
 	const epoch = 6
 	for name, announce := range map[string]func(*world, *stream){
 		"by the fill": func(*world, *stream) {},
-		"by the log":  func(w *world, s *stream) { w.owner.Fence(s.SlotIncarnation, epoch) },
+		"by the log":  func(w *world, s *stream) { w.owner.SetFence(s.SlotIncarnation, epoch, 0) },
 		"by an adoption that gave up": func(w *world, s *stream) {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Millisecond)
 			defer cancel()
@@ -81,7 +81,7 @@ func TestFenceHoldsForAnIncarnationThatArrivesLater(t *testing.T) {
 	} {
 		for incarnation, fenced := range map[uint64]bool{10: true, 9: false} {
 			err := inWorld(t, func(w *world) error {
-				w.owner.Fence(newStream(3, incarnation, 4).SlotIncarnation, 6)
+				w.owner.SetFence(newStream(3, incarnation, 4).SlotIncarnation, 6, 0)
 				s, err := arrive(w)
 				if !fenced {
 					return errors.Join(err, w.wantReadable("another incarnation is fenced", s, 0))
@@ -108,7 +108,7 @@ func TestReplacedWhileWaiting(t *testing.T) {
 		c := w.start("c")
 		w.stallFrames(a, s)
 		c.failOver(s, 6)
-		w.owner.Fence(s.SlotIncarnation, 7)
+		w.owner.SetFence(s.SlotIncarnation, 7, 0)
 		w.index.open()
 		if err := errors.Join(a.awaitAcks(), c.awaitAcks()); err != nil {
 			return err

@@ -13,7 +13,6 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/cpucache"
-	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
@@ -54,8 +53,8 @@ type Links interface {
 // ErrConfig is wrapped by the errors that New and Validate return for an invalid Config.
 var ErrConfig = errors.New("invalid fan-out configuration")
 
-// Config configures a Fanout. Name, Index, Owner, Links, Report and Renew are required. For the other
-// fields, the zero value selects the default.
+// Config configures a Fanout. Name, Index, Owner, Links, Report, Renew and Alive are required. For the
+// other fields, the zero value selects the default.
 type Config struct {
 	Name  string // this node's name
 	Boot  uint64 // this process's boot ID; 0 = the one that the view lists for this node
@@ -69,12 +68,8 @@ type Config struct {
 	// Renew requests a new incarnation of a slot from ingest, because a partition of the given one has no
 	// in-sync replica left. It must not block. It is repeated every RenewEvery until the incarnation ends.
 	Renew func(g indexer.GroupID, s indexer.Slot, incarnation uint64)
-	// Alive reports whether a node appears to be alive; nil = all nodes are.
+	// Alive reports whether a node appears to be alive.
 	Alive func(node string) bool
-	// Fresh reports whether no other process can have written to a rank's incarnation, so that partitions
-	// without frames are known to be empty. Ingest must adopt or replace an incarnation that is not fresh.
-	// If nil, an incarnation is fresh unless it is older than its stream's assignment epoch.
-	Fresh func(a state.Assignment, r catalog.Rank) bool
 
 	// HoldBytes limits the frames buffered for one resync, in bytes; 0 = 32 MiB. A resync that exceeds it
 	// starts over. HoldTotal is the limit for all resyncs together; 0 = 256 MiB. Both also cover pending frames.
@@ -127,12 +122,6 @@ func (c Config) withDefaults() Config {
 	if c.Admission == nil {
 		c.Admission = new(admission.Node)
 	}
-	if c.Alive == nil {
-		c.Alive = func(string) bool { return true }
-	}
-	if c.Fresh == nil {
-		c.Fresh = func(a state.Assignment, r catalog.Rank) bool { return r.Incarnation >= a.AssignmentEpoch }
-	}
 	return c
 }
 
@@ -145,8 +134,8 @@ func (c Config) Validate() error {
 	if c.Name == "" {
 		bad("no name")
 	}
-	if c.Index == nil || c.Owner == nil || c.Links == nil || c.Report == nil || c.Renew == nil {
-		bad("Index, Owner, Links, Report and Renew are required")
+	if c.Index == nil || c.Owner == nil || c.Links == nil || c.Report == nil || c.Renew == nil || c.Alive == nil {
+		bad("Index, Owner, Links, Report, Renew and Alive are required")
 	}
 	if c.HoldBytes < 0 || c.HoldTotal < 0 || c.Workers < 0 || c.Throttle < 0 || c.ResyncWindow < 0 || c.ResyncFrame < 0 || c.DumpBytes < 0 {
 		bad("negative limit")

@@ -26,9 +26,10 @@
 // An open replica receives every frame, a buffering one receives them at the end of its resync, and a closed
 // one receives none.
 //
-//   - Empty partitions. In a fresh incarnation (Config.Fresh), a partition without frames is empty on every
-//     node. Its replicas are opened without a resync, at the latest before its first frame. A new slot skips
-//     nodes that appear dead, and resyncs them later.
+//   - Empty partitions. An incarnation is fresh if it began in its stream's assignment epoch, so that no other
+//     process can have written to it. A partition without frames is then empty on every node. Its replicas are
+//     opened without a resync, at the latest before its first frame. A new slot skips nodes that appear dead,
+//     and resyncs them later.
 //   - Pending frames. If no replica is open at a partition's first frame, its frames are buffered for the
 //     first receiver that becomes reachable. If that buffer overflows, the content is lost.
 //   - Lost content. If a partition has content but no open replica, Config.Renew requests a new incarnation.

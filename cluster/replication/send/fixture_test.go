@@ -114,6 +114,7 @@ func newEmptyFixture(t testing.TB, partitions uint32, tune func(*Config)) *fixtu
 	p.mu.err, p.mu.open = map[string]error{}, map[indexer.PartitionID]bool{}
 	cfg := Config{
 		Name: "a", Index: p.x, Owner: p, Links: p,
+		Alive:  func(string) bool { return true },
 		Report: func(context.Context, state.Report) error { return nil },
 		Renew: func(indexer.GroupID, indexer.Slot, uint64) {
 			p.mu.Lock()

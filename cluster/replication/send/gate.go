@@ -15,7 +15,7 @@ const (
 	waitSource                      // the dump of another node
 	waitIndex                       // this node's lanes
 	waitResyncRate                  // Config.Throttle
-	waitCPU                         // never; its series stays for the dashboards of release 1.0
+	waitCPU                         // never; the metric keeps its series
 	waitNetwork                     // the target's acknowledgements
 	numWaitCauses
 )

@@ -90,6 +90,7 @@ func (w *world) start(name string) *node {
 	fail()
 	cfg := Config{
 		Name: name, Index: n.index, Owner: n.owner, Links: n.hub, Logger: w.log.With("node", name),
+		Alive:  func(string) bool { return true },
 		Report: n.report, Renew: n.renew, ResyncWindow: 4 << 10, ResyncFrame: 1024, Linger: 2 * time.Second, CallTimeout: 2 * time.Second,
 	}
 	if w.tune != nil {

@@ -566,7 +566,7 @@ func TestSourceIsBehind(t *testing.T) {
 		time.Sleep(time.Second)
 		stop := w.startReadLoops()
 		l := w.incarnation("i0")
-		w.node("b").owner.Fence(l, w.epochOf("i0")+1)
+		w.node("b").owner.SetFence(l, w.epochOf("i0")+1, 0)
 		time.Sleep(time.Second) // frames that b refuses
 		w.node("c").injectFault("i0", 0)
 		time.Sleep(2 * time.Second)

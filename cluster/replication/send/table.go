@@ -198,7 +198,7 @@ func (f *Fanout) newSlot(t *table, source uint64, name wire.SlotIncarnation, r c
 		epoch:    a.AssignmentEpoch,
 		stripe:   t.view.SourceStripe(source),
 		since:    time.Now(),
-		fresh:    f.cfg.Fresh(a, r),
+		fresh:    r.Incarnation >= a.AssignmentEpoch,
 		touched:  newSet(t.partitions),
 		position: make([]uint64, t.partitions),
 		written:  make([]uint32, t.partitions),

@@ -278,6 +278,7 @@ func TestConfig(t *testing.T) {
 		p := &fixture{}
 		return Config{
 			Name: "a", Index: reference.New(reference.Config{}), Owner: p, Links: p,
+			Alive:  func(string) bool { return true },
 			Report: func(context.Context, state.Report) error { return nil }, Renew: func(indexer.GroupID, indexer.Slot, uint64) {},
 		}
 	}

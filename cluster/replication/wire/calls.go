@@ -23,9 +23,6 @@ const (
 	MethodResyncRequest = "copy.refill"
 )
 
-// ChunkBytes is the maximum size of one chunk of a dump.
-const ChunkBytes = 4 << 20
-
 // DumpRequest requests the chunk of a dump that begins at a byte offset.
 type DumpRequest struct {
 	Token  uint64

@@ -48,9 +48,6 @@ const (
 	MaxPartitions = 1 << 16
 )
 
-// FrameOverhead is the number of bytes that a Frame message adds to its frame.
-const FrameOverhead = headBytes
-
 // SlotIncarnation identifies one incarnation of a slot. Incarnation is the incarnation: one run of a rank, which ends with
 // an engine restart or an unrecovered loss.
 type SlotIncarnation struct {
@@ -98,7 +95,7 @@ func (m *Message) Cursor() Cursor {
 	return Cursor{m.SlotIncarnation, m.AssignmentEpoch, m.Sequence, m.Digest}
 }
 
-// AppendFrame appends a Frame message. Its payload is len(f)*8 + FrameOverhead bytes.
+// AppendFrame appends a Frame message. Its payload is one word longer than the frame.
 func AppendFrame(dst []byte, f indexer.Frame) []byte {
 	return appendWords(appendHead(dst, KindFrame, 0, 0), f)
 }

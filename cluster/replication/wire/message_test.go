@@ -87,7 +87,7 @@ func TestMessages(t *testing.T) {
 			t.Errorf("%s has %d bytes", name, len(s.bytes))
 		}
 	}
-	if got := len(wire.AppendFrame(nil, frame(false))); got != 8*len(frame(false))+wire.FrameOverhead {
+	if got := len(wire.AppendFrame(nil, frame(false))); got != 8*len(frame(false))+8 {
 		t.Errorf("frame has %d bytes", got)
 	}
 	m, err := wire.Decode(samples()["cursor"].bytes)

@@ -70,7 +70,7 @@ func NewPacker(bytes int) *Packer {
 }
 
 // AppendFrame appends a packed message that decodes to the same frame as the output of the function
-// AppendFrame. For a valid frame, it takes at most the frame's size plus FrameOverhead. f must not change
+// AppendFrame. For a valid frame, it takes at most the frame's size plus one word. f must not change
 // before Sent is called.
 func (p *Packer) AppendFrame(dst []byte, f indexer.Frame) []byte {
 	p.frame, p.named = nil, 0

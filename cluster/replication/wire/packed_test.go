@@ -68,7 +68,7 @@ func TestPacked(t *testing.T) {
 		if !slices.Equal(m.Frame, f) || m.Kind != wire.KindFrame || m.Sequence != f.Header().Sequence {
 			t.Fatalf("frame %x came back as %x", []uint64(f), []uint64(m.Frame))
 		}
-		if len(b)-6 > 8*len(f)+wire.FrameOverhead {
+		if len(b)-6 > 8*len(f)+8 {
 			t.Errorf("%d words take %d bytes", len(f), len(b)-6)
 		}
 	}

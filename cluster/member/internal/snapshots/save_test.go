@@ -44,10 +44,11 @@ func TestShutdownDoesNotWaitForAHangingDisk(t *testing.T) {
 	for name, uptime := range map[string]time.Duration{"final snapshot": every / 2, "periodic snapshot": 2 * every} {
 		synctest.Test(t, func(t *testing.T) {
 			replicas, err := receive.New(receive.Config{
-				Name:   "a",
-				Index:  new(reference.Index),
-				Links:  new(link.Hub),
-				Broken: func(context.Context, string, indexer.Header) error { return nil },
+				Name:       "a",
+				Index:      new(reference.Index),
+				Links:      new(link.Hub),
+				Broken:     func(context.Context, string, indexer.Header) error { return nil },
+				FlushLocal: func(context.Context, indexer.GroupID, indexer.Slot) error { return nil },
 			})
 			if err != nil {
 				t.Fatal(err)
