@@ -72,7 +72,7 @@ func (b *backend) followPorts(ctx context.Context, log *slog.Logger) {
 }
 
 func isFollowed(w catalog.Worker) bool {
-	return maintainers.Has(w.Ranks[0].Maintainers, maintainers.Operator) && w.Ranks[0].ServingURL != ""
+	return maintainers.HasMaintainer(w.Ranks[0].Maintainers, maintainers.OperatorMaintainer) && w.Ranks[0].ServingURL != ""
 }
 
 func (f *portFollower) poll(ctx context.Context) {

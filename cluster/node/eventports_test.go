@@ -53,7 +53,7 @@ func TestCrashWhileFollowingPortsLosesNoRank(t *testing.T) {
 				Rank:        uint32(rank),
 				Endpoint:    fmt.Sprint("tcp://e:", port),
 				ServingURL:  "http://e",
-				Maintainers: maintainers.Operator,
+				Maintainers: maintainers.OperatorMaintainer,
 			})
 		}
 		return ranks

@@ -70,7 +70,7 @@ func (f *engineArgs) startEngines(a *app, line *kong.Context, listen string, cor
 		err = refuseNodeFlags(line)
 	}
 	maintainer := f.maintainer(core.Name, listen)
-	if err != nil || len(urls) == 0 && maintainer == maintainers.Unnamed {
+	if err != nil || len(urls) == 0 && maintainer == maintainers.UnnamedMaintainer {
 		return ctx, stopNode, err
 	}
 	index, err := client.NewWithOptions(core.Index, client.Options{Timeout: registerTimeout, Token: core.IndexToken, Role: core.IndexRole, TLS: core.IndexTLS, RootCAs: core.IndexRoots})
@@ -106,13 +106,13 @@ func (f *engineArgs) maintainer(routerName, listen string) string {
 	host, err := os.Hostname()
 	switch {
 	case f.member != "":
-		return maintainers.Name("member", f.member)
+		return maintainers.MaintainerName("member", f.member)
 	case routerName != "":
-		return maintainers.Name("router", routerName)
+		return maintainers.MaintainerName("router", routerName)
 	case err != nil || strings.HasSuffix(listen, ":0"):
-		return maintainers.Unnamed
+		return maintainers.UnnamedMaintainer
 	}
-	return maintainers.Name("router", host+"/"+listen)
+	return maintainers.MaintainerName("router", host+"/"+listen)
 }
 
 // refuseNodeFlags is for a router without a node. It accepts keys of --config, which nodes may share.

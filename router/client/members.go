@@ -45,7 +45,7 @@ type member struct {
 	route    *Client // that passed the latest probe; nil = none
 	probing  periodic
 	verified time.Time
-	load     balance.Node
+	load     balance.nodeLoad
 
 	failedProbes  streak // that did not reach it while it was alive
 	failedQueries streak

@@ -33,7 +33,7 @@ type spreader struct {
 
 	// Buffers of readyExcept.
 	ready []*member
-	loads []*balance.Node
+	loads []*balance.nodeLoad
 }
 
 func newSpreader(given *Client, opts Options, proxy proxyFunc) *spreader {
@@ -102,7 +102,7 @@ func (s *spreader) pick(except *member) (_ *member, route *Client, overloaded bo
 	now := time.Now()
 	s.refresh(now)
 	ready, loads := s.readyExcept(except, now)
-	i := balance.Pick(loads, now)
+	i := balance.pickNode(loads, now)
 	if i < 0 {
 		return nil, nil, slices.ContainsFunc(s.members, func(m *member) bool { return m.ready(now) && m.full(now) })
 	}
@@ -110,7 +110,7 @@ func (s *spreader) pick(except *member) (_ *member, route *Client, overloaded bo
 }
 
 // readyExcept returns the ready members that have room for a query, and their records. They are valid while the caller holds mu.
-func (s *spreader) readyExcept(except *member, now time.Time) ([]*member, []*balance.Node) {
+func (s *spreader) readyExcept(except *member, now time.Time) ([]*member, []*balance.nodeLoad) {
 	s.ready = s.ready[:0]
 	s.loads = s.loads[:0]
 	for _, m := range s.members {
@@ -138,9 +138,9 @@ func (s *spreader) queryMember(ctx context.Context, m *member, route *Client, r 
 	now := time.Now()
 	outcome := m.outcomeOf(ctx, err)
 	m.load.Done(outcome, began, now)
-	if outcome == balance.Responded {
+	if outcome == balance.outcomeResponded {
 		m.failedQueries = streak{}
-	} else if outcome == balance.Failed && m.failedQueries.fail(now) {
+	} else if outcome == balance.outcomeFailed && m.failedQueries.fail(now) {
 		s.warnUnused(m, err)
 	}
 	return res, err
@@ -148,27 +148,27 @@ func (s *spreader) queryMember(ctx context.Context, m *member, route *Client, r 
 
 // outcomeOf blames a member only for errors that the query itself cannot have caused. Otherwise one oversized
 // prompt would direct all queries to the given addresses.
-func (m *member) outcomeOf(ctx context.Context, err error) balance.Outcome {
+func (m *member) outcomeOf(ctx context.Context, err error) balance.queryOutcome {
 	if err == nil {
-		return balance.Responded
+		return balance.outcomeResponded
 	}
 	if errors.Is(ctx.Err(), context.Canceled) || errors.Is(err, ErrOverloaded) {
-		return balance.Inconclusive
+		return balance.outcomeInconclusive
 	}
 	status, responded := errors.AsType[*Error](err)
 	if !responded {
-		return balance.Failed
+		return balance.outcomeFailed
 	}
 	switch status.Status {
 	case http.StatusUnauthorized, http.StatusForbidden, http.StatusMisdirectedRequest:
-		return balance.Failed
+		return balance.outcomeFailed
 	case http.StatusRequestEntityTooLarge:
-		return balance.Inconclusive
+		return balance.outcomeInconclusive
 	}
 	if status.cluster != m.cluster[0] { // a proxy has responded in its place
-		return balance.Failed
+		return balance.outcomeFailed
 	}
-	return balance.Inconclusive
+	return balance.outcomeInconclusive
 }
 
 // isFrozen is Client.isFrozen for a member.

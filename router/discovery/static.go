@@ -114,7 +114,7 @@ func (s *Static) dropped(w api.Worker) (others string, dropped bool) {
 	if w.Group == s.cfg.Group && s.listed[w.Instance] {
 		return "", false
 	}
-	return maintainers.Without(firstRank(w).Maintainers, s.cfg.Maintainer)
+	return maintainers.WithoutMaintainer(firstRank(w).Maintainers, s.cfg.Maintainer)
 }
 
 // publish gives the router the model of each report, and what is wrong with the engine.

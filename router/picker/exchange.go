@@ -28,14 +28,14 @@ const (
 // errResponded ends a stream whose client has been sent an immediate response.
 var errResponded = errors.New("responded")
 
-var errTooManyStreams = apierror.New(http.StatusTooManyRequests, "overloaded",
+var errTooManyStreams = apierror.NewError(http.StatusTooManyRequests, "overloaded",
 	"the endpoint picker has too many requests in progress; retry later, or raise --max-streams")
 
 // errPartialBody refuses a body whose rest would reach the engine unscreened.
-var errPartialBody = apierror.New(http.StatusRequestEntityTooLarge, "body_too_large",
+var errPartialBody = apierror.NewError(http.StatusRequestEntityTooLarge, "body_too_large",
 	"the request body exceeds the gateway's buffer; raise its limit, or set request_body_mode to FULL_DUPLEX_STREAMED")
 
-var errHiddenBody = apierror.New(http.StatusInternalServerError, "body_hidden",
+var errHiddenBody = apierror.NewError(http.StatusInternalServerError, "body_hidden",
 	"the gateway does not show request bodies to the endpoint picker; set request_body_mode to FULL_DUPLEX_STREAMED")
 
 type phase int

@@ -91,7 +91,7 @@ func (s *Server) Monitoring() http.Handler {
 	mux := s.core.PrivateMonitoring()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/ready" && s.draining.Load() {
-			apierror.New(http.StatusServiceUnavailable, "draining", "the picker is shutting down").Write(w)
+			apierror.NewError(http.StatusServiceUnavailable, "draining", "the picker is shutting down").Write(w)
 			return
 		}
 		mux.ServeHTTP(w, r)

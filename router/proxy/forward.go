@@ -56,13 +56,13 @@ func (d *delivery) run() *apierror.Error {
 		case errors.Is(err, errEvicted):
 			return budget.ErrOverloaded
 		case errors.Is(err, errSilent):
-			return apierror.New(http.StatusGatewayTimeout, "engine_timeout",
+			return apierror.NewError(http.StatusGatewayTimeout, "engine_timeout",
 				"the engine stopped responding and may have received the request; it was not retried")
 		case connected:
-			return apierror.New(http.StatusBadGateway, "engine_failed",
+			return apierror.NewError(http.StatusBadGateway, "engine_failed",
 				"the engine failed before responding and may have received the request; it was not retried")
 		case !d.route.HasNext():
-			return apierror.New(http.StatusServiceUnavailable, "engines_unreachable",
+			return apierror.NewError(http.StatusServiceUnavailable, "engines_unreachable",
 				"no engine accepted the request; retry later, and check the proxy's log")
 		}
 	}

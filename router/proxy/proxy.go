@@ -138,9 +138,9 @@ func (p *Proxy) serve(w http.ResponseWriter, r *http.Request) *apierror.Error {
 	call := p.front.NewCall(r.Method, r.URL.RequestURI(), r.Header.Values)
 	switch {
 	case !call.Listed() && (r.URL.Path == "/ui" || r.URL.Path == "/status"):
-		return apierror.New(http.StatusNotFound, "unknown_route", "this is the proxy; an index node serves %s, by default on port 8090", r.URL.Path)
+		return apierror.NewError(http.StatusNotFound, "unknown_route", "this is the proxy; an index node serves %s, by default on port 8090", r.URL.Path)
 	case !call.Listed():
-		return apierror.New(http.StatusNotFound, "unknown_route",
+		return apierror.NewError(http.StatusNotFound, "unknown_route",
 			"%.20s %.200q is not proxied; use an inference route such as POST /v1/chat/completions, or add it with --allow-route",
 			r.Method, r.URL.Path)
 	case call.ListsModels() && r.Header.Get("Origin") == "": // a browser needs an engine's CORS headers

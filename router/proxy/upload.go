@@ -58,7 +58,7 @@ func (p *Proxy) readBody(w http.ResponseWriter, r *http.Request, body *budget.Bo
 		case errors.Is(err, os.ErrDeadlineExceeded):
 			return budget.ErrSlowBody
 		case err != nil:
-			return apierror.New(http.StatusBadRequest, "invalid_body", "cannot read the request body: %v", err)
+			return apierror.NewError(http.StatusBadRequest, "invalid_body", "cannot read the request body: %v", err)
 		}
 		refusal := body.TryAppend(buffer[:n])
 		if refusal == budget.ErrOverloaded {

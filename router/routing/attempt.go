@@ -26,7 +26,7 @@ type Attempt struct {
 	scored    *scoring.Result // under the target's model
 	predicted scoring.Prediction
 	status    int // 0 until the engine responds
-	scanner   scan.Scanner
+	scanner   scan.Response
 	outcome   *scheduler.Outcome // nil until it has ended
 
 	awaitsClient, hasOutput atomic.Bool // for a drain

@@ -20,11 +20,11 @@ import (
 var encodingHeaders = []string{"x-body-compressed", "content-encoding"}
 
 var (
-	errWideBody = apierror.New(http.StatusUnsupportedMediaType, "unreadable_body",
+	errWideBody = apierror.NewError(http.StatusUnsupportedMediaType, "unreadable_body",
 		"the request body is in UTF-16 or UTF-32; send it in UTF-8")
-	errCompressedStream = apierror.New(http.StatusUnsupportedMediaType, "unreadable_body",
+	errCompressedStream = apierror.NewError(http.StatusUnsupportedMediaType, "unreadable_body",
 		"this gateway cannot pass on a compressed request body; send it uncompressed")
-	errFixedBody = apierror.New(http.StatusBadRequest, "extra_key_unsupported",
+	errFixedBody = apierror.NewError(http.StatusBadRequest, "extra_key_unsupported",
 		"extra_key would not keep this prompt private behind this gateway; use cache_salt instead")
 )
 
@@ -51,7 +51,7 @@ func (c *Call) admitBody(ctx context.Context, body *budget.Body) (view *budget.B
 	case len(content) == 0:
 		return memory.ModelView(ctx, c.modelInURL())
 	}
-	var found screen.Body
+	var found screen.Screen
 	var decoded *budget.Body
 	if c.isCompressed(content) {
 		var whole bool
@@ -82,7 +82,7 @@ func (c *Call) isCompressed(opening []byte) bool {
 }
 
 // admitContent is admitBody after decoding. The content is nil if it found no memory.
-func (c *Call) admitContent(ctx context.Context, body *budget.Body, content []byte, found *screen.Body) (*budget.Body, *apierror.Error) {
+func (c *Call) admitContent(ctx context.Context, body *budget.Body, content []byte, found *screen.Screen) (*budget.Body, *apierror.Error) {
 	isForm := strings.HasPrefix(strings.ToLower(c.contentType), "multipart/")
 	if refusal := c.refusalFor(found.Findings); refusal != nil {
 		return nil, refusal
@@ -96,7 +96,7 @@ func (c *Call) admitContent(ctx context.Context, body *budget.Body, content []by
 		return nil, c.salt(body, content)
 	}
 	if err := found.Form(c.contentType, content); err != nil {
-		return nil, apierror.New(http.StatusBadRequest, "unreadable_body", "cannot read the multipart body: %.200q; check its boundary", err)
+		return nil, apierror.NewError(http.StatusBadRequest, "unreadable_body", "cannot read the multipart body: %.200q; check its boundary", err)
 	}
 	if refusal := c.refusalFor(found.Findings); refusal != nil {
 		return nil, refusal
@@ -109,7 +109,7 @@ func (c *Call) refusalFor(found screen.Findings) *apierror.Error {
 	case found.Wide:
 		return errWideBody
 	case found.Peer != "" && !c.front.core.cfg.AllowSidecarHeaders:
-		return apierror.New(http.StatusForbidden, "peer_not_allowed",
+		return apierror.NewError(http.StatusForbidden, "peer_not_allowed",
 			"%s could make the engine call a peer; remove it, or start the router with --allow-sidecar-headers if all its clients are trusted", found.Peer)
 	}
 	return nil
@@ -123,7 +123,7 @@ func (c *Call) salt(body *budget.Body, content []byte) *apierror.Error {
 	}
 	salted, err := request.SaltExtraKey(content)
 	if err != nil {
-		return apierror.New(http.StatusBadRequest, "invalid_body", "cannot read a request body with an extra_key: %.200q; correct it, or use cache_salt instead", err)
+		return apierror.NewError(http.StatusBadRequest, "invalid_body", "cannot read a request body with an extra_key: %.200q; correct it, or use cache_salt instead", err)
 	}
 	c.salted = true
 	return body.Replace(salted)
@@ -142,7 +142,7 @@ func (c *Call) AdmitChunk(chunk []byte) *apierror.Error {
 		if c.isCompressed(chunk) {
 			return errCompressedStream
 		}
-		c.passing = new(screen.Body)
+		c.passing = new(screen.Screen)
 	}
 	_, _ = c.passing.Write(chunk) // never fails
 	if c.passing.ExtraKey {

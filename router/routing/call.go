@@ -22,9 +22,9 @@ type Call struct {
 	query  string
 
 	authorization, session, contentType string
-	encoding                            string       // of the body; "" = none, and a list if it has several
-	salted                              bool         // see Salted
-	passing                             *screen.Body // see AdmitChunk
+	encoding                            string         // of the body; "" = none, and a list if it has several
+	salted                              bool           // see Salted
+	passing                             *screen.Screen // see AdmitChunk
 
 	listed   bool // the path is exactly a client route
 	prefixed bool

@@ -102,7 +102,7 @@ type Core struct {
 	bodies    *budget.Memory
 	fleet     atomic.Pointer[fleet.Fleet] // nil until the worker list has been read
 	watcher   watcher
-	tokenizer *tokenizer.Pool
+	tokenizer *tokenizer.Tokenizers
 	scorer    *scoring.Scorer
 	scheduler *scheduler.Scheduler
 	peers     *peers.Set
@@ -154,7 +154,7 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 	for _, u := range cfg.Tokenizers {
 		dedicated = append(dedicated, c.newEngine(u))
 	}
-	c.tokenizer = tokenizer.New(dedicated, cfg.TokenizeTimeout)
+	c.tokenizer = tokenizer.NewTokenizers(dedicated, cfg.TokenizeTimeout)
 	c.metrics = newMetrics(c)
 	c.scorer = scoring.New(c.ctx, scoring.Config{
 		Query:     c.query,
@@ -283,9 +283,9 @@ func (c *Core) routable() (*fleet.Fleet, *apierror.Error) {
 	case c.cfg.Static != nil && (f == nil || len(f.All) == 0):
 		return nil, errEnginesDown
 	case f == nil:
-		return nil, apierror.New(http.StatusServiceUnavailable, "no_workers", "the worker list has not been read yet; check --server and --token-file, and see the router's log")
+		return nil, apierror.NewError(http.StatusServiceUnavailable, "no_workers", "the worker list has not been read yet; check --server and --token-file, and see the router's log")
 	case len(f.All) == 0:
-		return nil, apierror.New(http.StatusServiceUnavailable, "no_workers",
+		return nil, apierror.NewError(http.StatusServiceUnavailable, "no_workers",
 			"no worker of routing group %q has a serving URL; add one with: kvcluster register http://ENGINE:PORT", c.cfg.Group)
 	}
 	return f, nil

@@ -23,7 +23,7 @@ const (
 )
 
 // ErrHeaderMemory means that the memory for large headers is exhausted.
-var ErrHeaderMemory = apierror.New(http.StatusServiceUnavailable, "headers_overloaded",
+var ErrHeaderMemory = apierror.NewError(http.StatusServiceUnavailable, "headers_overloaded",
 	"too many requests have headers above %d KiB; retry later, or raise --body-memory", FreeHeaders>>10)
 
 // FrontConfig configures a Front.
@@ -70,7 +70,7 @@ func NewFront(core *Core, cfg FrontConfig) (*Front, error) {
 // Refused counts a request that ends with e, and logs each reason at a bounded rate.
 func (f *Front) Refused(e *apierror.Error, logArgs ...any) {
 	reason := cmp.Or(e.Code, "unauthorized")
-	if reason == apierror.Canceled.Code {
+	if reason == apierror.ErrCanceled.Code {
 		return
 	}
 	f.core.metrics.refusals.WithLabelValues(reason).Inc()

@@ -20,7 +20,7 @@ const (
 	maxKeys       = 1 << 13
 )
 
-var errKeyUnchecked = apierror.New(http.StatusServiceUnavailable, "engines_unreachable",
+var errKeyUnchecked = apierror.NewError(http.StatusServiceUnavailable, "engines_unreachable",
 	"no engine responded to check the request's credentials; retry later")
 
 // checkKey returns nil if e, or any engine if e is nil, accepts a client's key or needs none.

@@ -29,7 +29,7 @@ type storedResponse struct {
 	usage scoring.Usage
 }
 
-func usageOf(s *scan.Scanner) scoring.Usage {
+func usageOf(s *scan.Response) scoring.Usage {
 	return scoring.Usage{Prompt: int32(min(s.PromptTokens(), maxUsage)), Output: int32(min(s.Generated, maxUsage))}
 }
 
@@ -79,7 +79,7 @@ func (c *Core) findResponse(ctx context.Context, id string, targets []*scheduler
 				defer func() { <-c.lookups }()
 				text, err := t.Engine.API(authorization).Fetch(ctx, request.ResponsesPath+"/"+id, nil)
 				if err == nil {
-					var s scan.Scanner
+					var s scan.Response
 					s.Write(text)
 					found <- foundResponse{t.Engine, usageOf(&s)}
 				}

@@ -29,7 +29,7 @@ const (
 )
 
 // ErrNoEngine means that every worker for a request has left, is draining or is excluded by the gateway.
-var ErrNoEngine = apierror.New(http.StatusServiceUnavailable, "no_workers",
+var ErrNoEngine = apierror.NewError(http.StatusServiceUnavailable, "no_workers",
 	"no worker is available for this request; check for missing or draining workers with: kvcluster workers")
 
 // Request is an inference request.
@@ -95,7 +95,7 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *apierror.Error)
 		c.scorer.Continue(p.Input, p.stored, &r.request, &r.scored)
 	}
 	if ctx.Err() != nil {
-		return nil, apierror.Canceled
+		return nil, apierror.ErrCanceled
 	}
 	r.describeWork(p)
 	r.request.Canceled = ctx.Done()
@@ -139,7 +139,7 @@ func (r *Route) describeWork(p *parsed) {
 		prompt.MaxOutput = p.Fields.OutputTokens()
 		prompt.Samples = r.work.Samples
 		prompt.Batch = r.work.Batch
-		prompt.Adapter = adapters.Key(p.Model.Lora)
+		prompt.Adapter = adapters.AdapterKey(p.Model.Lora)
 		r.request.Unlisted = p.Model.Unlisted
 	}
 }
@@ -187,7 +187,7 @@ func (r *Route) selectModel(ctx context.Context, req Request, p *parsed) *apierr
 		return ErrNoEngine
 	case known:
 	case !req.Lenient && p.Fields != nil && needsModel:
-		return apierror.New(http.StatusNotFound, codeUnknownModel,
+		return apierror.NewError(http.StatusNotFound, codeUnknownModel,
 			"no worker serves model %.200q; available models: %.1000s", name, strings.Join(p.Fleet.Catalog.Names(), ", "))
 	default:
 		p.Model = p.Fleet.Catalog.All
@@ -245,7 +245,7 @@ func (r *Route) book(targets []*scheduler.Target, confirm bool) *Attempt {
 		target:    t,
 		scored:    scored,
 		predicted: scored.Predict(&r.request, t, b.LoadsFromPool),
-		scanner:   scan.Scanner{Dialect: t.Engine.Dialect(), WantID: r.path == request.ResponsesPath},
+		scanner:   scan.Response{Dialect: t.Engine.Dialect(), WantID: r.path == request.ResponsesPath},
 	}
 	b.Unscored = !a.predicted.Exact
 	a.expectPool()

@@ -31,7 +31,7 @@ type StaticEngines interface {
 	Dropped(api.Worker) bool
 }
 
-var errEnginesDown = apierror.New(http.StatusServiceUnavailable, "no_workers",
+var errEnginesDown = apierror.NewError(http.StatusServiceUnavailable, "no_workers",
 	"no engine is ready: they are still loading or unreachable; retry later, or see the router's log")
 
 // reportStatic adds the static engines that are not in the fleet yet, so that a wrong URL is visible.

@@ -30,8 +30,8 @@ type replicas struct {
 	usesPool  bool
 	balancer  *rand.Rand
 	hidesHits bool
-	adapters  []adapters.Set   // by engine, as the bookings of all replicas suggest
-	slots     []adapters.Slots // for adapters, as each engine states them
+	adapters  []adapters.AdapterSet   // by engine, as the bookings of all replicas suggest
+	slots     []adapters.AdapterSlots // for adapters, as each engine states them
 
 	all        []replica
 	tickets    []ticket // by request
@@ -69,12 +69,12 @@ func newReplicas(s *simulation, n int, p Policy, balancer *rand.Rand) *replicas 
 	r.hidesHits = s.hidesHits
 	r.usesPool = s.pool != nil && (p == Kvcluster || p == Exact)
 	for _, h := range s.fleet {
-		r.slots = append(r.slots, adapters.Slots{Total: h.AdapterSlots})
+		r.slots = append(r.slots, adapters.AdapterSlots{Total: h.AdapterSlots})
 	}
 	if s.hidesSlots {
 		clear(r.slots)
 	}
-	r.adapters = make([]adapters.Set, engines)
+	r.adapters = make([]adapters.AdapterSet, engines)
 	served := newServed()
 	for i := range n {
 		r.all = append(r.all, replica{loads: make([]policy.Load, engines), peers: make([]policy.Work, engines), recent: make([]float64, engines)})

@@ -11,36 +11,36 @@ import (
 )
 
 const (
-	// Operator stands for kvcluster register URL. Nodes follow that engine's event ports, and no process removes it.
-	Operator = "operator"
-	// Unnamed stands for processes that cannot recognize their name after a restart. It is never removed.
-	Unnamed = "unnamed"
-	// maxBytes bounds a set whose processes keep changing their names, as containers do.
-	maxBytes = 2048
+	// OperatorMaintainer stands for kvcluster register URL. Nodes follow that engine's event ports, and no process removes it.
+	OperatorMaintainer = "operator"
+	// UnnamedMaintainer stands for processes that cannot recognize their name after a restart. It is never removed.
+	UnnamedMaintainer = "unnamed"
+	// maxMaintainerBytes bounds a set whose processes keep changing their names, as containers do.
+	maxMaintainerBytes = 2048
 )
 
-// Name returns the entry of a process of some kind.
-func Name(kind, name string) string { return kind + ":" + url.QueryEscape(name) }
+// MaintainerName returns the entry of a process of some kind.
+func MaintainerName(kind, name string) string { return kind + ":" + url.QueryEscape(name) }
 
-// Has reports whether a set contains a name.
-func Has(set, name string) bool { return slices.Contains(strings.Split(set, ","), name) }
+// HasMaintainer reports whether a set contains a name.
+func HasMaintainer(set, name string) bool { return slices.Contains(strings.Split(set, ","), name) }
 
-// With adds a name to a set, unless the worker would stay without it.
-func With(set, name string) string {
+// WithMaintainer adds a name to a set, unless the worker would stay without it.
+func WithMaintainer(set, name string) string {
 	switch {
 	case set == "":
 		return name
-	case Has(set, name) || Has(set, Operator) || Has(set, Unnamed):
+	case HasMaintainer(set, name) || HasMaintainer(set, OperatorMaintainer) || HasMaintainer(set, UnnamedMaintainer):
 		return set
-	case len(set)+len(name) > maxBytes:
-		return set + "," + Unnamed
+	case len(set)+len(name) > maxMaintainerBytes:
+		return set + "," + UnnamedMaintainer
 	}
 	return set + "," + name
 }
 
-// Without removes a name from a set, and reports whether that changed it.
-func Without(set, name string) (rest string, removed bool) {
-	if name == Unnamed || !Has(set, name) {
+// WithoutMaintainer removes a name from a set, and reports whether that changed it.
+func WithoutMaintainer(set, name string) (rest string, removed bool) {
+	if name == UnnamedMaintainer || !HasMaintainer(set, name) {
 		return set, false
 	}
 	others := slices.DeleteFunc(strings.Split(set, ","), func(entry string) bool { return entry == name })

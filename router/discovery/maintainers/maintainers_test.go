@@ -6,21 +6,21 @@ import (
 )
 
 func TestWorkerGoesWithItsLastName(t *testing.T) {
-	a := Name("router", "a,"+Operator)
-	b := Name("router", "a")
-	set := With(With(With("", a), b), a)
-	set, removedA := Without(set, a)
-	_, again := Without(set, a)
-	rest, removedB := Without(set, b)
+	a := MaintainerName("router", "a,"+OperatorMaintainer)
+	b := MaintainerName("router", "a")
+	set := WithMaintainer(WithMaintainer(WithMaintainer("", a), b), a)
+	set, removedA := WithoutMaintainer(set, a)
+	_, again := WithoutMaintainer(set, a)
+	rest, removedB := WithoutMaintainer(set, b)
 	if !removedA || again || set != b || !removedB || rest != "" {
 		t.Errorf("%q, then %q; removed %v, %v, %v", set, rest, removedA, again, removedB)
 	}
-	for _, lasting := range []string{Operator, Unnamed} {
-		if rest, _ := Without(With(lasting, a), a); rest != lasting {
+	for _, lasting := range []string{OperatorMaintainer, UnnamedMaintainer} {
+		if rest, _ := WithoutMaintainer(WithMaintainer(lasting, a), a); rest != lasting {
 			t.Errorf("%q became %q", lasting, rest)
 		}
 	}
-	if _, removed := Without(Unnamed, Unnamed); removed {
+	if _, removed := WithoutMaintainer(UnnamedMaintainer, UnnamedMaintainer); removed {
 		t.Error("an unnamed process has removed another's entry")
 	}
 }
@@ -28,9 +28,9 @@ func TestWorkerGoesWithItsLastName(t *testing.T) {
 func TestSetIsBounded(t *testing.T) {
 	set := ""
 	for i := range 1000 {
-		set = With(set, Name("router", fmt.Sprint(i)))
+		set = WithMaintainer(set, MaintainerName("router", fmt.Sprint(i)))
 	}
-	if len(set) > maxBytes+2*len(Unnamed) || !Has(set, Unnamed) {
+	if len(set) > maxMaintainerBytes+2*len(UnnamedMaintainer) || !HasMaintainer(set, UnnamedMaintainer) {
 		t.Errorf("%d bytes: %s", len(set), set)
 	}
 }

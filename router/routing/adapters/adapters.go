@@ -15,57 +15,57 @@ import (
 )
 
 const (
-	// assumedSlots stands for an unknown number. It is SGLang's default.
-	assumedSlots = 8
-	// maxIdle bounds the idle adapters that a Set remembers.
-	maxIdle = 256
+	// assumedAdapterSlots stands for an unknown number. It is SGLang's default.
+	assumedAdapterSlots = 8
+	// maxIdleAdapters bounds the idle adapters that a Set remembers.
+	maxIdleAdapters = 256
 )
 
-// Key identifies an adapter's name, equally at all routers. It is 0 for no name.
-func Key(name string) uint64 {
+// AdapterKey identifies an adapter's name, equally at all routers. It is 0 for no name.
+func AdapterKey(name string) uint64 {
 	if name == "" {
 		return 0
 	}
 	return xxh3.HashString(name) | 1
 }
 
-// Slots is what an engine has said about its room for adapters. The zero value is nothing.
-type Slots struct {
+// AdapterSlots is what an engine has said about its room for adapters. The zero value is nothing.
+type AdapterSlots struct {
 	Total int
 	Base  bool // the base model keeps one, unless adapters in use need them all
 }
 
 // kept returns how many adapters stay loaded.
-func (s Slots) kept() int {
+func (s AdapterSlots) kept() int {
 	switch {
 	case s.Total == 0:
-		return assumedSlots
+		return assumedAdapterSlots
 	case s.Base:
 		return max(s.Total-1, 1)
 	}
 	return s.Total
 }
 
-// Set is the adapters of one rank. The zero value is empty.
-type Set struct {
-	entries []entry // the most recently used first
-	busy    int     // entries with requests
+// AdapterSet is the adapters of one rank. The zero value is empty.
+type AdapterSet struct {
+	entries []loadedAdapter // the most recently used first
+	busy    int             // entries with requests
 }
 
-type entry struct {
+type loadedAdapter struct {
 	key      uint64
 	requests int32 // of this router, in flight
 	used     bool  // the engine is known to have loaded it
 }
 
-func (s *Set) find(key uint64) int {
-	return slices.IndexFunc(s.entries, func(e entry) bool { return e.key == key })
+func (s *AdapterSet) find(key uint64) int {
+	return slices.IndexFunc(s.entries, func(e loadedAdapter) bool { return e.key == key })
 }
 
 // State says what the rank must do to use an adapter. Scored says that the rank has cached a part of
 // the prompt under the adapter. It has then loaded it before, and an assumed number of slots is no
 // evidence that it has unloaded it since.
-func (s *Set) State(key uint64, slots Slots, scored bool) policy.AdapterState {
+func (s *AdapterSet) State(key uint64, slots AdapterSlots, scored bool) policy.AdapterState {
 	if slots.Total == 0 && scored {
 		return policy.AdapterReady
 	}
@@ -95,11 +95,11 @@ func (s *Set) State(key uint64, slots Slots, scored bool) policy.AdapterState {
 }
 
 // Begin counts a request. Its adapter counts as loaded from now on, so that a burst stays together.
-func (s *Set) Begin(key uint64) {
+func (s *AdapterSet) Begin(key uint64) {
 	i := s.find(key)
 	if i < 0 {
 		i = len(s.entries)
-		s.entries = append(s.entries, entry{key: key})
+		s.entries = append(s.entries, loadedAdapter{key: key})
 	}
 	if s.entries[i].requests == 0 {
 		s.busy++
@@ -108,7 +108,7 @@ func (s *Set) Begin(key uint64) {
 }
 
 // End ends a request of Begin. Unless Use was called, the request leaves no trace.
-func (s *Set) End(key uint64) {
+func (s *AdapterSet) End(key uint64) {
 	i := s.find(key)
 	e := &s.entries[i]
 	e.requests--
@@ -123,8 +123,8 @@ func (s *Set) End(key uint64) {
 }
 
 // Use records that the engine has just used an adapter.
-func (s *Set) Use(key uint64) {
-	e := entry{key: key}
+func (s *AdapterSet) Use(key uint64) {
+	e := loadedAdapter{key: key}
 	if i := s.find(key); i >= 0 {
 		e = s.entries[i]
 		s.entries = slices.Delete(s.entries, i, i+1)
@@ -134,8 +134,8 @@ func (s *Set) Use(key uint64) {
 	s.trim()
 }
 
-func (s *Set) trim() {
-	for i := len(s.entries) - 1; len(s.entries)-s.busy > maxIdle; i-- {
+func (s *AdapterSet) trim() {
+	for i := len(s.entries) - 1; len(s.entries)-s.busy > maxIdleAdapters; i-- {
 		if s.entries[i].requests == 0 {
 			s.entries = slices.Delete(s.entries, i, i+1)
 		}
@@ -143,8 +143,8 @@ func (s *Set) trim() {
 }
 
 // Forget drops all uses, as for an engine that has restarted. Requests in flight must still End.
-func (s *Set) Forget() {
-	s.entries = slices.DeleteFunc(s.entries, func(e entry) bool { return e.requests == 0 })
+func (s *AdapterSet) Forget() {
+	s.entries = slices.DeleteFunc(s.entries, func(e loadedAdapter) bool { return e.requests == 0 })
 	for i := range s.entries {
 		s.entries[i].used = false
 	}

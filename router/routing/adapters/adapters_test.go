@@ -13,7 +13,7 @@ func TestSetFollowsAnEngine(t *testing.T) {
 	for seed := range uint64(50) {
 		random := rand.New(rand.NewPCG(seed, 1))
 		slots := 1 + random.IntN(5)
-		var set Set
+		var set AdapterSet
 		var loaded, running []uint64 // the least recently used first
 		busy := func(key uint64) bool { return slices.Contains(running, key) }
 		for step := range 300 {
@@ -27,7 +27,7 @@ func TestSetFollowsAnEngine(t *testing.T) {
 			} else if len(loaded) == slots {
 				want = policy.AdapterEvicts
 			}
-			if got := set.State(key, Slots{Total: slots}, false); got != want {
+			if got := set.State(key, AdapterSlots{Total: slots}, false); got != want {
 				t.Fatalf("seed %d, step %d: adapter %d is in state %d, want %d", seed, step, key, got, want)
 			}
 			switch action := random.IntN(5); {
@@ -56,21 +56,21 @@ func TestSetFollowsAnEngine(t *testing.T) {
 }
 
 func TestFreeSlotIsKnownOnlyFromTheEngine(t *testing.T) {
-	var set Set
+	var set AdapterSet
 	set.Use(1)
-	if got := set.State(2, Slots{}, false); got != policy.AdapterAbsent {
+	if got := set.State(2, AdapterSlots{}, false); got != policy.AdapterAbsent {
 		t.Errorf("without a number of slots, another adapter is in state %d", got)
 	}
 }
 
 func TestSetIsBoundedAndKeepsRequestsInFlight(t *testing.T) {
-	var set Set
+	var set AdapterSet
 	set.Begin(1)
-	for key := range uint64(10 * maxIdle) {
+	for key := range uint64(10 * maxIdleAdapters) {
 		set.Use(2 + key)
 	}
-	if len(set.entries) != maxIdle+1 || set.State(1, Slots{}, false) != policy.AdapterReady {
-		t.Errorf("%d entries, and the one in flight is in state %d", len(set.entries), set.State(1, Slots{}, false))
+	if len(set.entries) != maxIdleAdapters+1 || set.State(1, AdapterSlots{}, false) != policy.AdapterReady {
+		t.Errorf("%d entries, and the one in flight is in state %d", len(set.entries), set.State(1, AdapterSlots{}, false))
 	}
 	set.Forget()
 	if set.End(1); len(set.entries) != 0 || set.busy != 0 {
@@ -79,8 +79,8 @@ func TestSetIsBoundedAndKeepsRequestsInFlight(t *testing.T) {
 }
 
 func TestBaseModelKeepsASlotUnlessRunningAdaptersNeedIt(t *testing.T) {
-	var set Set
-	slots := Slots{Total: 3, Base: true}
+	var set AdapterSet
+	slots := AdapterSlots{Total: 3, Base: true}
 	for key := range uint64(3) {
 		set.Use(1 + key)
 	}

@@ -13,8 +13,8 @@ package affinity
 import "github.com/zeebo/xxh3"
 
 const (
-	// homes is small, so that a key which many requests share keeps few ranks at the bound.
-	homes      = 2
+	// maxHomes is small, so that a key which many requests share keeps few ranks at the bound.
+	maxHomes   = 2
 	loadFactor = 1.25
 	// loadSlack lets a conversation stay in a nearly idle fleet, where one request exceeds the mean.
 	loadSlack = 2
@@ -23,31 +23,31 @@ const (
 // RankID identifies a rank. Replicas of different versions must compute the same value.
 func RankID(worker string, rank uint32) uint64 { return xxh3.HashStringSeed(worker, uint64(rank)) }
 
-// Choice selects a rank in one pass: set Key, Offer each candidate, and call Best.
-type Choice struct {
+// homeChoice selects a rank in one pass: set Key, Offer each candidate, and call Best.
+type homeChoice struct {
 	Key   uint64
 	Known uint64 // the RankID of the only home, in place of Key; 0 = none
 	Even  bool   // lowers the bound to the mean, for a new conversation whose rank will be remembered
 
-	homes             [homes]home // by falling weight
+	homes             [maxHomes]weightedHome // by falling weight
 	offered, requests int
 }
 
-type home struct {
+type weightedHome struct {
 	weight          uint64
 	index, requests int
 }
 
 // Offer adds a candidate with its RankID and its requests in flight. The order does not matter.
-func (c *Choice) Offer(index int, id uint64, requests int) {
+func (c *homeChoice) Offer(index int, id uint64, requests int) {
 	c.offered++
 	c.requests += requests
-	if w := weight(c.Key, id); w >= c.homes[homes-1].weight && (c.Known == 0 || c.Known == id) {
-		c.insert(home{w, index, requests})
+	if w := homeWeight(c.Key, id); w >= c.homes[maxHomes-1].weight && (c.Known == 0 || c.Known == id) {
+		c.insert(weightedHome{w, index, requests})
 	}
 }
 
-func (c *Choice) insert(h home) {
+func (c *homeChoice) insert(h weightedHome) {
 	for i := range c.homes {
 		if h.weight > c.homes[i].weight {
 			h, c.homes[i] = c.homes[i], h
@@ -55,14 +55,14 @@ func (c *Choice) insert(h home) {
 	}
 }
 
-// weight is never 0, which marks an unused home. Both inputs are hashes already.
-func weight(key, id uint64) uint64 {
+// homeWeight is never 0, which marks an unused home. Both inputs are hashes already.
+func homeWeight(key, id uint64) uint64 {
 	x := (key ^ id) * 0x9e3779b97f4a7c15
 	return (x^x>>32)*0xd6e8feb86659fd93 | 1
 }
 
 // Best returns the index of the first home within the load bound.
-func (c *Choice) Best() (index int, ok bool) {
+func (c *homeChoice) Best() (index int, ok bool) {
 	bound := float64(c.requests) / float64(c.offered)
 	if !c.Even {
 		bound = loadFactor*bound + loadSlack

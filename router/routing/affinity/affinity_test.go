@@ -15,7 +15,7 @@ func rankIDs(n int) (ids []uint64) {
 }
 
 func choose(key uint64, ids []uint64, requests []int) (int, bool) {
-	c := Choice{Key: key}
+	c := homeChoice{Key: key}
 	for i, id := range ids {
 		c.Offer(i, id, requests[i])
 	}

@@ -15,9 +15,9 @@ type Error struct {
 	Code   string // as in the body; "" for an engine's rejection of a key
 }
 
-// New returns an error that both OpenAI's and Anthropic's clients can read. Its text goes
+// NewError returns an error that both OpenAI's and Anthropic's clients can read. Its text goes
 // to clients that no engine has authenticated, so it must not name workers or models.
-func New(status int, code, format string, args ...any) *Error {
+func NewError(status int, code, format string, args ...any) *Error {
 	kind := "invalid_request_error"
 	if status >= http.StatusInternalServerError {
 		kind = "server_error"
@@ -28,13 +28,13 @@ func New(status int, code, format string, args ...any) *Error {
 	return &Error{Status: status, Body: append(body, '\n'), Code: code}
 }
 
-// Canceled means that the client has left.
-var Canceled = New(http.StatusServiceUnavailable, "canceled", "the request was canceled")
+// ErrCanceled means that the client has left.
+var ErrCanceled = NewError(http.StatusServiceUnavailable, "canceled", "the request was canceled")
 
 // UnlessCanceled keeps a client that left from counting as refused.
 func UnlessCanceled(ctx context.Context, e *Error) *Error {
 	if ctx.Err() != nil {
-		return Canceled
+		return ErrCanceled
 	}
 	return e
 }

@@ -37,12 +37,12 @@ var openingSteps = [...]struct {
 }{{32 << 10, 1}, {smallBody, 3}}
 
 var (
-	errBodyTooLarge = apierror.New(http.StatusRequestEntityTooLarge, "body_too_large", "the request body exceeds %d MiB", MaxBody>>20)
+	errBodyTooLarge = apierror.NewError(http.StatusRequestEntityTooLarge, "body_too_large", "the request body exceeds %d MiB", MaxBody>>20)
 	// ErrOverloaded means that the memory for request bodies is exhausted.
-	ErrOverloaded = apierror.New(http.StatusServiceUnavailable, "overloaded",
+	ErrOverloaded = apierror.NewError(http.StatusServiceUnavailable, "overloaded",
 		"too many request bodies are in transit; retry later, or raise --body-memory")
 	// ErrSlowBody means that a request body missed its deadline.
-	ErrSlowBody = apierror.New(http.StatusRequestTimeout, "body_timeout", "the request body arrived too slowly; send it again")
+	ErrSlowBody = apierror.NewError(http.StatusRequestTimeout, "body_timeout", "the request body arrived too slowly; send it again")
 )
 
 // Memory bounds the bytes of all bodies, and of what routing derives from them.

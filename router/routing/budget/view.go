@@ -108,7 +108,7 @@ func (m *Memory) Decode(ctx context.Context, encoding string, data []byte, obser
 
 // undecodable refuses a body of which an engine might read more than the router has.
 func undecodable(encoding string, cause error) *apierror.Error {
-	return apierror.New(http.StatusUnsupportedMediaType, "unreadable_body",
+	return apierror.NewError(http.StatusUnsupportedMediaType, "unreadable_body",
 		"cannot decode the request body as %.40q: %v; send it uncompressed, or compress it once with gzip, deflate or zstd with a window of at most %d MiB",
 		encoding, cause, maxZstdWindow>>20)
 }
@@ -117,7 +117,7 @@ var modelPath = jsonscan.NewPaths(map[string]int{"model": 1})
 
 // modelFinder is a jsonscan.Visitor that keeps a request's model.
 type modelFinder struct {
-	scanner jsonscan.Scanner
+	scanner jsonscan.JSON
 	name    string
 }
 

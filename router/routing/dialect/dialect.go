@@ -32,26 +32,26 @@ const (
 
 // The dialects. An unknown engine is read as vLLM, but may still refuse after message_start.
 const (
-	Unknown = ScoresMedia | Truncates | TemplateOptions | RenamesReasoning | MayDropTools | PromptLogprobs | AdapterMetric
-	VLLM    = Unknown | StartsAfterPrefill | MaySleep
-	SGLang  = ColonAdapters | SlowHealth | FailsWithoutGeneration | EventsMayOmitAdapters | GenerateIgnoresRank | ReportsRole
+	UnknownDialect = ScoresMedia | Truncates | TemplateOptions | RenamesReasoning | MayDropTools | PromptLogprobs | AdapterMetric
+	VLLM           = UnknownDialect | StartsAfterPrefill | MaySleep
+	SGLang         = ColonAdapters | SlowHealth | FailsWithoutGeneration | EventsMayOmitAdapters | GenerateIgnoresRank | ReportsRole
 )
 
-// Of returns the dialect for the field owned_by of an engine's model list.
-func Of(owner string) Dialect {
+// DialectOf returns the dialect for the field owned_by of an engine's model list.
+func DialectOf(owner string) Dialect {
 	switch owner {
 	case "vllm":
 		return VLLM
 	case "sglang":
 		return SGLang
 	case "tensorrt_llm":
-		return Unknown | EventsOmitSalts
+		return UnknownDialect | EventsOmitSalts
 	}
-	return Unknown
+	return UnknownDialect
 }
 
-// OfSGLang returns the dialect of a version of SGLang. An unknown one counts as the oldest.
-func OfSGLang(version string) Dialect {
+// DialectOfSGLang returns the dialect of a version of SGLang. An unknown one counts as the oldest.
+func DialectOfSGLang(version string) Dialect {
 	release := make([]int, 3)
 	_, _ = fmt.Sscanf(version, "%d.%d.%d", &release[0], &release[1], &release[2]) // a missing number is 0
 	switch {

@@ -81,8 +81,8 @@ type Visitor interface {
 	End()
 }
 
-// Scanner reads a sequence of JSON objects and arrays. The zero value is at the start of one.
-type Scanner struct {
+// JSON reads a sequence of JSON objects and arrays. The zero value is at the start of one.
+type JSON struct {
 	// Key maps a key, as it is written and cut like a value, to its name in paths; nil = it is that name.
 	Key func(written []byte) string
 
@@ -103,7 +103,7 @@ type container struct {
 }
 
 // Write scans the next chunk.
-func (s *Scanner) Write(chunk []byte, paths *Paths, v Visitor) {
+func (s *JSON) Write(chunk []byte, paths *Paths, v Visitor) {
 	for i := 0; i < len(chunk); i++ {
 		if s.inString {
 			i += s.readString(chunk[i:], v)
@@ -131,17 +131,17 @@ func (s *Scanner) Write(chunk []byte, paths *Paths, v Visitor) {
 }
 
 // Length returns the uncut length of the value that a Visitor is receiving.
-func (s *Scanner) Length() int { return s.length }
+func (s *JSON) Length() int { return s.length }
 
-func (s *Scanner) kept() []byte { return s.text[:min(s.length, len(s.text))] }
+func (s *JSON) kept() []byte { return s.text[:min(s.length, len(s.text))] }
 
-func (s *Scanner) keep(text []byte) {
+func (s *JSON) keep(text []byte) {
 	copy(s.text[len(s.kept()):], text)
 	s.length += len(text)
 }
 
 // readString returns the position of the closing quote, or len(chunk).
-func (s *Scanner) readString(chunk []byte, v Visitor) int {
+func (s *JSON) readString(chunk []byte, v Visitor) int {
 	end := s.closingQuote(chunk)
 	if s.wantKey || s.next != nil {
 		s.keep(chunk[:end])
@@ -161,7 +161,7 @@ func (s *Scanner) readString(chunk []byte, v Visitor) int {
 }
 
 // closingQuote returns the position of the first quote that is not escaped, or len(chunk).
-func (s *Scanner) closingQuote(chunk []byte) int {
+func (s *JSON) closingQuote(chunk []byte) int {
 	for from := 0; ; {
 		end := len(chunk)
 		if i := bytes.IndexByte(chunk[from:], '"'); i >= 0 {
@@ -183,20 +183,20 @@ func (s *Scanner) closingQuote(chunk []byte) int {
 }
 
 // member returns where the key that was just read leads.
-func (s *Scanner) member(object *Paths) *Paths {
+func (s *JSON) member(object *Paths) *Paths {
 	if s.Key != nil {
 		return cmp.Or(object.members[s.Key(s.kept())], object.other)
 	}
 	return cmp.Or(object.members[string(s.kept())], object.other)
 }
 
-func (s *Scanner) endLiteral(v Visitor) {
+func (s *JSON) endLiteral(v Visitor) {
 	if s.length > 0 {
 		s.report(Literal, v)
 	}
 }
 
-func (s *Scanner) report(kind Kind, v Visitor) {
+func (s *JSON) report(kind Kind, v Visitor) {
 	if s.next != nil && s.next.label != 0 {
 		v.Value(s.next.label, kind, s.kept())
 	}
@@ -204,7 +204,7 @@ func (s *Scanner) report(kind Kind, v Visitor) {
 	s.length = 0
 }
 
-func (s *Scanner) begin(object bool, root *Paths, v Visitor) {
+func (s *JSON) begin(object bool, root *Paths, v Visitor) {
 	at := s.next
 	if s.depth == 0 {
 		at = root
@@ -224,7 +224,7 @@ func (s *Scanner) begin(object bool, root *Paths, v Visitor) {
 	s.expectItem()
 }
 
-func (s *Scanner) end(v Visitor) {
+func (s *JSON) end(v Visitor) {
 	s.next = nil
 	s.wantKey = false
 	switch {
@@ -239,7 +239,7 @@ func (s *Scanner) end(v Visitor) {
 }
 
 // expectItem prepares for the next member or element of the innermost container.
-func (s *Scanner) expectItem() {
+func (s *JSON) expectItem() {
 	s.next = nil
 	s.wantKey = false
 	if s.skipped > 0 || s.depth == 0 {

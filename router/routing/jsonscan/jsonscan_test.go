@@ -21,7 +21,7 @@ func (r *record) Value(label int, kind Kind, text []byte) {
 func (r *record) End() { *r = append(*r, "end") }
 
 func scan(text []byte, size int) (r record) {
-	var s Scanner
+	var s JSON
 	paths := NewPaths(labels)
 	for chunk := range slices.Chunk(text, size) {
 		s.Write(chunk, paths, &r)

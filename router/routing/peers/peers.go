@@ -69,7 +69,7 @@ type Turn struct {
 // AdapterUse says that a rank has got or finished a request for a LoRA adapter.
 type AdapterUse struct {
 	Rank
-	Key uint64 `json:"key"` // adapters.Key
+	Key uint64 `json:"key"` // adapters.AdapterKey
 }
 
 // news is a line that is no total. One of its fields is set.

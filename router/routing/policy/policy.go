@@ -176,7 +176,7 @@ func Home(p *Prompt, candidates []Candidate) (index int, ok bool) {
 	if p.SkipsCache || p.Conversation == 0 && p.Home == 0 {
 		return 0, false
 	}
-	choice := affinity.Choice{Key: p.Conversation, Known: p.Home, Even: p.Even}
+	choice := affinity.homeChoice{Key: p.Conversation, Known: p.Home, Even: p.Even}
 	for i := range candidates {
 		choice.Offer(i, candidates[i].ID, int(candidates[i].Load.requests))
 	}

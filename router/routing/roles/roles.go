@@ -13,7 +13,7 @@ import (
 )
 
 // ErrDisaggregated means that the engines for a request run only prefill or only decode.
-var ErrDisaggregated = apierror.New(http.StatusServiceUnavailable, "disaggregated_fleet",
+var ErrDisaggregated = apierror.NewError(http.StatusServiceUnavailable, "disaggregated_fleet",
 	"the engines run only prefill or only decode: %s", api.DisaggregationAdvice)
 
 // peerHeaders name addresses that llm-d's sidecar or SGLang then calls. The sidecar's own allowlist

@@ -119,9 +119,9 @@ const (
 	inIgnored                // in another line
 )
 
-// Scanner extracts what routing needs from a response that passes by in chunks: a JSON
+// Response extracts what routing needs from a response that passes by in chunks: a JSON
 // document or a stream of server-sent events.
-type Scanner struct {
+type Response struct {
 	Dialect dialect.Dialect // of the engine
 	WantID  bool            // cleared when ID is set
 	ID      string
@@ -144,7 +144,7 @@ type Scanner struct {
 	framing  framing
 	name     [len("event")]byte
 	nameSize int
-	json     jsonscan.Scanner
+	json     jsonscan.JSON
 	event    event
 }
 
@@ -169,12 +169,12 @@ const (
 
 // OutputTokens returns the length of the output, or 0 if it is unknown. Without usage it measures
 // the text, which unlike the number of events does not depend on the engine.
-func (s *Scanner) OutputTokens() int {
+func (s *Response) OutputTokens() int {
 	return cmp.Or(s.Generated, (s.text+bytesPerToken-1)/bytesPerToken)
 }
 
 // PromptTokens returns the engine's count of the whole prompt, or 0 if it gave none.
-func (s *Scanner) PromptTokens() int {
+func (s *Response) PromptTokens() int {
 	if s.input+s.cacheWritten == 0 {
 		return 0
 	}
@@ -182,10 +182,10 @@ func (s *Scanner) PromptTokens() int {
 }
 
 // Buffered reports, at the first output, whether a parser or a gateway has held earlier tokens back.
-func (s *Scanner) Buffered() bool { return s.text > maxFirstText || s.toolCall }
+func (s *Response) Buffered() bool { return s.text > maxFirstText || s.toolCall }
 
 // Write reads the next chunk.
-func (s *Scanner) Write(chunk []byte) {
+func (s *Response) Write(chunk []byte) {
 	for len(chunk) > 0 {
 		switch s.framing {
 		case atStart:
@@ -215,7 +215,7 @@ func (s *Scanner) Write(chunk []byte) {
 	}
 }
 
-func (s *Scanner) detect(first byte) {
+func (s *Response) detect(first byte) {
 	switch first {
 	case '{', '[':
 		s.framing = inJSON
@@ -227,12 +227,12 @@ func (s *Scanner) detect(first byte) {
 	}
 }
 
-func (s *Scanner) readName(c byte) {
+func (s *Response) readName(c byte) {
 	switch {
 	case c == '\r':
 	case c == '\n':
 		if s.nameSize == 0 && s.event.begun { // its data was not JSON
-			s.json = jsonscan.Scanner{}
+			s.json = jsonscan.JSON{}
 			s.event = event{}
 			s.produced()
 		}
@@ -249,7 +249,7 @@ func (s *Scanner) readName(c byte) {
 }
 
 // Value implements jsonscan.Visitor.
-func (s *Scanner) Value(label int, kind jsonscan.Kind, text []byte) {
+func (s *Response) Value(label int, kind jsonscan.Kind, text []byte) {
 	e := &s.event
 	switch label {
 	case labelID:
@@ -299,7 +299,7 @@ func (s *Scanner) Value(label int, kind jsonscan.Kind, text []byte) {
 	}
 }
 
-func (s *Scanner) count(label, tokens int) {
+func (s *Response) count(label, tokens int) {
 	switch label {
 	case labelGenerated:
 		s.Generated = tokens
@@ -317,7 +317,7 @@ func (s *Scanner) count(label, tokens int) {
 }
 
 // End implements jsonscan.Visitor.
-func (s *Scanner) End() {
+func (s *Response) End() {
 	e := s.event
 	s.event = event{}
 	s.text += e.text
@@ -335,14 +335,14 @@ func (s *Scanner) End() {
 }
 
 // produced ignores the events that close a stream after an error.
-func (s *Scanner) produced() {
+func (s *Response) produced() {
 	if s.Status == 0 {
 		s.Opening = Served
 		s.Events++
 	}
 }
 
-func (s *Scanner) fail(status int) {
+func (s *Response) fail(status int) {
 	if s.Status != 0 {
 		return
 	}

@@ -8,15 +8,15 @@ import (
 	"testing"
 )
 
-func scanInChunks(body string, size int) Scanner {
-	s := Scanner{WantID: true}
+func scanInChunks(body string, size int) Response {
+	s := Response{WantID: true}
 	for chunk := range slices.Chunk([]byte(body), size) {
 		s.Write(chunk)
 	}
 	return s
 }
 
-func (s *Scanner) summary() string {
+func (s *Response) summary() string {
 	text := []string{"pending", "announced", "refused", "served"}[s.Opening]
 	if s.Events > 0 {
 		text += fmt.Sprint(" output=", s.Events)
@@ -100,7 +100,7 @@ func BenchmarkScanner(b *testing.B) {
 	chunk := []byte(eventStream(`{"id":"chatcmpl-8f2c1d0e9b7a4c36","object":"chat.completion.chunk","created":1766000000,"model":"org/model","choices":[{"index":0,"delta":{"content":" word"},"logprobs":null,"finish_reason":null}]}`))
 	b.SetBytes(int64(len(chunk)))
 	b.ReportAllocs()
-	var s Scanner
+	var s Response
 	for b.Loop() {
 		s.Write(chunk)
 	}

@@ -16,7 +16,7 @@ func (s *Scheduler) EngineUsedAdapters(e *upstream.Engine, names []string) {
 	}
 	for _, t := range s.servers[e].targets {
 		for i := 0; t.RankHeader == "" && i < len(names); i++ {
-			t.state.adapters.Use(adapters.Key(names[i]))
+			t.state.adapters.Use(adapters.AdapterKey(names[i]))
 		}
 	}
 }

@@ -84,7 +84,7 @@ type rank struct {
 	cause                     error         // of its last failure
 	generationFailed, testing bool
 	traffic                   api.Counts // since the last report
-	adapters                  adapters.Set
+	adapters                  adapters.AdapterSet
 	hidden                    hiddenHits
 }
 

@@ -59,10 +59,10 @@ const (
 	extraKey
 )
 
-// rules is indexed by the labels of paths.
-var paths, rules = compile()
+// screenRules is indexed by the labels of paths.
+var screenedPaths, screenRules = compileRules()
 
-func compile() (*jsonscan.Paths, []rule) {
+func compileRules() (*jsonscan.Paths, []rule) {
 	labels := map[string]int{}
 	rules := []rule{{}}
 	add := func(path string, kind ruleKind, field string) {
@@ -108,12 +108,12 @@ type Findings struct {
 	Wide     bool   // it is JSON in UTF-16 or UTF-32, which Python reads and this package does not
 }
 
-// Body screens a request body that is written to it in chunks. It uses constant memory.
-type Body struct {
+// Screen screens a request body that is written to it in chunks. It uses constant memory.
+type Screen struct {
 	Findings
 	format  format
 	sawZero bool
-	scanner jsonscan.Scanner
+	scanner jsonscan.JSON
 }
 
 type format int
@@ -126,20 +126,20 @@ const (
 )
 
 // Write implements io.Writer. It never fails.
-func (b *Body) Write(chunk []byte) (int, error) {
+func (b *Screen) Write(chunk []byte) (int, error) {
 	rest := chunk
 	for len(rest) > 0 && b.format < other {
 		rest = b.readOpening(rest)
 	}
 	if b.format == object {
-		b.scanner.Write(rest, paths, (*visitor)(&b.Findings))
+		b.scanner.Write(rest, screenedPaths, (*screenVisitor)(&b.Findings))
 	}
 	return len(chunk), nil
 }
 
 // readOpening reads one byte of those that decide on the format. In UTF-16 and UTF-32, a zero
 // precedes or follows the first brace.
-func (b *Body) readOpening(text []byte) (rest []byte) {
+func (b *Screen) readOpening(text []byte) (rest []byte) {
 	c := text[0]
 	b.sawZero = b.sawZero || c == 0
 	switch {
@@ -150,18 +150,18 @@ func (b *Body) readOpening(text []byte) (rest []byte) {
 	case c == '{':
 		b.format = opened
 		b.scanner.Key = canonicalKey
-		b.scanner.Write(text[:1], paths, (*visitor)(&b.Findings))
+		b.scanner.Write(text[:1], screenedPaths, (*screenVisitor)(&b.Findings))
 	case strings.IndexByte(" \t\r\n\x00\xef\xbb\xbf\xfe\xff", c) < 0:
 		b.format = other
 	}
 	return text[1:]
 }
 
-type visitor Findings
+type screenVisitor Findings
 
-func (v *visitor) Value(label int, kind jsonscan.Kind, text []byte) {
+func (v *screenVisitor) Value(label int, kind jsonscan.Kind, text []byte) {
 	unset := kind == jsonscan.Literal && (string(text) == "null" || string(text) == "false")
-	switch r := rules[label]; {
+	switch r := screenRules[label]; {
 	case unset, r.kind == harmless:
 	case r.kind == extraKey:
 		v.ExtraKey = v.ExtraKey || kind != jsonscan.String || len(text) > 0
@@ -171,10 +171,10 @@ func (v *visitor) Value(label int, kind jsonscan.Kind, text []byte) {
 	}
 }
 
-func (*visitor) End() {}
+func (*screenVisitor) End() {}
 
 // Form screens the fields of a multipart body, each as the member of an object.
-func (b *Body) Form(contentType string, data []byte) error {
+func (b *Screen) Form(contentType string, data []byte) error {
 	_, params, _ := mime.ParseMediaType(contentType) // without a boundary, the first part fails
 	form := multipart.NewReader(bytes.NewReader(data), params["boundary"])
 	chunk := make([]byte, 4<<10)
@@ -189,7 +189,7 @@ func (b *Body) Form(contentType string, data []byte) error {
 			continue
 		}
 		_, disposition, _ := mime.ParseMediaType(part.Header.Get("Content-Disposition")) // Python reads the name of any type
-		field := Body{Findings: b.Findings}
+		field := Screen{Findings: b.Findings}
 		_, _ = field.Write(append(gjson.AppendJSONString([]byte("{"), disposition["name"]), ':'))
 		if _, err := io.CopyBuffer(&field, part, chunk); err != nil {
 			return err

@@ -8,7 +8,7 @@ import (
 )
 
 func screened(text []byte, size int) Findings {
-	var b Body
+	var b Screen
 	for chunk := range slices.Chunk(text, size) {
 		_, _ = b.Write(chunk) // never fails
 	}

@@ -23,8 +23,8 @@ import (
 )
 
 const (
-	// maxAttempts bounds the servers that are asked for one prompt.
-	maxAttempts = 3
+	// maxTokenizerAttempts bounds the servers that are asked for one prompt.
+	maxTokenizerAttempts = 3
 	// A second tokenizer is asked after hedgeDelay plus hedgePerByte for each byte of the request.
 	// Tokenizing 32 KB takes vLLM about 25 ms.
 	hedgeDelay   = 100 * time.Millisecond
@@ -45,34 +45,34 @@ const (
 	traitsFor = time.Minute
 )
 
-// Pool chooses among the servers that can tokenize. It is safe for concurrent use.
-type Pool struct {
+// Tokenizers chooses among the servers that can tokenize. It is safe for concurrent use.
+type Tokenizers struct {
 	Dedicated []*upstream.Engine // preferred to the engines
 	timeout   time.Duration
 	began     time.Time
 
 	mu      sync.Mutex
-	servers map[*upstream.Engine]*server
+	servers map[*upstream.Engine]*tokenizerState
 	turn    uint64
 }
 
-// New returns a pool that gives up on a request after timeout.
-func New(dedicated []*upstream.Engine, timeout time.Duration) *Pool {
-	return &Pool{
+// NewTokenizers returns a pool that gives up on a request after timeout.
+func NewTokenizers(dedicated []*upstream.Engine, timeout time.Duration) *Tokenizers {
+	return &Tokenizers{
 		Dedicated: dedicated,
 		timeout:   timeout,
 		began:     time.Now(),
-		servers:   map[*upstream.Engine]*server{},
+		servers:   map[*upstream.Engine]*tokenizerState{},
 		turn:      uint64(rand.Uint32()) * turnsPerEngine, // replicas begin at different engines
 	}
 }
 
-func (p *Pool) now() time.Duration { return time.Since(p.began) }
+func (p *Tokenizers) now() time.Duration { return time.Since(p.began) }
 
-func (p *Pool) markSlow(e *server) { e.slowUntil.Store(int64(p.now() + slowFor)) }
+func (p *Tokenizers) markSlow(e *tokenizerState) { e.slowUntil.Store(int64(p.now() + slowFor)) }
 
-// server is what is known about an engine as a tokenizer.
-type server struct {
+// tokenizerState is what is known about an engine as a tokenizer.
+type tokenizerState struct {
 	*upstream.Engine
 	dedicated bool
 	slowUntil atomic.Int64 // Pool.now
@@ -81,9 +81,9 @@ type server struct {
 	facts     sync.Map     // a render path, excludesTools or fillsContext to a fact
 }
 
-func (p *Pool) serverLocked(e *upstream.Engine) *server {
+func (p *Tokenizers) serverLocked(e *upstream.Engine) *tokenizerState {
 	if p.servers[e] == nil {
-		p.servers[e] = &server{Engine: e, dedicated: slices.Contains(p.Dedicated, e)}
+		p.servers[e] = &tokenizerState{Engine: e, dedicated: slices.Contains(p.Dedicated, e)}
 		context.AfterFunc(e.Context, func() {
 			p.mu.Lock()
 			defer p.mu.Unlock()
@@ -103,7 +103,7 @@ const (
 	fillsContext  = "fills its context"
 )
 
-func (e *server) get(name string) (value, known bool) {
+func (e *tokenizerState) get(name string) (value, known bool) {
 	f, ok := e.facts.Load(name)
 	if !ok || time.Now().After(f.(fact).expires) {
 		return false, false
@@ -111,7 +111,7 @@ func (e *server) get(name string) (value, known bool) {
 	return f.(fact).value, true
 }
 
-func (e *server) set(name string, value bool) {
+func (e *tokenizerState) set(name string, value bool) {
 	e.facts.Store(name, fact{value, time.Now().Add(traitsFor)})
 }
 
@@ -131,7 +131,7 @@ type Job struct {
 var errNoTokenizer = errors.New("no tokenizer is available")
 
 // Tokenize returns the prompt's tokens, or request.ErrNoPrompt if it cannot be scored.
-func (p *Pool) Tokenize(ctx context.Context, job Job) (engineapi.Tokens, error) {
+func (p *Tokenizers) Tokenize(ctx context.Context, job Job) (engineapi.Tokens, error) {
 	switch tokens, err := job.Fields.Prompt(job.Path, job.Reserve); {
 	case err != nil || !job.Model.Dialects.Has(job.Needs):
 		return engineapi.Tokens{}, request.ErrNoPrompt
@@ -150,7 +150,7 @@ func (p *Pool) Tokenize(ctx context.Context, job Job) (engineapi.Tokens, error) 
 }
 
 // askIdle asks one server that tokenizes nothing else for this replica, and gives it time.
-func (p *Pool) askIdle(ctx context.Context, job Job) (engineapi.Tokens, error) {
+func (p *Tokenizers) askIdle(ctx context.Context, job Job) (engineapi.Tokens, error) {
 	e := p.nextTokenizer(job, nil, idle, true)
 	if e == nil {
 		return engineapi.Tokens{}, errNoTokenizer
@@ -162,22 +162,22 @@ func (p *Pool) askIdle(ctx context.Context, job Job) (engineapi.Tokens, error) {
 }
 
 // askTokenizers asks another server when one fails or is slow. Tokenizing has no side effects.
-func (p *Pool) askTokenizers(ctx context.Context, job Job) (engineapi.Tokens, error) {
+func (p *Tokenizers) askTokenizers(ctx context.Context, job Job) (engineapi.Tokens, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, p.timeout, errNoTokenizer)
 	defer cancel()
 	type result struct {
-		engine *server
+		engine *tokenizerState
 		tokens engineapi.Tokens
 		err    error
 	}
-	results := make(chan result, maxAttempts)
-	var asked []*server
+	results := make(chan result, maxTokenizerAttempts)
+	var asked []*tokenizerState
 	running := 0
 	hedge := time.NewTimer(time.Hour)
 	defer hedge.Stop()
 	ask := func(worst fitness, dedicated bool) {
 		// The last attempt is kept for an engine.
-		e := p.nextTokenizer(job, asked, worst, dedicated && len(asked) < maxAttempts-1)
+		e := p.nextTokenizer(job, asked, worst, dedicated && len(asked) < maxTokenizerAttempts-1)
 		if e == nil {
 			return
 		}
@@ -244,7 +244,7 @@ const (
 	unusable
 )
 
-func (e *server) fitness(job Job, now time.Duration) fitness {
+func (e *tokenizerState) fitness(job Job, now time.Duration) fitness {
 	wasSlow := int64(now) < e.slowUntil.Load()
 	switch context := e.BaseModel().MaxTokens; {
 	case e.Frozen.Load(), !e.Dialect().Has(job.Needs), wasSlow && e.timeouts.Load() >= timeoutsToSkip:
@@ -262,11 +262,11 @@ func (e *server) fitness(job Job, now time.Duration) fitness {
 // nextTokenizer returns the fittest server that was not asked yet, and counts a request as
 // running there. It returns nil if none is as fit as worst. A dedicated tokenizer that works is
 // preferred to the engines.
-func (p *Pool) nextTokenizer(job Job, asked []*server, worst fitness, dedicated bool) *server {
-	if len(asked) == maxAttempts {
+func (p *Tokenizers) nextTokenizer(job Job, asked []*tokenizerState, worst fitness, dedicated bool) *tokenizerState {
+	if len(asked) == maxTokenizerAttempts {
 		return nil
 	}
-	var best *server
+	var best *tokenizerState
 	now := p.now()
 	bestFitness := worst + 1
 	p.mu.Lock()
@@ -308,7 +308,7 @@ func (p *Pool) nextTokenizer(job Job, asked []*server, worst fitness, dedicated 
 }
 
 // tokenize prefers the engine's render route, which shares the code of its inference route.
-func (e *server) tokenize(ctx context.Context, job Job) (engineapi.Tokens, error) {
+func (e *tokenizerState) tokenize(ctx context.Context, job Job) (engineapi.Tokens, error) {
 	server := e.API(job.Authorization)
 	f := job.Fields
 	server.Reserve = job.Reserve
@@ -380,7 +380,7 @@ func (job *Job) mayCutToFit(tokens int) bool {
 }
 
 // fit is server.fit for a prompt that needs no tokenizer.
-func (p *Pool) fit(ctx context.Context, job Job) request.Fields {
+func (p *Tokenizers) fit(ctx context.Context, job Job) request.Fields {
 	e := p.nextTokenizer(job, nil, short, false)
 	if e == nil {
 		return job.Fields
@@ -392,7 +392,7 @@ func (p *Pool) fit(ctx context.Context, job Job) request.Fields {
 }
 
 // fit returns the job's fields with the length that the server's version cuts the prompt to, if it tells its version.
-func (e *server) fit(ctx context.Context, job Job) request.Fields {
+func (e *tokenizerState) fit(ctx context.Context, job Job) request.Fields {
 	fills, known := e.get(fillsContext)
 	if !known {
 		var err error
@@ -404,7 +404,7 @@ func (e *server) fit(ctx context.Context, job Job) request.Fields {
 	return job.Fields.FittedTo(job.Model.Context, fills)
 }
 
-func excludesUnusedTools(ctx context.Context, e *server, server engineapi.Engine, model string) bool {
+func excludesUnusedTools(ctx context.Context, e *tokenizerState, server engineapi.Engine, model string) bool {
 	excludes, known := e.get(excludesTools)
 	if !known {
 		var err error

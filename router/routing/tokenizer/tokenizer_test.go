@@ -20,7 +20,7 @@ import (
 )
 
 // tokenizerFleet has an engine for each context length.
-func tokenizerFleet(contexts ...int) (*Pool, Job) {
+func tokenizerFleet(contexts ...int) (*Tokenizers, Job) {
 	m := fleet.Model{Context: slices.Max(contexts)}
 	ctx := context.Background()
 	for _, context := range contexts {
@@ -28,12 +28,12 @@ func tokenizerFleet(contexts ...int) (*Pool, Job) {
 		e.SetModels([]engineapi.Model{{ID: "m", MaxTokens: context}})
 		m.Targets = append(m.Targets, &scheduler.Target{Engine: e})
 	}
-	return New(nil, time.Second), Job{Model: m, Bytes: 12000}
+	return NewTokenizers(nil, time.Second), Job{Model: m, Bytes: 12000}
 }
 
 func TestTokenizersShareTheWorkAndKeepTheirConnections(t *testing.T) {
 	c, job := tokenizerFleet(slices.Repeat([]int{4096}, 2000)...)
-	used := map[*server]int{}
+	used := map[*tokenizerState]int{}
 	for range 10 * turnsPerEngine {
 		e := c.nextTokenizer(job, nil, slow, true)
 		e.running.Add(-1)
@@ -82,7 +82,7 @@ func TestOnlyTextIsHedgedAndOnlyOnIdleEngines(t *testing.T) {
 		"text": {Job{}, 1, 3}, "media": {Job{Media: true}, 1, 1}, "a burst": {Job{}, 8, 8}, "refreshes": {Job{Background: true}, 8, 4},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			p := New(nil, 2*time.Second)
+			p := NewTokenizers(nil, 2*time.Second)
 			servers := new(slowServers)
 			job := c.job
 			job.Path = request.ChatPath

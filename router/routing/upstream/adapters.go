@@ -18,15 +18,15 @@ const minMetricsGap = 5 * time.Second
 // adapterFacts is what an engine has said about its adapters.
 type adapterFacts struct {
 	slots    atomic.Int32
-	baseSlot atomic.Bool // see adapters.Slots
+	baseSlot atomic.Bool // see adapters.AdapterSlots
 	upToDate atomic.Bool // this router has sent no request for an adapter since the last read
 	read     atomic.Pointer[time.Time]
 	lastUse  atomic.Pointer[map[string]float64] // at that read
 }
 
 // AdapterSlots returns the room of each rank for adapters.
-func (e *Engine) AdapterSlots() adapters.Slots {
-	return adapters.Slots{Total: int(e.adapters.slots.Load()), Base: e.adapters.baseSlot.Load()}
+func (e *Engine) AdapterSlots() adapters.AdapterSlots {
+	return adapters.AdapterSlots{Total: int(e.adapters.slots.Load()), Base: e.adapters.baseSlot.Load()}
 }
 
 // NoteAdapterRequest makes a later Relist read the engine's use of adapters again.

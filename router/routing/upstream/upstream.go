@@ -123,7 +123,7 @@ func (e *Engine) BaseModel() engineapi.Model {
 
 // Dialect returns the engine's traits.
 func (e *Engine) Dialect() dialect.Dialect {
-	d := dialect.Of(e.BaseModel().Owner)
+	d := dialect.DialectOf(e.BaseModel().Owner)
 	if d == dialect.SGLang {
 		return cmp.Or(dialect.Dialect(e.versioned.Load()), d)
 	}
@@ -215,7 +215,7 @@ func (e *Engine) adopt(settings engineapi.Settings) {
 	e.adapters.slots.Store(int32(min(settings.AdapterSlots, math.MaxInt32)))
 	e.adapters.baseSlot.Store(true) // only SGLang has these settings
 	before := e.Dialect()
-	first := e.versioned.Swap(uint32(dialect.OfSGLang(settings.Version))) == 0
+	first := e.versioned.Swap(uint32(dialect.DialectOfSGLang(settings.Version))) == 0
 	if e.Dialect() != before {
 		e.cfg.Relisted(e, first)
 	}
@@ -347,7 +347,7 @@ func (e *Engine) Test(model, rankHeader string) error {
 	}
 	body := map[string]any{"model": cmp.Or(e.BaseModel().ID, model), "prompt": "a", "max_tokens": 1}
 	text, err := server.Fetch(ctx, request.CompletionsPath, body)
-	var s scan.Scanner
+	var s scan.Response
 	s.Write(text)
 	if status := cmp.Or(s.Status, engineapi.StatusOf(err)); status != 0 {
 		return &engineapi.StatusError{Status: status}

@@ -22,8 +22,8 @@ const (
 	maxBackoff    = 16 * time.Second
 )
 
-// Node is the record of one node's queries and probes.
-type Node struct {
+// nodeLoad is the record of one node's queries and probes.
+type nodeLoad struct {
 	Weight    float64 // above 0
 	OtherZone bool    // it is known to be outside the client's zone
 
@@ -40,14 +40,14 @@ type Node struct {
 	restraint  int                        // 0 to maxRestraint; it lowers the weight while the node is far
 }
 
-// Pick returns the index of the node for a query, or -1 if all are backing off. Call Done on it when the query ends.
-func Pick(nodes []*Node, now time.Time) int {
-	limit := slowFactor*medianDelay(nodes, now, func(*Node) bool { return true }) + slowMargin
+// pickNode returns the index of the node for a query, or -1 if all are backing off. Call Done on it when the query ends.
+func pickNode(nodes []*nodeLoad, now time.Time) int {
+	limit := slowFactor*medianDelay(nodes, now, func(*nodeLoad) bool { return true }) + slowMargin
 	for _, n := range nodes {
 		n.checkSlow(limit, now)
 	}
-	near := nearLimit(nodes, func(n *Node) bool { return n.available(now) && !n.slow() })
-	nearDelay := medianDelay(nodes, now, func(n *Node) bool { return n.distance <= near && !n.slow() })
+	near := nearLimit(nodes, func(n *nodeLoad) bool { return n.available(now) && !n.slow() })
+	nearDelay := medianDelay(nodes, now, func(n *nodeLoad) bool { return n.distance <= near && !n.slow() })
 	best := -1
 	total := 0.0
 	for i, n := range nodes {
@@ -75,11 +75,11 @@ func Pick(nodes []*Node, now time.Time) int {
 }
 
 // available admits one query at a time to a node that has failed.
-func (n *Node) available(now time.Time) bool {
+func (n *nodeLoad) available(now time.Time) bool {
 	return n.backoff == 0 || n.inFlight == 0 && !now.Before(n.retryAt)
 }
 
-func (n *Node) checkSlow(limit time.Duration, now time.Time) {
+func (n *nodeLoad) checkSlow(limit time.Duration, now time.Time) {
 	if n.delay(now) <= limit {
 		n.slowSince = time.Time{}
 	} else if !n.slow() {
@@ -87,15 +87,15 @@ func (n *Node) checkSlow(limit time.Duration, now time.Time) {
 	}
 }
 
-func (n *Node) slow() bool { return !n.slowSince.IsZero() }
+func (n *nodeLoad) slow() bool { return !n.slowSince.IsZero() }
 
 // trialDue lets a node pause for as long as it has been slow, so that one long prompt does not cost it a second.
-func (n *Node) trialDue(now time.Time) bool {
+func (n *nodeLoad) trialDue(now time.Time) bool {
 	return n.inFlight == 0 && now.Sub(n.progress) >= min(n.progress.Sub(n.slowSince), trialInterval)
 }
 
 // delay also counts the current silence, so that a frozen node is left before its first query times out.
-func (n *Node) delay(now time.Time) time.Duration {
+func (n *nodeLoad) delay(now time.Time) time.Duration {
 	usual := slices.Min(n.latencies[:])
 	if n.inFlight == 0 {
 		return usual
@@ -103,7 +103,7 @@ func (n *Node) delay(now time.Time) time.Duration {
 	return max(usual, now.Sub(n.progress))
 }
 
-func medianDelay(nodes []*Node, now time.Time, counts func(*Node) bool) time.Duration {
+func medianDelay(nodes []*nodeLoad, now time.Time, counts func(*nodeLoad) bool) time.Duration {
 	delays := make([]time.Duration, 0, 32)
 	for _, n := range nodes {
 		if n.available(now) && counts(n) {
@@ -117,27 +117,27 @@ func medianDelay(nodes []*Node, now time.Time, counts func(*Node) bool) time.Dur
 	return delays[(len(delays)-1)/2]
 }
 
-// Outcome is what a query has shown about its node.
-type Outcome int
+// queryOutcome is what a query has shown about its node.
+type queryOutcome int
 
 // The outcomes.
 const (
-	Inconclusive Outcome = iota
-	Responded
-	Failed
+	outcomeInconclusive queryOutcome = iota
+	outcomeResponded
+	outcomeFailed
 )
 
 // Done ends a query that Pick began.
-func (n *Node) Done(outcome Outcome, began, now time.Time) {
+func (n *nodeLoad) Done(outcome queryOutcome, began, now time.Time) {
 	n.inFlight--
 	n.progress = now
 	switch {
-	case outcome == Responded:
+	case outcome == outcomeResponded:
 		copy(n.latencies[1:], n.latencies[:])
 		n.latencies[0] = now.Sub(began)
 		n.backoff = 0
 		n.boundDistance(n.latencies[0])
-	case outcome == Failed && (n.backoff == 0 || !began.Before(n.retryAt)): // concurrent failures count once
+	case outcome == outcomeFailed && (n.backoff == 0 || !began.Before(n.retryAt)): // concurrent failures count once
 		n.backoff = min(max(2*n.backoff, trialInterval), maxBackoff)
 		n.retryAt = now.Add(n.backoff)
 	}

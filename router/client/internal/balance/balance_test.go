@@ -8,11 +8,11 @@ import (
 )
 
 // play sends a query every 10 ms, and returns each node's count.
-func play(nodes []*Node, now *time.Time, seconds int, respond func(node int) (Outcome, time.Duration)) []int {
+func play(nodes []*nodeLoad, now *time.Time, seconds int, respond func(node int) (queryOutcome, time.Duration)) []int {
 	counts := make([]int, len(nodes))
 	for range 100 * seconds {
 		*now = now.Add(10 * time.Millisecond)
-		i := Pick(nodes, *now)
+		i := pickNode(nodes, *now)
 		counts[i]++
 		outcome, latency := respond(i)
 		nodes[i].Done(outcome, *now, now.Add(latency))
@@ -20,22 +20,22 @@ func play(nodes []*Node, now *time.Time, seconds int, respond func(node int) (Ou
 	return counts
 }
 
-func healthy(int) (Outcome, time.Duration) { return Responded, time.Millisecond }
+func healthy(int) (queryOutcome, time.Duration) { return outcomeResponded, time.Millisecond }
 
 func TestSharesFollowWeightsDespiteDistanceAndLongPrompts(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 1))
 	for size := 1; size <= 40; size += 3 {
-		var nodes []*Node
+		var nodes []*nodeLoad
 		total := 0.0
 		for i := range size {
-			nodes = append(nodes, &Node{Weight: 0.5 + 3*random.Float64()})
+			nodes = append(nodes, &nodeLoad{Weight: 0.5 + 3*random.Float64()})
 			total += nodes[i].Weight
 		}
-		counts := play(nodes, new(time.Now()), 100, func(node int) (Outcome, time.Duration) {
+		counts := play(nodes, new(time.Now()), 100, func(node int) (queryOutcome, time.Duration) {
 			if random.IntN(200) == 0 {
-				return Responded, 50 * time.Millisecond
+				return outcomeResponded, 50 * time.Millisecond
 			}
-			return Responded, time.Duration(1+node%4) * time.Millisecond
+			return outcomeResponded, time.Duration(1+node%4) * time.Millisecond
 		})
 		for i, n := range nodes {
 			if want := 10_000 * n.Weight / total; math.Abs(float64(counts[i])/want-1) > 0.1 {
@@ -46,11 +46,11 @@ func TestSharesFollowWeightsDespiteDistanceAndLongPrompts(t *testing.T) {
 }
 
 func TestABadNodeGetsOnlyTrialsAndReturnsEachTime(t *testing.T) {
-	for outcome, most := range map[Outcome]int{Responded: 65, Failed: 8} {
-		nodes := []*Node{{Weight: 1}, {Weight: 1}}
+	for outcome, most := range map[queryOutcome]int{outcomeResponded: 65, outcomeFailed: 8} {
+		nodes := []*nodeLoad{{Weight: 1}, {Weight: 1}}
 		now := time.Now()
 		for range 2 {
-			counts := play(nodes, &now, 60, func(node int) (Outcome, time.Duration) {
+			counts := play(nodes, &now, 60, func(node int) (queryOutcome, time.Duration) {
 				if node == 0 {
 					return outcome, 20 * time.Millisecond
 				}
@@ -68,9 +68,9 @@ func TestABadNodeGetsOnlyTrialsAndReturnsEachTime(t *testing.T) {
 }
 
 func TestASilentNodeIsLeftBeforeItsQueryEnds(t *testing.T) {
-	nodes := []*Node{{Weight: 1}, {Weight: 1}, {Weight: 1}}
+	nodes := []*nodeLoad{{Weight: 1}, {Weight: 1}, {Weight: 1}}
 	now := time.Now()
-	silent := Pick(nodes, now)
+	silent := pickNode(nodes, now)
 	if counts := play(nodes, &now, 5, healthy); counts[silent] > 0 {
 		t.Errorf("node %d is silent, and the counts are %v", silent, counts)
 	}

@@ -19,7 +19,7 @@ const (
 	zoneDetour = 2 * nearMargin
 )
 
-func (n *Node) detour() time.Duration {
+func (n *nodeLoad) detour() time.Duration {
 	if n.OtherZone {
 		return zoneDetour
 	}
@@ -27,7 +27,7 @@ func (n *Node) detour() time.Duration {
 }
 
 // nearLimit returns the greatest distance that is near, compared with the nodes that count.
-func nearLimit(nodes []*Node, counts func(*Node) bool) time.Duration {
+func nearLimit(nodes []*nodeLoad, counts func(*nodeLoad) bool) time.Duration {
 	shortest := time.Duration(-1)
 	for _, n := range nodes {
 		if counts(n) && (shortest < 0 || n.distance < shortest) {
@@ -39,7 +39,7 @@ func nearLimit(nodes []*Node, counts func(*Node) bool) time.Duration {
 
 // weight gives a far node its full weight while its queries are clearly quicker, because probes are too rare for a
 // sudden load. Otherwise it squares the node's part, so that a few late probes move almost no queries.
-func (n *Node) weight(near, nearDelay time.Duration, now time.Time) float64 {
+func (n *nodeLoad) weight(near, nearDelay time.Duration, now time.Time) float64 {
 	if n.distance <= near || n.delay(now)+slowMargin < nearDelay {
 		return n.Weight
 	}
@@ -51,7 +51,7 @@ func (n *Node) weight(near, nearDelay time.Duration, now time.Time) float64 {
 //
 // A far node gains weight if it was quicker than the near nodes, and otherwise loses some.
 // It thus takes queries until the wait at the near nodes is about as long as the way to it.
-func (n *Node) Probed(roundTrip time.Duration, nodes []*Node) {
+func (n *nodeLoad) Probed(roundTrip time.Duration, nodes []*nodeLoad) {
 	roundTrip += n.detour()
 	if n.distance == 0 {
 		if n.OtherZone { // that is no measurement, so it needs no small steps
@@ -63,7 +63,7 @@ func (n *Node) Probed(roundTrip time.Duration, nodes []*Node) {
 	n.roundTrips[0] = roundTrip
 	n.distance = slices.Min(n.roundTrips[:])
 
-	near := nearLimit(nodes, func(*Node) bool { return true })
+	near := nearLimit(nodes, func(*nodeLoad) bool { return true })
 	if n.distance <= near || roundTrip < medianRoundTrip(nodes, near) {
 		n.restraint = max(n.restraint-1, 0)
 	} else {
@@ -72,7 +72,7 @@ func (n *Node) Probed(roundTrip time.Duration, nodes []*Node) {
 }
 
 // boundDistance corrects the probes by a query that was quicker than all of them.
-func (n *Node) boundDistance(latency time.Duration) {
+func (n *nodeLoad) boundDistance(latency time.Duration) {
 	latency += n.detour()
 	if latency < n.distance {
 		n.distance = latency
@@ -81,7 +81,7 @@ func (n *Node) boundDistance(latency time.Duration) {
 }
 
 // medianRoundTrip returns the median of the latest probes of the near nodes. There is at least one.
-func medianRoundTrip(nodes []*Node, near time.Duration) time.Duration {
+func medianRoundTrip(nodes []*nodeLoad, near time.Duration) time.Duration {
 	latest := make([]time.Duration, 0, 32)
 	for _, n := range nodes {
 		if n.distance <= near {

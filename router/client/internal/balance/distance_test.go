@@ -34,7 +34,7 @@ type server struct {
 
 type router struct {
 	zone  byte
-	nodes []*Node
+	nodes []*nodeLoad
 }
 
 type event struct {
@@ -52,7 +52,7 @@ func newWorld(nodes, routers string, noise float64) *world {
 	for _, zone := range []byte(routers) {
 		r := &router{zone: zone}
 		for i := range nodes {
-			r.nodes = append(r.nodes, &Node{Weight: 1})
+			r.nodes = append(r.nodes, &nodeLoad{Weight: 1})
 			w.after(w.exponential(time.Second/4), func() { w.probe(r, i) })
 		}
 		w.routers = append(w.routers, r)
@@ -133,7 +133,7 @@ func (w *world) run(seconds int, rate float64) tally {
 
 func (w *world) query(r *router, c *tally) {
 	began := w.now
-	i := Pick(r.nodes, began)
+	i := pickNode(r.nodes, began)
 	c.total++
 	if i < 0 {
 		c.late++
@@ -143,10 +143,10 @@ func (w *world) query(r *router, c *tally) {
 	if w.servers[i].zone == r.zone {
 		c.local++
 	}
-	outcome := Responded
+	outcome := outcomeResponded
 	latency := w.request(r, i, w.scale*w.cost())
 	if latency > queryTimeout || w.servers[i].down {
-		outcome = Failed
+		outcome = outcomeFailed
 		c.late++
 	}
 	w.after(min(latency, queryTimeout), func() { r.nodes[i].Done(outcome, began, w.now) })
