@@ -12,7 +12,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/router/discovery/maintainers"
 	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/server"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -72,7 +71,7 @@ func (b *backend) followPorts(ctx context.Context, log *slog.Logger) {
 }
 
 func isFollowed(w catalog.Worker) bool {
-	return maintainers.HasMaintainer(w.Ranks[0].Maintainers, maintainers.OperatorMaintainer) && w.Ranks[0].ServingURL != ""
+	return catalog.HasMaintainer(w.Ranks[0].Maintainers, catalog.OperatorMaintainer) && w.Ranks[0].ServingURL != ""
 }
 
 func (f *portFollower) poll(ctx context.Context) {

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/kvcluster/kvcluster/router/discovery/maintainers"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -53,7 +52,7 @@ func TestCrashWhileFollowingPortsLosesNoRank(t *testing.T) {
 				Rank:        uint32(rank),
 				Endpoint:    fmt.Sprint("tcp://e:", port),
 				ServingURL:  "http://e",
-				Maintainers: maintainers.OperatorMaintainer,
+				Maintainers: catalog.OperatorMaintainer,
 			})
 		}
 		return ranks

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvcluster/kvcluster/router/discovery/maintainers"
 	"github.com/kvcluster/kvcluster/router/server"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
@@ -23,14 +22,14 @@ type refusal struct {
 // registerWorkers makes the cluster follow a member's --workers, and retries while it is unavailable. A
 // refusal is no error: the node already owns partitions and must keep running.
 func registerWorkers(ctx context.Context, cluster rankEditor, cfg Config, logger *slog.Logger) (refusals []refusal, err error) {
-	name := maintainers.MaintainerName("node", cfg.Name)
+	name := catalog.MaintainerName("node", cfg.Name)
 	listed := map[catalog.Registration]bool{}
 	for _, r := range cfg.Workers {
 		listed[r] = true
 	}
 	for _, w := range cluster.View().Workers() {
 		for _, r := range registeredRanks(w) {
-			rest, maintained := maintainers.WithoutMaintainer(r.Maintainers, name)
+			rest, maintained := catalog.WithoutMaintainer(r.Maintainers, name)
 			if !maintained || listed[r.WithoutPoolFields().WithoutProtocol15()] {
 				continue
 			}
@@ -101,7 +100,7 @@ func registerListed(ctx context.Context, cluster rankEditor, r catalog.Registrat
 		existing := registeredRanks(w)
 		r.Maintainers = name
 		if i := slices.IndexFunc(existing, func(e catalog.Registration) bool { return e.Rank == r.Rank }); i >= 0 {
-			r.Maintainers = maintainers.WithMaintainer(existing[i].Maintainers, name)
+			r.Maintainers = catalog.WithMaintainer(existing[i].Maintainers, name)
 		}
 		if slices.Contains(existing, r) {
 			return nil

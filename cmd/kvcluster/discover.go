@@ -12,8 +12,8 @@ import (
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
-	"github.com/kvcluster/kvcluster/router/discovery/maintainers"
 	"github.com/kvcluster/kvcluster/router/routing/engineapi"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 func isHTTP(address string) bool {
@@ -109,7 +109,7 @@ func (c *registerCmd) discover(a *app, r client.Registration, address string) ([
 	}
 	r.Instance, r.ServingURL = cmp.Or(r.Instance, api.ID(u.Host)), cmp.Or(r.ServingURL, u.String())
 	if r.ServingURL == u.String() { // otherwise a node would ask another server for the event ports
-		r.Maintainers = maintainers.OperatorMaintainer
+		r.Maintainers = catalog.OperatorMaintainer
 	}
 	if r.Model = cmp.Or(r.Model, d.Model); r.Model == "" {
 		return nil, fmt.Errorf("%w: %s does not report its model; set --model", errUsage, u)

@@ -15,8 +15,8 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/discovery"
-	"github.com/kvcluster/kvcluster/router/discovery/maintainers"
 	"github.com/kvcluster/kvcluster/router/routing"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // registerTimeout limits one request of a router that registers its engines.
@@ -70,7 +70,7 @@ func (f *engineArgs) startEngines(a *app, line *kong.Context, listen string, cor
 		err = refuseNodeFlags(line)
 	}
 	maintainer := f.maintainer(core.Name, listen)
-	if err != nil || len(urls) == 0 && maintainer == maintainers.UnnamedMaintainer {
+	if err != nil || len(urls) == 0 && maintainer == catalog.UnnamedMaintainer {
 		return ctx, stopNode, err
 	}
 	index, err := client.NewWithOptions(core.Index, client.Options{Timeout: registerTimeout, Token: core.IndexToken, Role: core.IndexRole, TLS: core.IndexTLS, RootCAs: core.IndexRoots})
@@ -106,13 +106,13 @@ func (f *engineArgs) maintainer(routerName, listen string) string {
 	host, err := os.Hostname()
 	switch {
 	case f.member != "":
-		return maintainers.MaintainerName("member", f.member)
+		return catalog.MaintainerName("member", f.member)
 	case routerName != "":
-		return maintainers.MaintainerName("router", routerName)
+		return catalog.MaintainerName("router", routerName)
 	case err != nil || strings.HasSuffix(listen, ":0"):
-		return maintainers.UnnamedMaintainer
+		return catalog.UnnamedMaintainer
 	}
-	return maintainers.MaintainerName("router", host+"/"+listen)
+	return catalog.MaintainerName("router", host+"/"+listen)
 }
 
 // refuseNodeFlags is for a router without a node. It accepts keys of --config, which nodes may share.

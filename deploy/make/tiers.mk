@@ -55,7 +55,7 @@ race-virtual: setup
 # These packages start no goroutine, or only uninstrumented processes.
 SEQUENTIAL := . ./chaos/% ./deploy ./shard% ./indexer/reference ./indexer/event% ./chaos/e2e/compat \
 	$(addprefix ./cluster/,replication/wire plan state) ./indexer/translate ./indexer/ingest/sequence \
-	$(addprefix ./router/routing/,affinity jsonscan policy)
+	$(addprefix ./router/routing/,policy scan)
 # The other end-to-end tests measure time or memory, or repeat these paths.
 race-packages: setup
 	@$(SYSTEM) $(RACE) $(filter-out $(SEQUENTIAL),$(GROUP_packages))

@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/router/client/internal/balance"
 )
 
 const (
@@ -45,7 +44,7 @@ type member struct {
 	route    *Client // that passed the latest probe; nil = none
 	probing  periodic
 	verified time.Time
-	load     balance.nodeLoad
+	load     nodeLoad
 
 	failedProbes  streak // that did not reach it while it was alive
 	failedQueries streak

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/router/client/internal/balance"
 )
 
 // memberAttempts is the number of members that a query tries before the given addresses.
@@ -33,7 +32,7 @@ type spreader struct {
 
 	// Buffers of readyExcept.
 	ready []*member
-	loads []*balance.nodeLoad
+	loads []*nodeLoad
 }
 
 func newSpreader(given *Client, opts Options, proxy proxyFunc) *spreader {
@@ -102,7 +101,7 @@ func (s *spreader) pick(except *member) (_ *member, route *Client, overloaded bo
 	now := time.Now()
 	s.refresh(now)
 	ready, loads := s.readyExcept(except, now)
-	i := balance.pickNode(loads, now)
+	i := pickNode(loads, now)
 	if i < 0 {
 		return nil, nil, slices.ContainsFunc(s.members, func(m *member) bool { return m.ready(now) && m.full(now) })
 	}
@@ -110,7 +109,7 @@ func (s *spreader) pick(except *member) (_ *member, route *Client, overloaded bo
 }
 
 // readyExcept returns the ready members that have room for a query, and their records. They are valid while the caller holds mu.
-func (s *spreader) readyExcept(except *member, now time.Time) ([]*member, []*balance.nodeLoad) {
+func (s *spreader) readyExcept(except *member, now time.Time) ([]*member, []*nodeLoad) {
 	s.ready = s.ready[:0]
 	s.loads = s.loads[:0]
 	for _, m := range s.members {
@@ -138,9 +137,9 @@ func (s *spreader) queryMember(ctx context.Context, m *member, route *Client, r 
 	now := time.Now()
 	outcome := m.outcomeOf(ctx, err)
 	m.load.Done(outcome, began, now)
-	if outcome == balance.outcomeResponded {
+	if outcome == outcomeResponded {
 		m.failedQueries = streak{}
-	} else if outcome == balance.outcomeFailed && m.failedQueries.fail(now) {
+	} else if outcome == outcomeFailed && m.failedQueries.fail(now) {
 		s.warnUnused(m, err)
 	}
 	return res, err
@@ -148,27 +147,27 @@ func (s *spreader) queryMember(ctx context.Context, m *member, route *Client, r 
 
 // outcomeOf blames a member only for errors that the query itself cannot have caused. Otherwise one oversized
 // prompt would direct all queries to the given addresses.
-func (m *member) outcomeOf(ctx context.Context, err error) balance.queryOutcome {
+func (m *member) outcomeOf(ctx context.Context, err error) queryOutcome {
 	if err == nil {
-		return balance.outcomeResponded
+		return outcomeResponded
 	}
 	if errors.Is(ctx.Err(), context.Canceled) || errors.Is(err, ErrOverloaded) {
-		return balance.outcomeInconclusive
+		return outcomeInconclusive
 	}
 	status, responded := errors.AsType[*Error](err)
 	if !responded {
-		return balance.outcomeFailed
+		return outcomeFailed
 	}
 	switch status.Status {
 	case http.StatusUnauthorized, http.StatusForbidden, http.StatusMisdirectedRequest:
-		return balance.outcomeFailed
+		return outcomeFailed
 	case http.StatusRequestEntityTooLarge:
-		return balance.outcomeInconclusive
+		return outcomeInconclusive
 	}
 	if status.cluster != m.cluster[0] { // a proxy has responded in its place
-		return balance.outcomeFailed
+		return outcomeFailed
 	}
-	return balance.outcomeInconclusive
+	return outcomeInconclusive
 }
 
 // isFrozen is Client.isFrozen for a member.

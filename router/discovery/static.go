@@ -17,9 +17,9 @@ import (
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
-	"github.com/kvcluster/kvcluster/router/discovery/maintainers"
 	"github.com/kvcluster/kvcluster/router/routing"
 	"github.com/kvcluster/kvcluster/router/routing/engineapi"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // An engine is asked for its settings after a sign of a restart: its stream fails, or the router
@@ -40,7 +40,7 @@ type StaticConfig struct {
 	Group     string
 	EngineKey string
 	Poll      time.Duration // between two reads of the worker list
-	// Maintainer is this router's entry in the maintainers of its workers. See package maintainers.
+	// Maintainer is this router's entry in the maintainers of its workers. See catalog.WithMaintainer.
 	Maintainer string
 }
 
@@ -114,7 +114,7 @@ func (s *Static) dropped(w api.Worker) (others string, dropped bool) {
 	if w.Group == s.cfg.Group && s.listed[w.Instance] {
 		return "", false
 	}
-	return maintainers.WithoutMaintainer(firstRank(w).Maintainers, s.cfg.Maintainer)
+	return catalog.WithoutMaintainer(firstRank(w).Maintainers, s.cfg.Maintainer)
 }
 
 // publish gives the router the model of each report, and what is wrong with the engine.

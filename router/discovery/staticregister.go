@@ -12,8 +12,8 @@ import (
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
-	"github.com/kvcluster/kvcluster/router/discovery/maintainers"
 	"github.com/kvcluster/kvcluster/router/routing"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
@@ -211,7 +211,7 @@ func (s *Static) wanted(e *staticEngine, r *report, w api.Worker) (ranks []clien
 		return nil, cmp.Or(r.noEvents, r.WhyNoBlockSize()+"; correct that, or run kvcluster register URL --block-size N")
 	}
 	base.ServingURL = e.url.String()
-	base.Maintainers = maintainers.WithMaintainer(e.maintainers, s.cfg.Maintainer)
+	base.Maintainers = catalog.WithMaintainer(e.maintainers, s.cfg.Maintainer)
 	return r.Registrations(base), ""
 }
 
@@ -235,7 +235,7 @@ func (e *staticEngine) remember(w api.Worker) {
 func maintainersOf(e *staticEngine, w api.Worker) string {
 	first := firstRank(w)
 	if first.Maintainers == "" && first.ServingURL != e.url.String() {
-		return maintainers.UnnamedMaintainer
+		return catalog.UnnamedMaintainer
 	}
 	return first.Maintainers
 }

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/kvcluster/kvcluster/router/routing"
-	"github.com/kvcluster/kvcluster/router/routing/apierror"
+	"github.com/kvcluster/kvcluster/router/routing/request"
 )
 
 const (
@@ -28,14 +28,14 @@ const (
 // errResponded ends a stream whose client has been sent an immediate response.
 var errResponded = errors.New("responded")
 
-var errTooManyStreams = apierror.NewError(http.StatusTooManyRequests, "overloaded",
+var errTooManyStreams = request.NewError(http.StatusTooManyRequests, "overloaded",
 	"the endpoint picker has too many requests in progress; retry later, or raise --max-streams")
 
 // errPartialBody refuses a body whose rest would reach the engine unscreened.
-var errPartialBody = apierror.NewError(http.StatusRequestEntityTooLarge, "body_too_large",
+var errPartialBody = request.NewError(http.StatusRequestEntityTooLarge, "body_too_large",
 	"the request body exceeds the gateway's buffer; raise its limit, or set request_body_mode to FULL_DUPLEX_STREAMED")
 
-var errHiddenBody = apierror.NewError(http.StatusInternalServerError, "body_hidden",
+var errHiddenBody = request.NewError(http.StatusInternalServerError, "body_hidden",
 	"the gateway does not show request bodies to the endpoint picker; set request_body_mode to FULL_DUPLEX_STREAMED")
 
 type phase int
@@ -154,7 +154,7 @@ func (x *exchange) requestHeaders(h *extprocv3.HttpHeaders) error {
 	path := header(h, ":path")
 	x.phase = awaitingBody
 	x.call = x.server.front.NewCall(method, path, func(name string) []string { return headerValues(h, name) })
-	var refusal *apierror.Error
+	var refusal *request.Error
 	x.releaseHeaders, refusal = x.server.front.HoldHeaders(x.call.HeaderBytes())
 	if refusal != nil {
 		return x.refuse(refusal)
@@ -287,7 +287,7 @@ func (x *exchange) passOn(reply replyKind, mode filterv3.ProcessingMode_BodySend
 }
 
 // refuse has the gateway respond to the client in place of an engine.
-func (x *exchange) refuse(e *apierror.Error) error {
+func (x *exchange) refuse(e *request.Error) error {
 	x.server.front.Refused(e)
 	if err := x.stream.Send(immediateReply(e)); err != nil {
 		return err

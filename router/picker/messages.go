@@ -13,7 +13,7 @@ import (
 	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
 	"google.golang.org/protobuf/types/known/structpb"
 
-	"github.com/kvcluster/kvcluster/router/routing/apierror"
+	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/upstream"
 )
 
@@ -171,7 +171,7 @@ func responseTrailersReply() *extprocv3.ProcessingResponse {
 	}}
 }
 
-func immediateReply(e *apierror.Error) *extprocv3.ProcessingResponse {
+func immediateReply(e *request.Error) *extprocv3.ProcessingResponse {
 	return &extprocv3.ProcessingResponse{Response: &extprocv3.ProcessingResponse_ImmediateResponse{ImmediateResponse: &extprocv3.ImmediateResponse{
 		Status:  &typev3.HttpStatus{Code: typev3.StatusCode(e.Status)},
 		Headers: setHeaders(http.Header{"content-type": {"application/json"}}),

@@ -25,8 +25,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/kvcluster/kvcluster/router/routing"
-	"github.com/kvcluster/kvcluster/router/routing/apierror"
 	"github.com/kvcluster/kvcluster/router/routing/budget"
+	"github.com/kvcluster/kvcluster/router/routing/request"
 )
 
 // Config configures a Server. Every duration except DrainDelay and Drain must be positive.
@@ -91,7 +91,7 @@ func (s *Server) Monitoring() http.Handler {
 	mux := s.core.PrivateMonitoring()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/ready" && s.draining.Load() {
-			apierror.NewError(http.StatusServiceUnavailable, "draining", "the picker is shutting down").Write(w)
+			request.NewError(http.StatusServiceUnavailable, "draining", "the picker is shutting down").Write(w)
 			return
 		}
 		mux.ServeHTTP(w, r)

@@ -13,16 +13,16 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/routing"
-	"github.com/kvcluster/kvcluster/router/routing/apierror"
+	"github.com/kvcluster/kvcluster/router/routing/request"
 )
 
 const headerTimeout = 10 * time.Second
 
 // net/http sends these refusals itself, so they are only counted.
 var (
-	errHeadersTooLarge = &apierror.Error{Status: http.StatusRequestHeaderFieldsTooLarge, Code: "headers_too_large"}
-	errSlowHeaders     = &apierror.Error{Status: http.StatusRequestTimeout, Code: "header_timeout"}
-	errMalformed       = &apierror.Error{Status: http.StatusBadRequest, Code: "malformed_request"}
+	errHeadersTooLarge = &request.Error{Status: http.StatusRequestHeaderFieldsTooLarge, Code: "headers_too_large"}
+	errSlowHeaders     = &request.Error{Status: http.StatusRequestTimeout, Code: "header_timeout"}
+	errMalformed       = &request.Error{Status: http.StatusBadRequest, Code: "malformed_request"}
 )
 
 type meteredListener struct {
@@ -146,7 +146,7 @@ func (c *meteredConn) Write(p []byte) (int, error) {
 }
 
 // refused counts a request once, unless it has reached a handler.
-func (c *meteredConn) refused(e *apierror.Error) {
+func (c *meteredConn) refused(e *request.Error) {
 	c.mu.Lock()
 	first := c.inHeaders
 	c.inHeaders = false

@@ -16,8 +16,8 @@ import (
 	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/router/routing"
-	"github.com/kvcluster/kvcluster/router/routing/apierror"
 	"github.com/kvcluster/kvcluster/router/routing/budget"
+	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/scan"
 	"github.com/kvcluster/kvcluster/router/routing/upstream"
 )
@@ -39,7 +39,7 @@ type delivery struct {
 
 // run forwards the request. It tries another engine only if no connection was made or the
 // engine refused the request, because one that admitted it may already be generating.
-func (d *delivery) run() *apierror.Error {
+func (d *delivery) run() *request.Error {
 	for {
 		if _, held := d.body.Bytes(); !held {
 			return budget.ErrOverloaded
@@ -56,13 +56,13 @@ func (d *delivery) run() *apierror.Error {
 		case errors.Is(err, errEvicted):
 			return budget.ErrOverloaded
 		case errors.Is(err, errSilent):
-			return apierror.NewError(http.StatusGatewayTimeout, "engine_timeout",
+			return request.NewError(http.StatusGatewayTimeout, "engine_timeout",
 				"the engine stopped responding and may have received the request; it was not retried")
 		case connected:
-			return apierror.NewError(http.StatusBadGateway, "engine_failed",
+			return request.NewError(http.StatusBadGateway, "engine_failed",
 				"the engine failed before responding and may have received the request; it was not retried")
 		case !d.route.HasNext():
-			return apierror.NewError(http.StatusServiceUnavailable, "engines_unreachable",
+			return request.NewError(http.StatusServiceUnavailable, "engines_unreachable",
 				"no engine accepted the request; retry later, and check the proxy's log")
 		}
 	}

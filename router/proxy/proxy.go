@@ -16,7 +16,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/routing"
-	"github.com/kvcluster/kvcluster/router/routing/apierror"
+	"github.com/kvcluster/kvcluster/router/routing/request"
 )
 
 // Config configures a Proxy.
@@ -128,7 +128,7 @@ func (p *Proxy) handler() http.Handler {
 
 // serve forwards only listed routes, so that the engines' administrative ones stay unreachable.
 // If it returns an error, it has sent no response.
-func (p *Proxy) serve(w http.ResponseWriter, r *http.Request) *apierror.Error {
+func (p *Proxy) serve(w http.ResponseWriter, r *http.Request) *request.Error {
 	release, refusal := p.front.HoldHeaders(headerBytes(r))
 	if refusal != nil {
 		return refusal
@@ -138,9 +138,9 @@ func (p *Proxy) serve(w http.ResponseWriter, r *http.Request) *apierror.Error {
 	call := p.front.NewCall(r.Method, r.URL.RequestURI(), r.Header.Values)
 	switch {
 	case !call.Listed() && (r.URL.Path == "/ui" || r.URL.Path == "/status"):
-		return apierror.NewError(http.StatusNotFound, "unknown_route", "this is the proxy; an index node serves %s, by default on port 8090", r.URL.Path)
+		return request.NewError(http.StatusNotFound, "unknown_route", "this is the proxy; an index node serves %s, by default on port 8090", r.URL.Path)
 	case !call.Listed():
-		return apierror.NewError(http.StatusNotFound, "unknown_route",
+		return request.NewError(http.StatusNotFound, "unknown_route",
 			"%.20s %.200q is not proxied; use an inference route such as POST /v1/chat/completions, or add it with --allow-route",
 			r.Method, r.URL.Path)
 	case call.ListsModels() && r.Header.Get("Origin") == "": // a browser needs an engine's CORS headers
@@ -174,7 +174,7 @@ func headerBytes(r *http.Request) int {
 	return size
 }
 
-func (p *Proxy) serveModels(w http.ResponseWriter, r *http.Request) *apierror.Error {
+func (p *Proxy) serveModels(w http.ResponseWriter, r *http.Request) *request.Error {
 	if refusal := p.front.Authenticate(r.Context(), r.Header.Get("Authorization")); refusal != nil {
 		return refusal
 	}

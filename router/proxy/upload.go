@@ -7,8 +7,8 @@ import (
 	"os"
 	"time"
 
-	"github.com/kvcluster/kvcluster/router/routing/apierror"
 	"github.com/kvcluster/kvcluster/router/routing/budget"
+	"github.com/kvcluster/kvcluster/router/routing/request"
 )
 
 // These limit the time for a whole body and for a pause in it. Waits for memory do not count.
@@ -41,7 +41,7 @@ func http2Config() *http.HTTP2Config {
 }
 
 // readBody reads a request's whole body. Every connection of net/http supports read deadlines.
-func (p *Proxy) readBody(w http.ResponseWriter, r *http.Request, body *budget.Body) *apierror.Error {
+func (p *Proxy) readBody(w http.ResponseWriter, r *http.Request, body *budget.Body) *request.Error {
 	flow := http.NewResponseController(w)
 	end := time.Now().Add(bodyTimeout)
 	buffer := buffers.Get()
@@ -58,7 +58,7 @@ func (p *Proxy) readBody(w http.ResponseWriter, r *http.Request, body *budget.Bo
 		case errors.Is(err, os.ErrDeadlineExceeded):
 			return budget.ErrSlowBody
 		case err != nil:
-			return apierror.NewError(http.StatusBadRequest, "invalid_body", "cannot read the request body: %v", err)
+			return request.NewError(http.StatusBadRequest, "invalid_body", "cannot read the request body: %v", err)
 		}
 		refusal := body.TryAppend(buffer[:n])
 		if refusal == budget.ErrOverloaded {
@@ -75,7 +75,7 @@ func (p *Proxy) readBody(w http.ResponseWriter, r *http.Request, body *budget.Bo
 
 // awaitMemory appends a chunk once there is memory for it. Meanwhile an HTTP/2 stream fills its window in this
 // process.
-func (p *Proxy) awaitMemory(r *http.Request, body *budget.Body, chunk []byte, received int64) *apierror.Error {
+func (p *Proxy) awaitMemory(r *http.Request, body *budget.Body, chunk []byte, received int64) *request.Error {
 	if r.ProtoMajor == 2 {
 		unread := int64(streamWindow)
 		if r.ContentLength > 0 {

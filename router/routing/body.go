@@ -7,11 +7,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/kvcluster/kvcluster/router/routing/apierror"
 	"github.com/kvcluster/kvcluster/router/routing/budget"
 	"github.com/kvcluster/kvcluster/router/routing/request"
-	"github.com/kvcluster/kvcluster/router/routing/roles"
-	"github.com/kvcluster/kvcluster/router/routing/screen"
+	"github.com/kvcluster/kvcluster/router/routing/scan"
 )
 
 // Every body is screened, on every route. A body that cannot be screened is refused.
@@ -19,12 +17,22 @@ import (
 // encodingHeaders say how a body is compressed. The first is SGLang's.
 var encodingHeaders = []string{"x-body-compressed", "content-encoding"}
 
+// peerHeaders name addresses that llm-d's sidecar or SGLang then calls. The sidecar's own allowlist
+// is off by default. scan.Screen finds the fields of a body that do the same.
+var peerHeaders = []string{
+	"x-llm-d-prefiller-host-port", "x-prefiller-host-port",
+	"x-llm-d-encoder-hosts-ports", "x-encoder-hosts-ports",
+	"x-llm-d-kv-cache-source-host-port", "x-kv-cache-source-host-port",
+	"x-data-parallel-host-port",
+	"x-override-bootstrap-host", "x-override-bootstrap-port", "x-override-bootstrap-room", "x-sgl-supernode-peer",
+}
+
 var (
-	errWideBody = apierror.NewError(http.StatusUnsupportedMediaType, "unreadable_body",
+	errWideBody = request.NewError(http.StatusUnsupportedMediaType, "unreadable_body",
 		"the request body is in UTF-16 or UTF-32; send it in UTF-8")
-	errCompressedStream = apierror.NewError(http.StatusUnsupportedMediaType, "unreadable_body",
+	errCompressedStream = request.NewError(http.StatusUnsupportedMediaType, "unreadable_body",
 		"this gateway cannot pass on a compressed request body; send it uncompressed")
-	errFixedBody = apierror.NewError(http.StatusBadRequest, "extra_key_unsupported",
+	errFixedBody = request.NewError(http.StatusBadRequest, "extra_key_unsupported",
 		"extra_key would not keep this prompt private behind this gateway; use cache_salt instead")
 )
 
@@ -41,7 +49,7 @@ func encodingOf(header func(name string) []string) string {
 
 // admitBody screens a whole body, and salts it if it has an extra_key. It returns the JSON that
 // stands for the request in routing, or nil if that is the body itself.
-func (c *Call) admitBody(ctx context.Context, body *budget.Body) (view *budget.Body, refusal *apierror.Error) {
+func (c *Call) admitBody(ctx context.Context, body *budget.Body) (view *budget.Body, refusal *request.Error) {
 	memory := c.front.core.bodies
 	body.Complete()
 	content, held := body.Bytes()
@@ -51,7 +59,7 @@ func (c *Call) admitBody(ctx context.Context, body *budget.Body) (view *budget.B
 	case len(content) == 0:
 		return memory.ModelView(ctx, c.modelInURL())
 	}
-	var found screen.Screen
+	var found scan.Screen
 	var decoded *budget.Body
 	if c.isCompressed(content) {
 		var whole bool
@@ -82,7 +90,7 @@ func (c *Call) isCompressed(opening []byte) bool {
 }
 
 // admitContent is admitBody after decoding. The content is nil if it found no memory.
-func (c *Call) admitContent(ctx context.Context, body *budget.Body, content []byte, found *screen.Screen) (*budget.Body, *apierror.Error) {
+func (c *Call) admitContent(ctx context.Context, body *budget.Body, content []byte, found *scan.Screen) (*budget.Body, *request.Error) {
 	isForm := strings.HasPrefix(strings.ToLower(c.contentType), "multipart/")
 	if refusal := c.refusalFor(found.Findings); refusal != nil {
 		return nil, refusal
@@ -96,7 +104,7 @@ func (c *Call) admitContent(ctx context.Context, body *budget.Body, content []by
 		return nil, c.salt(body, content)
 	}
 	if err := found.Form(c.contentType, content); err != nil {
-		return nil, apierror.NewError(http.StatusBadRequest, "unreadable_body", "cannot read the multipart body: %.200q; check its boundary", err)
+		return nil, request.NewError(http.StatusBadRequest, "unreadable_body", "cannot read the multipart body: %.200q; check its boundary", err)
 	}
 	if refusal := c.refusalFor(found.Findings); refusal != nil {
 		return nil, refusal
@@ -104,12 +112,12 @@ func (c *Call) admitContent(ctx context.Context, body *budget.Body, content []by
 	return c.front.core.bodies.ModelView(ctx, budget.ModelInForm(c.contentType, content))
 }
 
-func (c *Call) refusalFor(found screen.Findings) *apierror.Error {
+func (c *Call) refusalFor(found scan.Findings) *request.Error {
 	switch {
 	case found.Wide:
 		return errWideBody
 	case found.Peer != "" && !c.front.core.cfg.AllowSidecarHeaders:
-		return apierror.NewError(http.StatusForbidden, "peer_not_allowed",
+		return request.NewError(http.StatusForbidden, "peer_not_allowed",
 			"%s could make the engine call a peer; remove it, or start the router with --allow-sidecar-headers if all its clients are trusted", found.Peer)
 	}
 	return nil
@@ -117,13 +125,13 @@ func (c *Call) refusalFor(found screen.Findings) *apierror.Error {
 
 // salt gives the body a cache_salt that follows its extra_key. SGLang publishes only the former, so
 // the index would otherwise show the prompt to every client.
-func (c *Call) salt(body *budget.Body, content []byte) *apierror.Error {
+func (c *Call) salt(body *budget.Body, content []byte) *request.Error {
 	if c.route == "" { // such a gateway also ignores a changed body
 		return errFixedBody
 	}
 	salted, err := request.SaltExtraKey(content)
 	if err != nil {
-		return apierror.NewError(http.StatusBadRequest, "invalid_body", "cannot read a request body with an extra_key: %.200q; correct it, or use cache_salt instead", err)
+		return request.NewError(http.StatusBadRequest, "invalid_body", "cannot read a request body with an extra_key: %.200q; correct it, or use cache_salt instead", err)
 	}
 	c.salted = true
 	return body.Replace(salted)
@@ -134,7 +142,7 @@ func (c *Call) Salted() bool { return c.salted }
 
 // AdmitChunk screens a body that a gateway streams after routing. The chunk that completes a
 // forbidden field is refused, so the engine never has a whole request.
-func (c *Call) AdmitChunk(chunk []byte) *apierror.Error {
+func (c *Call) AdmitChunk(chunk []byte) *request.Error {
 	if len(chunk) == 0 {
 		return nil
 	}
@@ -142,7 +150,7 @@ func (c *Call) AdmitChunk(chunk []byte) *apierror.Error {
 		if c.isCompressed(chunk) {
 			return errCompressedStream
 		}
-		c.passing = new(screen.Screen)
+		c.passing = new(scan.Screen)
 	}
 	_, _ = c.passing.Write(chunk) // never fails
 	if c.passing.ExtraKey {
@@ -154,7 +162,10 @@ func (c *Call) AdmitChunk(chunk []byte) *apierror.Error {
 // HeadersToRemove returns the lower-case names of the request headers that must not reach the
 // engine. The caller may append to the result, but not modify it.
 func (c *Call) HeadersToRemove() []string {
-	names := roles.HeadersToRemove(c.front.core.cfg.AllowSidecarHeaders)
+	var names []string
+	if !c.front.core.cfg.AllowSidecarHeaders {
+		names = slices.Clip(peerHeaders)
+	}
 	if c.salted {
 		return append(names, encodingHeaders...)
 	}

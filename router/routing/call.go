@@ -7,10 +7,8 @@ import (
 	"net/url"
 	"strings"
 
-	"github.com/kvcluster/kvcluster/router/routing/apierror"
 	"github.com/kvcluster/kvcluster/router/routing/request"
-	"github.com/kvcluster/kvcluster/router/routing/roles"
-	"github.com/kvcluster/kvcluster/router/routing/screen"
+	"github.com/kvcluster/kvcluster/router/routing/scan"
 )
 
 // Call is one HTTP request at a front end. Only a POST to an inference route is routed by cache:
@@ -22,14 +20,14 @@ type Call struct {
 	query  string
 
 	authorization, session, contentType string
-	encoding                            string         // of the body; "" = none, and a list if it has several
-	salted                              bool           // see Salted
-	passing                             *screen.Screen // see AdmitChunk
+	encoding                            string       // of the body; "" = none, and a list if it has several
+	salted                              bool         // see Salted
+	passing                             *scan.Screen // see AdmitChunk
 
 	listed   bool // the path is exactly a client route
 	prefixed bool
-	keyless  bool            // the engine may serve it without its key
-	denied   *apierror.Error // see Denied
+	keyless  bool           // the engine may serve it without its key
+	denied   *request.Error // see Denied
 }
 
 // NewCall classifies a request by its method, its escaped path and query, and its headers. A
@@ -94,7 +92,7 @@ func (c *Call) HeaderBytes() int {
 
 // Route routes the call. The front end sets Body, Eligible and ResponseHidden in req. It then
 // forwards what Body holds, which Route may have changed; see Salted.
-func (c *Call) Route(ctx context.Context, req Request) (*Route, *apierror.Error) {
+func (c *Call) Route(ctx context.Context, req Request) (*Route, *request.Error) {
 	f := c.front
 	defer req.Body.Discharge()
 	view, refusal := c.admitBody(ctx, req.Body)
@@ -115,7 +113,7 @@ func (c *Call) Route(ctx context.Context, req Request) (*Route, *apierror.Error)
 	}
 	req.HasKey = c.hasKey
 	route, refusal := f.core.Route(ctx, req)
-	confirmsModel := refusal == ErrNoEngine || refusal == roles.ErrDisaggregated
+	confirmsModel := refusal == ErrNoEngine || refusal == errDisaggregated
 	if confirmsModel && req.Lenient && !f.cfg.Gateway {
 		refusal = cmp.Or(f.Authenticate(ctx, c.authorization), refusal)
 	}
@@ -143,7 +141,7 @@ func (c *Call) hasKey(ctx context.Context) bool {
 }
 
 // Next books the next attempt. For a keyless route it first has that engine check the client's key.
-func (c *Call) Next(ctx context.Context, route *Route) (*Attempt, *apierror.Error) {
+func (c *Call) Next(ctx context.Context, route *Route) (*Attempt, *request.Error) {
 	for {
 		attempt := route.Next()
 		if !c.keyless {
@@ -163,14 +161,14 @@ func (c *Call) Next(ctx context.Context, route *Route) (*Attempt, *apierror.Erro
 		}
 		attempt.End(Withheld, nil)
 		if ctx.Err() != nil || !route.HasNext() {
-			return nil, apierror.UnlessCanceled(ctx, refusal)
+			return nil, request.UnlessCanceled(ctx, refusal)
 		}
 	}
 }
 
 // Denied returns the error that must replace an engine's response, or nil. An unlisted GET is let
 // through without a valid key, because a gateway may answer it itself, as it does a health check.
-func (c *Call) Denied() *apierror.Error { return c.denied }
+func (c *Call) Denied() *request.Error { return c.denied }
 
 // Responded calls Attempt.Responded. It returns the headers that describe the decision only if
 // the status shows that an engine accepted the client.

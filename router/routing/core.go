@@ -16,16 +16,14 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/client/prompthash"
-	"github.com/kvcluster/kvcluster/router/routing/apierror"
 	"github.com/kvcluster/kvcluster/router/routing/budget"
 	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/routing/fleet"
 	"github.com/kvcluster/kvcluster/router/routing/peers"
 	"github.com/kvcluster/kvcluster/router/routing/recent"
-	"github.com/kvcluster/kvcluster/router/routing/roles"
+	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
 	"github.com/kvcluster/kvcluster/router/routing/scoring"
-	"github.com/kvcluster/kvcluster/router/routing/tokenizer"
 	"github.com/kvcluster/kvcluster/router/routing/upstream"
 )
 
@@ -102,7 +100,7 @@ type Core struct {
 	bodies    *budget.Memory
 	fleet     atomic.Pointer[fleet.Fleet] // nil until the worker list has been read
 	watcher   watcher
-	tokenizer *tokenizer.Tokenizers
+	tokenizer *scoring.Tokenizers
 	scorer    *scoring.Scorer
 	scheduler *scheduler.Scheduler
 	peers     *peers.Set
@@ -154,7 +152,7 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 	for _, u := range cfg.Tokenizers {
 		dedicated = append(dedicated, c.newEngine(u))
 	}
-	c.tokenizer = tokenizer.NewTokenizers(dedicated, cfg.TokenizeTimeout)
+	c.tokenizer = scoring.NewTokenizers(dedicated, cfg.TokenizeTimeout)
 	c.metrics = newMetrics(c)
 	c.scorer = scoring.New(c.ctx, scoring.Config{
 		Query:     c.query,
@@ -233,7 +231,7 @@ func (c *Core) query(ctx context.Context, q client.Query) (*api.RankScores, erro
 }
 
 // NewBody returns an empty body of a declared length, which is negative if unknown.
-func (c *Core) NewBody(length int64) (*budget.Body, *apierror.Error) { return c.bodies.NewBody(length) }
+func (c *Core) NewBody(length int64) (*budget.Body, *request.Error) { return c.bodies.NewBody(length) }
 
 // Transport returns the connection pool to the engines.
 func (c *Core) Transport() http.RoundTripper { return c.transport }
@@ -253,7 +251,7 @@ func (c *Core) warn(message string, args ...any) {
 }
 
 // Ready returns nil if a worker can receive requests.
-func (c *Core) Ready() *apierror.Error {
+func (c *Core) Ready() *request.Error {
 	f, err := c.routable()
 	if err != nil {
 		return err
@@ -270,22 +268,22 @@ func (c *Core) Ready() *apierror.Error {
 }
 
 // noEngineAmong explains why none of the targets takes a request.
-func noEngineAmong(targets []*scheduler.Target) *apierror.Error {
+func noEngineAmong(targets []*scheduler.Target) *request.Error {
 	if fleet.Disaggregated(targets) {
-		return roles.ErrDisaggregated
+		return errDisaggregated
 	}
 	return ErrNoEngine
 }
 
-func (c *Core) routable() (*fleet.Fleet, *apierror.Error) {
+func (c *Core) routable() (*fleet.Fleet, *request.Error) {
 	f := c.fleet.Load()
 	switch {
 	case c.cfg.Static != nil && (f == nil || len(f.All) == 0):
 		return nil, errEnginesDown
 	case f == nil:
-		return nil, apierror.NewError(http.StatusServiceUnavailable, "no_workers", "the worker list has not been read yet; check --server and --token-file, and see the router's log")
+		return nil, request.NewError(http.StatusServiceUnavailable, "no_workers", "the worker list has not been read yet; check --server and --token-file, and see the router's log")
 	case len(f.All) == 0:
-		return nil, apierror.NewError(http.StatusServiceUnavailable, "no_workers",
+		return nil, request.NewError(http.StatusServiceUnavailable, "no_workers",
 			"no worker of routing group %q has a serving URL; add one with: kvcluster register http://ENGINE:PORT", c.cfg.Group)
 	}
 	return f, nil

@@ -1,8 +1,8 @@
 // Package routing assigns inference requests to engine ranks. The proxy and the Envoy endpoint
 // picker are its front ends. A request passes through five stages, one way:
 //
-//	parse     Call.Route       its route and key (call.go), body (budget, screen), fields and work (request) and ranks (fleet)
-//	score     Scorer.Score     the index's scores for its remembered prefix or its tokens (scoring, tokenizer)
+//	parse     Call.Route       its route and key (call.go), body (budget, scan), fields and work (request) and ranks (fleet)
+//	score     Scorer.Score     the index's scores for its remembered prefix or its tokens (scoring)
 //	book      Route.Next       the scheduler lists the ranks that health allows, and policy chooses one
 //	exchange  Attempt.Observe  the front end forwards it, and shows the response to package scan
 //	account   Attempt.End      one Outcome feeds health, learning, metrics and reports (hits.go)

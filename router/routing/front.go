@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"github.com/kvcluster/kvcluster/router/routing/apierror"
 	"github.com/kvcluster/kvcluster/router/routing/recent"
+	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/scan"
 )
 
@@ -23,7 +23,7 @@ const (
 )
 
 // ErrHeaderMemory means that the memory for large headers is exhausted.
-var ErrHeaderMemory = apierror.NewError(http.StatusServiceUnavailable, "headers_overloaded",
+var ErrHeaderMemory = request.NewError(http.StatusServiceUnavailable, "headers_overloaded",
 	"too many requests have headers above %d KiB; retry later, or raise --body-memory", FreeHeaders>>10)
 
 // FrontConfig configures a Front.
@@ -68,9 +68,9 @@ func NewFront(core *Core, cfg FrontConfig) (*Front, error) {
 }
 
 // Refused counts a request that ends with e, and logs each reason at a bounded rate.
-func (f *Front) Refused(e *apierror.Error, logArgs ...any) {
+func (f *Front) Refused(e *request.Error, logArgs ...any) {
 	reason := cmp.Or(e.Code, "unauthorized")
-	if reason == apierror.ErrCanceled.Code {
+	if reason == request.ErrCanceled.Code {
 		return
 	}
 	f.core.metrics.refusals.WithLabelValues(reason).Inc()
@@ -82,7 +82,7 @@ func (f *Front) Refused(e *apierror.Error, logArgs ...any) {
 }
 
 // HoldHeaders reserves memory for a request's headers of size bytes, without waiting.
-func (f *Front) HoldHeaders(size int) (release func(), refusal *apierror.Error) {
+func (f *Front) HoldHeaders(size int) (release func(), refusal *request.Error) {
 	excess := int64(size - FreeHeaders)
 	switch {
 	case excess <= 0:
@@ -95,7 +95,7 @@ func (f *Front) HoldHeaders(size int) (release func(), refusal *apierror.Error) 
 
 // AwaitHeaders reserves memory for the largest headers. It takes one step, because partial
 // reservations could deadlock.
-func (f *Front) AwaitHeaders(ctx context.Context) (release func(), refusal *apierror.Error) {
+func (f *Front) AwaitHeaders(ctx context.Context) (release func(), refusal *request.Error) {
 	const excess = MaxHeaders - FreeHeaders
 	if f.headers.Acquire(ctx, excess) != nil {
 		return nil, ErrHeaderMemory
@@ -104,7 +104,7 @@ func (f *Front) AwaitHeaders(ctx context.Context) (release func(), refusal *apie
 }
 
 // Authenticate returns nil if an engine accepts a client's key or needs none.
-func (f *Front) Authenticate(ctx context.Context, authorization string) *apierror.Error {
+func (f *Front) Authenticate(ctx context.Context, authorization string) *request.Error {
 	fleet, refusal := f.core.routable()
 	if refusal != nil {
 		return refusal

@@ -8,9 +8,9 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/kvcluster/kvcluster/router/routing/apierror"
 	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/routing/fleet"
+	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/upstream"
 )
 
@@ -20,11 +20,11 @@ const (
 	maxKeys       = 1 << 13
 )
 
-var errKeyUnchecked = apierror.NewError(http.StatusServiceUnavailable, "engines_unreachable",
+var errKeyUnchecked = request.NewError(http.StatusServiceUnavailable, "engines_unreachable",
 	"no engine responded to check the request's credentials; retry later")
 
 // checkKey returns nil if e, or any engine if e is nil, accepts a client's key or needs none.
-func (f *Front) checkKey(ctx context.Context, e *upstream.Engine, authorization string) *apierror.Error {
+func (f *Front) checkKey(ctx context.Context, e *upstream.Engine, authorization string) *request.Error {
 	server := ""
 	if e != nil {
 		server = e.URL.String()
@@ -34,7 +34,7 @@ func (f *Front) checkKey(ctx context.Context, e *upstream.Engine, authorization 
 	if known && time.Since(at) < keyTrustedFor {
 		return nil
 	}
-	var refusal *apierror.Error
+	var refusal *request.Error
 	if e == nil {
 		refusal = f.Authenticate(ctx, authorization)
 	} else {
@@ -46,7 +46,7 @@ func (f *Front) checkKey(ctx context.Context, e *upstream.Engine, authorization 
 	return refusal
 }
 
-func (c *Core) authenticateAt(ctx context.Context, e *upstream.Engine, authorization string) *apierror.Error {
+func (c *Core) authenticateAt(ctx context.Context, e *upstream.Engine, authorization string) *request.Error {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.ProbeTimeout)
 	defer cancel()
 	err := e.API(authorization).Check(ctx, ModelsPath, nil)
@@ -55,14 +55,14 @@ func (c *Core) authenticateAt(ctx context.Context, e *upstream.Engine, authoriza
 	case err == nil || responded && response.Status == http.StatusNotFound: // a key is checked before the route
 		return nil
 	case responded && (response.Status == http.StatusUnauthorized || response.Status == http.StatusForbidden):
-		return &apierror.Error{Status: response.Status, Body: response.Body}
+		return &request.Error{Status: response.Status, Body: response.Body}
 	}
 	return errKeyUnchecked
 }
 
 // authenticate returns nil if an engine shows this client its models, and otherwise the
 // engine's rejection. Only the engines know which keys are valid.
-func (c *Core) authenticate(ctx context.Context, f *fleet.Fleet, authorization string) *apierror.Error {
+func (c *Core) authenticate(ctx context.Context, f *fleet.Fleet, authorization string) *request.Error {
 	start := int(rand.Int32())
 	tries := 0
 	for _, down := range []bool{false, true} {

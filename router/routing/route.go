@@ -10,10 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvcluster/kvcluster/router/routing/adapters"
-	"github.com/kvcluster/kvcluster/router/routing/apierror"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/routing/budget"
-	"github.com/kvcluster/kvcluster/router/routing/dialect"
 	"github.com/kvcluster/kvcluster/router/routing/policy"
 	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/scan"
@@ -29,8 +27,12 @@ const (
 )
 
 // ErrNoEngine means that every worker for a request has left, is draining or is excluded by the gateway.
-var ErrNoEngine = apierror.NewError(http.StatusServiceUnavailable, "no_workers",
+var ErrNoEngine = request.NewError(http.StatusServiceUnavailable, "no_workers",
 	"no worker is available for this request; check for missing or draining workers with: kvcluster workers")
+
+// errDisaggregated means that the engines for a request run only prefill or only decode. A router pairs no engines.
+var errDisaggregated = request.NewError(http.StatusServiceUnavailable, "disaggregated_fleet",
+	"the engines run only prefill or only decode: %s", api.DisaggregationAdvice)
 
 // Request is an inference request.
 type Request struct {
@@ -77,7 +79,7 @@ type parsed struct {
 }
 
 // Route parses and scores a request. The first Next on the result succeeds.
-func (c *Core) Route(ctx context.Context, req Request) (*Route, *apierror.Error) {
+func (c *Core) Route(ctx context.Context, req Request) (*Route, *request.Error) {
 	began := time.Now()
 	r := &Route{core: c, scored: scoring.Result{Basis: scoring.NoPrompt}, hidden: req.ResponseHidden}
 	p := r.parse(req)
@@ -95,7 +97,7 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *apierror.Error)
 		c.scorer.Continue(p.Input, p.stored, &r.request, &r.scored)
 	}
 	if ctx.Err() != nil {
-		return nil, apierror.ErrCanceled
+		return nil, request.ErrCanceled
 	}
 	r.describeWork(p)
 	r.request.Canceled = ctx.Done()
@@ -139,13 +141,13 @@ func (r *Route) describeWork(p *parsed) {
 		prompt.MaxOutput = p.Fields.OutputTokens()
 		prompt.Samples = r.work.Samples
 		prompt.Batch = r.work.Batch
-		prompt.Adapter = adapters.AdapterKey(p.Model.Lora)
+		prompt.Adapter = policy.AdapterKey(p.Model.Lora)
 		r.request.Unlisted = p.Model.Unlisted
 	}
 }
 
 // findTargets sets the ranks that can serve the request, whatever their health.
-func (r *Route) findTargets(ctx context.Context, req Request, p *parsed) (refusal *apierror.Error) {
+func (r *Route) findTargets(ctx context.Context, req Request, p *parsed) (refusal *request.Error) {
 	p.Fleet, refusal = r.core.routable()
 	if refusal != nil {
 		return refusal
@@ -173,12 +175,12 @@ func (r *Route) findTargets(ctx context.Context, req Request, p *parsed) (refusa
 	}
 	r.request.Targets = targets
 	r.adapter = p.Model.Lora != ""
-	r.discreet = p.Model.Dialects.Has(dialect.EventsOmitSalts)
+	r.discreet = p.Model.Dialects.Has(request.EventsOmitSalts)
 	return nil
 }
 
 // selectModel sets the model, or returns why no engine should get the request.
-func (r *Route) selectModel(ctx context.Context, req Request, p *parsed) *apierror.Error {
+func (r *Route) selectModel(ctx context.Context, req Request, p *parsed) *request.Error {
 	name := p.Fields.Text("model")
 	known := r.resolve(ctx, p, name)
 	needsModel := name != "" || p.Path != "" && p.responseID == ""
@@ -187,7 +189,7 @@ func (r *Route) selectModel(ctx context.Context, req Request, p *parsed) *apierr
 		return ErrNoEngine
 	case known:
 	case !req.Lenient && p.Fields != nil && needsModel:
-		return apierror.NewError(http.StatusNotFound, codeUnknownModel,
+		return request.NewError(http.StatusNotFound, codeUnknownModel,
 			"no worker serves model %.200q; available models: %.1000s", name, strings.Join(p.Fleet.Catalog.Names(), ", "))
 	default:
 		p.Model = p.Fleet.Catalog.All

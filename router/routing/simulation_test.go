@@ -20,7 +20,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/router/routing/apierror"
 	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/upstream"
 )
@@ -231,7 +230,7 @@ func (k *simRank) respond(now time.Duration, r simRequest) int {
 	return cmp.Or(r.status, http.StatusOK)
 }
 
-func (s *simulation) route(r simRequest) (*Route, *apierror.Error) {
+func (s *simulation) route(r simRequest) (*Route, *request.Error) {
 	text := fmt.Sprintf(`{"model":%q,"stream":%v,"prompt":[%d%s]}`, map[bool]string{false: "m", true: "a"}[r.adapter], r.stream, r.session, strings.Repeat(",1", r.tokens-1))
 	body, refusal := s.core.NewBody(int64(len(text)))
 	if refusal != nil {

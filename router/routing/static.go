@@ -5,8 +5,8 @@ import (
 	"net/http"
 
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/router/routing/apierror"
 	"github.com/kvcluster/kvcluster/router/routing/fleet"
+	"github.com/kvcluster/kvcluster/router/routing/request"
 )
 
 // StaticEngine is an engine that the router was given by URL. It receives requests even if the
@@ -31,7 +31,7 @@ type StaticEngines interface {
 	Dropped(api.Worker) bool
 }
 
-var errEnginesDown = apierror.NewError(http.StatusServiceUnavailable, "no_workers",
+var errEnginesDown = request.NewError(http.StatusServiceUnavailable, "no_workers",
 	"no engine is ready: they are still loading or unreachable; retry later, or see the router's log")
 
 // reportStatic adds the static engines that are not in the fleet yet, so that a wrong URL is visible.

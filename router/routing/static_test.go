@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/router/routing/affinity"
 	"github.com/kvcluster/kvcluster/router/routing/fleet"
 	"github.com/kvcluster/kvcluster/router/routing/policy"
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
@@ -49,7 +48,7 @@ func TestUnindexedRankGetsItsShareOfTheLoad(t *testing.T) {
 		f := c.fleet.Load()
 		f.All[3].Unindexed = true
 		for i, id := range []string{"a", "b", "c", "d"} {
-			f.All[i].ID = affinity.RankID(id, 0)
+			f.All[i].ID = policy.RankID(id, 0)
 		}
 		known := scoresOf(f, 3, 900)
 		for i := range requests {

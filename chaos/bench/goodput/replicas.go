@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/router/routing/adapters"
 	"github.com/kvcluster/kvcluster/router/routing/fleet"
 	"github.com/kvcluster/kvcluster/router/routing/policy"
 )
@@ -30,8 +29,8 @@ type replicas struct {
 	usesPool  bool
 	balancer  *rand.Rand
 	hidesHits bool
-	adapters  []adapters.AdapterSet   // by engine, as the bookings of all replicas suggest
-	slots     []adapters.AdapterSlots // for adapters, as each engine states them
+	adapters  []policy.AdapterSet   // by engine, as the bookings of all replicas suggest
+	slots     []policy.AdapterSlots // for adapters, as each engine states them
 
 	all        []replica
 	tickets    []ticket // by request
@@ -69,12 +68,12 @@ func newReplicas(s *simulation, n int, p Policy, balancer *rand.Rand) *replicas 
 	r.hidesHits = s.hidesHits
 	r.usesPool = s.pool != nil && (p == Kvcluster || p == Exact)
 	for _, h := range s.fleet {
-		r.slots = append(r.slots, adapters.AdapterSlots{Total: h.AdapterSlots})
+		r.slots = append(r.slots, policy.AdapterSlots{Total: h.AdapterSlots})
 	}
 	if s.hidesSlots {
 		clear(r.slots)
 	}
-	r.adapters = make([]adapters.AdapterSet, engines)
+	r.adapters = make([]policy.AdapterSet, engines)
 	served := newServed()
 	for i := range n {
 		r.all = append(r.all, replica{loads: make([]policy.Load, engines), peers: make([]policy.Work, engines), recent: make([]float64, engines)})

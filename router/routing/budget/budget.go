@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/quota"
-	"github.com/kvcluster/kvcluster/router/routing/apierror"
+	"github.com/kvcluster/kvcluster/router/routing/request"
 )
 
 const (
@@ -37,12 +37,12 @@ var openingSteps = [...]struct {
 }{{32 << 10, 1}, {smallBody, 3}}
 
 var (
-	errBodyTooLarge = apierror.NewError(http.StatusRequestEntityTooLarge, "body_too_large", "the request body exceeds %d MiB", MaxBody>>20)
+	errBodyTooLarge = request.NewError(http.StatusRequestEntityTooLarge, "body_too_large", "the request body exceeds %d MiB", MaxBody>>20)
 	// ErrOverloaded means that the memory for request bodies is exhausted.
-	ErrOverloaded = apierror.NewError(http.StatusServiceUnavailable, "overloaded",
+	ErrOverloaded = request.NewError(http.StatusServiceUnavailable, "overloaded",
 		"too many request bodies are in transit; retry later, or raise --body-memory")
 	// ErrSlowBody means that a request body missed its deadline.
-	ErrSlowBody = apierror.NewError(http.StatusRequestTimeout, "body_timeout", "the request body arrived too slowly; send it again")
+	ErrSlowBody = request.NewError(http.StatusRequestTimeout, "body_timeout", "the request body arrived too slowly; send it again")
 )
 
 // Memory bounds the bytes of all bodies, and of what routing derives from them.
@@ -143,7 +143,7 @@ func (m *Memory) limitFor(size int) int64 {
 }
 
 // NewBody returns an empty body of a declared length, which is negative if unknown.
-func (m *Memory) NewBody(length int64) (*Body, *apierror.Error) {
+func (m *Memory) NewBody(length int64) (*Body, *request.Error) {
 	if length > MaxBody {
 		return nil, errBodyTooLarge
 	}
@@ -164,7 +164,7 @@ func (m *Memory) newBody(length int) *Body {
 }
 
 // Append adds a chunk, and may wait for memory.
-func (b *Body) Append(ctx context.Context, chunk []byte) *apierror.Error {
+func (b *Body) Append(ctx context.Context, chunk []byte) *request.Error {
 	if b.openings[0] != nil {
 		return b.append(ctx, chunk, undeclaredWait)
 	}
@@ -172,18 +172,18 @@ func (b *Body) Append(ctx context.Context, chunk []byte) *apierror.Error {
 }
 
 // Finish is Append for the last chunk, which may be empty.
-func (b *Body) Finish(ctx context.Context, chunk []byte) *apierror.Error {
+func (b *Body) Finish(ctx context.Context, chunk []byte) *request.Error {
 	data, _ := b.content()
 	b.length = len(data) + len(chunk)
 	return b.Append(ctx, chunk)
 }
 
 // TryAppend is Append, but returns ErrOverloaded instead of waiting. The chunk may then be appended again.
-func (b *Body) TryAppend(chunk []byte) *apierror.Error {
+func (b *Body) TryAppend(chunk []byte) *request.Error {
 	return b.append(context.Background(), chunk, 0)
 }
 
-func (b *Body) append(ctx context.Context, chunk []byte, wait time.Duration) *apierror.Error {
+func (b *Body) append(ctx context.Context, chunk []byte, wait time.Duration) *request.Error {
 	data, held := b.content()
 	size := len(data) + len(chunk)
 	switch {
@@ -197,7 +197,7 @@ func (b *Body) append(ctx context.Context, chunk []byte, wait time.Duration) *ap
 		case errors.Is(err, quota.ErrDropped):
 			return ErrSlowBody
 		case err != nil:
-			return apierror.UnlessCanceled(ctx, ErrOverloaded)
+			return request.UnlessCanceled(ctx, ErrOverloaded)
 		}
 		data = append(make([]byte, 0, capacity), data...)
 	}
@@ -288,7 +288,7 @@ func (b *Body) Charge(bytes int) bool {
 
 // Replace gives a complete body other content, without waiting for memory. The old content counts
 // until the body is released, because routing may still read it.
-func (b *Body) Replace(data []byte) *apierror.Error {
+func (b *Body) Replace(data []byte) *request.Error {
 	b.Complete()
 	if b.grant.Grow(context.Background(), quota.Need{Bytes: int64(cap(data)), Limit: b.budget.limitFor(cap(data))}, 0) != nil {
 		return ErrOverloaded

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/quota"
-	"github.com/kvcluster/kvcluster/router/routing/apierror"
+	"github.com/kvcluster/kvcluster/router/routing/request"
 )
 
 // uploads sends bodies into a budget, in virtual time.
@@ -36,7 +36,7 @@ func withBudget(t *testing.T, limit int, test func(u uploads)) {
 var zeros = make([]byte, MaxBody)
 
 // send appends size bytes to a new body.
-func (u uploads) send(declared int64, size int) (*Body, *apierror.Error) {
+func (u uploads) send(declared int64, size int) (*Body, *request.Error) {
 	b, _ := u.memory.NewBody(declared)
 	err := b.Append(u.Context(), zeros[:size])
 	if err != nil {
@@ -89,7 +89,7 @@ func TestDeclaredLengthsReserveNothing(t *testing.T) {
 
 func TestSlowUploadsGiveWayOnlyWhenMemoryIsShort(t *testing.T) {
 	withBudget(t, MinMemory, func(u uploads) {
-		drip := func(b *Body, step int) (err *apierror.Error) {
+		drip := func(b *Body, step int) (err *request.Error) {
 			defer b.Release()
 			for i := 0; i < 50 && err == nil; i++ {
 				time.Sleep(100 * time.Millisecond)
@@ -100,9 +100,9 @@ func TestSlowUploadsGiveWayOnlyWhenMemoryIsShort(t *testing.T) {
 		if err := drip(u.mustSend(MaxBody, 20<<20), 1); err != nil {
 			u.Errorf("alone: %s", err.Body)
 		}
-		for step, want := range map[int]*apierror.Error{1: ErrSlowBody, quota.MinRate / 20: ErrSlowBody, quota.MinRate / 5: nil} {
+		for step, want := range map[int]*request.Error{1: ErrSlowBody, quota.MinRate / 20: ErrSlowBody, quota.MinRate / 5: nil} {
 			slow := u.mustSend(MaxBody, 20<<20)
-			ended := make(chan *apierror.Error)
+			ended := make(chan *request.Error)
 			go func() { ended <- drip(slow, step) }()
 			began := time.Now()
 			u.mustSend(8<<20, 8<<20).Release()
@@ -225,7 +225,7 @@ func TestTextWithoutALengthPassesImages(t *testing.T) {
 }
 
 // stream sends a body without a length in chunks of 32 KiB at most, and returns how long that took.
-func (u uploads) stream(ctx context.Context, size int, pause time.Duration) (time.Duration, *apierror.Error) {
+func (u uploads) stream(ctx context.Context, size int, pause time.Duration) (time.Duration, *request.Error) {
 	began := time.Now()
 	b, _ := u.memory.NewBody(-1)
 	defer b.Release()

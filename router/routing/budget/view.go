@@ -15,8 +15,8 @@ import (
 	"github.com/tidwall/gjson"
 
 	"github.com/kvcluster/kvcluster/router/quota"
-	"github.com/kvcluster/kvcluster/router/routing/apierror"
-	"github.com/kvcluster/kvcluster/router/routing/jsonscan"
+	"github.com/kvcluster/kvcluster/router/routing/request"
+	"github.com/kvcluster/kvcluster/router/routing/scan"
 )
 
 const (
@@ -30,7 +30,7 @@ const (
 
 // ModelView returns a request that names only a model, or nil without a name. It stands for a
 // request in routing.
-func (m *Memory) ModelView(ctx context.Context, name string) (*Body, *apierror.Error) {
+func (m *Memory) ModelView(ctx context.Context, name string) (*Body, *request.Error) {
 	if name == "" {
 		return nil, nil
 	}
@@ -63,13 +63,13 @@ func ModelInForm(contentType string, data []byte) string {
 // Decode returns the content of compressed data, all of which it also writes to observer. If the
 // content finds no memory, the view is not whole, and at most names its model: waiting for memory
 // while holding the original could deadlock.
-func (m *Memory) Decode(ctx context.Context, encoding string, data []byte, observer io.Writer) (view *Body, whole bool, refusal *apierror.Error) {
+func (m *Memory) Decode(ctx context.Context, encoding string, data []byte, observer io.Writer) (view *Body, whole bool, refusal *request.Error) {
 	workspace := m.quota.NewGrant(nil, nil)
 	defer workspace.Release()
 	// Large bodies cannot fill the last quarter of the budget.
 	need := quota.Need{Bytes: int64(decoderBytes + zstdWindow(data)), Limit: int64(m.limit)}
 	if workspace.Grow(ctx, need, bodyWait) != nil {
-		return nil, false, apierror.UnlessCanceled(ctx, ErrOverloaded)
+		return nil, false, request.UnlessCanceled(ctx, ErrOverloaded)
 	}
 	decoder, err := newDecoder(encoding, data)
 	if err != nil {
@@ -107,21 +107,21 @@ func (m *Memory) Decode(ctx context.Context, encoding string, data []byte, obser
 }
 
 // undecodable refuses a body of which an engine might read more than the router has.
-func undecodable(encoding string, cause error) *apierror.Error {
-	return apierror.NewError(http.StatusUnsupportedMediaType, "unreadable_body",
+func undecodable(encoding string, cause error) *request.Error {
+	return request.NewError(http.StatusUnsupportedMediaType, "unreadable_body",
 		"cannot decode the request body as %.40q: %v; send it uncompressed, or compress it once with gzip, deflate or zstd with a window of at most %d MiB",
 		encoding, cause, maxZstdWindow>>20)
 }
 
-var modelPath = jsonscan.NewPaths(map[string]int{"model": 1})
+var modelPath = scan.NewPaths(map[string]int{"model": 1})
 
-// modelFinder is a jsonscan.Visitor that keeps a request's model.
+// modelFinder is a scan.Visitor that keeps a request's model.
 type modelFinder struct {
-	scanner jsonscan.JSON
+	scanner scan.JSON
 	name    string
 }
 
-func (m *modelFinder) Value(_ int, _ jsonscan.Kind, text []byte) {
+func (m *modelFinder) Value(_ int, _ scan.Kind, text []byte) {
 	m.name = gjson.Parse(`"` + string(text) + `"`).Str
 }
 

@@ -10,7 +10,7 @@ import (
 	"sync"
 
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/router/routing/affinity"
+	"github.com/kvcluster/kvcluster/router/routing/policy"
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
 	"github.com/kvcluster/kvcluster/router/routing/upstream"
 )
@@ -98,7 +98,7 @@ func (f *Fleet) ranksOf(w api.Worker, old *Fleet, newEngine func(*url.URL) *upst
 			Model:     w.Model,
 			RankKey:   key,
 			Engine:    e,
-			ID:        affinity.RankID(string(w.Instance), uint32(rank)),
+			ID:        policy.RankID(string(w.Instance), uint32(rank)),
 			Draining:  w.Draining,
 			MaxTokens: math.MaxInt,
 			BlockSize: int(w.BlockSize),

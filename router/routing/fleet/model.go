@@ -3,8 +3,8 @@ package fleet
 import (
 	"slices"
 
-	"github.com/kvcluster/kvcluster/router/routing/dialect"
 	"github.com/kvcluster/kvcluster/router/routing/engineapi"
+	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
 	"github.com/kvcluster/kvcluster/router/routing/upstream"
 )
@@ -17,7 +17,7 @@ type Model struct {
 	Serving    []*scheduler.Target // the targets that are not draining
 	Context    int                 // the longest context of the targets; 0 = unknown
 	Unlisted   bool                // no engine lists it, but one may have loaded it since, or load it now
-	Dialects   dialect.Dialect     // the traits that any of its engines has
+	Dialects   request.Dialect     // the traits that any of its engines has
 	BlockSize  int                 // in the index; 0 = unknown
 	Parts      []Model             // nil, or at least two without a common rank; Base is then ""
 	card       engineapi.Model

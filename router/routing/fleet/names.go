@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvcluster/kvcluster/router/routing/dialect"
 	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
@@ -78,7 +77,7 @@ func (c *Catalog) add(t *scheduler.Target) {
 		c.families[t.Model] = f
 	}
 	cards := t.Engine.Models()
-	sglang := t.Engine.Dialect().Has(dialect.ColonAdapters)
+	sglang := t.Engine.Dialect().Has(request.ColonAdapters)
 	c.All.add(t)
 	f.all.add(t)
 	f.identified = f.identified || len(cards) > 0
@@ -188,7 +187,7 @@ func (c *Catalog) Resolve(path string, f request.Fields) (Model, bool) {
 		if m.Base != "" && m.Lora == "" && loraPath != "" {
 			adapters = c.families[m.Base].appendAdapter(adapters, loraPath)
 		}
-		if path == request.ResponsesPath && m.Lora != "" && m.Dialects.Has(dialect.ColonAdapters) { // it applies no adapter there
+		if path == request.ResponsesPath && m.Lora != "" && m.Dialects.Has(request.ColonAdapters) { // it applies no adapter there
 			m.Lora = ""
 		}
 		if path != request.GeneratePath || !slices.ContainsFunc(parts, func(part Model) bool { return part.Base == m.Base }) {
@@ -199,7 +198,7 @@ func (c *Catalog) Resolve(path string, f request.Fields) (Model, bool) {
 		return union(preferListed(adapters)), true
 	}
 	if path == request.GeneratePath {
-		parts = prefer(parts, func(m Model) bool { return m.Dialects.Has(dialect.ColonAdapters) })
+		parts = prefer(parts, func(m Model) bool { return m.Dialects.Has(request.ColonAdapters) })
 	}
 	return union(parts), true
 }

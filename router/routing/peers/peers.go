@@ -62,14 +62,14 @@ type update struct {
 // Turn says which rank has served a request of a conversation.
 type Turn struct {
 	Key    uint64 `json:"key"`    // by which the next turn finds it
-	Rank   uint64 `json:"rank"`   // affinity.RankID
+	Rank   uint64 `json:"rank"`   // policy.RankID
 	Tokens uint32 `json:"tokens"` // of its prompt; 0 = unknown
 }
 
 // AdapterUse says that a rank has got or finished a request for a LoRA adapter.
 type AdapterUse struct {
 	Rank
-	Key uint64 `json:"key"` // adapters.AdapterKey
+	Key uint64 `json:"key"` // policy.AdapterKey
 }
 
 // news is a line that is no total. One of its fields is set.

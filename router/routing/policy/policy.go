@@ -22,14 +22,12 @@
 // were just routed to it (credit.go), for the previous turn of a conversation that it served
 // (previous.go), or for a popular prefix that too few candidates hold (popularity.go).
 // Nor is it charged for loading a popular adapter (adapter.go), or in full for tokens in its pool (pool.go).
-// A request without scores goes to its conversation's Home, if it has one.
+// A request without scores goes to its conversation's Home, if it has one (affinity.go).
 package policy
 
 import (
 	"math"
 	"time"
-
-	"github.com/kvcluster/kvcluster/router/routing/affinity"
 )
 
 // The weights were tuned on seeds 101 to 103 of `kvcluster bench goodput`.
@@ -59,7 +57,7 @@ const (
 type Candidate struct {
 	Load    *Load
 	Cached  int    // leading prompt tokens that it is not charged for
-	ID      uint64 // affinity.RankID
+	ID      uint64 // see RankID
 	Awaited int32  // the part of Cached that its requests in flight are still to deliver; set by Discount
 	// Junction is its full-attention prefix, if that is longer than the one that it can reuse; otherwise 0.
 	Junction int32
@@ -176,7 +174,7 @@ func Home(p *Prompt, candidates []Candidate) (index int, ok bool) {
 	if p.SkipsCache || p.Conversation == 0 && p.Home == 0 {
 		return 0, false
 	}
-	choice := affinity.homeChoice{Key: p.Conversation, Known: p.Home, Even: p.Even}
+	choice := homeChoice{Key: p.Conversation, Known: p.Home, Even: p.Even}
 	for i := range candidates {
 		choice.Offer(i, candidates[i].ID, int(candidates[i].Load.requests))
 	}

@@ -21,7 +21,7 @@ type Prompt struct {
 	Conversation uint64
 	// Home is the Candidate.ID that is known to have served its conversation; 0 = none.
 	Home uint64
-	// Even is affinity.homeChoice.Even.
+	// Even is homeChoice.Even.
 	Even bool
 	// Previous is the turn before it.
 	Previous Turn

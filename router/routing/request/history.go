@@ -6,8 +6,6 @@ import (
 	"strings"
 
 	"github.com/tidwall/gjson"
-
-	"github.com/kvcluster/kvcluster/router/routing/dialect"
 )
 
 const (
@@ -21,8 +19,8 @@ const (
 
 // shapingFields affect a conversation's tokens or its cache namespace, besides its messages.
 var shapingFields = slices.Concat(
-	dialect.VLLM.ChatFields(),
-	dialect.SGLang.ChatFields(),
+	VLLM.ChatFields(),
+	SGLang.ChatFields(),
 	[]string{"system", "instructions", "cache_salt", "output_config", "text"},
 )
 

@@ -1,4 +1,5 @@
-// Package request reads what routing needs from the JSON of an inference request. It is pure.
+// Package request reads what routing needs from the JSON of an inference request, as each kind of engine would read it
+// (dialect.go). It also has the error with which a router refuses a request (error.go). It is pure.
 package request
 
 import (

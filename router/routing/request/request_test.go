@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-
-	"github.com/kvcluster/kvcluster/router/routing/dialect"
 )
 
 func mustParse(t *testing.T, body string) Fields {
@@ -27,7 +25,7 @@ func TestCompletionPrompts(t *testing.T) {
 		tokens, err := f.Prompt(CompletionsPath, unlimited)
 		text := ""
 		if tokens == nil && err == nil {
-			text = mustParse(t, strings.Join(f.TokenizeBody(CompletionsPath, "m", dialect.VLLM, false), ""))["prompt"].Raw
+			text = mustParse(t, strings.Join(f.TokenizeBody(CompletionsPath, "m", VLLM, false), ""))["prompt"].Raw
 		}
 		if got := cmp.Or(text, fmt.Sprint(tokens)); got != want || (err != nil) != (want == "[]") {
 			t.Errorf("%s: %s, %v; want %s", prompt, got, err, want)
@@ -37,9 +35,9 @@ func TestCompletionPrompts(t *testing.T) {
 
 func TestTokenizeBodyMatchesTheChatRoute(t *testing.T) {
 	f := mustParse(t, `{"stream":true, "thinking":{}, "task":"t", "add_generation_prompt":true, "messages": [ {"reasoning_content":"r" } ,7,{"reasoning_content":"old","reasoning":"new"}]}`)
-	for d, want := range map[dialect.Dialect]string{
-		dialect.VLLM:   `{"model":"m","messages":[ {"reasoning_content":"r" ,"reasoning":"r"} ,7,{"reasoning_content":"old","reasoning":"new"}],"add_generation_prompt":true}`,
-		dialect.SGLang: `{"model":"m","messages":[ {"reasoning_content":"r" } ,7,{"reasoning_content":"old","reasoning":"new"}],"thinking":{},"task":"t"}`,
+	for d, want := range map[Dialect]string{
+		VLLM:   `{"model":"m","messages":[ {"reasoning_content":"r" ,"reasoning":"r"} ,7,{"reasoning_content":"old","reasoning":"new"}],"add_generation_prompt":true}`,
+		SGLang: `{"model":"m","messages":[ {"reasoning_content":"r" } ,7,{"reasoning_content":"old","reasoning":"new"}],"thinking":{},"task":"t"}`,
 	} {
 		if got := strings.Join(f.TokenizeBody(ChatPath, "m", d, false), ""); got != want {
 			t.Errorf("got  %s\nwant %s", got, want)
@@ -71,9 +69,9 @@ func FuzzTokenizerBodies(f *testing.F) {
 			return
 		}
 		parsed.Truncate([]uint32{1, 2, 3}, Added{Before: 1}, 2)
-		bodies := [][]string{parsed.RenderBody(model), parsed.TokenizeBody(ChatPath, model, dialect.VLLM, false)}
+		bodies := [][]string{parsed.RenderBody(model), parsed.TokenizeBody(ChatPath, model, VLLM, false)}
 		if tokens, err := parsed.Prompt(CompletionsPath, unlimited); tokens == nil && err == nil {
-			bodies = append(bodies, parsed.TokenizeBody(CompletionsPath, model, dialect.VLLM, false))
+			bodies = append(bodies, parsed.TokenizeBody(CompletionsPath, model, VLLM, false))
 		}
 		for _, parts := range bodies {
 			if text := strings.Join(parts, ""); !json.Valid([]byte(text)) {

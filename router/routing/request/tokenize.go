@@ -4,8 +4,6 @@ import (
 	"strings"
 
 	"github.com/tidwall/gjson"
-
-	"github.com/kvcluster/kvcluster/router/routing/dialect"
 )
 
 // object builds a JSON object from parts that share the request body's memory.
@@ -35,7 +33,7 @@ func (f Fields) RenderBody(model string) []string {
 
 // TokenizeBody returns the request for /tokenize that yields the tokens of a chat or of a
 // plain prompt.
-func (f Fields) TokenizeBody(path, model string, d dialect.Dialect, withoutTools bool) []string {
+func (f Fields) TokenizeBody(path, model string, d Dialect, withoutTools bool) []string {
 	o := newObject(model)
 	names := d.ChatFields()
 	if path != ChatPath {
@@ -45,7 +43,7 @@ func (f Fields) TokenizeBody(path, model string, d dialect.Dialect, withoutTools
 	for _, name := range names {
 		switch value, ok := f[name]; {
 		case !ok || name == "tools" && withoutTools:
-		case name == "messages" && d.Has(dialect.RenamesReasoning):
+		case name == "messages" && d.Has(RenamesReasoning):
 			o = o.with(name, withReasoning(value)...)
 		default:
 			o = o.with(name, value.Raw)

@@ -4,8 +4,6 @@ import (
 	"math"
 
 	"github.com/tidwall/gjson"
-
-	"github.com/kvcluster/kvcluster/router/routing/dialect"
 )
 
 // maxSamples bounds a factor of Work.Samples, so that the product fits.
@@ -27,7 +25,7 @@ type Work struct {
 	Samples int // the sequences that it generates; 0 = one
 	Batch   int // its prompts, among which those are divided; 0 = one
 
-	promptLogprobs bool // for dialect.PromptLogprobs
+	promptLogprobs bool // for the trait PromptLogprobs
 	limited        bool
 	readable       int // if it is limited
 	usagePerSample bool
@@ -78,9 +76,9 @@ func (f Fields) prompts(path string) (n int) {
 }
 
 // Readable returns the most tokens that an engine with these traits takes from its cache.
-func (w Work) Readable(d dialect.Dialect) int {
+func (w Work) Readable(d Dialect) int {
 	switch {
-	case w.promptLogprobs && d.Has(dialect.PromptLogprobs):
+	case w.promptLogprobs && d.Has(PromptLogprobs):
 		return 0
 	case w.limited:
 		return w.readable

@@ -3,8 +3,6 @@ package request
 import (
 	"math"
 	"testing"
-
-	"github.com/kvcluster/kvcluster/router/routing/dialect"
 )
 
 func TestWork(t *testing.T) {
@@ -33,7 +31,7 @@ func TestWork(t *testing.T) {
 			t.Fatal(err)
 		}
 		w := f.Work(c.path)
-		if w.Samples != c.samples || w.Readable(dialect.VLLM) != c.vllm || w.Readable(dialect.SGLang) != c.sglang {
+		if w.Samples != c.samples || w.Readable(VLLM) != c.vllm || w.Readable(SGLang) != c.sglang {
 			t.Errorf("%s %s: %+v", c.path, c.members, w)
 		}
 	}
@@ -44,7 +42,7 @@ func FuzzWork(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body string) {
 		fields, _ := Parse([]byte(body))
 		for _, path := range promptPaths {
-			if w := fields.Work(path); w.Samples < 0 || w.Samples > maxSamples*maxSamples || w.Readable(dialect.SGLang) < 0 {
+			if w := fields.Work(path); w.Samples < 0 || w.Samples > maxSamples*maxSamples || w.Readable(SGLang) < 0 {
 				t.Errorf("%s: %+v", path, w)
 			}
 		}

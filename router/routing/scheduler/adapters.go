@@ -1,8 +1,8 @@
 package scheduler
 
 import (
-	"github.com/kvcluster/kvcluster/router/routing/adapters"
 	"github.com/kvcluster/kvcluster/router/routing/peers"
+	"github.com/kvcluster/kvcluster/router/routing/policy"
 	"github.com/kvcluster/kvcluster/router/routing/upstream"
 )
 
@@ -16,7 +16,7 @@ func (s *Scheduler) EngineUsedAdapters(e *upstream.Engine, names []string) {
 	}
 	for _, t := range s.servers[e].targets {
 		for i := 0; t.RankHeader == "" && i < len(names); i++ {
-			t.state.adapters.Use(adapters.AdapterKey(names[i]))
+			t.state.adapters.Use(policy.AdapterKey(names[i]))
 		}
 	}
 }

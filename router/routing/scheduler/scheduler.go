@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/router/routing/adapters"
 	"github.com/kvcluster/kvcluster/router/routing/health"
 	"github.com/kvcluster/kvcluster/router/routing/peers"
 	"github.com/kvcluster/kvcluster/router/routing/policy"
@@ -44,7 +43,7 @@ const (
 // decision reads come first.
 type Target struct {
 	state     *rank
-	ID        uint64 // affinity.RankID
+	ID        uint64 // policy.RankID
 	Index     int32  // in its fleet
 	Draining  bool   // it gets no new requests: it is drained, or RoleOut is set
 	Unindexed bool   // it has no scores
@@ -84,7 +83,7 @@ type rank struct {
 	cause                     error         // of its last failure
 	generationFailed, testing bool
 	traffic                   api.Counts // since the last report
-	adapters                  adapters.AdapterSet
+	adapters                  policy.AdapterSet
 	hidden                    hiddenHits
 }
 

@@ -9,9 +9,9 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/kvcluster/kvcluster/router/routing/dialect"
 	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/routing/health"
+	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/scan"
 	"github.com/kvcluster/kvcluster/router/routing/upstream"
 )
@@ -195,7 +195,7 @@ func (s *Scheduler) test(t *Target) {
 func (s *Scheduler) applyTestResult(t *Target, began time.Duration, err error) {
 	k := t.state
 	generates, known := s.generates[t.Model]
-	applies := generates || !known && !t.Engine.Dialect().Has(dialect.FailsWithoutGeneration)
+	applies := generates || !known && !t.Engine.Dialect().Has(request.FailsWithoutGeneration)
 	dial, _ := errors.AsType[*net.OpError](err)
 	switch timedOut := errors.Is(err, context.DeadlineExceeded); {
 	case err == nil:

@@ -62,7 +62,7 @@ func maxTurns(bytes int) int {
 
 // turn is a request that an engine has served.
 type turn struct {
-	rank   uint64 // affinity.RankID; 0 = none
+	rank   uint64 // policy.RankID; 0 = none
 	tokens int    // of its prompt; 0 = unknown
 }
 

@@ -7,8 +7,8 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/client/prompthash"
-	"github.com/kvcluster/kvcluster/router/routing/dialect"
 	"github.com/kvcluster/kvcluster/router/routing/engineapi"
+	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
 )
 
@@ -28,7 +28,7 @@ func (p *pass) remembers() bool {
 	if p.cfg.Memory <= 0 || p.Model.BlockSize <= 0 {
 		return false
 	}
-	return p.history.Last().Bytes >= MinBytes && !p.Needs.Has(dialect.Truncates) && !p.Fields.HasAny("input_ids")
+	return p.history.Last().Bytes >= MinBytes && !p.Needs.Has(request.Truncates) && !p.Fields.HasAny("input_ids")
 }
 
 // remember returns the prompt's hashes if it has computed them.

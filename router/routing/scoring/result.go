@@ -3,7 +3,6 @@ package scoring
 import (
 	"cmp"
 
-	"github.com/kvcluster/kvcluster/router/routing/dialect"
 	"github.com/kvcluster/kvcluster/router/routing/fleet"
 	"github.com/kvcluster/kvcluster/router/routing/peers"
 	"github.com/kvcluster/kvcluster/router/routing/policy"
@@ -18,7 +17,7 @@ type Result struct {
 
 	estimated  fleet.Scores    // Scores, with what the pools are assumed to hold beyond a remembered prefix
 	prefixOnly bool            // the scores cover only the beginning of the prompt
-	needs      dialect.Dialect // they hold only for engines with these traits
+	needs      request.Dialect // they hold only for engines with these traits
 	native     bool            // the request is for /generate
 	scorer     *Scorer
 	digest     uint64   // under which this router remembers its rank; 0 = none
@@ -55,7 +54,7 @@ func (r *Result) Predict(q *scheduler.Request, t *scheduler.Target, loadsFromPoo
 	previous := q.Prompt.Previous
 	unchecked := previous.Evidence == policy.Unchecked && previous.Rank == t.ID
 	d := t.Engine.Dialect()
-	rankIgnored := r.native && t.RankHeader != "" && d.Has(dialect.GenerateIgnoresRank)
+	rankIgnored := r.native && t.RankHeader != "" && d.Has(request.GenerateIgnoresRank)
 	switch {
 	case r.Basis == SkipsCache && r.work.Readable(d) == 0:
 		p.Tokens = 0

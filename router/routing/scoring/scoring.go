@@ -3,7 +3,7 @@
 //  1. A later turn is scored by the remembered block hashes of an earlier one, if turns of its kind
 //     are trusted to keep them (turns.go) and the index confirms that the conversation's rank still
 //     holds them. It waits for no tokenizer (prefix.go).
-//  2. The whole prompt is tokenized and scored.
+//  2. The whole prompt is tokenized (tokenizer.go) and scored.
 //  3. If that fails or cannot see the whole prompt, the request stays with its conversation: on the
 //     remembered rank, or else on one that all replicas derive from its first messages.
 //
@@ -26,7 +26,6 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/routing/budget"
-	"github.com/kvcluster/kvcluster/router/routing/dialect"
 	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/routing/fleet"
 	"github.com/kvcluster/kvcluster/router/routing/peers"
@@ -34,7 +33,6 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/recent"
 	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
-	"github.com/kvcluster/kvcluster/router/routing/tokenizer"
 )
 
 // The basis of a routing decision, as shown in metrics and X-Kvcluster-Basis.
@@ -58,7 +56,7 @@ func Estimate(bytes int) int { return min(bytes/4, 1<<16) }
 // Config configures a Scorer.
 type Config struct {
 	Query    func(context.Context, client.Query) (*api.RankScores, error)
-	Tokenize func(context.Context, tokenizer.Job) (engineapi.Tokens, error)
+	Tokenize func(context.Context, Job) (engineapi.Tokens, error)
 	Memory   int // bytes for block hashes, and as many for the ranks of turns; 0 = every request is tokenized
 	Warn     func(message string, args ...any)
 	// Rewritten is called when a model's chat template has again changed cached tokens at such a message.
@@ -95,7 +93,7 @@ func New(ctx context.Context, cfg Config) *Scorer {
 
 // Input is a parsed request. It shares the body's memory.
 type Input struct {
-	tokenizer.Job
+	Job
 	Fleet   *fleet.Fleet
 	Work    request.Work
 	Session string
@@ -185,7 +183,7 @@ func (p *pass) complete() {
 		return
 	}
 	p.setCredits()
-	if p.informed && p.Needs.Has(dialect.Truncates) && p.cutLeft() {
+	if p.informed && p.Needs.Has(request.Truncates) && p.cutLeft() {
 		return // it no longer begins like its earlier turns
 	}
 	p.setPrevious(p.ids != nil)
@@ -266,11 +264,11 @@ func (p *pass) read() {
 	p.recallSession()
 	p.Media = p.history.Media
 	if p.Media {
-		p.Needs = dialect.ScoresMedia
+		p.Needs = request.ScoresMedia
 		p.q.Prompt.Tokens = Estimate(p.history.Last().Bytes)
 	}
 	if p.Fields.Truncation() != 0 {
-		p.Needs |= p.Model.Dialects & dialect.Truncates
+		p.Needs |= p.Model.Dialects & request.Truncates
 	}
 	p.out.scorer = p.Scorer
 	p.out.digest = p.history.Last().Digest
@@ -344,7 +342,7 @@ func (p *pass) queryTokens(ctx context.Context, tokens engineapi.Tokens, hashed 
 		return
 	}
 	p.use(found, Cache)
-	unnamed := p.Model.Lora != "" && p.Model.Dialects.Has(dialect.EventsMayOmitAdapters)
+	unnamed := p.Model.Lora != "" && p.Model.Dialects.Has(request.EventsMayOmitAdapters)
 	p.informed = p.out.Scores.Holders(0) > 0 || !found.Partial && !unnamed
 	if p.hasUnlocatedMedia(tokens) { // the scores end at the first image
 		p.use(found, Prefix)

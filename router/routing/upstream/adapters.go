@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvcluster/kvcluster/router/routing/adapters"
-	"github.com/kvcluster/kvcluster/router/routing/dialect"
+	"github.com/kvcluster/kvcluster/router/routing/policy"
+	"github.com/kvcluster/kvcluster/router/routing/request"
 )
 
 // minMetricsGap separates two reads of an engine's metrics. Responses with 404 can make Relist run much more often.
@@ -18,15 +18,15 @@ const minMetricsGap = 5 * time.Second
 // adapterFacts is what an engine has said about its adapters.
 type adapterFacts struct {
 	slots    atomic.Int32
-	baseSlot atomic.Bool // see adapters.AdapterSlots
+	baseSlot atomic.Bool // see policy.AdapterSlots
 	upToDate atomic.Bool // this router has sent no request for an adapter since the last read
 	read     atomic.Pointer[time.Time]
 	lastUse  atomic.Pointer[map[string]float64] // at that read
 }
 
 // AdapterSlots returns the room of each rank for adapters.
-func (e *Engine) AdapterSlots() adapters.AdapterSlots {
-	return adapters.AdapterSlots{Total: int(e.adapters.slots.Load()), Base: e.adapters.baseSlot.Load()}
+func (e *Engine) AdapterSlots() policy.AdapterSlots {
+	return policy.AdapterSlots{Total: int(e.adapters.slots.Load()), Base: e.adapters.baseSlot.Load()}
 }
 
 // NoteAdapterRequest makes a later Relist read the engine's use of adapters again.
@@ -42,7 +42,7 @@ func (e *Engine) readAdapters() {
 			listed[m.ID] = true
 		}
 	}
-	if len(listed) == 0 || !e.Dialect().Has(dialect.AdapterMetric) {
+	if len(listed) == 0 || !e.Dialect().Has(request.AdapterMetric) {
 		return
 	}
 	if read := facts.read.Load(); read != nil && time.Since(*read) < minMetricsGap {

@@ -17,10 +17,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvcluster/kvcluster/router/routing/dialect"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/routing/request"
-	"github.com/kvcluster/kvcluster/router/routing/roles"
 	"github.com/kvcluster/kvcluster/router/routing/scan"
 )
 
@@ -57,15 +56,15 @@ type Engine struct {
 	cards   atomic.Pointer[[]engineapi.Model]
 	address atomic.Pointer[netip.AddrPort]
 	listing atomic.Bool
-	// For dialect.SlowHealth: it lacks /ready, a call of its /health is under way, and that failed last time.
+	// For request.SlowHealth: it lacks /ready, a call of its /health is under way, and that failed last time.
 	noReady, checkingHealth, healthFailed atomic.Bool
-	// For dialect.MaySleep: it lacks the route, and it has not run a step since it slept.
+	// For request.MaySleep: it lacks the route, and it has not run a step since it slept.
 	neverSleeps, slept atomic.Bool
 	// A sidecar may respond to /health for a dead engine. It shows by a Server header that differs from
 	// that of the model list, or by a gateway's error in place of the list.
 	listServer       atomic.Pointer[string]
 	listGatewayError atomic.Bool
-	// For dialect.ReportsRole. /server_info waits for the engine's scheduler, so it is not polled.
+	// For request.ReportsRole. /server_info waits for the engine's scheduler, so it is not polled.
 	outForRole atomic.Pointer[string]
 	roleKnown  atomic.Bool
 	versioned  atomic.Uint32 // the dialect of its version; 0 = not read yet
@@ -122,10 +121,10 @@ func (e *Engine) BaseModel() engineapi.Model {
 }
 
 // Dialect returns the engine's traits.
-func (e *Engine) Dialect() dialect.Dialect {
-	d := dialect.DialectOf(e.BaseModel().Owner)
-	if d == dialect.SGLang {
-		return cmp.Or(dialect.Dialect(e.versioned.Load()), d)
+func (e *Engine) Dialect() request.Dialect {
+	d := request.DialectOf(e.BaseModel().Owner)
+	if d == request.SGLang {
+		return cmp.Or(request.Dialect(e.versioned.Load()), d)
 	}
 	return d
 }
@@ -193,7 +192,7 @@ func (e *Engine) DoubtRole() { e.roleKnown.Store(false) }
 // readRole keeps asking an engine that has a role, because no request would reveal a change.
 func (e *Engine) readRole(ctx context.Context) {
 	out := ""
-	if e.Dialect().Has(dialect.ReportsRole) {
+	if e.Dialect().Has(request.ReportsRole) {
 		if e.roleKnown.Load() {
 			return
 		}
@@ -202,7 +201,7 @@ func (e *Engine) readRole(ctx context.Context) {
 			return
 		}
 		e.adopt(settings)
-		out = roles.Out(settings.Role, e.cfg.ClientsPair)
+		out = outageOf(settings.Role, e.cfg.ClientsPair)
 		e.roleKnown.Store(out == "")
 	}
 	before := e.outForRole.Swap(&out)
@@ -211,11 +210,23 @@ func (e *Engine) readRole(ctx context.Context) {
 	}
 }
 
+// outageOf returns why an engine that reports a role is out of service, or "". SGLang refuses whole requests in either
+// role, but a decode engine can serve clients that may name its prefill engine. vLLM serves them, and reports no role.
+func outageOf(role string, clientsPair bool) string {
+	switch {
+	case role == api.RolePrefill:
+		return api.OutPrefillOnly
+	case role == api.RoleDecode && !clientsPair:
+		return api.OutDecodeOnly
+	}
+	return ""
+}
+
 func (e *Engine) adopt(settings engineapi.Settings) {
 	e.adapters.slots.Store(int32(min(settings.AdapterSlots, math.MaxInt32)))
 	e.adapters.baseSlot.Store(true) // only SGLang has these settings
 	before := e.Dialect()
-	first := e.versioned.Swap(uint32(dialect.DialectOfSGLang(settings.Version))) == 0
+	first := e.versioned.Swap(uint32(request.DialectOfSGLang(settings.Version))) == 0
 	if e.Dialect() != before {
 		e.cfg.Relisted(e, first)
 	}
@@ -236,7 +247,7 @@ func (e *Engine) Probe(thorough bool) error {
 }
 
 func (e *Engine) probe(thorough bool) error {
-	if !e.Dialect().Has(dialect.SlowHealth) {
+	if !e.Dialect().Has(request.SlowHealth) {
 		if err := e.checkHealth(); Unhealthy(err) {
 			e.neverSleeps.Store(false) // it may be restarting
 			return err
@@ -285,7 +296,7 @@ var errSleeping = errors.New("the engine sleeps; wake it with POST /wake_up")
 // checkAwake fails while the engine sleeps. Afterwards it has the engine run a step, which publishes
 // that its cache is empty. Only the engine's own word takes it out of service, or brings it back.
 func (e *Engine) checkAwake() error {
-	if !e.Dialect().Has(dialect.MaySleep) || e.neverSleeps.Load() {
+	if !e.Dialect().Has(request.MaySleep) || e.neverSleeps.Load() {
 		return nil
 	}
 	timeout := e.cfg.ProbeTimeout

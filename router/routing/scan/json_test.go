@@ -1,4 +1,4 @@
-package jsonscan
+package scan
 
 import (
 	"bytes"
@@ -62,7 +62,7 @@ func (r *record) walk(path string, value any) {
 	}
 }
 
-func FuzzScanner(f *testing.F) {
+func FuzzJSON(f *testing.F) {
 	for _, seed := range []string{
 		`{"a":{"b":12,"x":{"b":1}},"c":[{"a":"x\"\\"},[{"a":1}],{"a":null}],"d":{"a":1},"[]":1,"a.b":1}`, `[1,"",[2],{}]`,
 		`{"a":{"a":{"a":{"a":{"a":{"a":{"a":[1]}}}}},"b":true}}`, `{"a":"` + strings.Repeat("x", 300) + `"}`, `}{"a"[,"a":1 2}]]`,

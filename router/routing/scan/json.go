@@ -1,7 +1,8 @@
-// Package jsonscan finds values by their path in JSON that arrives in chunks. It uses constant
-// memory and does not allocate, because every byte of every response passes through it. It does
-// not validate: malformed JSON yields unspecified values, but the same ones for any chunking.
-package jsonscan
+// Package scan reads JSON that passes by in chunks. It is pure, and uses constant memory.
+//
+// The type JSON finds values by their path. Two readers build on it: Response takes output, usage and errors from an
+// engine's response, and Screen finds the fields that a client must not send.
+package scan
 
 import (
 	"bytes"
@@ -31,7 +32,7 @@ func NewPaths(labels map[string]int) *Paths {
 	root := new(Paths)
 	for path, label := range labels {
 		if strings.Count(path, ".") >= maxDepth {
-			panic("jsonscan: path is too deep: " + path)
+			panic("scan: path is too deep: " + path)
 		}
 		node := root
 		for step := range strings.SplitSeq(path, ".") {
@@ -72,7 +73,7 @@ const (
 	Array
 )
 
-// Visitor receives what a Scanner finds.
+// Visitor receives what JSON.Write finds.
 type Visitor interface {
 	// Value reports a value at a labeled path. Text is valid during the call. It is cut to
 	// MaxValue + 1 bytes.
@@ -81,7 +82,10 @@ type Visitor interface {
 	End()
 }
 
-// JSON reads a sequence of JSON objects and arrays. The zero value is at the start of one.
+// JSON finds values by their path in a sequence of objects and arrays. The zero value is at the start of one.
+//
+// It does not allocate, because every byte of every response passes through it. It does not validate: malformed JSON
+// yields unspecified values, but the same ones for any chunking.
 type JSON struct {
 	// Key maps a key, as it is written and cut like a value, to its name in paths; nil = it is that name.
 	Key func(written []byte) string

@@ -1,14 +1,15 @@
-// Package maintainers edits the maintainers of a registration: a comma-separated set that says why it exists.
-//
-// A process adds its name to the workers on its command line. When it starts without one of them, it removes its name,
-// and the worker goes with the last name. An empty set says nothing, so such a worker stays until it is listed.
-package maintainers
+package catalog
 
 import (
 	"net/url"
 	"slices"
 	"strings"
 )
+
+// The maintainers of a registration are a comma-separated set that says why it exists.
+//
+// A process adds its name to the workers on its command line. When it starts without one of them, it removes its name,
+// and the worker goes with the last name. An empty set says nothing, so such a worker stays until it is listed.
 
 const (
 	// OperatorMaintainer stands for kvcluster register URL. Nodes follow that engine's event ports, and no process removes it.

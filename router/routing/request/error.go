@@ -1,5 +1,4 @@
-// Package apierror holds the error responses that the proxy and the picker make themselves.
-package apierror
+package request
 
 import (
 	"context"

@@ -74,7 +74,7 @@ func TestScannerReadsByStructure(t *testing.T) {
 }
 
 // Neither chunk boundaries nor what a model generates change the result.
-func FuzzScanner(f *testing.F) {
+func FuzzResponse(f *testing.F) {
 	for _, c := range scannedResponses {
 		f.Add(c.body, uint8(2))
 	}

@@ -1,4 +1,4 @@
-package tokenizer
+package scoring
 
 import (
 	"context"

@@ -1,5 +1,4 @@
-// Package tokenizer has a prompt tokenized by an engine or by a dedicated server.
-package tokenizer
+package scoring
 
 import (
 	"cmp"
@@ -15,7 +14,6 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	"github.com/kvcluster/kvcluster/router/routing/dialect"
 	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/routing/fleet"
 	"github.com/kvcluster/kvcluster/router/routing/request"
@@ -45,7 +43,7 @@ const (
 	traitsFor = time.Minute
 )
 
-// Tokenizers chooses among the servers that can tokenize. It is safe for concurrent use.
+// Tokenizers has a prompt tokenized by an engine or by a dedicated server. It is safe for concurrent use.
 type Tokenizers struct {
 	Dedicated []*upstream.Engine // preferred to the engines
 	timeout   time.Duration
@@ -56,14 +54,14 @@ type Tokenizers struct {
 	turn    uint64
 }
 
-// NewTokenizers returns a pool that gives up on a request after timeout.
+// NewTokenizers returns tokenizers that give up on a request after timeout.
 func NewTokenizers(dedicated []*upstream.Engine, timeout time.Duration) *Tokenizers {
 	return &Tokenizers{
 		Dedicated: dedicated,
 		timeout:   timeout,
 		began:     time.Now(),
 		servers:   map[*upstream.Engine]*tokenizerState{},
-		turn:      uint64(rand.Uint32()) * turnsPerEngine, // replicas begin at different engines
+		turn:      uint64(rand.Uint32()) * turnsPerEngine, // routers begin at different engines
 	}
 }
 
@@ -75,7 +73,7 @@ func (p *Tokenizers) markSlow(e *tokenizerState) { e.slowUntil.Store(int64(p.now
 type tokenizerState struct {
 	*upstream.Engine
 	dedicated bool
-	slowUntil atomic.Int64 // Pool.now
+	slowUntil atomic.Int64 // Tokenizers.now
 	running   atomic.Int32
 	timeouts  atomic.Int32 // in a row
 	facts     sync.Map     // a render path, excludesTools or fillsContext to a fact
@@ -122,7 +120,7 @@ type Job struct {
 	Reserve             func(bytes int) bool // grants the memory of the tokens
 	Bytes               int                  // of the body
 	Model               fleet.Model
-	Needs               dialect.Dialect            // of the server; the tokens hold only for engines with these traits
+	Needs               request.Dialect            // of the server; the tokens hold only for engines with these traits
 	Media               bool                       // each server would fetch and process it again
 	HasKey              func(context.Context) bool // the engines accept the client; nil = they do
 	Background          bool                       // no request waits for it
@@ -331,7 +329,7 @@ func (e *tokenizerState) tokenize(ctx context.Context, job Job) (engineapi.Token
 		return engineapi.Tokens{}, request.ErrNoPrompt
 	}
 	toolsUnused := f["tool_choice"].Str == "none" && f.HasAny("tools")
-	withoutTools := toolsUnused && e.Dialect().Has(dialect.MayDropTools) && excludesUnusedTools(ctx, e, server, name)
+	withoutTools := toolsUnused && e.Dialect().Has(request.MayDropTools) && excludesUnusedTools(ctx, e, server, name)
 	tokenize := func(f request.Fields) (engineapi.Tokens, error) {
 		return server.Tokenize(ctx, f.TokenizeBody(job.Path, name, e.Dialect(), withoutTools))
 	}
@@ -340,7 +338,7 @@ func (e *tokenizerState) tokenize(ctx context.Context, job Job) (engineapi.Token
 		job.Fields = e.fit(ctx, job)
 	}
 	var added request.Added
-	cut := job.Needs.Has(dialect.Truncates) && job.Fields.CutsLeft(len(tokens.IDs)-1)
+	cut := job.Needs.Has(request.Truncates) && job.Fields.CutsLeft(len(tokens.IDs)-1)
 	if err == nil && cut && f.AddsSpecialTokens(job.Path) {
 		added, err = addedTokens(tokens.IDs, f, tokenize)
 	}
@@ -368,7 +366,7 @@ func addedTokens(tokens []uint32, f request.Fields, tokenize func(request.Fields
 }
 
 func truncated(job Job, tokens engineapi.Tokens, added request.Added) (engineapi.Tokens, error) {
-	if !job.Needs.Has(dialect.Truncates) {
+	if !job.Needs.Has(request.Truncates) {
 		return tokens, nil
 	}
 	ids, err := job.Fields.Truncate(tokens.IDs, added, job.Model.Context)
@@ -376,7 +374,7 @@ func truncated(job Job, tokens engineapi.Tokens, added request.Added) (engineapi
 }
 
 func (job *Job) mayCutToFit(tokens int) bool {
-	return job.Needs.Has(dialect.Truncates) && job.Fields.MayCutToFit(tokens, job.Model.Context)
+	return job.Needs.Has(request.Truncates) && job.Fields.MayCutToFit(tokens, job.Model.Context)
 }
 
 // fit is server.fit for a prompt that needs no tokenizer.

@@ -1,16 +1,17 @@
-// Package balance chooses the node for each query. It is pure, and its caller serializes all calls.
-//
-// The near nodes take turns in proportion to their weights. Choosing the fastest node instead would turn small
-// differences in distance into large differences in load. Far nodes get turns while the near ones are busy. If no
-// near node is usable, the next nearest take their place (distance.go).
-//
-// A node loses its turns while it is far slower than the median, or for a while after it has failed.
-package balance
+package client
 
 import (
 	"slices"
 	"time"
 )
+
+// The functions of this file choose the node for each query. They are pure, and spreader.mu serializes all calls.
+//
+// The near nodes take turns in proportion to their weights. Choosing the fastest node instead would turn small
+// differences in distance into large differences in load. Far nodes get turns while the near ones are busy. If no
+// near node is usable, the next nearest take their place.
+//
+// A node loses its turns while it is far slower than the median, or for a while after it has failed.
 
 const (
 	// A node is slow if its delay exceeds slowFactor times the median by slowMargin.
@@ -33,7 +34,7 @@ type nodeLoad struct {
 	progress  time.Time     // when a query last ended, or began at the idle node
 	backoff   time.Duration // 0 unless the latest result was a failure
 	retryAt   time.Time
-	slowSince time.Time // zero unless it was slow at the latest Pick
+	slowSince time.Time // zero unless it was slow at the latest pickNode
 
 	roundTrips [probeWindow]time.Duration // of the latest probes, the newest first
 	distance   time.Duration              // their minimum; 0 before the first
@@ -141,4 +142,91 @@ func (n *nodeLoad) Done(outcome queryOutcome, began, now time.Time) {
 		n.backoff = min(max(2*n.backoff, trialInterval), maxBackoff)
 		n.retryAt = now.Add(n.backoff)
 	}
+}
+
+// Distance is measured by probes, because a query's latency also depends on its prompt and on the node's own RPCs.
+// The shortest recent round trip shows the network, and the latest one also shows the node's queue.
+const (
+	probeWindow = 8
+	// A node is near if its distance exceeds the shortest by at most nearMargin and a quarter. Machines of one
+	// network differ by less.
+	nearMargin = time.Millisecond
+	// maxRestraint is the number of probes in which a far node goes from its full weight to none. Small steps keep
+	// many routers from leaving and returning together, and make a wrong distance harmless for some seconds.
+	maxRestraint = 8
+	// zoneDetour is added to the round trips to another zone, which makes its nodes far however quick the network is.
+	zoneDetour = 2 * nearMargin
+)
+
+func (n *nodeLoad) detour() time.Duration {
+	if n.OtherZone {
+		return zoneDetour
+	}
+	return 0
+}
+
+// nearLimit returns the greatest distance that is near, compared with the nodes that count.
+func nearLimit(nodes []*nodeLoad, counts func(*nodeLoad) bool) time.Duration {
+	shortest := time.Duration(-1)
+	for _, n := range nodes {
+		if counts(n) && (shortest < 0 || n.distance < shortest) {
+			shortest = n.distance
+		}
+	}
+	return shortest + shortest/4 + nearMargin
+}
+
+// weight gives a far node its full weight while its queries are clearly quicker, because probes are too rare for a
+// sudden load. Otherwise it squares the node's part, so that a few late probes move almost no queries.
+func (n *nodeLoad) weight(near, nearDelay time.Duration, now time.Time) float64 {
+	if n.distance <= near || n.delay(now)+slowMargin < nearDelay {
+		return n.Weight
+	}
+	part := float64(maxRestraint-n.restraint) / maxRestraint
+	return n.Weight * part * part
+}
+
+// Probed records the round trip of a request that costs the node nothing. n is one of nodes.
+//
+// A far node gains weight if it was quicker than the near nodes, and otherwise loses some.
+// It thus takes queries until the wait at the near nodes is about as long as the way to it.
+func (n *nodeLoad) Probed(roundTrip time.Duration, nodes []*nodeLoad) {
+	roundTrip += n.detour()
+	if n.distance == 0 {
+		if n.OtherZone { // that is no measurement, so it needs no small steps
+			n.restraint = maxRestraint
+		}
+		n.roundTrips = [probeWindow]time.Duration(slices.Repeat([]time.Duration{roundTrip}, probeWindow))
+	}
+	copy(n.roundTrips[1:], n.roundTrips[:])
+	n.roundTrips[0] = roundTrip
+	n.distance = slices.Min(n.roundTrips[:])
+
+	near := nearLimit(nodes, func(*nodeLoad) bool { return true })
+	if n.distance <= near || roundTrip < medianRoundTrip(nodes, near) {
+		n.restraint = max(n.restraint-1, 0)
+	} else {
+		n.restraint = min(n.restraint+1, maxRestraint)
+	}
+}
+
+// boundDistance corrects the probes by a query that was quicker than all of them.
+func (n *nodeLoad) boundDistance(latency time.Duration) {
+	latency += n.detour()
+	if latency < n.distance {
+		n.distance = latency
+		n.roundTrips[1] = latency // the latest probe must stay
+	}
+}
+
+// medianRoundTrip returns the median of the latest probes of the near nodes. There is at least one.
+func medianRoundTrip(nodes []*nodeLoad, near time.Duration) time.Duration {
+	latest := make([]time.Duration, 0, 32)
+	for _, n := range nodes {
+		if n.distance <= near {
+			latest = append(latest, n.roundTrips[0])
+		}
+	}
+	slices.Sort(latest)
+	return latest[(len(latest)-1)/2]
 }

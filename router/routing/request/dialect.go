@@ -1,13 +1,12 @@
-// Package dialect lists what differs between vLLM and SGLang for a router. Other packages test an
-// engine's traits, never its kind.
-package dialect
+package request
 
 import (
 	"fmt"
 	"slices"
 )
 
-// Dialect is a set of traits.
+// Dialect is a set of traits, which list what differs between vLLM and SGLang for a router. Callers test an
+// engine's traits, never its kind.
 type Dialect uint32
 
 // The traits.

@@ -1,4 +1,4 @@
-package affinity
+package policy
 
 import (
 	"fmt"

@@ -1,4 +1,4 @@
-package screen
+package scan
 
 import (
 	"encoding/json"
@@ -16,7 +16,7 @@ func screened(text []byte, size int) Findings {
 }
 
 // Whatever a parser reads as a peer or a key is found, in chunks of any size.
-func FuzzBody(f *testing.F) {
+func FuzzScreen(f *testing.F) {
 	for _, seed := range []string{
 		`{"a":"\\","bootstrap_host":"a"}`, `{"kv_transfer_params":{"lmcache.a":1,"remote_host":[]}}`, "\n{\"extra\\u005fkey\":[\"a\"]}", "{\x00}\x00", `{}`,
 	} {
@@ -58,7 +58,7 @@ func TestFullyEscapedKeysAreFound(t *testing.T) {
 	}
 }
 
-func BenchmarkChat(b *testing.B) {
+func BenchmarkScreen(b *testing.B) {
 	body := []byte(`{"model":"m","messages":[` + strings.Repeat(`{"role":"user","content":"`+strings.Repeat(`Some \"text\" of a line.\n`, 80)+`"},`, 16) + `{}]}`)
 	b.SetBytes(int64(len(body)))
 	for b.Loop() {

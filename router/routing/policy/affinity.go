@@ -1,14 +1,4 @@
-// Package affinity keeps a conversation on one rank when no cache scores are available. It is
-// pure and keeps no state between requests, so all replicas agree without talking.
-//
-// Each rank gets a pseudo-random weight for a conversation's key (rendezvous hashing), and the
-// conversation's homes are the ranks with the highest weights. A rank that joins or leaves
-// therefore moves only its own conversations. A request takes its first home that has at most
-//
-//	loadFactor × the mean of requests in flight + loadSlack
-//
-// requests in flight. If no home has, the caller routes it by load.
-package affinity
+package policy
 
 import "github.com/zeebo/xxh3"
 
@@ -20,10 +10,19 @@ const (
 	loadSlack = 2
 )
 
-// RankID identifies a rank. Replicas of different versions must compute the same value.
+// RankID identifies a rank. Routers of different versions must compute the same value.
 func RankID(worker string, rank uint32) uint64 { return xxh3.HashStringSeed(worker, uint64(rank)) }
 
-// homeChoice selects a rank in one pass: set Key, Offer each candidate, and call Best.
+// homeChoice keeps a conversation on one rank when no cache scores are available: set Key, Offer each candidate,
+// and call Best. It keeps no state between requests, so all routers agree without talking.
+//
+// Each rank gets a pseudo-random weight for a conversation's key (rendezvous hashing), and the
+// conversation's homes are the ranks with the highest weights. A rank that joins or leaves
+// therefore moves only its own conversations. A request takes its first home that has at most
+//
+//	loadFactor × the mean of requests in flight + loadSlack
+//
+// requests in flight. If no home has, the caller routes it by load.
 type homeChoice struct {
 	Key   uint64
 	Known uint64 // the RankID of the only home, in place of Key; 0 = none

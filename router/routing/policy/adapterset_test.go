@@ -1,11 +1,9 @@
-package adapters
+package policy
 
 import (
 	"math/rand/v2"
 	"slices"
 	"testing"
-
-	"github.com/kvcluster/kvcluster/router/routing/policy"
 )
 
 // The oracle is an engine that evicts when it loads. A refused request must leave no trace.
@@ -19,13 +17,13 @@ func TestSetFollowsAnEngine(t *testing.T) {
 		for step := range 300 {
 			key := 1 + random.Uint64N(8)
 			idle := slices.IndexFunc(loaded, func(key uint64) bool { return !busy(key) })
-			want := policy.AdapterFits
+			want := AdapterFits
 			if slices.Contains(loaded, key) {
-				want = policy.AdapterReady
+				want = AdapterReady
 			} else if len(loaded) == slots && idle < 0 {
-				want = policy.AdapterBlocked
+				want = AdapterBlocked
 			} else if len(loaded) == slots {
-				want = policy.AdapterEvicts
+				want = AdapterEvicts
 			}
 			if got := set.State(key, AdapterSlots{Total: slots}, false); got != want {
 				t.Fatalf("seed %d, step %d: adapter %d is in state %d, want %d", seed, step, key, got, want)
@@ -41,8 +39,8 @@ func TestSetFollowsAnEngine(t *testing.T) {
 				loaded = append(slices.DeleteFunc(loaded, func(k uint64) bool { return k == key }), key)
 				set.Use(key)
 				set.End(key)
-			case want != policy.AdapterBlocked:
-				if want != policy.AdapterReady {
+			case want != AdapterBlocked:
+				if want != AdapterReady {
 					if len(loaded) == slots {
 						loaded = slices.Delete(loaded, idle, idle+1)
 					}
@@ -58,7 +56,7 @@ func TestSetFollowsAnEngine(t *testing.T) {
 func TestFreeSlotIsKnownOnlyFromTheEngine(t *testing.T) {
 	var set AdapterSet
 	set.Use(1)
-	if got := set.State(2, AdapterSlots{}, false); got != policy.AdapterAbsent {
+	if got := set.State(2, AdapterSlots{}, false); got != AdapterAbsent {
 		t.Errorf("without a number of slots, another adapter is in state %d", got)
 	}
 }
@@ -69,7 +67,7 @@ func TestSetIsBoundedAndKeepsRequestsInFlight(t *testing.T) {
 	for key := range uint64(10 * maxIdleAdapters) {
 		set.Use(2 + key)
 	}
-	if len(set.entries) != maxIdleAdapters+1 || set.State(1, AdapterSlots{}, false) != policy.AdapterReady {
+	if len(set.entries) != maxIdleAdapters+1 || set.State(1, AdapterSlots{}, false) != AdapterReady {
 		t.Errorf("%d entries, and the one in flight is in state %d", len(set.entries), set.State(1, AdapterSlots{}, false))
 	}
 	set.Forget()
@@ -86,11 +84,11 @@ func TestBaseModelKeepsASlotUnlessRunningAdaptersNeedIt(t *testing.T) {
 	}
 	set.Begin(2)
 	set.Begin(3)
-	if got := set.State(1, slots, false); got != policy.AdapterEvicts {
+	if got := set.State(1, slots, false); got != AdapterEvicts {
 		t.Errorf("beside two running adapters, the third is in state %d", got)
 	}
 	set.Begin(1)
-	if got := [2]policy.AdapterState{set.State(1, slots, false), set.State(4, slots, false)}; got != [2]policy.AdapterState{policy.AdapterReady, policy.AdapterBlocked} {
+	if got := [2]AdapterState{set.State(1, slots, false), set.State(4, slots, false)}; got != [2]AdapterState{AdapterReady, AdapterBlocked} {
 		t.Errorf("with three running adapters, one of them and a fourth are in the states %d", got)
 	}
 }

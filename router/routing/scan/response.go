@@ -1,4 +1,3 @@
-// Package scan reads output, usage and errors from an engine's response as it passes by. It is pure.
 package scan
 
 import (
@@ -7,8 +6,6 @@ import (
 	"net/http"
 	"strconv"
 
-	"github.com/kvcluster/kvcluster/router/routing/dialect"
-	"github.com/kvcluster/kvcluster/router/routing/jsonscan"
 	"github.com/kvcluster/kvcluster/router/routing/request"
 )
 
@@ -47,7 +44,7 @@ const (
 
 // responsePaths are the only places that the scanner reads. Elsewhere a response holds what the
 // model or the client chose, such as the input of a tool call.
-var responsePaths = jsonscan.NewPaths(map[string]int{
+var responsePaths = NewPaths(map[string]int{
 	"id":          labelID,
 	"response.id": labelID,
 	"type":        labelType,
@@ -122,7 +119,7 @@ const (
 // Response extracts what routing needs from a response that passes by in chunks: a JSON
 // document or a stream of server-sent events.
 type Response struct {
-	Dialect dialect.Dialect // of the engine
+	Dialect request.Dialect // of the engine
 	WantID  bool            // cleared when ID is set
 	ID      string
 
@@ -144,7 +141,7 @@ type Response struct {
 	framing  framing
 	name     [len("event")]byte
 	nameSize int
-	json     jsonscan.JSON
+	json     JSON
 	event    event
 }
 
@@ -232,7 +229,7 @@ func (s *Response) readName(c byte) {
 	case c == '\r':
 	case c == '\n':
 		if s.nameSize == 0 && s.event.begun { // its data was not JSON
-			s.json = jsonscan.JSON{}
+			s.json = JSON{}
 			s.event = event{}
 			s.produced()
 		}
@@ -248,12 +245,12 @@ func (s *Response) readName(c byte) {
 	}
 }
 
-// Value implements jsonscan.Visitor.
-func (s *Response) Value(label int, kind jsonscan.Kind, text []byte) {
+// Value implements Visitor.
+func (s *Response) Value(label int, kind Kind, text []byte) {
 	e := &s.event
 	switch label {
 	case labelID:
-		if s.WantID && kind == jsonscan.String && request.ValidResponseID(string(text)) {
+		if s.WantID && kind == String && request.ValidResponseID(string(text)) {
 			s.ID = string(text)
 			s.WantID = false
 		}
@@ -262,7 +259,7 @@ func (s *Response) Value(label int, kind jsonscan.Kind, text []byte) {
 		case "error", "response.failed":
 			e.isError = true
 		case "message_start":
-			e.announcement = !s.Dialect.Has(dialect.StartsAfterPrefill)
+			e.announcement = !s.Dialect.Has(request.StartsAfterPrefill)
 		case "ping", "response.created", "response.queued", "response.in_progress":
 			e.announcement = true
 		case "message_stop", "response.completed", "response.incomplete":
@@ -272,7 +269,7 @@ func (s *Response) Value(label int, kind jsonscan.Kind, text []byte) {
 		e.isError = e.isError || string(text) == "error"
 		e.stored = string(text) == "response"
 	case labelError:
-		hasContent := kind == jsonscan.Object || kind == jsonscan.Array || kind == jsonscan.String && len(text) > 0
+		hasContent := kind == Object || kind == Array || kind == String && len(text) > 0
 		e.isError = e.isError || hasContent
 	case labelErrorCode:
 		e.numbered = cmp.Or(e.numbered, errorNumber(text))
@@ -285,9 +282,9 @@ func (s *Response) Value(label int, kind jsonscan.Kind, text []byte) {
 		e.code = cmp.Or(errorNumber(text), errorStatuses[string(text)])
 	case labelFinish:
 		e.aborted = e.aborted || string(text) == "abort" || string(text) == "error"
-		s.Finished = s.Finished || kind == jsonscan.String
+		s.Finished = s.Finished || kind == String
 	case labelText:
-		if kind == jsonscan.String { // some engines repeat the reasoning under both names
+		if kind == String { // some engines repeat the reasoning under both names
 			e.text = max(e.text, s.json.Length())
 		}
 	case labelToolCall:
@@ -316,7 +313,7 @@ func (s *Response) count(label, tokens int) {
 	}
 }
 
-// End implements jsonscan.Visitor.
+// End implements Visitor.
 func (s *Response) End() {
 	e := s.event
 	s.event = event{}

@@ -1,9 +1,4 @@
-// Package screen finds the fields of a request body by which a client could make an engine call a
-// peer, or use a cache namespace that the engine's events do not name. It is pure.
-//
-// It accepts more than JSON, because Python's parser does, and it reads every repeated key. So
-// whatever an engine can read, it has seen.
-package screen
+package scan
 
 import (
 	"bytes"
@@ -13,8 +8,6 @@ import (
 	"strings"
 
 	"github.com/tidwall/gjson"
-
-	"github.com/kvcluster/kvcluster/router/routing/jsonscan"
 )
 
 // peerFields make an engine connect to an address, or join a transfer that belongs to another request.
@@ -62,7 +55,7 @@ const (
 // screenRules is indexed by the labels of paths.
 var screenedPaths, screenRules = compileRules()
 
-func compileRules() (*jsonscan.Paths, []rule) {
+func compileRules() (*Paths, []rule) {
 	labels := map[string]int{}
 	rules := []rule{{}}
 	add := func(path string, kind ruleKind, field string) {
@@ -78,14 +71,14 @@ func compileRules() (*jsonscan.Paths, []rule) {
 			for _, field := range connectorFields {
 				path := request + options + field
 				add(path, connectorObject, field)
-				add(path+"."+jsonscan.OtherMember, namesPeer, field)
+				add(path+"."+OtherMember, namesPeer, field)
 				for _, option := range localOptions {
 					add(path+"."+option, harmless, "")
 				}
 			}
 		}
 	}
-	return jsonscan.NewPaths(labels), rules
+	return NewPaths(labels), rules
 }
 
 // canonicalKey undoes escapes, and ignores case as Go's parser in a sidecar does.
@@ -105,15 +98,19 @@ func canonicalKey(written []byte) string {
 type Findings struct {
 	Peer     string // the first field that names a peer; "" = none
 	ExtraKey bool   // it has SGLang's extra_key
-	Wide     bool   // it is JSON in UTF-16 or UTF-32, which Python reads and this package does not
+	Wide     bool   // it is JSON in UTF-16 or UTF-32, which Python reads and Screen does not
 }
 
-// Screen screens a request body that is written to it in chunks. It uses constant memory.
+// Screen reads a request body that is written to it in chunks. It finds the fields by which a client could make an
+// engine call a peer, or use a cache namespace that the engine's events do not name.
+//
+// It accepts more than JSON, because Python's parser does, and it reads every repeated key. So
+// whatever an engine can read, it has seen.
 type Screen struct {
 	Findings
 	format  format
 	sawZero bool
-	scanner jsonscan.JSON
+	scanner JSON
 }
 
 type format int
@@ -159,13 +156,13 @@ func (b *Screen) readOpening(text []byte) (rest []byte) {
 
 type screenVisitor Findings
 
-func (v *screenVisitor) Value(label int, kind jsonscan.Kind, text []byte) {
-	unset := kind == jsonscan.Literal && (string(text) == "null" || string(text) == "false")
+func (v *screenVisitor) Value(label int, kind Kind, text []byte) {
+	unset := kind == Literal && (string(text) == "null" || string(text) == "false")
 	switch r := screenRules[label]; {
 	case unset, r.kind == harmless:
 	case r.kind == extraKey:
-		v.ExtraKey = v.ExtraKey || kind != jsonscan.String || len(text) > 0
-	case r.kind == connectorObject && kind == jsonscan.Object:
+		v.ExtraKey = v.ExtraKey || kind != String || len(text) > 0
+	case r.kind == connectorObject && kind == Object:
 	case v.Peer == "":
 		v.Peer = r.field
 	}

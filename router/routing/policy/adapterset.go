@@ -1,23 +1,15 @@
-// Package adapters tracks which LoRA adapters a rank has loaded. It is pure.
-//
-// vLLM and SGLang keep a fixed number of adapters on the device, and replace the least recently used
-// one that no request needs. Neither reports that set, so a Set repeats their rule on the uses that
-// a router knows: its own requests, its peers', and those in the engine's metrics.
-// A wrong Set costs a load, and the request that causes it corrects the Set.
-package adapters
+package policy
 
 import (
 	"slices"
 
 	"github.com/zeebo/xxh3"
-
-	"github.com/kvcluster/kvcluster/router/routing/policy"
 )
 
 const (
 	// assumedAdapterSlots stands for an unknown number. It is SGLang's default.
 	assumedAdapterSlots = 8
-	// maxIdleAdapters bounds the idle adapters that a Set remembers.
+	// maxIdleAdapters bounds the idle adapters that an AdapterSet remembers.
 	maxIdleAdapters = 256
 )
 
@@ -29,7 +21,7 @@ func AdapterKey(name string) uint64 {
 	return xxh3.HashString(name) | 1
 }
 
-// AdapterSlots is what an engine has said about its room for adapters. The zero value is nothing.
+// AdapterSlots is what an engine has said about its capacity for adapters. The zero value is nothing.
 type AdapterSlots struct {
 	Total int
 	Base  bool // the base model keeps one, unless adapters in use need them all
@@ -46,7 +38,12 @@ func (s AdapterSlots) kept() int {
 	return s.Total
 }
 
-// AdapterSet is the adapters of one rank. The zero value is empty.
+// AdapterSet tracks which LoRA adapters a rank has loaded. The zero value is empty.
+//
+// vLLM and SGLang keep a fixed number of adapters on the device, and replace the least recently used
+// one that no request needs. Neither reports that set, so this one repeats their rule on the uses that
+// a router knows: its own requests, its peers', and those in the engine's metrics.
+// A wrong set costs a load, and the request that causes it corrects the set.
 type AdapterSet struct {
 	entries []loadedAdapter // the most recently used first
 	busy    int             // entries with requests
@@ -65,9 +62,9 @@ func (s *AdapterSet) find(key uint64) int {
 // State says what the rank must do to use an adapter. Scored says that the rank has cached a part of
 // the prompt under the adapter. It has then loaded it before, and an assumed number of slots is no
 // evidence that it has unloaded it since.
-func (s *AdapterSet) State(key uint64, slots AdapterSlots, scored bool) policy.AdapterState {
+func (s *AdapterSet) State(key uint64, slots AdapterSlots, scored bool) AdapterState {
 	if slots.Total == 0 && scored {
-		return policy.AdapterReady
+		return AdapterReady
 	}
 	capacity := slots.kept()
 	left := capacity - s.busy // for idle adapters
@@ -76,7 +73,7 @@ func (s *AdapterSet) State(key uint64, slots AdapterSlots, scored bool) policy.A
 		e := &s.entries[i]
 		switch {
 		case e.key == key && (e.requests > 0 || left > 0):
-			return policy.AdapterReady
+			return AdapterReady
 		case e.requests > 0:
 			busy--
 		default:
@@ -85,13 +82,13 @@ func (s *AdapterSet) State(key uint64, slots AdapterSlots, scored bool) policy.A
 	}
 	switch {
 	case slots.Total > 0 && s.busy >= slots.Total:
-		return policy.AdapterBlocked
+		return AdapterBlocked
 	case len(s.entries) >= capacity:
-		return policy.AdapterEvicts
+		return AdapterEvicts
 	case slots.Total > 0:
-		return policy.AdapterFits
+		return AdapterFits
 	}
-	return policy.AdapterAbsent
+	return AdapterAbsent
 }
 
 // Begin counts a request. Its adapter counts as loaded from now on, so that a burst stays together.

@@ -1,4 +1,4 @@
-package maintainers
+package catalog
 
 import (
 	"fmt"
