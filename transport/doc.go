@@ -1,5 +1,6 @@
 // Package transport defines the interfaces for moving bytes: the sockets that engines publish on, and the mesh
-// between nodes. It has no knowledge of the index or of placement. Its subpackages are:
+// between nodes. It also holds the timers and the pacing that their implementations share. It has no knowledge of
+// the index or of placement. Its subpackages are:
 //
 //	transport/zmq             engine sockets: thousands of connections on a few loops
 //	transport/zmtp            the mesh between nodes, using ZeroMQ's wire protocol
@@ -12,5 +13,5 @@
 // message between nodes goes from Mesh.Send to the receiver's MeshConfig.Handler.
 //
 // A Loop is one goroutine. All state of a stream (socket, replay, timers, decoder, translator) belongs to one
-// loop and needs no lock. A Mesh is safe for concurrent use. This package itself has no mutable state.
+// loop and needs no lock. A Mesh is safe for concurrent use.
 package transport

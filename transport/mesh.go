@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"strings"
 	"time"
 	"unicode"
@@ -121,4 +122,16 @@ func CheckNodeName(name string) error {
 		return fmt.Errorf("%w: node name %q has a blank or control character", ErrMeshConfig, name)
 	}
 	return nil
+}
+
+// ErrTryPlaintext is wrapped by an error of Security.Client if the peer may be a node that has yet to get the key.
+// The caller then dials again, and does not secure that connection.
+var ErrTryPlaintext = errors.New("the peer may lack the key")
+
+// Security authenticates and encrypts connections between nodes. Both methods complete a
+// handshake within the deadline of conn. They close conn on failure; otherwise closing the
+// returned connection does.
+type Security interface {
+	Client(conn net.Conn) (net.Conn, error)
+	Server(conn net.Conn) (net.Conn, error)
 }

@@ -120,10 +120,10 @@
 // # RPCs
 //
 // The hub never resends a request. It drops the duplicates of a mesh, so a CallHandler runs at most once for
-// an RPC (duplicates.go). A request that more than 1,024 later ones have overtaken may be dropped too.
+// an RPC (seenRequests). A request that more than 1,024 later ones have overtaken may be dropped too.
 //
 // A connection that breaks or is not open yet loses requests and responses. While Call waits, it therefore
-// asks the peer every 500 ms whether the RPC is being served, and fails with ErrLost if it is not (lost.go).
+// asks the peer every 500 ms whether the RPC is being served, and fails with ErrLost if it is not (calls.await).
 //
 // An error travels as a code (Config.Errors) and unwraps to the same sentinel at the caller. A response that
 // arrives after the RPC has ended is dropped. Each served RPC has its own goroutine, up to CallsPerPeer for one

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/transport"
-	"github.com/kvcluster/kvcluster/transport/internal/batching"
 )
 
 // Hub manages one node's links to all of its peers. Its methods are safe for concurrent use. Only Call, Listen,
@@ -32,7 +31,7 @@ type Hub struct {
 	tag        uint32                           // clusterTag of the cluster's name
 	start      time.Time                        // origin of the hub's clock
 	frames     atomic.Uint64                    // frames accepted so far
-	load       batching.Load                    // derives CoalescePeriod from the rate of frames
+	load       transport.Load                   // derives CoalescePeriod from the rate of frames
 	wake       chan struct{}                    // wakes Run for work that can wait for the next batch; see CoalesceDelay
 	wakeUrgent chan struct{}                    // wakes Run for work that waits only for FlushDelay
 	ready      chan struct{}                    // closed when Run starts
@@ -451,4 +450,20 @@ func (h *Hub) Current(s Session) bool {
 	until := clock(l.until.Load())
 	echo := until - h.cfg.Timeout
 	return h.now() <= until && echo >= clock(h.receivesSince.Load())
+}
+
+// Suspend starts or stops dropping all session messages in both directions. RPCs continue. Both ends see a
+// network partition: sessions become silent and lapse, and resume afterwards. The incoming ones do so even after a
+// suspension that is shorter than Config.Timeout, because this hub knows that it has dropped their frames.
+func (h *Hub) Suspend(on bool) {
+	if on {
+		h.receivesSince.Store(farFuture)
+	} else {
+		h.receivesSince.CompareAndSwap(farFuture, int64(h.now()))
+	}
+}
+
+// drops reports whether messages of kind k are currently dropped because of Suspend.
+func (h *Hub) drops(k kind) bool {
+	return h.receivesSince.Load() == farFuture && k != kindRequest && k != kindResponse && k != kindCancel
 }

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/transport"
-	"github.com/kvcluster/kvcluster/transport/internal/timers"
 )
 
 // eventsPerTurn bounds the events of one socket that are handled before other sockets, posts and timers run.
@@ -23,7 +22,7 @@ type loop struct {
 	wake chan struct{} // holds a token when there may be work
 
 	// These fields belong to the goroutine of Run.
-	timers  timers.Heap               // timers of AfterFunc
+	timers  transport.TimerHeap       // timers of AfterFunc
 	sockets map[*socket]struct{}      // open sockets; end closes them
 	running []func()                  // posts that runPosts is executing
 	closing bool                      // end has begun; new sockets and timers are refused
@@ -170,7 +169,7 @@ func (l *loop) drain() (more bool) {
 // AfterFunc implements transport.Loop.
 func (l *loop) AfterFunc(d time.Duration, fn func()) transport.Timer {
 	if l.closing {
-		return timers.Expired()
+		return transport.ExpiredTimer()
 	}
 	return l.timers.Add(time.Now().Add(max(d, 0)), fn)
 }
@@ -194,4 +193,51 @@ func (l *loop) Stats() transport.LoopStats {
 		Disconnects:  l.count.disconnects.Load(),
 		PendingPosts: pending,
 	}
+}
+
+// OnBacklog implements transport.Loop.
+func (l *loop) OnBacklog(report func([]transport.Backlog)) { l.report = report }
+
+// Unreported implements transport.Loop.
+func (l *loop) Unreported(now time.Time) time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	age := now.Sub(l.mu.unreported)
+	if l.mu.ended || l.mu.unreported.IsZero() || age < transport.LateAfter {
+		return 0
+	}
+	return age
+}
+
+// auditInput reports the late subscriptions. It does so before Unreported stops counting them.
+func (l *loop) auditInput() {
+	now := time.Now()
+	l.mu.Lock()
+	late, _ := l.unreadLocked(now)
+	l.mu.Unlock()
+	if l.report != nil && (l.wasLate || len(late) > 0) {
+		l.report(late)
+	}
+	l.wasLate = len(late) > 0
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	_, l.mu.unreported = l.unreadLocked(now)
+}
+
+// unreadLocked returns the subscriptions whose input is late, and the arrival of the oldest other input.
+func (l *loop) unreadLocked(now time.Time) (late []transport.Backlog, oldest time.Time) {
+	for _, s := range l.mu.ready {
+		sub, ok := s.recv.(subscription)
+		if !ok || len(s.inbox.events) == 0 {
+			continue
+		}
+		switch arrived := s.inbox.events[0].arrived; {
+		case now.Sub(arrived) >= transport.LateAfter:
+			late = append(late, transport.Backlog{Handler: sub.SubscribeHandler, Since: arrived})
+		case oldest.IsZero() || arrived.Before(oldest):
+			oldest = arrived
+		}
+	}
+	return late, oldest
 }

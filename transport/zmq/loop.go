@@ -14,8 +14,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/kvcluster/kvcluster/transport"
-	"github.com/kvcluster/kvcluster/transport/internal/batching"
-	"github.com/kvcluster/kvcluster/transport/internal/timers"
 )
 
 const (
@@ -51,7 +49,7 @@ type loop struct {
 	scratch     []byte                            // the read buffer
 	group       []byte                            // buffer for the first reads of a group of sockets
 	frames      [][]byte                          // reused for the frames of the current message
-	timers      timers.Heap                       // timers of AfterFunc
+	timers      transport.TimerHeap               // timers of AfterFunc
 	running     []func()                          // posts that runPosts is executing
 	closing     bool                              // end has begun; new sockets and timers are refused
 	lookups     struct {                          // DNS lookup goroutines; end cancels and awaits them
@@ -61,11 +59,11 @@ type loop struct {
 	}
 	// lastPoll is when the last poll began.
 	lastPoll  time.Time
-	load      batching.Load  // message rate, which determines the batch delay
-	usage     batching.Usage // shortens that delay while the loop has time to spare
-	caughtUp  time.Time      // when the loop last had nothing to read
-	sweeping  bool           // a sweep is scheduled
-	congested bool           // see SetCongested
+	load      transport.Load      // message rate, which determines the batch delay
+	usage     transport.LoopUsage // shortens that delay while the loop has time to spare
+	caughtUp  time.Time           // when the loop last had nothing to read
+	sweeping  bool                // a sweep is scheduled
+	congested bool                // see SetCongested
 
 	// replays counts the open replay sockets, and newReplays those without a reply.
 	replays, newReplays int
@@ -290,7 +288,7 @@ func (l *loop) remove(s interface{ Close() }) {
 // AfterFunc implements transport.Loop.
 func (l *loop) AfterFunc(d time.Duration, fn func()) transport.Timer {
 	if l.closing {
-		return timers.Expired()
+		return transport.ExpiredTimer()
 	}
 	return l.timers.Add(time.Now().Add(max(d, 0)), fn)
 }

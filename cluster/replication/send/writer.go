@@ -6,7 +6,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/replication/wire"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/cpucache"
 	"github.com/kvcluster/kvcluster/indexer/sink"
 	"github.com/kvcluster/kvcluster/transport"
 )
@@ -150,3 +152,83 @@ const frameHeader = 6 // length of a frame's header in words; see indexer.Frame
 
 // maxPeers is the number of peers for which each writer has its own counters. Further peers use shared ones.
 const maxPeers = 64
+
+// Footprint returns the memory that Write accesses for the slot's next frame, so that the caller can prefetch
+// it. It assumes that the frame has the same partition as the previous one.
+func (w *writer) Footprint(g indexer.GroupID, number indexer.Slot) (f cpucache.Footprint) {
+	t := w.f.table.Load()
+	s := t.slots.get(g, number)
+	if s == nil {
+		return f
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	p := s.latest
+	cpucache.Add(&f, &s.name)
+	cpucache.Add(&f, &s.touched)
+	cpucache.Add(&f, &s.replicas)
+	cpucache.Add(&f, &s.local)
+	cpucache.Add(&f, &s.touched[p/64])
+	cpucache.Add(&f, &s.position[p])
+	cpucache.Add(&f, &s.written[p])
+	for _, pe := range t.routes(s, p) {
+		if c := s.live(pe); c != nil {
+			cpucache.Add(&f, &c.sess)
+			cpucache.Add(&f, &c.open[p/64])
+		}
+		if pe.self() {
+			w.f.owner.AddFootprint(&f, s.header(indexer.PartitionID(p), 0))
+		}
+	}
+	return f
+}
+
+// AppendCursor sends a slot's cursor to all nodes with open replicas of it, after the frames written so far.
+// The next ingest node resumes the stream from that cursor.
+func (f *Fanout) AppendCursor(c wire.Cursor) {
+	f.QueueCursor(c)
+	f.links.Flush()
+}
+
+// QueueCursor is AppendCursor for an event loop, which flushes its writer soon afterwards. Every node has some
+// replica of a slot, if only an empty one, so the cursors of many slots must share a message.
+func (f *Fanout) QueueCursor(c wire.Cursor) {
+	t := f.table.Load()
+	s := t.slots.get(c.Group, c.Slot)
+	if s == nil || s.name != c.SlotIncarnation || s.epoch != c.AssignmentEpoch {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.gone {
+		return
+	}
+	s.cursor = c
+	var payload []byte
+	for _, pe := range f.peers.all() {
+		cp := s.live(pe)
+		if cp == nil || cp.open.empty() {
+			continue
+		}
+		if pe.self() {
+			f.owner.CursorLocal(c)
+			continue
+		}
+		if payload == nil {
+			payload = wire.AppendCursor(nil, c)
+		}
+		f.control(cp.sess, payload, f.links.Queue)
+	}
+}
+
+// sendCursor sends the latest cursor to a peer whose replicas were just opened. Otherwise a failover could
+// not resume from that peer until the stream produced another cursor. The caller holds s.mu.
+func (s *slot) sendCursor(pe *peer, sess *session) {
+	switch {
+	case s.cursor.Incarnation == 0:
+	case pe.self():
+		s.f.owner.CursorLocal(s.cursor)
+	default:
+		s.f.sendControl(sess, wire.AppendCursor(nil, s.cursor))
+	}
+}

@@ -1,21 +1,20 @@
-// Package timers is the timer heap of a loop. It has no goroutine and no clock: the loop passes in the
-// current time. A heap and its timers belong to one goroutine and have no lock.
-package timers
+package transport
 
 import (
 	"container/heap"
 	"time"
 )
 
-// Heap holds the timers of one loop. The zero value is empty.
-type Heap struct {
-	list  list   // pending timers, as a min-heap by time and order
-	order uint64 // number of timers added so far
+// TimerHeap holds the timers of one loop. It has no goroutine and no clock: the loop passes in the current time.
+// A heap and its timers belong to one goroutine and have no lock. The zero value is empty.
+type TimerHeap struct {
+	list  timerList // pending timers, as a min-heap by time and order
+	order uint64    // number of timers added so far
 }
 
-// Timer is one entry. It implements transport.Timer.
-type Timer struct {
-	heap  *Heap
+// heapTimer is one entry. It implements Timer.
+type heapTimer struct {
+	heap  *TimerHeap
 	at    time.Time // when the timer is due
 	order uint64    // timers of the same instant run in the order they were set
 	index int       // position in the heap; -1 once the timer has run or was stopped
@@ -23,18 +22,18 @@ type Timer struct {
 }
 
 // Add schedules fn to run at the given time.
-func (h *Heap) Add(at time.Time, fn func()) *Timer {
+func (h *TimerHeap) Add(at time.Time, fn func()) Timer {
 	h.order++
-	t := &Timer{heap: h, at: at, order: h.order, fn: fn}
+	t := &heapTimer{heap: h, at: at, order: h.order, fn: fn}
 	heap.Push(&h.list, t)
 	return t
 }
 
-// Expired returns a timer that will never run.
-func Expired() *Timer { return &Timer{index: -1} }
+// ExpiredTimer returns a timer that will never run.
+func ExpiredTimer() Timer { return &heapTimer{index: -1} }
 
 // Stop removes the timer and reports whether it was still pending.
-func (t *Timer) Stop() bool {
+func (t *heapTimer) Stop() bool {
 	if t.index < 0 {
 		return false
 	}
@@ -45,7 +44,7 @@ func (t *Timer) Stop() bool {
 
 // Run runs the timers that are due at now. A timer that is added during the call waits for the next call, so
 // a timer that re-arms itself cannot block the loop.
-func (h *Heap) Run(now time.Time) {
+func (h *TimerHeap) Run(now time.Time) {
 	limit := h.order
 	for len(h.list) > 0 {
 		t := h.list[0]
@@ -60,7 +59,7 @@ func (h *Heap) Run(now time.Time) {
 }
 
 // Next returns the time of the earliest timer.
-func (h *Heap) Next() (at time.Time, ok bool) {
+func (h *TimerHeap) Next() (at time.Time, ok bool) {
 	if len(h.list) == 0 {
 		return time.Time{}, false
 	}
@@ -68,7 +67,7 @@ func (h *Heap) Next() (at time.Time, ok bool) {
 }
 
 // Clear removes all timers without running them.
-func (h *Heap) Clear() {
+func (h *TimerHeap) Clear() {
 	for _, t := range h.list {
 		t.index = -1
 		t.fn = nil
@@ -76,28 +75,28 @@ func (h *Heap) Clear() {
 	h.list = nil
 }
 
-type list []*Timer
+type timerList []*heapTimer
 
-func (l list) Len() int { return len(l) }
-func (l list) Less(i, j int) bool {
+func (l timerList) Len() int { return len(l) }
+func (l timerList) Less(i, j int) bool {
 	if !l[i].at.Equal(l[j].at) {
 		return l[i].at.Before(l[j].at)
 	}
 	return l[i].order < l[j].order
 }
 
-func (l list) Swap(i, j int) {
+func (l timerList) Swap(i, j int) {
 	l[i], l[j] = l[j], l[i]
 	l[i].index, l[j].index = i, j
 }
 
-func (l *list) Push(x any) {
-	t := x.(*Timer)
+func (l *timerList) Push(x any) {
+	t := x.(*heapTimer)
 	t.index = len(*l)
 	*l = append(*l, t)
 }
 
-func (l *list) Pop() any {
+func (l *timerList) Pop() any {
 	old := *l
 	t := old[len(old)-1]
 	old[len(old)-1] = nil

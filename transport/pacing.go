@@ -1,15 +1,16 @@
-// Package batching chooses how long messages are delayed so that they can be handled together. A delay saves
-// wake-ups, which matter only at high rates, and adds lag, which matters at any rate.
-package batching
+package transport
 
 import (
+	"context"
 	"sync"
 	"time"
 )
 
+// Load and LoopUsage choose how long messages are delayed so that they can be handled together. A delay saves
+// wake-ups, which matter only at high rates, and adds lag, which matters at any rate.
 const (
-	// window is the period over which a rate is measured.
-	window = 100 * time.Millisecond
+	// loadWindow is the period over which a rate is measured.
+	loadWindow = 100 * time.Millisecond
 	// freeRate is the rate, in messages per second, up to which messages are not delayed. A wake-up costs
 	// tens of microseconds, so this rate costs about one percent of a core.
 	freeRate = 200
@@ -36,11 +37,11 @@ func (l *Load) Delay(now time.Time, total uint64, longest time.Duration) time.Du
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	count := float64(max(total, l.base) - l.base)
-	if elapsed := now.Sub(l.start); elapsed >= window {
+	if elapsed := now.Sub(l.start); elapsed >= loadWindow {
 		l.start, l.base, l.rate = now, total, count/elapsed.Seconds()
 		count = 0
 	}
-	switch rate := max(l.rate, count/window.Seconds()); {
+	switch rate := max(l.rate, count/loadWindow.Seconds()); {
 	case rate <= freeRate:
 		return 0
 	case rate <= 2*freeRate:
@@ -49,9 +50,9 @@ func (l *Load) Delay(now time.Time, total uint64, longest time.Duration) time.Du
 	return longest
 }
 
-// Usage measures the share of its time that a loop is busy or stalled, as by a CPU quota. The zero value is ready.
+// LoopUsage measures the share of its time that a loop is busy or stalled, as by a CPU quota. The zero value is ready.
 // It belongs to that loop.
-type Usage struct {
+type LoopUsage struct {
 	start time.Time     // start of the current window
 	last  time.Time     // the previous turn
 	busy  time.Duration // the busy time at last
@@ -61,7 +62,7 @@ type Usage struct {
 
 // Shorten takes the total busy time so far, and shortens a delay as far as the loop has time to spare. A shorter
 // delay makes the loop busier, so the share settles below fullShare for as long as batching can keep it there.
-func (u *Usage) Shorten(now time.Time, busy, delay time.Duration) time.Duration {
+func (u *LoopUsage) Shorten(now time.Time, busy, delay time.Duration) time.Duration {
 	if u.last.IsZero() {
 		u.start, u.last = now, now
 	}
@@ -71,7 +72,7 @@ func (u *Usage) Shorten(now time.Time, busy, delay time.Duration) time.Duration 
 		u.used += busy - u.busy
 	}
 	u.last, u.busy = now, busy
-	if elapsed := now.Sub(u.start); elapsed >= window {
+	if elapsed := now.Sub(u.start); elapsed >= loadWindow {
 		u.start, u.used, u.share = now, 0, (u.share+float64(u.used)/float64(elapsed))/2
 	}
 	need := min(u.share/fullShare, 1)
@@ -79,4 +80,32 @@ func (u *Usage) Shorten(now time.Time, busy, delay time.Duration) time.Duration 
 		return 0
 	}
 	return delay
+}
+
+// UntilTogether returns the time until the next multiple of every on the wall clock. Nodes use it to align
+// periodic work, so that each wakes once for the messages of many peers. Correctness must not depend on it,
+// because wall clocks may be wrong and may jump.
+func UntilTogether(now time.Time, every time.Duration) time.Duration {
+	return every - time.Duration(now.UnixNano())%every
+}
+
+// UntilNextRound is UntilTogether for work that has just run, and so waits for at least half of every. An idle
+// process whose periodic work uses it wakes once for all of that.
+func UntilNextRound(now time.Time, every time.Duration) time.Duration {
+	return every/2 + UntilTogether(now.Add(every/2), every)
+}
+
+// Sleep waits for d. It returns the error of ctx if that ends first.
+func Sleep(ctx context.Context, d time.Duration) error {
+	if d <= 0 {
+		return ctx.Err()
+	}
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-timer.C:
+		return nil
+	}
 }

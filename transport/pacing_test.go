@@ -1,7 +1,10 @@
-package batching
+package transport
 
 import (
+	"context"
+	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -36,7 +39,7 @@ func TestFirstMessageAfterAPauseDoesNotWait(t *testing.T) {
 
 func TestDelayFollowsTheBusyShare(t *testing.T) {
 	const longest = 10 * time.Millisecond
-	var usage Usage
+	var usage LoopUsage
 	now, busy := time.Unix(1, 0), time.Duration(0)
 	for _, step := range []struct {
 		share float64
@@ -56,7 +59,7 @@ func TestDelayFollowsTheBusyShare(t *testing.T) {
 // A CPU quota stops the process for the rest of each period, mostly while the loop waits for input.
 func TestStalledLoopHasNoTimeToSpare(t *testing.T) {
 	const longest = 10 * time.Millisecond
-	var usage Usage
+	var usage LoopUsage
 	now, busy, got := time.Unix(1, 0), time.Duration(0), time.Duration(0)
 	for turn := range 2000 {
 		now, busy = now.Add(time.Millisecond), busy+100*time.Microsecond
@@ -68,4 +71,40 @@ func TestStalledLoopHasNoTimeToSpare(t *testing.T) {
 	if got != longest {
 		t.Errorf("the loop waits %v, want %v", got, longest)
 	}
+}
+
+// From any starting time, UntilTogether leads to the next multiple of the period.
+func TestUntilTogether(t *testing.T) {
+	const every = 7 * time.Second / 3
+	last := time.Unix(1e9, 0)
+	for now := last; now.Before(last.Add(time.Minute)); now = now.Add(123 * time.Millisecond) {
+		d := UntilTogether(now, every)
+		if d <= 0 || d > every {
+			t.Fatalf("%v: in %v", now, d)
+		}
+		if at := now.Add(d); at.UnixNano()%int64(every) != 0 {
+			t.Fatalf("%v: at %v", now, at)
+		}
+	}
+}
+
+func TestSleepEndsWithItsContext(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+		defer cancel()
+		for _, c := range []struct {
+			sleep, took time.Duration
+			err         error
+		}{
+			{-time.Second, 0, nil},
+			{time.Second, time.Second, nil},
+			{time.Hour, 2 * time.Second, context.DeadlineExceeded},
+			{0, 0, context.DeadlineExceeded},
+		} {
+			began := time.Now()
+			if err := Sleep(ctx, c.sleep); !errors.Is(err, c.err) || time.Since(began) != c.took {
+				t.Errorf("%+v: got %v after %v", c, err, time.Since(began))
+			}
+		}
+	})
 }

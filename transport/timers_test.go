@@ -1,4 +1,4 @@
-package timers
+package transport
 
 import (
 	"slices"
@@ -12,23 +12,23 @@ import (
 
 func init() { testtier.SeedRapid() }
 
-// TestAgainstList compares the heap with a simple list under random sequences of Add, Stop and Run. Both must
+// TestTimerHeapAgainstList compares the heap with a simple list under random sequences of Add, Stop and Run. Both must
 // run the same timers in the same order.
-func TestAgainstList(t *testing.T) {
+func TestTimerHeapAgainstList(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		type entry struct {
 			id int
 			at time.Time
-			tm *Timer
+			tm Timer
 		}
 		var (
-			h        Heap
+			h        TimerHeap
 			list     []entry
 			ran      []int
 			next     int
 			now      = time.Unix(0, 0)
 			add      func(d time.Duration)
-			finished []*Timer
+			finished []Timer
 		)
 		add = func(d time.Duration) {
 			id := next
@@ -105,7 +105,7 @@ func TestAgainstList(t *testing.T) {
 			}
 		}
 	})
-	if Expired().Stop() {
+	if ExpiredTimer().Stop() {
 		t.Error("Stop of an expired timer reports true")
 	}
 }
