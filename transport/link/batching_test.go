@@ -236,7 +236,7 @@ func TestAckPiggybacking(t *testing.T) {
 
 // FlushCoalesced transmits immediately in the first half of a period, and waits for the next period in the
 // second.
-func TestFlushGathered(t *testing.T) {
+func TestFlushCoalesced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, 1, "a", "b")
 		f.startAll()

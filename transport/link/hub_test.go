@@ -629,7 +629,7 @@ func TestSlowPeer(t *testing.T) {
 // Nodes of another cluster or protocol version are refused, and receive the reason.
 func TestRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFleet(t, 1, "a", "b", "stranger")
+		f := newFleet(t, 1, "a", "b", "foreign")
 		f.cfg = func(c *Config) {
 			if c.Name == "b" {
 				c.Cluster = "other"
@@ -650,7 +650,7 @@ func TestRefused(t *testing.T) {
 		if _, err := a.Call(t.Context(), "b", "echo", nil); !errors.Is(err, ErrRefused) {
 			t.Errorf("call: %v", err)
 		}
-		a.session("stranger", Session{})
+		a.session("foreign", Session{})
 
 		// Send messages of another version, and malformed ones.
 		raw, err := f.net.NewMesh(transport.MeshConfig{Name: "c", Bind: "mem://c", Handler: func(_ string, m []byte) {
@@ -668,9 +668,9 @@ func TestRefused(t *testing.T) {
 		raw.Send("a", []byte("who is that"))
 		synctest.Wait()
 		if s := a.Stats(); s.UnknownPeers != 1 {
-			t.Errorf("stranger: %+v", s)
+			t.Errorf("foreign: %+v", s)
 		}
-		if err := a.SetPeers(map[string]string{"c": "mem://c", "stranger": "mem://stranger"}); err != nil {
+		if err := a.SetPeers(map[string]string{"c": "mem://c", "foreign": "mem://foreign"}); err != nil {
 			t.Fatal(err)
 		}
 		before := a.Stats()

@@ -153,7 +153,7 @@ func testPublisherRestart(t *testing.T, h Harness) {
 		p := openPublisher(t, net, transport.PublisherConfig{Endpoint: address})
 		r.AwaitStream(t, p, "")
 		for seq := range uint64(10) {
-			publish(t, p, fmt.Sprint("life", incarnation), seq, []byte("x"))
+			publish(t, p, fmt.Sprint("run", incarnation), seq, []byte("x"))
 		}
 		r.Await(t, "this incarnation's batches", func(s Seen) bool { return len(s.Batches()) == 10*incarnation })
 		closePublisher(t, p)
@@ -163,7 +163,7 @@ func testPublisherRestart(t *testing.T, h Harness) {
 	if seen.Connects != 3 {
 		t.Errorf("%d connects in 3 incarnations", seen.Connects)
 	}
-	checkConnectionBoundaries(t, seen.Log, "life")
+	checkConnectionBoundaries(t, seen.Log, "run")
 }
 
 // checkConnectionBoundaries checks that each batch with the topic prefix+N, for a single digit N, arrived
@@ -235,7 +235,7 @@ func testConnectionBoundary(t *testing.T, h Harness) {
 	if seen.Connects != 2 || seen.Disconnects != 1 {
 		t.Errorf("%d connects and %d disconnects, want 2 and 1", seen.Connects, seen.Disconnects)
 	}
-	checkConnectionBoundaries(t, seen.Log, "life")
+	checkConnectionBoundaries(t, seen.Log, "run")
 	if got := seen.Sequences()[:n+1]; !slices.Equal(got, numbers(0, n)) {
 		t.Errorf("the first incarnation is not complete: %v", got)
 	}

@@ -251,7 +251,7 @@ func (c *conn) read(b []byte) int {
 // assembly buffer. last marks the connection's last read of this turn. That read stops at the end of an
 // incomplete frame, so that the next connection can reuse the assembly buffer.
 func (c *conn) readNext(last bool) []byte {
-	b := c.decoder.Room()
+	b := c.decoder.Space()
 	if len(b) == 0 || len(b) < minDirectRead && !last {
 		b = c.loop.scratch
 	}

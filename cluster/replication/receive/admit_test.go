@@ -14,9 +14,9 @@ import (
 func TestHandoverRefusesAReplicaThatMissedAMessage(t *testing.T) {
 	const successor = 9
 	for name, last := range map[string]func(*stream) []byte{
-		"frame": func(s *stream) []byte { return wire.AppendFrame(nil, s.drop(0, 2)) },
-		"close": func(s *stream) []byte { return wire.AppendClose(nil, s.SlotIncarnation, s.epoch, list(0)) },
-		"fill":  func(s *stream) []byte { return s.resyncPayloads(0)[0] },
+		"frame":  func(s *stream) []byte { return wire.AppendFrame(nil, s.drop(0, 2)) },
+		"close":  func(s *stream) []byte { return wire.AppendClose(nil, s.SlotIncarnation, s.epoch, list(0)) },
+		"resync": func(s *stream) []byte { return s.resyncPayloads(0)[0] },
 	} {
 		for _, fenceFirst := range []bool{false, true} {
 			err := inWorld(t, func(w *world) error {
@@ -42,7 +42,7 @@ func TestHandoverRefusesAReplicaThatMissedAMessage(t *testing.T) {
 					current = append(current, l.Current)
 				}
 				if !slices.Equal(current, []bool{false, true}) {
-					err = fmt.Errorf("the labels of partitions 0 and 5 are current: %v", current)
+					err = fmt.Errorf("the positions of partitions 0 and 5 are current: %v", current)
 				}
 				return errors.Join(err, w.wantUnreadable("missed a message", s, 0), w.wantReadable("missed nothing", s, 5))
 			})

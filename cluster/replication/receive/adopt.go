@@ -165,7 +165,7 @@ func (w *sessionWorker) carry(ctx context.Context, m *wire.Message) error {
 		if transfer.Repeats(l.Sequence) && !w.o.reported(m.SlotIncarnation) || !w.o.carryRecord(sl, r, l, w.id, m.AssignmentEpoch) {
 			h.Partition = l.Partition
 			// This is no fault: the process that reported the position may have restarted since.
-			w.o.log.Info("a copy is not as its new reader has seen it, and is filled again", "slot", m.SlotIncarnation.String(), "partition", l.Partition, "reader", w.carrier.session.Peer)
+			w.o.log.Info("replica is not at the position that its new ingest node saw; requesting a resync", "slot", m.SlotIncarnation.String(), "partition", l.Partition, "peer", w.carrier.session.Peer)
 			w.o.requestResync(h, w.carrier)
 		}
 	}

@@ -68,7 +68,7 @@ func (o *Owner) quiesce(ctx context.Context, g indexer.GroupID, s indexer.Slot, 
 func (w *sessionWorker) resync(ctx context.Context, m *wire.Message) error {
 	h := m.Frame.Header()
 	if !inBounds(h.Group, h.Slot) || h.Partition >= maxPartitions {
-		return fmt.Errorf("%w: fill of slot %d of group %d, partition %d", wire.ErrMessage, h.Slot, h.Group, h.Partition)
+		return fmt.Errorf("%w: resync of slot %d of group %d, partition %d", wire.ErrMessage, h.Slot, h.Group, h.Partition)
 	}
 	if m.First {
 		if ok, err := w.claimForResync(ctx, h); !ok {

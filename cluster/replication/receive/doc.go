@@ -3,8 +3,7 @@
 //
 // A replica is this node's data for one incarnation of one slot in one partition. It has one writer at a
 // time, called its carrier: either a link session or this node's own fanout. ARCHITECTURE.md defines the
-// other terms. Exported names and wire messages use older ones: Incarnation is the incarnation, AssignmentEpoch the
-// assignment epoch, Copy a replica, AppliedPosition its applied position, and Resync a resync.
+// other terms.
 //
 // # Scope
 //
@@ -18,9 +17,9 @@
 //
 // An open replica is in sync, and a closed one is out of sync.
 //
-//	closed --- Open: a new incarnation, which is empty -------------------------------> open
-//	closed --- first Resync --> resyncing --- last Resync --> resynced --- applied -------> open
-//	intact --- Carry: its position is the one that the new ingest node saw -----------> open
+//	closed --- Open: a new incarnation, which is empty --------------------------------> open
+//	closed --- first Resync --> resyncing --- last Resync --> resynced --- applied ----> open
+//	intact --- Carry: its position is the one that the new ingest node saw ------------> open
 //	any ------ Close, a rejected frame, the peer's next session, the incarnation ends -> closed
 //
 // Frames depend on earlier frames of their session. An unusable message therefore ends the session and closes
@@ -100,7 +99,7 @@
 //
 // # Dumps
 //
-// The session's goroutine handles a Fence message. It flushes, captures the replicas (indexer.Capture), and
+// The session's goroutine handles a Fence message. It flushes, captures the replicas (Index.Capture), and
 // only then continues, so the dump contains exactly the frames before the fence. A large capture is encoded by
 // another goroutine, once Config.Buffers admits it. The dump is retained for
 // wire.MethodDump, within the limits MaxDumps, DumpBytes and DumpTTL. It is dropped when its last chunk is

@@ -42,7 +42,7 @@ func dumpAtFence(w *world) error {
 		}
 	}
 	if len(d) != 3 || w.owner.Stats().DumpsKept != 0 {
-		return fmt.Errorf("%d copies, %d dumps kept", len(d), w.owner.Stats().DumpsKept)
+		return fmt.Errorf("%d replicas, %d dumps kept", len(d), w.owner.Stats().DumpsKept)
 	}
 	return errors.Join(a.awaitAcks(), w.wantReadable("behind the fence", s, 0), w.wantReadable("behind the fence", s, 5))
 }
@@ -62,7 +62,7 @@ func dumpNotOpen(w *world) error {
 		return fmt.Errorf("dump %+v, %v", d, err)
 	}
 	if d, err = fetch(a, 2); err != nil || len(d) != 1 || d[0].Open {
-		return fmt.Errorf("dump of another life %+v, %v", d, err)
+		return fmt.Errorf("dump of another incarnation %+v, %v", d, err)
 	}
 	d, err = wire.Peek(context.Background(), a.call, wire.PeekRequest{SlotIncarnation: s.SlotIncarnation}, 1<<20)
 	if err != nil || len(d) != 1 || d[0].Partition != 0 || text(d[0].Extents) != s.want(0) {
@@ -114,14 +114,14 @@ func dumpInChunks(w *world) error {
 	a.send(wire.AppendFence(nil, 2, s.SlotIncarnation, list(0)))
 	d, err := fetch(a, 1)
 	if err != nil || len(d) != 2 || text(d[0].Extents) != s.want(0) || text(d[1].Extents) != s.want(5) {
-		return fmt.Errorf("%d copies, %v", len(d), err)
+		return fmt.Errorf("%d replicas, %v", len(d), err)
 	}
 	if _, err := wire.Fetch(context.Background(), a.call, 2, 1<<20); !errors.Is(err, wire.ErrTooLarge) {
 		return fmt.Errorf("fetched more than the limit: %v", err)
 	}
 	d, err = wire.Peek(context.Background(), a.call, wire.PeekRequest{SlotIncarnation: s.SlotIncarnation, Partitions: list(0)}, 1<<30)
 	if err != nil || len(d) != 1 || text(d[0].Extents) != s.want(0) {
-		return fmt.Errorf("peek: %d copies, %v", len(d), err)
+		return fmt.Errorf("peek: %d replicas, %v", len(d), err)
 	}
 	// A dump that is not fetched to its end expires.
 	if !w.owner.dumpsForgotten() {
@@ -147,7 +147,7 @@ func dumpLimitReached(w *world) error {
 		return err
 	}
 	if d, err := fetch(a, 63); err != nil || len(d) != 1 {
-		return fmt.Errorf("the last that there is room for: %v", err)
+		return fmt.Errorf("the last within the limit: %v", err)
 	}
 	if _, err := fetch(a, 64); !errors.Is(err, ErrBusy) {
 		return fmt.Errorf("one too many: %v", err)

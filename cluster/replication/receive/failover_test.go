@@ -37,17 +37,17 @@ func oldEpoch(w *world) error {
 	l := w.owner.AppliedPositions(s.SlotIncarnation)
 	switch {
 	case w.have(s, 0) != want:
-		return fmt.Errorf("copy has %s, want %s", w.have(s, 0), want)
+		return fmt.Errorf("replica has %s, want %s", w.have(s, 0), want)
 	case len(l.Replicas) != 2 || l.Cursor.Sequence != 0:
-		return fmt.Errorf("labels %+v", l)
+		return fmt.Errorf("positions %+v", l)
 	case w.owner.Stats().Ignored["tenure"] == 0:
 		return errors.New("nothing was counted")
 	}
 	if _, err := w.owner.Adopt(context.Background(), s.SlotIncarnation, 6); !errors.Is(err, ErrAssignmentEpoch) {
-		return fmt.Errorf("adopted under an older tenure: %v", err)
+		return fmt.Errorf("adopted under an older epoch: %v", err)
 	}
 	if _, err := w.owner.Adopt(context.Background(), newStream(3, 9, 1).SlotIncarnation, 9); !errors.Is(err, ErrIncarnation) {
-		return fmt.Errorf("adopted an older life: %v", err)
+		return fmt.Errorf("adopted an older incarnation: %v", err)
 	}
 	// The sentinel error also survives an RPC.
 	_, err = a.call(context.Background(), wire.MethodAdopt, wire.AdoptRequest{SlotIncarnation: s.SlotIncarnation, AssignmentEpoch: 6}.Append(nil))
@@ -59,7 +59,7 @@ func oldEpoch(w *world) error {
 		return err
 	}
 	if l, err = wire.DecodeAppliedPositions(b); err != nil || len(l.Replicas) != 2 || l.Replicas[1].Sequence != 2 {
-		return fmt.Errorf("labels %+v, %v", l, err)
+		return fmt.Errorf("positions %+v, %v", l, err)
 	}
 	return nil
 }
@@ -80,10 +80,10 @@ func adoptWaits(w *world) error {
 		return err
 	}
 	if have, want := w.have(s, 0), s.want(0); have != want {
-		return fmt.Errorf("adopted with %s in the copy; of its label it has %s", have, want)
+		return fmt.Errorf("adopted with %s in the replica; of its position it has %s", have, want)
 	}
 	if len(l.Replicas) != 2 || l.Replicas[0].Sequence != 3 || l.Replicas[1].Sequence != 2 || l.Cursor.Sequence != 3 || l.Cursor.Digest != 5 {
-		return fmt.Errorf("labels %+v", l)
+		return fmt.Errorf("positions %+v", l)
 	}
 	return nil
 }
@@ -146,7 +146,7 @@ func localReplicas(w *world) error {
 	}
 	l := w.owner.AppliedPositions(s.SlotIncarnation)
 	if err := errors.Join(w.wantReadable("local", s, 0), w.wantReadable("local", s, 1)); err != nil || len(l.Replicas) != 2 || l.Replicas[0].Sequence != 3 || !l.Replicas[0].Current || l.Cursor.Digest != 8 {
-		return fmt.Errorf("labels %+v, %v", l, err)
+		return fmt.Errorf("positions %+v, %v", l, err)
 	}
 	// A closed replica, another incarnation and an older epoch are refused.
 	if w.localWrite(newStream(6, 10, 2).frame(2, 1)) || w.localWrite(newStream(6, 9, 2).frame(0, 1)) || w.localWrite(newStream(6, 10, 1).frame(0, 1)) {
@@ -159,23 +159,23 @@ func localReplicas(w *world) error {
 		return err
 	}
 	if w.localWrite(newStream(6, 10, 2).frame(0, 1)) {
-		return errors.New("a frame was allowed on a closed copy")
+		return errors.New("a frame was allowed on a closed replica")
 	}
 	mark := w.owner.Mark()
 	if !w.localResync(s, 0) {
-		return errors.New("filled, but not open")
+		return errors.New("resynced, but not open")
 	}
-	if err := w.wantReadable("filled", s, 0); err != nil || w.readable(s, 0, mark) {
-		return fmt.Errorf("filled during a query: %v", err)
+	if err := w.wantReadable("resynced", s, 0); err != nil || w.readable(s, 0, mark) {
+		return fmt.Errorf("resynced during a query: %v", err)
 	}
 	if !w.owner.BeginLocal(s.SlotIncarnation, 2, 1) {
-		return errors.New("fill refused")
+		return errors.New("resync refused")
 	}
 	if err := w.local.Write(bad.bad(1)); err != nil {
 		return err
 	}
 	if err := w.local.Flush(context.Background()); err != nil || w.owner.EndLocal(s.SlotIncarnation, 2, 1, 9) {
-		return fmt.Errorf("faulty fill is open (%v)", err)
+		return fmt.Errorf("faulty resync is open (%v)", err)
 	}
 	w.owner.OpenLocal(s.SlotIncarnation, 2, list(1)) // it has had content
 	if err := w.wantUnreadable("opened as new", s, 1); err != nil {
@@ -231,7 +231,7 @@ func fencedByTheLog(w *world) error {
 		return errors.New("this node goes on")
 	}
 	if l := w.owner.AppliedPositions(s.SlotIncarnation); len(l.Replicas) != 1 {
-		return fmt.Errorf("the next reader finds %+v", l)
+		return fmt.Errorf("the next ingest node finds %+v", l)
 	}
 	return nil
 }
@@ -249,7 +249,7 @@ func failoverToThisNode(w *world) error {
 	defer opening.Stop()
 	l, err := w.owner.Adopt(context.Background(), s.SlotIncarnation, 9)
 	if err != nil || len(l.Replicas) != 2 {
-		return fmt.Errorf("labels %+v, %v", l, err)
+		return fmt.Errorf("positions %+v, %v", l, err)
 	}
 	old := *s
 	s.epoch = 9
@@ -307,7 +307,7 @@ func carriedOn(w *world) error {
 	}
 	l, err := w.owner.Adopt(context.Background(), s.SlotIncarnation, 6)
 	if err != nil || len(l.Replicas) != 2 || l.Replicas[0].Current || l.Replicas[0].Sequence != 1 || l.Replicas[1].Sequence != 2 {
-		return fmt.Errorf("labels %+v, %v", l, err)
+		return fmt.Errorf("positions %+v, %v", l, err)
 	}
 	c.send(wire.AppendFence(nil, 9, s.SlotIncarnation, list(0)))
 	if d, err := fetch(c, 9); err != nil || !d[0].Open || d[0].AssignmentEpoch != 4 || d[0].Sequence != 1 || text(d[0].Extents) != s.want(0) {
@@ -321,7 +321,7 @@ func carriedOn(w *world) error {
 	c.send(wire.AppendCarry(nil, s.SlotIncarnation, 6, l.Replicas))
 	s.epoch = 6
 	c.send(wire.AppendFrame(nil, s.frame(0, 1)))
-	if err := errors.Join(c.awaitAcks(), w.wantReadable("carried on", s, 0), w.wantUnreadable("other label", s, 5), w.wantReported("c", s, 5)); err != nil {
+	if err := errors.Join(c.awaitAcks(), w.wantReadable("carried on", s, 0), w.wantUnreadable("other position", s, 5), w.wantReported("c", s, 5)); err != nil {
 		return err
 	}
 	if w.readable(s, 0, mark) {
@@ -352,7 +352,7 @@ func cursorOfNewIngestNode(w *world) error {
 	c := w.start("c")
 	l, err := w.owner.Adopt(context.Background(), s.SlotIncarnation, 6)
 	if err != nil || len(l.Replicas) != 2 {
-		return fmt.Errorf("labels %+v, %v", l, err)
+		return fmt.Errorf("positions %+v, %v", l, err)
 	}
 	c.send(wire.AppendCarry(nil, s.SlotIncarnation, 6, l.Replicas[:1]))
 	s.epoch = 6
@@ -362,7 +362,7 @@ func cursorOfNewIngestNode(w *world) error {
 		return err
 	}
 	if l := w.owner.AppliedPositions(s.SlotIncarnation); len(l.Replicas) != 1 || l.Replicas[0].Partition != 0 || l.Cursor.Sequence != s.seq {
-		return fmt.Errorf("one is carried on: labels %+v", l)
+		return fmt.Errorf("one is carried on: positions %+v", l)
 	}
 	return w.wantReadable("carried on", s, 0)
 }
@@ -395,7 +395,7 @@ func cursorAfterLapse(w *world) error {
 		return err
 	}
 	if l := w.owner.AppliedPositions(s.SlotIncarnation); len(l.Replicas) != 2 || l.Cursor.Sequence != s.seq {
-		return fmt.Errorf("after the session: labels %+v", l)
+		return fmt.Errorf("after the session: positions %+v", l)
 	}
 	s.frame(5, 1) // buffered, not sent
 	s.frame(0, 1)
@@ -407,14 +407,14 @@ func cursorAfterLapse(w *world) error {
 		return err
 	}
 	if l := w.owner.AppliedPositions(s.SlotIncarnation); len(l.Replicas) != 1 || l.Replicas[0].Partition != 0 || l.Cursor.Sequence != s.seq {
-		return fmt.Errorf("one is filled: labels %+v", l)
+		return fmt.Errorf("one is resynced: positions %+v", l)
 	}
 	for _, p := range s.resyncPayloads(5) {
 		a.send(p)
 	}
-	err = errors.Join(a.awaitAcks(), w.wantReadable("filled", s, 0), w.wantReadable("filled", s, 5))
+	err = errors.Join(a.awaitAcks(), w.wantReadable("resynced", s, 0), w.wantReadable("resynced", s, 5))
 	if l := w.owner.AppliedPositions(s.SlotIncarnation); err != nil || len(l.Replicas) != 2 {
-		return fmt.Errorf("both are filled: labels %+v, %v", l, err)
+		return fmt.Errorf("both are resynced: positions %+v, %v", l, err)
 	}
 	return nil
 }
@@ -449,11 +449,11 @@ func wantCursorUntilResynced(w *world, resyncPart func(s *stream, last bool) err
 	s.epoch = 6
 	err = resyncPart(s, false)
 	if l := w.owner.AppliedPositions(s.SlotIncarnation); err != nil || len(l.Replicas) != 1 || l.Cursor.Sequence != 9 {
-		return fmt.Errorf("during the resync: labels %+v, %v", l, err)
+		return fmt.Errorf("during the resync: positions %+v, %v", l, err)
 	}
 	err = resyncPart(s, true)
 	if l := w.owner.AppliedPositions(s.SlotIncarnation); err != nil || l.Cursor.Incarnation != 0 {
-		return fmt.Errorf("after the resync: labels %+v, %v", l, err)
+		return fmt.Errorf("after the resync: positions %+v, %v", l, err)
 	}
 	return nil
 }

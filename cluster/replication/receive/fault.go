@@ -65,7 +65,7 @@ func (o *Owner) fault(sl *slot, r *record, h indexer.Header, err error) {
 
 // report logs why a replica was closed and requests its resync.
 func (o *Owner) report(h indexer.Header, c *carrier, why string) {
-	o.log.Error("copy closed, to be filled again", "slot", wire.IncarnationOf(h).String(), "partition", h.Partition, "batch", indexer.LastBatch(h.Sequence), "from", o.peerName(c), "why", why)
+	o.log.Error("replica is out of sync; requesting a resync", "slot", wire.IncarnationOf(h).String(), "partition", h.Partition, "batch", indexer.LastBatch(h.Sequence), "from", o.peerName(c), "why", why)
 	o.requestResync(h, c)
 }
 
@@ -129,7 +129,7 @@ func (o *Owner) reportFaults(ctx context.Context, peer string) {
 			}
 			err := o.cfg.Broken(ctx, peer, h)
 			if err != nil && ctx.Err() == nil {
-				o.log.Warn("ingest node not told of a closed copy", "peer", peer, "slot", wire.IncarnationOf(h).String(), "partition", h.Partition, "error", err)
+				o.log.Warn("cannot request a resync from the ingest node", "peer", peer, "slot", wire.IncarnationOf(h).String(), "partition", h.Partition, "error", err)
 			}
 			return err == nil
 		})

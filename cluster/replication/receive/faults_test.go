@@ -18,7 +18,7 @@ func resyncDuringQuery(w *world) error {
 	}
 	parts := s.resyncPayloads(0)
 	if len(parts) < 3 {
-		return fmt.Errorf("a fill of %d frames", len(parts))
+		return fmt.Errorf("a resync of %d frames", len(parts))
 	}
 	for _, p := range parts[:len(parts)-1] {
 		a.send(p)
@@ -26,7 +26,7 @@ func resyncDuringQuery(w *world) error {
 	if err := a.awaitAcks(); err != nil {
 		return err
 	}
-	if err := errors.Join(w.wantUnreadable("being filled", s, 0), w.wantReadable("the other one", s, 5)); err != nil {
+	if err := errors.Join(w.wantUnreadable("being resynced", s, 0), w.wantReadable("the other one", s, 5)); err != nil {
 		return err
 	}
 	mark := w.owner.Mark() // a query begins and reads the tree
@@ -35,9 +35,9 @@ func resyncDuringQuery(w *world) error {
 		return err
 	}
 	if w.readable(s, 0, mark) {
-		return errors.New("a query that read the tree in the middle of a fill may use what it read")
+		return errors.New("a query that read the tree in the middle of a resync may use what it read")
 	}
-	return errors.Join(w.wantReadable("filled", s, 0), w.wantReadable("the other one", s, 5))
+	return errors.Join(w.wantReadable("resynced", s, 0), w.wantReadable("the other one", s, 5))
 }
 
 func openAfterApply(w *world) error {
@@ -85,7 +85,7 @@ func faultDuringResync(w *world) error {
 	for _, p := range s.resyncPayloads(0) {
 		a.send(p)
 	}
-	return errors.Join(a.awaitAcks(), w.wantReadable("filled again", s, 0), w.wantReadable("the other one", s, 5))
+	return errors.Join(a.awaitAcks(), w.wantReadable("resynced again", s, 0), w.wantReadable("the other one", s, 5))
 }
 
 func faultOfOpenReplica(w *world) error {
@@ -162,12 +162,12 @@ func faultReportRetried(w *world) error {
 	for _, p := range s.resyncPayloads(0) {
 		a.send(p)
 	}
-	if err := errors.Join(a.awaitAcks(), w.wantReadable("filled", s, 0)); err != nil {
+	if err := errors.Join(a.awaitAcks(), w.wantReadable("resynced", s, 0)); err != nil {
 		return err
 	}
 	time.Sleep(time.Minute)
 	if got := w.reported(); len(got) != 0 {
-		return fmt.Errorf("reported though it was filled: %+v", got)
+		return fmt.Errorf("reported though it was resynced: %+v", got)
 	}
 	// A fault is not reported to a peer whose session has ended.
 	w.mu.Lock()
@@ -209,7 +209,7 @@ func malformedMessage(w *world) error {
 		"group out of bounds":         wire.AppendOpen(nil, far, 1, list(0)),
 		"slot out of bounds":          wire.AppendOpen(nil, wire.SlotIncarnation{Group: 1, Slot: 1 << 30, Incarnation: 1}, 1, list(0)),
 		"partition out of bounds":     wire.AppendOpen(nil, wire.SlotIncarnation{Group: 1, Slot: 9, Incarnation: 1}, 1, list(1<<20)),
-		"fill out of bounds":          wire.AppendResync(nil, true, true, clearFrame(newStream(1<<30, 1, 1).header(1<<30))),
+		"resync out of bounds":        wire.AppendResync(nil, true, true, clearFrame(newStream(1<<30, 1, 1).header(1<<30))),
 		"relies on what never came":   p.AppendFrame(nil, s.frame(0, 1)),
 		"packed, and it is cut short": wire.NewPacker(0).AppendFrame(nil, s.frame(0, 1))[:20],
 	} {
@@ -227,7 +227,7 @@ func malformedMessage(w *world) error {
 		for _, p := range append(s.resyncPayloads(0), s.resyncPayloads(5)...) {
 			a.send(p)
 		}
-		if err := errors.Join(a.awaitAcks(), w.wantReadable(name+", filled", s, 0), w.wantReadable(name+", filled", s, 5)); err != nil {
+		if err := errors.Join(a.awaitAcks(), w.wantReadable(name+", resynced", s, 0), w.wantReadable(name+", resynced", s, 5)); err != nil {
 			return err
 		}
 	}

@@ -36,8 +36,8 @@ func (c *sender) failOver(s *stream, epoch uint64) *stream {
 func TestResyncWaitsForOlderFrames(t *testing.T) {
 	const epoch = 6
 	for name, announce := range map[string]func(*world, *stream){
-		"by the fill": func(*world, *stream) {},
-		"by the log":  func(w *world, s *stream) { w.owner.SetFence(s.SlotIncarnation, epoch, 0) },
+		"by the resync": func(*world, *stream) {},
+		"by the log":    func(w *world, s *stream) { w.owner.SetFence(s.SlotIncarnation, epoch, 0) },
 		"by an adoption that gave up": func(w *world, s *stream) {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Millisecond)
 			defer cancel()
@@ -61,7 +61,7 @@ func TestResyncWaitsForOlderFrames(t *testing.T) {
 				return errors.Join(a.awaitAcks(), c.awaitAcks(), w.wantReadable("taken over", next, 0))
 			})
 			if err != nil {
-				t.Errorf("tenure told %s, copy closed %t: %v", name, shut, err)
+				t.Errorf("epoch told %s, replica closed %t: %v", name, shut, err)
 			}
 		}
 	}
@@ -114,7 +114,7 @@ func TestReplacedWhileWaiting(t *testing.T) {
 			return err
 		}
 		if len(w.owner.AppliedPositions(s.SlotIncarnation).Replicas) != 2 {
-			return errors.New("the next reader finds a copy closed")
+			return errors.New("the next ingest node finds a replica closed")
 		}
 		return nil
 	})

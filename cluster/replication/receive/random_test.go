@@ -192,7 +192,7 @@ func (s *schedule) failover(x *scheduled) error {
 	// No replica may report a position beyond the last frame of the stream.
 	for _, c := range l.Replicas {
 		if c.Sequence > x.seq {
-			return fmt.Errorf("label %+v of %v, which has come to %d", c, x.SlotIncarnation, x.seq)
+			return fmt.Errorf("position %+v of %v, which has come to %d", c, x.SlotIncarnation, x.seq)
 		}
 	}
 	x.epoch = s.lastEpoch

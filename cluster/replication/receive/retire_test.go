@@ -34,7 +34,7 @@ func TestLateResyncCreatesNoRecords(t *testing.T) {
 			n++
 		}
 		if n > 0 {
-			t.Errorf("%d records of a group without lives, each with a chunk of 1.5 KB", n)
+			t.Errorf("%d records of a group without incarnations, each with a chunk of 1.5 KB", n)
 		}
 		return nil
 	}); err != nil {

@@ -90,7 +90,7 @@ func openAndWrite(w *world) error {
 		return err
 	}
 	if w.readable(newStream(3, 11, 4), 0, w.owner.Mark()) {
-		return errors.New("another life is readable")
+		return errors.New("another incarnation is readable")
 	}
 	a.send(wire.AppendClose(nil, s.SlotIncarnation, 4, list(5, 77)))
 	if err := a.awaitAcks(); err != nil {
@@ -99,7 +99,7 @@ func openAndWrite(w *world) error {
 	l := w.owner.AppliedPositions(s.SlotIncarnation)
 	want := wire.AppliedPosition{Partition: 0, Current: true, AssignmentEpoch: 4, Sequence: 3}
 	if len(l.Replicas) != 1 || l.Replicas[0] != want || l.Cursor.Sequence != s.seq || l.Cursor.Digest != 99 {
-		return fmt.Errorf("labels %+v, want %+v and the cursor at %d", l, want, s.seq)
+		return fmt.Errorf("positions %+v, want %+v and the cursor at %d", l, want, s.seq)
 	}
 	st := w.owner.Stats()
 	if st.Open != 1 || st.Replicas != 1 || st.Readable != 1 || st.Frames != 103 || st.Sessions != 1 || st.Bytes == 0 {
@@ -131,7 +131,7 @@ func closedReplicas(w *world) error {
 		return fmt.Errorf("applied: %s", have)
 	}
 	if have, want := w.have(s, 5), s.want(5); have != want {
-		return fmt.Errorf("closed copy has %s, had %s", have, want)
+		return fmt.Errorf("closed replica has %s, had %s", have, want)
 	}
 	if got := w.owner.Stats().Ignored; got["closed"] != 3 && got["closed"] != 2 || got["life"] < 6 {
 		return fmt.Errorf("ignored: %v", got)

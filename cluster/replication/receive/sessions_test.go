@@ -50,10 +50,10 @@ func sessionChange(w *world) error {
 		return err
 	}
 	if w.have(s, 0) != have {
-		return errors.New("a frame of the new session was applied to a copy of the old one")
+		return errors.New("a frame of the new session was applied to a replica of the old one")
 	}
 	if l := w.owner.AppliedPositions(s.SlotIncarnation); slices.ContainsFunc(l.Replicas, func(c wire.AppliedPosition) bool { return c.Current }) {
-		return fmt.Errorf("current copies %+v", l.Replicas)
+		return fmt.Errorf("current replicas %+v", l.Replicas)
 	}
 	for _, p := range s.resyncPayloads(0) {
 		a.send(p)
@@ -71,7 +71,7 @@ func sessionChange(w *world) error {
 	if writers != 2 {
 		return fmt.Errorf("%d writers of the index, want one of the session and one of this node", writers)
 	}
-	return errors.Join(w.wantReadable("filled", s, 0), w.wantUnreadable("not filled", s, 5))
+	return errors.Join(w.wantReadable("resynced", s, 0), w.wantUnreadable("not resynced", s, 5))
 }
 
 // silence partitions the sender from the owner. The sender continues and acknowledges batches without the
@@ -90,7 +90,7 @@ func silence(w *world) error {
 		return err
 	}
 	if l := w.owner.AppliedPositions(s.SlotIncarnation); len(l.Replicas) != 2 || l.Replicas[0].Current {
-		return fmt.Errorf("labels of lapsed copies: %+v", l.Replicas)
+		return fmt.Errorf("positions of lapsed replicas: %+v", l.Replicas)
 	}
 	old := w.have(s, 0)
 	a.send(wire.AppendFrame(nil, s.drop(0, 2))) // counts as acknowledged, because the sender does not wait for the owner
@@ -153,7 +153,7 @@ func purgeWaits(w *world) error {
 		return fmt.Errorf("purged, but has %s", have)
 	}
 	if _, err := w.owner.Adopt(context.Background(), s.SlotIncarnation, 99); !errors.Is(err, ErrIncarnation) {
-		return fmt.Errorf("adopt of a retired life: %v", err)
+		return fmt.Errorf("adopt of a retired incarnation: %v", err)
 	}
 	return w.wantUnreadable("retired", s, 9)
 }
@@ -172,7 +172,7 @@ func successiveIncarnations(w *world) error {
 	a.send(wire.AppendOpen(nil, next.SlotIncarnation, 1, list(0)))
 	a.send(wire.AppendFrame(nil, next.frame(0, 2)))
 	a.send(wire.AppendFrame(nil, s.frame(0, 2)))
-	if err := errors.Join(a.awaitAcks(), w.wantReadable("next life", next, 0), w.wantUnreadable("old life", s, 0)); err != nil {
+	if err := errors.Join(a.awaitAcks(), w.wantReadable("next incarnation", next, 0), w.wantUnreadable("old incarnation", s, 0)); err != nil {
 		return err
 	}
 	// A late retirement of the old incarnation does not affect the new one.

@@ -16,8 +16,8 @@ import (
 
 func TestKeep(t *testing.T) {
 	for name, run := range map[string]func(w *world) error{
-		"carried on by a takeover": keptCarried, "replaced by a fill": keptResynced, "purged": keptPurged,
-		"of an older life": keptOld, "saved": saveOpened, "saved while written": saveBusy, "saved when applied": saveWaits,
+		"carried on by a failover": keptCarried, "replaced by a resync": keptResynced, "purged": keptPurged,
+		"of an older incarnation": keptOld, "saved": saveOpened, "saved while written": saveBusy, "saved when applied": saveWaits,
 	} {
 		t.Run(name, func(t *testing.T) {
 			if err := inWorld(t, run); err != nil {
@@ -44,13 +44,13 @@ func TestEnter(t *testing.T) {
 		}
 		err := a.awaitAcks()
 		for _, s := range []*stream{there, later} {
-			err = errors.Join(err, w.wantReadable("open", s, 0), w.wantReadable("filled", s, 6))
+			err = errors.Join(err, w.wantReadable("open", s, 0), w.wantReadable("resynced", s, 6))
 		}
 		for _, s := range []*stream{older, unknown} {
-			err = errors.Join(err, w.wantUnreadable("open", s, 0), w.wantUnreadable("filled", s, 6))
+			err = errors.Join(err, w.wantUnreadable("open", s, 0), w.wantUnreadable("resynced", s, 6))
 		}
 		if got := w.have(unknown, 0); got != "" {
-			err = errors.Join(err, fmt.Errorf("the index has %s of a life that is over", got))
+			err = errors.Join(err, fmt.Errorf("the index has %s of an incarnation that is over", got))
 		}
 		return err
 	})
@@ -102,7 +102,7 @@ func keptCarried(w *world) error {
 		return err
 	}
 	if len(l.Replicas) != 2 || l.Replicas[0] != (wire.AppliedPosition{Partition: 0, AssignmentEpoch: 4, Sequence: 1}) || l.Cursor.Sequence != 9 || l.Cursor.Digest != 7 {
-		return fmt.Errorf("labels %+v", l)
+		return fmt.Errorf("positions %+v", l)
 	}
 	a.send(wire.AppendCarry(nil, s.SlotIncarnation, 20, l.Replicas))
 	if err := a.awaitAcks(); err != nil {
@@ -148,11 +148,11 @@ func keptResynced(w *world) error {
 	}
 	// The empty replica can still be opened as new.
 	a.send(wire.AppendOpen(nil, s.SlotIncarnation, 6, list(6)))
-	if err := errors.Join(a.awaitAcks(), w.wantReadable("filled", next, 0), w.wantReadable("opened", next, 6)); err != nil {
+	if err := errors.Join(a.awaitAcks(), w.wantReadable("resynced", next, 0), w.wantReadable("opened", next, 6)); err != nil {
 		return err
 	}
 	if l := w.owner.AppliedPositions(s.SlotIncarnation); l.Cursor.Incarnation != 0 {
-		return fmt.Errorf("the cursor of another tenure is left: %+v", l.Cursor)
+		return fmt.Errorf("the cursor of another epoch is left: %+v", l.Cursor)
 	}
 	return nil
 }
@@ -171,13 +171,13 @@ func keptPurged(w *world) error {
 		return fmt.Errorf("the index still has %s", have)
 	}
 	if l := w.owner.AppliedPositions(s.SlotIncarnation); len(l.Replicas) != 0 {
-		return fmt.Errorf("labels %+v", l)
+		return fmt.Errorf("positions %+v", l)
 	}
 	// The slot ID is reused and begins empty.
 	a, next := w.start("a"), newStream(3, 30, 30)
 	a.send(wire.AppendOpen(nil, next.SlotIncarnation, 30, list(0)))
 	a.send(wire.AppendFrame(nil, next.frame(0, 1)))
-	return errors.Join(a.awaitAcks(), w.wantReadable("the next life", next, 0))
+	return errors.Join(a.awaitAcks(), w.wantReadable("the next incarnation", next, 0))
 }
 
 func keptOld(w *world) error {
@@ -187,7 +187,7 @@ func keptOld(w *world) error {
 	}
 	old := newStream(s.Slot, s.Incarnation-1, 1)
 	if w.owner.Keep(old.SlotIncarnation, []wire.AppliedPosition{{Partition: 0, AssignmentEpoch: 1, Sequence: 1}}, nil, wire.Cursor{}) {
-		return errors.New("an older life was kept")
+		return errors.New("an older incarnation was kept")
 	}
 	return errors.Join(a.awaitAcks(), w.wantReadable("untouched", s, 0))
 }
@@ -202,7 +202,7 @@ func checkSaved(sv Saved, at map[uint64]string) error {
 		return err
 	}
 	if len(replicas) != sv.Replicas {
-		return fmt.Errorf("%d copies, said to be %d", len(replicas), sv.Replicas)
+		return fmt.Errorf("%d replicas, said to be %d", len(replicas), sv.Replicas)
 	}
 	for _, c := range replicas {
 		if want, ok := at[uint64(c.Partition)<<32|c.Sequence]; !ok || text(c.Extents) != want {
@@ -226,7 +226,7 @@ func saveOpened(w *world) error {
 		return err
 	}
 	if sv.Replicas != 2 || sv.Blocks != 10 || sv.Cursor.Sequence != 2 {
-		return fmt.Errorf("saved %d copies, %d blocks, cursor %+v", sv.Replicas, sv.Blocks, sv.Cursor)
+		return fmt.Errorf("saved %d replicas, %d blocks, cursor %+v", sv.Replicas, sv.Blocks, sv.Cursor)
 	}
 	if err := checkSaved(sv, map[uint64]string{1: s.want(0), 5<<32 | 2: s.want(5)}); err != nil {
 		return err
@@ -242,16 +242,16 @@ func saveOpened(w *world) error {
 		return fmt.Errorf("with a bound of 100 bytes: %v", err)
 	}
 	if _, err := w.owner.Save(context.Background(), nil, newStream(3, 11, 4).SlotIncarnation, 1<<20, allPartitions); !errors.Is(err, ErrIncarnation) {
-		return fmt.Errorf("of another life: %v", err)
+		return fmt.Errorf("of another incarnation: %v", err)
 	}
 	n := 0
 	for l := range w.owner.Incarnations {
 		if n++; l != s.SlotIncarnation {
-			return fmt.Errorf("life of %v", l)
+			return fmt.Errorf("incarnation of %v", l)
 		}
 	}
 	if n != 1 {
-		return fmt.Errorf("%d lives", n)
+		return fmt.Errorf("%d incarnations", n)
 	}
 	return nil
 }
@@ -272,7 +272,7 @@ func saveWaits(w *world) error {
 		return err
 	}
 	if sv.Replicas != 2 {
-		return fmt.Errorf("%d copies", sv.Replicas)
+		return fmt.Errorf("%d replicas", sv.Replicas)
 	}
 	return checkSaved(sv, map[uint64]string{3: s.want(0), 5<<32 | 2: s.want(5)})
 }
@@ -317,7 +317,7 @@ func saveBusy(w *world) error {
 		found += sv.Replicas
 	}
 	if found < 60 {
-		return fmt.Errorf("only %d copies were saved in 60 rounds", found)
+		return fmt.Errorf("only %d replicas were saved in 60 rounds", found)
 	}
 	return a.awaitAcks()
 }

@@ -72,7 +72,7 @@ func TestSweep(t *testing.T) {
 				want, swept = "", 1
 			}
 			if got := w.owner.Stats().Swept; w.have(s, 0) != want || got != swept || len(w.owner.AppliedPositions(s.SlotIncarnation).Replicas) != 1-int(swept) {
-				return fmt.Errorf("swept %d, content %q, labels %v", got, w.have(s, 0), w.owner.AppliedPositions(s.SlotIncarnation))
+				return fmt.Errorf("swept %d, content %q, positions %v", got, w.have(s, 0), w.owner.AppliedPositions(s.SlotIncarnation))
 			}
 			return nil
 		}); err != nil {

@@ -37,15 +37,15 @@ func TestRecordsAreFreedWithTheirGroup(t *testing.T) {
 	dropped := 0
 	for incarnation := uint64(1); incarnation <= incarnations; incarnation++ {
 		if !begin(incarnation) {
-			t.Fatalf("life %d does not begin", incarnation)
+			t.Fatalf("incarnation %d does not begin", incarnation)
 		}
 		r := tab.ensureRecord(g, 5, 3)
 		r.state.Store(sl, makeState(open, localCarrier, incarnation))
 		if _, found := tab.find(7, 5, 3); found != r {
-			t.Fatalf("the record of life %d is lost", incarnation)
+			t.Fatalf("the record of incarnation %d is lost", incarnation)
 		}
 		if sl.update(func(g transfer.Gate) transfer.Gate { return g.Retire(incarnation) }).Incarnation != 0 {
-			t.Fatalf("life %d does not end", incarnation)
+			t.Fatalf("incarnation %d does not end", incarnation)
 		}
 		if g.columns.Load() == nil {
 			dropped++
@@ -55,12 +55,12 @@ func TestRecordsAreFreedWithTheirGroup(t *testing.T) {
 	wg.Wait()
 	tab.drop(g)
 	if g.columns.Load() != nil {
-		t.Error("records of a group without lives are kept")
+		t.Error("records of a group without incarnations are kept")
 	}
 	if begin(incarnations) {
-		t.Error("a life that has ended begins again")
+		t.Error("an incarnation that has ended begins again")
 	}
-	t.Logf("dropped at once after %d of %d lives", dropped, incarnations)
+	t.Logf("dropped at once after %d of %d incarnations", dropped, incarnations)
 }
 
 // A late message may come from an ingest node that has not seen its model leave.

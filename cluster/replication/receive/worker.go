@@ -222,7 +222,7 @@ func (w *sessionWorker) stop(ctx context.Context, err error) bool {
 		if errors.Is(err, wire.ErrMessage) {
 			w.o.count.ignored[ignoredMalformed].Add(1)
 		}
-		w.o.log.Error("session stops; its sender has to begin another one and to fill all copies", "session", w.carrier.session, "error", err)
+		w.o.log.Error("session stops; its sender must open another one and resync all replicas", "session", w.carrier.session, "error", err)
 		w.o.cfg.Links.End(w.carrier.session)
 	}
 	return false

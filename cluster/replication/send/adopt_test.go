@@ -38,8 +38,8 @@ func TestAdopt(t *testing.T) {
 	have := map[string][]wire.AppliedPosition{"b": equal[:1], "c": equal}
 	for name, err := range map[string]error{
 		"nobody can be reached who has partition 1": p.fan.Adopt(l, epoch, have, []uint64{7, 9}),
-		"another tenure": p.fan.Adopt(l, epoch+1, have, []uint64{7, 9}),
-		"other lengths":  p.fan.Adopt(l, epoch, have, []uint64{7}),
+		"another epoch": p.fan.Adopt(l, epoch+1, have, []uint64{7, 9}),
+		"other lengths": p.fan.Adopt(l, epoch, have, []uint64{7}),
 	} {
 		if !errors.Is(err, ErrAdopt) {
 			t.Errorf("%s: %v", name, err)
@@ -55,7 +55,7 @@ func TestAdopt(t *testing.T) {
 	p.mu.Unlock()
 	last := sent[len(sent)-1]
 	if h := last.Frame.Header(); last.Kind != wire.KindResync || !last.First || last.Last || h.Partition != 1 || h.AssignmentEpoch != epoch {
-		t.Errorf("b, whose copy of partition 1 is another, got %v at last: %+v", p.kinds(b), last)
+		t.Errorf("b, whose replica of partition 1 is another, got %v at last: %+v", p.kinds(b), last)
 	}
 	w := p.fan.NewWriter()
 	f := frame(l, 1, 10)

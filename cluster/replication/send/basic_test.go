@@ -55,7 +55,7 @@ func (w *world) endWith(within time.Duration, strict bool) {
 		w.t.Error(err)
 	}
 	if replicas, errs := w.compare(); len(errs) > 0 || replicas == 0 {
-		w.t.Errorf("%d copies compared, %d differences; the first: %s", replicas, len(errs), first(errs))
+		w.t.Errorf("%d replicas compared, %d differences; the first: %s", replicas, len(errs), first(errs))
 	}
 	for _, o := range w.anomalies() {
 		if strict {
@@ -98,7 +98,7 @@ func TestDualWriteAndMove(t *testing.T) {
 			}
 		}
 		if st := w.node("a").fan.Stats(); st.Peers["c"].Resyncs == 0 {
-			t.Errorf("nothing was filled: %+v", st)
+			t.Errorf("nothing was resynced: %+v", st)
 		}
 		w.end(10 * time.Second)
 	})

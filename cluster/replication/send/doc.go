@@ -2,8 +2,8 @@
 // resyncs replicas that are out of sync. ARCHITECTURE.md defines the terms, and docs/design/rules.md the rules.
 //
 // The package treats the operations in a frame as opaque and keeps nothing on disk. It follows the shard
-// map but does not change it. Package cluster/replication/receive is the receiving side and decides whether a replica
-// may be read. Package cluster/stream reads the streams and starts new incarnations.
+// map but does not change it. Package receive is the receiving side and decides whether a replica may be read.
+// Package cluster/stream reads the streams and starts new incarnations.
 //
 // # Path of a frame
 //

@@ -91,7 +91,7 @@ func TestFlushLocalCancelsResync(t *testing.T) {
 		}
 		before := running()
 		if before == nil {
-			t.Fatal("no fill")
+			t.Fatal("no resync")
 		}
 		short, cancel := context.WithTimeout(t.Context(), time.Microsecond)
 		if err := fan.FlushLocal(short, l.Group, l.Slot); !errors.Is(err, context.DeadlineExceeded) {
@@ -101,12 +101,12 @@ func TestFlushLocalCancelsResync(t *testing.T) {
 		begin := time.Now()
 		must(t, fan.FlushLocal(t.Context(), l.Group, l.Slot))
 		if d := time.Since(begin); d > time.Second {
-			t.Errorf("the fill was waited for, %v", d)
+			t.Errorf("the resync was waited for, %v", d)
 		}
 		select {
 		case <-before.ended:
 		default:
-			t.Error("the fill goes on")
+			t.Error("the resync goes on")
 		}
 		synctest.Wait() // the failure is counted after ended is closed
 		if st := fan.Stats(); st.Peers["a"].FailedResyncs != 1 {

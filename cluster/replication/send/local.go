@@ -74,7 +74,7 @@ func (rs *resync) capture(ctx context.Context) (capturedReplicas, error) {
 	}
 }
 
-// captureNow captures the local replicas and starts buffering the target's frames. A copy is not Open if its
+// captureNow captures the local replicas and starts buffering the target's frames. A replica is not Open if its
 // replica is out of sync. The caller holds the slot's lock.
 func (rs *resync) captureNow(ctx context.Context) (c capturedReplicas, err error) {
 	s := rs.s
@@ -122,7 +122,7 @@ func (rs *resync) beginLocal(ctx context.Context) error {
 // writeLocal writes one resync frame to the local index.
 func (rs *resync) writeLocal(w *workerState, fr indexer.Frame) error {
 	if err := rs.awaitIndex(func() error { return w.writer().Write(fr) }); err != nil {
-		return fmt.Errorf("fill this node's copy: %w", err)
+		return fmt.Errorf("resync this node's replica: %w", err)
 	}
 	rs.target.count.resyncFrames.Add(1)
 	rs.target.count.resyncBytes.Add(uint64(8 * len(fr)))
@@ -182,7 +182,7 @@ func (rs *resync) writeBuffered(ctx context.Context, w *workerState, frames []bu
 			return fmt.Errorf("own payload: %w", err)
 		}
 		if err := rs.awaitIndex(func() error { return w.writer().Write(m.Frame) }); err != nil {
-			return fmt.Errorf("fill this node's copy: %w", err)
+			return fmt.Errorf("resync this node's replica: %w", err)
 		}
 	}
 	return rs.awaitApplied(ctx, w)

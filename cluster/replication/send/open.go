@@ -136,7 +136,7 @@ func (s *slot) close(pe *peer, parts set) {
 }
 
 // redundant returns the replicas with content that pe sheds and that are open on a healthy node. Their frames could
-// fill the card through which its streams and last replicas must leave. The caller holds s.mu, and must not change the result.
+// saturate the NIC through which its streams and last replicas must leave. The caller holds s.mu, and must not change the result.
 func (s *slot) redundant(t *table, pe *peer) set {
 	shed := t.sheds(s, pe)
 	if shed == nil {

@@ -17,7 +17,7 @@ import (
 // ingest node can reach it. In both cases it must free all of that content.
 func TestReplacedOwnerHadContentOnDisk(t *testing.T) {
 	t.Parallel()
-	t.Run("before it is filled", func(t *testing.T) { replacedOwner(t, false) })
+	t.Run("before it is resynced", func(t *testing.T) { replacedOwner(t, false) })
 	t.Run("before it is reached", func(t *testing.T) { replacedOwner(t, true) })
 }
 

@@ -26,9 +26,9 @@ const (
 var (
 	errLost     = errors.New("the session was lost")
 	errCanceled = errors.New("canceled")
-	errSource   = errors.New("the source has closed its copy")
+	errSource   = errors.New("the source's replica is out of sync")
 	errStalled  = errors.New("the target does not acknowledge")
-	errForeign  = errors.New("this node's copy is not to be written, or refused the content")
+	errForeign  = errors.New("this node's replica has another writer, or its index refused the content")
 )
 
 // resync makes some replicas of a slot at one target equal to those at a source. It sends the frames that

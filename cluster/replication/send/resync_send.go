@@ -14,7 +14,7 @@ func (rs *resync) send(ctx context.Context, payload []byte) error {
 	n, err := rs.f.links.Send(rs.sess.id, payload)
 	if errors.Is(err, link.ErrTooLarge) {
 		// The session is still usable. The retry starts from a dump, which is split into smaller frames.
-		return fmt.Errorf("frame of a fill: %w", err)
+		return fmt.Errorf("frame of a resync: %w", err)
 	}
 	if err != nil {
 		rs.f.markBroken(rs.sess)

@@ -26,13 +26,13 @@ func (w *world) startReadLoops() (stop func()) {
 	}
 }
 
-// incarnation returns the current incarnation of an instance's first rank.
+// incarnation returns the current incarnation of a worker's first rank.
 func (w *world) incarnation(worker string) wire.SlotIncarnation {
 	wk, _ := w.view().Catalog.Worker(worker)
 	return wire.SlotIncarnation{Group: indexer.GroupID(wk.Group.ID), Slot: indexer.Slot(wk.Ranks[0].Slot), Incarnation: wk.Ranks[0].Incarnation}
 }
 
-// epochOf returns the assignment epoch of an instance's stream.
+// epochOf returns the assignment epoch of a worker's stream.
 func (w *world) epochOf(worker string) uint64 {
 	v := w.view()
 	for _, src := range v.Catalog.Sources() {
@@ -70,7 +70,7 @@ func TestOutOfSyncReplicaIsResynced(t *testing.T) {
 				}
 				stop()
 				if st := w.node("a").fan.Stats(); st.ResyncRequests < 8 || st.Peers[where].Resyncs < 8 || st.Renewals > 0 {
-					t.Errorf("8 copies were closed: %+v", st)
+					t.Errorf("8 replicas were closed: %+v", st)
 				}
 				w.endLenient(10 * time.Second)
 			})
@@ -117,7 +117,7 @@ func TestOnlyReplicaLost(t *testing.T) {
 		w.node("b").stop()
 		time.Sleep(500 * time.Millisecond)
 		if w.mu.renewals > 0 {
-			t.Error("renewed before anybody could take the new life")
+			t.Error("renewed before anybody could take the new incarnation")
 		}
 		stop := w.startReadLoops()
 		w.start("b")
@@ -134,7 +134,7 @@ func TestOnlyReplicaLost(t *testing.T) {
 // Frames written before any receiver is reachable are buffered for the first one that connects.
 func TestPending(t *testing.T) {
 	t.Parallel()
-	for name, hold := range map[string]int64{"room": 0, "too many": 2 << 10} {
+	for name, hold := range map[string]int64{"within the limit": 0, "too many": 2 << 10} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newWorld(t, 4, func(c *Config) { c.HoldBytes = hold })
@@ -197,7 +197,7 @@ func TestSlowNode(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		stop()
 		if st := w.node("a").fan.Stats(); st.Peers["b"].Resyncs == 0 || st.Renewals > 0 {
-			t.Errorf("b was not filled again: %+v", st)
+			t.Errorf("b was not resynced again: %+v", st)
 		}
 		w.end(10 * time.Second)
 	})
@@ -370,7 +370,7 @@ func TestLocalReplicas(t *testing.T) {
 		}
 		stop()
 		if st := w.node("a").fan.Stats(); st.Peers["a"].Resyncs < 8 || st.Renewals > 0 {
-			t.Errorf("own copies: %+v", st)
+			t.Errorf("own replicas: %+v", st)
 		}
 		w.end(10 * time.Second)
 	})
@@ -502,7 +502,7 @@ func TestResyncOutlivesChange(t *testing.T) {
 		unfinished := w.node("a").fan.Stats().Peers["c"].Resyncs < 4
 		time.Sleep(30 * time.Second)
 		if !unfinished {
-			t.Error("all fills were done when the change was aborted")
+			t.Error("all resyncs were done when the change was aborted")
 		}
 		if held := w.node("c").index.Stats().Held; held != ([indexer.NumTiers]uint64{}) {
 			t.Errorf("c holds %v", held)
@@ -543,7 +543,7 @@ func TestStuckTarget(t *testing.T) {
 			t.Errorf("d waited for %v", d)
 		}
 		if n := w.node("a").fan.peers.get("c").activeResyncs.Load(); n != 3 {
-			t.Errorf("%d fills of c are under way", n)
+			t.Errorf("%d resyncs of c are under way", n)
 		}
 		w.net.PauseMesh("c", false)
 		time.Sleep(5 * time.Second)

@@ -112,7 +112,7 @@ func (f *Fanout) TakeWritten(visit func(partition uint32, stripe shard.Stripe, w
 type Progress struct {
 	Job      uint64
 	Replicas int // replicas that the targets need
-	Open     int // of Copies, those that are in sync
+	Open     int // of Replicas, those that are in sync
 	// Bytes is the resync traffic sent to the targets since this node learned of the change. Rate is the recent
 	// traffic in bytes per second. Both include unrelated resyncs to the same nodes.
 	Bytes, Rate uint64

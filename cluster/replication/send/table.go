@@ -27,7 +27,7 @@ type table struct {
 // mayHave returns the partitions that p may have on disk. A restarted owner still has those it held before.
 func (t *table) mayHave(p *peer) set { return t.setOf(t.everReceived, p) }
 
-// quarantine returns that of a remote peer. Local replicas need no card, so this node has none.
+// quarantine returns that of a remote peer. Local replicas use no network bandwidth, so this node has none.
 func (t *table) quarantine(p *peer) state.Quarantine {
 	if p.self() {
 		return state.Quarantine{}

@@ -58,7 +58,7 @@ func TestTree(t *testing.T) {
 		time.Sleep(200 * time.Millisecond)
 	}
 	if st := w.node("a").fan.Stats(); st.Peers["a"].Resyncs == 0 || st.Peers["b"].Resyncs == 0 || st.Peers["c"].Resyncs == 0 {
-		t.Errorf("not every node was filled: %+v", st)
+		t.Errorf("not every node was resynced: %+v", st)
 	}
 	cancel()
 	readLoops.Wait()
@@ -70,7 +70,7 @@ func TestTree(t *testing.T) {
 		t.Error(err)
 	}
 	if replicas, errs := w.compare(); len(errs) > 0 || replicas != 32 {
-		t.Errorf("%d copies compared, %d differences; the first: %s", replicas, len(errs), first(errs))
+		t.Errorf("%d replicas compared, %d differences; the first: %s", replicas, len(errs), first(errs))
 	}
 	for _, e := range append(w.anomalies(), w.failed()...) {
 		t.Error(e)

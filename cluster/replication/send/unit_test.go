@@ -161,12 +161,12 @@ func TestIncarnations(t *testing.T) {
 	source := p.state.View().Catalog.Sources()[0].ID
 	p.do(state.Command{Assign: &state.Assign{Source: source, Node: "a"}})
 	if got := p.kinds(s); len(got) != 0 {
-		t.Errorf("a life of another ingest node: sent %v", got)
+		t.Errorf("an incarnation of another ingest node: sent %v", got)
 	}
 	old := p.state.View().Catalog.Sources()[0].Ranks[0]
 	p.do(state.Command{NewIncarnation: &state.NewIncarnation{Worker: "i0", Incarnation: old.Incarnation}})
 	if got := p.kinds(s); !slices.Equal(got, []string{"open"}) {
-		t.Errorf("a new life: sent %v", got)
+		t.Errorf("a new incarnation: sent %v", got)
 	}
 	l := wire.SlotIncarnation{Group: 1, Slot: indexer.Slot(p.state.View().Catalog.Sources()[0].Ranks[0].Slot), Incarnation: p.state.View().Catalog.Sources()[0].Ranks[0].Incarnation}
 	epoch := p.state.View().Assignments[source].AssignmentEpoch
@@ -181,17 +181,17 @@ func TestIncarnations(t *testing.T) {
 	p.do(state.Command{NewIncarnation: &state.NewIncarnation{Worker: "i0", Incarnation: l.Incarnation}})
 	send(2)
 	if got := p.kinds(s); !slices.Equal(got, []string{"open", "frame", "open", "frame"}) {
-		t.Errorf("a retired life: sent %v", got)
+		t.Errorf("a retired incarnation: sent %v", got)
 	}
 	for _, name := range []string{"a", "b", "c"} {
 		p.do(state.Command{Purged: &state.Purged{Member: name, Slot: catalog.Retired{Group: 1, Slot: uint32(l.Slot), Incarnation: l.Incarnation}}})
 	}
 	send(3)
 	if st := p.fan.Stats(); st.Strayed != 1 {
-		t.Errorf("a purged life: %+v", st)
+		t.Errorf("a purged incarnation: %+v", st)
 	}
 	if last := p.mu.local[len(p.mu.local)-1]; last != fmt.Sprintf("close %d [0 1]", l.Slot) {
-		t.Errorf("at the end of the life: %v", p.mu.local)
+		t.Errorf("at the end of the incarnation: %v", p.mu.local)
 	}
 }
 
@@ -297,7 +297,7 @@ func TestConfig(t *testing.T) {
 	}
 }
 
-func TestServeRefill(t *testing.T) {
+func TestServeResyncRequest(t *testing.T) {
 	p := newFixture(t, nil)
 	if _, err := p.fan.ServeResyncRequest(t.Context(), "b", []byte("x")); !errors.Is(err, wire.ErrMessage) {
 		t.Error(err)

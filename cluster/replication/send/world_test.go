@@ -162,7 +162,7 @@ func (w *world) unsettled() string {
 		}
 		st := n.fan.Stats()
 		if st.Missing > 0 {
-			return fmt.Sprintf("%s: %d of %d copies missing: %+v", n.name, st.Missing, st.Missing+st.Open, st)
+			return fmt.Sprintf("%s: %d of %d replicas missing: %+v", n.name, st.Missing, st.Missing+st.Open, st)
 		}
 		if n.feed() != nil {
 			if wr, ap := n.feed().w.Written(), n.feed().w.Applied(); wr != ap {

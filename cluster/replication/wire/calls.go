@@ -149,14 +149,14 @@ func (l AppliedPositions) Append(dst []byte) []byte {
 func DecodeAppliedPositions(b []byte) (AppliedPositions, error) {
 	const head, each = 6 * word, 3 * word
 	if len(b) < head || (len(b)-head)%each != 0 || le.Uint64(b[40:]) != uint64((len(b)-head)/each) {
-		return AppliedPositions{}, fmt.Errorf("%w: labels of %d bytes", ErrMessage, len(b))
+		return AppliedPositions{}, fmt.Errorf("%w: positions of %d bytes", ErrMessage, len(b))
 	}
 	l := AppliedPositions{Cursor: Cursor{incarnationAt(b), le.Uint64(b[16:]), le.Uint64(b[24:]), le.Uint64(b[32:])}}
 	l.Replicas = slices.Grow(l.Replicas, (len(b)-head)/each)
 	for b = b[head:]; len(b) > 0; b = b[each:] {
 		w := le.Uint64(b)
 		if w>>33 != 0 {
-			return AppliedPositions{}, fmt.Errorf("%w: label with flags %#x", ErrMessage, w>>32)
+			return AppliedPositions{}, fmt.Errorf("%w: position with flags %#x", ErrMessage, w>>32)
 		}
 		l.Replicas = append(l.Replicas, AppliedPosition{indexer.PartitionID(uint32(w)), w>>32 == 1, le.Uint64(b[8:]), le.Uint64(b[16:])})
 	}

@@ -2,14 +2,13 @@
 // dumps. It also builds the frames that restore a replica from a dump (Rebuild).
 //
 // A replica is one node's data for one incarnation of one slot in one partition. ARCHITECTURE.md defines the
-// other terms. Exported names use older ones: Incarnation is the incarnation, AssignmentEpoch the assignment epoch, Copy a
-// replica, AppliedPosition its applied position, and Resync a resync. An open replica is in sync, and a closed one is not.
+// other terms. An open replica is in sync, and a closed one is not.
 //
 // # Scope
 //
-// cluster/replication/send encodes messages and sends them over a link, and cluster/replication/receive decodes and applies them.
-// Those packages decide which replicas are in sync, which node may write, and when messages are sent. The index
-// validates a frame's operations when the frame is written.
+// Package send encodes messages and sends them over a link, and package receive decodes and applies them. Those
+// packages decide which replicas are in sync, which node may write, and when messages are sent. The index validates
+// a frame's operations when the frame is written.
 //
 // This package has no I/O, clock or locks. An Encoder, Packer or Decoder belongs to one goroutine at a time.
 //
@@ -21,7 +20,7 @@
 //	slot      group: u32 | slot ID: u32 | incarnation: u64
 //
 //	1 Frame   head | frame, in the layout of indexer.Frame
-//	2 Resync    head | frame                                    flags: 1 = first, 2 = last
+//	2 Resync  head | frame                                    flags: 1 = first, 2 = last
 //	3 Open    head | slot | epoch | partitions: count x u32, padded with 0 to a whole word
 //	4 Close   head | slot | epoch | partitions
 //	5 Fence   head | slot | token | partitions

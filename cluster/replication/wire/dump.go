@@ -129,7 +129,7 @@ func (r *extentReader) run(out []indexer.Extent) ([]indexer.Extent, error) {
 	}
 	r.last = run
 	if fresh > uint64(len(r.words)) || count == 0 || count > len(r.words)/3 {
-		return nil, fmt.Errorf("%w: %d stretches and %d blocks in %d words", ErrMessage, count, fresh, len(r.words))
+		return nil, fmt.Errorf("%w: %d extents and %d blocks in %d words", ErrMessage, count, fresh, len(r.words))
 	}
 	if ref > len(r.paths) || ref == 0 && shared != 0 || ref > 0 && (shared > r.paths[ref-1].Len() || anchor != r.anchors[ref-1]) {
 		return nil, fmt.Errorf("%w: %d blocks in common with run %d", ErrMessage, shared, ref-1)
@@ -145,13 +145,13 @@ func (r *extentReader) run(out []indexer.Extent) ([]indexer.Extent, error) {
 	first, end := len(out), 0
 	for range count {
 		if len(r.words) < 2 {
-			return nil, fmt.Errorf("%w: stretch of %d words", ErrMessage, len(r.words))
+			return nil, fmt.Errorf("%w: extent of %d words", ErrMessage, len(r.words))
 		}
 		w, engine := r.words[0], r.words[1]
 		start, n, tiers := int(uint16(w)), int(uint16(w>>16))+1, indexer.TierMask(w>>32)
 		r.words = r.words[2:]
 		if w>>40 != 0 || tiers == 0 || tiers >= 1<<indexer.NumTiers || start < end || start+n > indexer.MaxRunLength || n > len(r.words) {
-			return nil, fmt.Errorf("%w: stretch %#x in %d words, after position %d", ErrMessage, w, len(r.words), end)
+			return nil, fmt.Errorf("%w: extent %#x in %d words, after position %d", ErrMessage, w, len(r.words), end)
 		}
 		s := indexer.Extent{Run: run, Start: uint32(start), Tiers: tiers, Anchor: anchor, Engines: r.words[:n:n], Mark: mark}
 		s.Parent.Engine = engine

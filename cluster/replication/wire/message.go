@@ -10,7 +10,7 @@ import (
 )
 
 // ErrMessage is wrapped by every error about input that violates one of this package's formats.
-var ErrMessage = errors.New("malformed copy message")
+var ErrMessage = errors.New("malformed replication message")
 
 // Kind is the kind of a message.
 type Kind uint8
@@ -30,7 +30,7 @@ const (
 
 // String returns the name used in logs.
 func (k Kind) String() string {
-	if n := [...]string{"", "frame", "fill", "open", "close", "fence", "cursor", "carry"}; int(k) < len(n) && k > 0 {
+	if n := [...]string{"", "frame", "resync", "open", "close", "fence", "cursor", "carry"}; int(k) < len(n) && k > 0 {
 		return n[k]
 	}
 	return fmt.Sprintf("kind(%d)", uint8(k))
@@ -48,8 +48,8 @@ const (
 	MaxPartitions = 1 << 16
 )
 
-// SlotIncarnation identifies one incarnation of a slot. Incarnation is the incarnation: one run of a rank, which ends with
-// an engine restart or an unrecovered loss.
+// SlotIncarnation identifies one incarnation of a slot: one run of a rank, which ends with an engine restart or an
+// unrecovered loss.
 type SlotIncarnation struct {
 	Group       indexer.GroupID
 	Slot        indexer.Slot
@@ -82,7 +82,7 @@ type Message struct {
 	First, Last      bool                  // Resync
 	Frame            indexer.Frame         // Frame, Resync; its operations are not validated
 	SlotIncarnation                        // all kinds; for Frame and Resync, from the frame's header
-	AssignmentEpoch  uint64                // the assignment epoch; all kinds except Fence
+	AssignmentEpoch  uint64                // all kinds except Fence
 	Sequence         uint64                // Frame, Resync, Cursor
 	Digest           uint64                // Cursor
 	Token            uint64                // Fence
@@ -225,7 +225,7 @@ func (m *Message) takeFrame(f indexer.Frame) error {
 	case f[2]>>32 != indexer.FrameVersion:
 		return fmt.Errorf("%w: frame of format version %d, want %d", ErrMessage, f[2]>>32, indexer.FrameVersion)
 	case m.First && (len(f) == frameHeader || f[frameHeader] != clearAll):
-		return fmt.Errorf("%w: fill that does not begin with a clear", ErrMessage)
+		return fmt.Errorf("%w: resync that does not begin with a clear", ErrMessage)
 	}
 	h := f.Header()
 	m.Frame, m.SlotIncarnation, m.AssignmentEpoch, m.Sequence = f, IncarnationOf(h), h.AssignmentEpoch, h.Sequence
@@ -252,7 +252,7 @@ func (m *Message) decodeList(body []byte, n int) error {
 
 func (m *Message) decodePositions(body []byte, n int) error {
 	if n == 0 || n > MaxPartitions || len(body) != 3*word+n*3*word {
-		return fmt.Errorf("%w: %v of %d copies in %d bytes", ErrMessage, m.Kind, n, len(body))
+		return fmt.Errorf("%w: %v of %d replicas in %d bytes", ErrMessage, m.Kind, n, len(body))
 	}
 	m.SlotIncarnation, m.AssignmentEpoch = incarnationAt(body), le.Uint64(body[16:])
 	m.AppliedPositions = make([]AppliedPosition, 0, n)

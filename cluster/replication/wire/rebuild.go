@@ -136,10 +136,10 @@ func checkRun(of []indexer.Extent, path *runPath) error {
 		if n == 0 || len(s.Engines) != n || s.Tiers == 0 || s.Tiers >= 1<<indexer.NumTiers ||
 			s.Start > indexer.MaxRunLength || int(s.Start)+n > indexer.MaxRunLength || int(s.Start) < end ||
 			s.Path.Len() != path.above.Len()+int(s.Start) || s.Anchor != last.Anchor || s.Mark != last.Mark {
-			return fmt.Errorf("%w: stretch at %d of %d blocks and %d engine hashes, tiers %04b, below %d", ErrMessage, s.Start, n, len(s.Engines), s.Tiers, s.Path.Len())
+			return fmt.Errorf("%w: extent at %d of %d blocks and %d engine hashes, tiers %04b, below %d", ErrMessage, s.Start, n, len(s.Engines), s.Tiers, s.Path.Len())
 		}
 		if end = int(s.Start) + n; i < len(of)-1 && (end > int(last.Start) || !slices.Equal(s.Locals, path.own[s.Start:end]) || !s.Path.Equal(indexer.NewPath(path.above, path.own[:s.Start]))) {
-			return fmt.Errorf("%w: stretches on different paths", ErrMessage)
+			return fmt.Errorf("%w: extents on different paths", ErrMessage)
 		}
 	}
 	return nil

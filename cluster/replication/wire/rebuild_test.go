@@ -258,7 +258,7 @@ func TestRebuildLong(t *testing.T) {
 		b.flush()
 		got := dump(t, b.x, 1)
 		if len(got) != 1 || got[0].Path.Len() != 3*n-1 || got[0].Run != 2 || got[0].Start != n-1 || len(got[0].Locals) != 1 || got[0].Engines[0] != n {
-			t.Errorf("%s: %d stretches", o.name, len(got))
+			t.Errorf("%s: %d extents", o.name, len(got))
 		}
 		a.close()
 		b.close()

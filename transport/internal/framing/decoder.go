@@ -148,7 +148,7 @@ func (p *partial) appendFrames(dst [][]byte) [][]byte {
 	return dst
 }
 
-// add appends bytes of the current frame. It skips the copy if they were read into the buffer from Room.
+// add appends bytes of the current frame. It skips the copy if they were read into the buffer from Space.
 func (p *partial) add(b []byte) {
 	at := len(p.data)
 	p.grow(len(b))
@@ -170,10 +170,10 @@ func (p *partial) grow(n int) {
 // Assembling reports whether a message has begun and not ended.
 func (d *Decoder) Assembling() bool { return d.part != nil && !d.part.empty() }
 
-// Room returns a buffer into which the caller can read the next bytes of an incomplete frame. The buffer ends
-// no later than the frame. Next does not copy input that starts there. Room returns nil between frames and
+// Space returns a buffer into which the caller can read the next bytes of an incomplete frame. The buffer ends
+// no later than the frame. Next does not copy input that starts there. Space returns nil between frames and
 // for frames beyond transport.MaxFrames.
-func (d *Decoder) Room() []byte {
+func (d *Decoder) Space() []byte {
 	p := d.part
 	if p == nil || !p.inBody || len(p.ends) >= transport.MaxFrames {
 		return nil

@@ -10,15 +10,15 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// decode feeds in to a decoder in pieces, some through Room, and describes the results.
+// decode feeds in to a decoder in pieces, some through Space, and describes the results.
 func decode(in []byte, limit int64, piece func() int) (out []string) {
 	d := Decoder{MaxFrame: limit}
 	for len(in) > 0 {
 		b := bytes.Clone(in[:min(piece(), len(in))])
-		room := d.Room()
-		direct := len(room) > 0 && len(in)%2 == 0
+		space := d.Space()
+		direct := len(space) > 0 && len(in)%2 == 0
 		if direct {
-			b = room[:copy(room, b)]
+			b = space[:copy(space, b)]
 		}
 		in = in[len(b):]
 		for rest := b; len(rest) > 0; {
@@ -73,7 +73,7 @@ func TestMemoryFollowsTheBytesReceived(t *testing.T) {
 		if _, _, _, err := d.Next(nil, in); err != nil || reads > 8 {
 			t.Fatalf("read %d, after %d bytes: %v", reads, received, err)
 		}
-		if in = d.Room(); cap(d.part.data) > min(growth*(received+1), size*5/4) {
+		if in = d.Space(); cap(d.part.data) > min(growth*(received+1), size*5/4) {
 			t.Fatalf("a buffer of %d bytes after %d", cap(d.part.data), received)
 		}
 		received += len(in)
