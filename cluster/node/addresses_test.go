@@ -133,8 +133,8 @@ func TestChangedClusterNameIsReported(t *testing.T) {
 		}
 		s := &startup{}
 		s.noteLabel(&ClusterConfig{Data: dir, Label: c.now}, c.member, slog.New(slog.DiscardHandler))
-		if reported := strings.Contains(s.waits().For, `"b" now and was "a"`); reported != c.reported {
-			t.Errorf("%+v: it waits for %s", c, s.waits().For)
+		if reported := strings.Contains(s.waits().WaitingFor, `"b" now and was "a"`); reported != c.reported {
+			t.Errorf("%+v: it waits for %s", c, s.waits().WaitingFor)
 		}
 	}
 }

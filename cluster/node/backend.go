@@ -11,9 +11,6 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/local"
 	"github.com/kvcluster/kvcluster/cluster/node/nodeload"
-	"github.com/kvcluster/kvcluster/cluster/node/resources"
-	"github.com/kvcluster/kvcluster/cluster/node/threads"
-	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/cluster/stream"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event"
@@ -94,59 +91,6 @@ func (b *backend) DumpSlot(ctx context.Context, g indexer.GroupID, s indexer.Slo
 	return nil
 }
 
-func (b *backend) Ready() (bool, server.Wait) {
-	if n := b.View().NumWorkers(); n < b.cfg.MinWorkers {
-		return false, server.Wait{Reason: server.ReasonInitialWorkers, For: fmt.Sprintf("%d workers to be registered (currently %d)", b.cfg.MinWorkers, n)}
-	}
-	return true, server.Wait{}
-}
-
-// Members implements server.Cluster.
-func (b *backend) Members() []server.MemberStatus {
-	v := b.node.View()
-	var out []server.MemberStatus
-	for _, m := range v.Members {
-		x := server.MemberStatus{
-			Name: m.Name, Address: m.Link, HTTP: m.HTTP, Role: "leader", Phase: string(m.Phase), Alive: true,
-			Boot: m.Boot, Zone: m.Zone, Weight: m.Weight, Version: m.Version, Sources: v.NumAssignments(), MaxRanks: m.MaxRanks,
-		}
-		for p := range v.Owners {
-			if v.Ready(uint32(p), m.Name) {
-				x.Partitions, x.Ready = x.Partitions+1, x.Ready+1
-			}
-		}
-		out = append(out, x)
-	}
-	return out
-}
-
-// Shards implements server.Cluster.
-func (b *backend) Shards(ctx context.Context) server.ShardsStatus {
-	v := b.node.View()
-	held := make([]uint64, len(v.Owners))
-	err := b.node.Index().PartitionBlocks(ctx, held)
-	return shards(v, func(p int, _ string) int64 {
-		if err != nil {
-			return -1
-		}
-		return int64(held[p])
-	})
-}
-
-// shards lists the owners of each partition. held returns the number of blocks in an owner's replica, or -1
-// if that is unknown.
-func shards(v *state.View, held func(partition int, owner string) int64) server.ShardsStatus {
-	out := server.ShardsStatus{Partitions: make([]server.PartitionStatus, len(v.Owners))}
-	for p, owners := range v.Owners {
-		x := &out.Partitions[p]
-		for _, o := range owners {
-			x.Owners = append(x.Owners, server.OwnerStatus{Name: o.Name, Alive: true, Ready: v.Ready(uint32(p), o.Name), Blocks: held(p, o.Name), Except: o.Except})
-			x.Blocks = max(x.Blocks, uint64(max(0, held(p, o.Name))))
-		}
-	}
-	return out
-}
-
 // Leave implements server.Cluster.
 func (b *backend) Leave(_ context.Context, name string) error {
 	if _, ok := b.node.View().Member(name); !ok {
@@ -170,14 +114,14 @@ func (*backend) SetReplicas(context.Context, int) error {
 
 func (*backend) Staleness() (server.Completeness, error) { return server.Completeness{}, nil }
 func (*backend) EventsLost(uint32) api.EventsLost        { return api.EventsLost{} }
-func (*backend) Isolation() server.Wait                  { return server.Wait{} }
+func (*backend) Isolation() (reason, cause string)       { return "", "" }
 func (*backend) CutLinks() []api.CutLink                 { return nil }
 func (*backend) RelayReport([]byte, bool)                {}
 func (*backend) CutOff() bool                            { return false }
 
 // Snapshot implements server.Cluster.
-func (b *backend) Snapshot(context.Context) (server.SnapshotResult, error) {
-	return server.SnapshotResult{}, fmt.Errorf("%w: this node has no data directory; start it with --data", catalog.ErrConflict)
+func (b *backend) Snapshot(context.Context) (api.Snapshot, error) {
+	return api.Snapshot{}, fmt.Errorf("%w: this node has no data directory; start it with --data", catalog.ErrConflict)
 }
 
 // Streams implements server.Cluster.
@@ -251,31 +195,6 @@ func streamStatus(now time.Time, s *stream.SourceStatus, r *stream.RankStatus) s
 		}
 	}
 	out.BlockSizeMismatches, out.SeenBlockSize = r.Counters.Events[event.Stored][stream.WrongBlockSize], r.WrongBlockSize
-	return out
-}
-
-// Status implements server.Cluster.
-func (b *backend) Status() server.NodeStatus { return b.status(b.node.Index().Stats()) }
-
-func (b *backend) status(index indexer.Stats) server.NodeStatus {
-	out := server.NodeStatus{
-		Node: b.cfg.Name, Version: b.cfg.Version, MinWorkers: b.cfg.MinWorkers, Index: index, Placement: b.cfg.placement(),
-		Events: server.EventCounts{Applied: map[server.EventResult]uint64{}}, Lag: b.node.Ingest().Lag().Histogram,
-		CannotLose: cannotLoseOnlyNode, Resident: resources.Resident(), MemoryLimit: resources.MemoryLimit(),
-		CPUs: threads.Configured(), RefusedWorkers: b.refusedWorkers(),
-	}
-	out.Translators, _ = b.node.Ingest().Memory()
-	kinds := map[event.Kind]string{event.Stored: "stored", event.Removed: "removed", event.Cleared: "cleared"}
-	_, c := b.node.Ingest().Totals()
-	for kind, name := range kinds {
-		for result, n := range c.Events[kind] {
-			if n > 0 {
-				out.Events.Applied[server.EventResult{Type: name, Status: stream.Result(result).String()}] = n
-			}
-		}
-	}
-	out.Events.UnknownRemoves, out.Events.UnknownLowerRemoves = c.Unknown-c.UnknownLower, c.UnknownLower
-	out.Events.DuplicateStores = c.DuplicateStores
 	return out
 }
 

@@ -24,10 +24,7 @@ func (b *clusterBackend) Staleness() (server.Completeness, error) {
 }
 
 // Isolation implements server.Cluster.
-func (b *clusterBackend) Isolation() server.Wait {
-	reason, detail := b.m.Isolation()
-	return server.Wait{Reason: reason, For: detail}
-}
+func (b *clusterBackend) Isolation() (reason, cause string) { return b.m.Isolation() }
 
 // CutLinks implements server.Cluster.
 func (b *clusterBackend) CutLinks() (out []api.CutLink) {

@@ -123,7 +123,7 @@ func isRegistered(v *catalog.View, r catalog.Registration) bool {
 	})
 }
 
-// refusedWorkers implements server.NodeStatus.RefusedWorkers. It omits the entries that have been registered since.
+// refusedWorkers returns api.Status.RefusedWorkers. It omits the entries that have been registered since.
 func (b *backend) refusedWorkers() string {
 	all := b.refusals.Load()
 	if all == nil {

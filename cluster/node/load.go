@@ -64,20 +64,17 @@ func (b *backend) IngestTotals() (events uint64, lag indexer.Histogram) {
 	return events, b.node.Ingest().Lag().Histogram
 }
 
-// NodeLoads implements server.Cluster.
-func (b *backend) NodeLoads() map[string]api.NodeLoad {
-	return b.withOwnLoad(map[string]api.NodeLoad{})
-}
-
-// NodeLoads implements server.Cluster.
-func (b *clusterBackend) NodeLoads() map[string]api.NodeLoad {
-	return b.withOwnLoad(b.peerLoads.Loads(somePeers(b.m, b.cfg.Name, math.MaxInt)))
-}
-
-func (b *backend) ownLoad() (load api.NodeLoad, ok bool) {
-	load, ok = b.meter.Load()
-	load.MemoryOthers = resources.Others()
-	return withMemory(load, b.node.Ingest().Usage()), ok
+// addLoads gives the live members their loads, where known. loads has those of the other nodes, and gets this node's.
+func (b *backend) addLoads(members []api.Member, loads map[string]api.NodeLoad) {
+	if own, ok := b.meter.Load(); ok {
+		own.MemoryOthers = resources.Others()
+		loads[b.cfg.Name] = withMemory(own, b.node.Ingest().Usage())
+	}
+	for i, m := range members {
+		if l, known := loads[m.Name]; known && m.Alive {
+			members[i].Load = &l
+		}
+	}
 }
 
 func withMemory(load api.NodeLoad, u member.Memory) api.NodeLoad {
@@ -88,13 +85,6 @@ func withMemory(load api.NodeLoad, u member.Memory) api.NodeLoad {
 		load.IndexLimit = u.IndexLimit
 	}
 	return load
-}
-
-func (b *backend) withOwnLoad(loads map[string]api.NodeLoad) map[string]api.NodeLoad {
-	if own, ok := b.ownLoad(); ok {
-		loads[b.cfg.Name] = own
-	}
-	return loads
 }
 
 // exchangeLoads sets up the exchange of loads between members, and the utilization that the leader sees.

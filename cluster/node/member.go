@@ -219,7 +219,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		b.router.Store(r)
 		b.receiveReports(r)
 		defer b.startLedger(r, dataDir.Dir(), logger)()
-		r.RegisterMetrics(metric.Collector(m, g, c.Keys), libraryCollector{libraries, m.Node().View})
+		r.RegisterMetrics(metric.Collector(b, m, g, c.Keys), libraryCollector{libraries, m.Node().View})
 		return r.Serve(ctx, srv)
 	})
 	switch {

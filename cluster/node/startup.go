@@ -12,6 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/member"
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/server"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -85,18 +86,19 @@ func (s *startup) waitReporter(logger *slog.Logger) func(string) {
 }
 
 func (s *startup) waits() server.Starting {
-	out := server.Starting{Node: s.cfg.Name, Version: s.cfg.Version, Since: s.began, Wait: server.Wait{Reason: search.NotReadyJoining, For: "the other nodes to respond"}}
+	out := server.Starting{Node: s.cfg.Name, Version: s.cfg.Version, Since: s.began}
+	out.Readiness = api.Readiness{Reason: search.NotReadyJoining, WaitingFor: "the other nodes to respond"}
 	if text := s.waitingFor.Load(); text != nil {
-		out.Wait.For = *text
+		out.WaitingFor = *text
 	}
 	if m := s.member.Load(); m != nil {
 		w := m.Waiting()
-		out.Wait = server.Wait{Reason: w.Reason, For: w.For, Unreachable: withRaftAddresses(w.Missing)}
+		out.Readiness = api.Readiness{Reason: w.Reason, WaitingFor: w.For, Unreachable: withRaftAddresses(w.Missing)}
 		if w.Reason == control.WaitingForMajority {
 			out.StoredWorkers = s.stored
 		}
 	}
-	out.Wait.For += s.label
+	out.WaitingFor += s.label
 	return out
 }
 

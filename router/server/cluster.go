@@ -51,17 +51,14 @@ type Cluster interface {
 	// visits nothing once the slot belongs to another incarnation. visit must not retain the slices.
 	DumpSlot(ctx context.Context, group indexer.GroupID, slot indexer.Slot, incarnation uint64, visit func(indexer.Extent) error) error
 
-	// Ready reports whether this node may serve its part of the index. If not, wait describes what it is
-	// waiting for.
-	Ready() (ok bool, wait Wait)
+	// Ready reports whether this node may serve its part of the index, or what it is waiting for.
+	Ready() api.Readiness
 	// Status returns counters of the node.
 	Status() NodeStatus
 	// IngestTotals returns this node's totals. Unlike Status, it does not wait for the lanes.
 	IngestTotals() (events uint64, lag indexer.Histogram)
-	// NodeLoads returns the loads that are known, by node name.
-	NodeLoads() map[string]api.NodeLoad
-	// Isolation has the reason ReasonIsolated, ReasonNoQuorum or "".
-	Isolation() Wait
+	// Isolation returns ReasonIsolated, ReasonNoQuorum or "", and its cause as a sentence.
+	Isolation() (reason, cause string)
 	// CutLinks returns the pairs of live members that have no direct link.
 	CutLinks() []api.CutLink
 
@@ -72,9 +69,9 @@ type Cluster interface {
 	CutOff() bool
 
 	// Members returns every member of the cluster, sorted by name. The slice belongs to the caller.
-	Members() []MemberStatus
+	Members() []api.Member
 	// Shards returns each partition's owners and size, and the shard map changes in progress.
-	Shards(ctx context.Context) ShardsStatus
+	Shards(ctx context.Context) api.Shards
 	// Leave starts moving a member's partitions and streams to other nodes, after which it leaves the cluster.
 	// It returns once the request is committed; Members and Shards show the progress. Remove deletes a member
 	// that is permanently gone, and requires force for a live one. The errors wrap catalog.ErrNotFound for an
@@ -88,10 +85,10 @@ type Cluster interface {
 
 	// Snapshot writes this node's replicas to its disk and returns when they are written. The error wraps
 	// catalog.ErrConflict if the node has no snapshot directory, or another snapshot is in progress.
-	Snapshot(ctx context.Context) (SnapshotResult, error)
+	Snapshot(ctx context.Context) (api.Snapshot, error)
 }
 
-// Values of Wait.Reason that clients of other indexers recognize.
+// Values of api.Readiness.Reason that clients of other indexers recognize.
 const (
 	ReasonRecovering     = "recovering_from_peer"
 	ReasonInitialWorkers = "waiting_for_min_initial_workers"

@@ -48,15 +48,14 @@ var (
 // collectStatus emits what the Cluster interface reports.
 func (r *Router) collectStatus(e metrics.Emitter, node *NodeStatus) {
 	view := r.cluster.View()
-	ready, _ := r.cluster.Ready()
 	e.Gauge(descModels, float64(len(view.Groups())))
 	e.Gauge(descWorkers, float64(view.NumWorkers()))
-	e.Gauge(descReady, metrics.Bool(ready))
+	e.Gauge(descReady, metrics.Bool(r.cluster.Ready().Ready))
 	e.Counter(descLostLog, r.access.lost())
 	e.Histogram(descLag, node.Lag)
 	collectEvents(e, node.Events)
 	collectIndex(e, node)
-	if node.Cluster.ID != "" {
+	if node.Cluster != nil {
 		collectCluster(e, node)
 	}
 	r.collectStreams(e, node.Node)
@@ -85,7 +84,7 @@ func collectEvents(e metrics.Emitter, n EventCounts) {
 }
 
 func collectIndex(e metrics.Emitter, node *NodeStatus) {
-	x := node.Index
+	x := node.Stats
 	for t, n := range x.Held {
 		e.Gauge(descHeld, float64(n), dialect.TierNames[t])
 	}
@@ -98,7 +97,7 @@ func collectIndex(e metrics.Emitter, node *NodeStatus) {
 		e.Gauge(descBytes, float64(n), purpose)
 	}
 	e.Gauge(descReserved, float64(x.Reserved))
-	e.Gauge(descTranslators, float64(node.Translators))
+	e.Gauge(descTranslators, float64(node.Index.Translators))
 	e.Gauge(descLimbo, float64(x.Limbo))
 	e.Gauge(descOldestPin, x.OldestPin.Seconds())
 	e.Counter(descRevoked, x.Revoked)

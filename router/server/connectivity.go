@@ -37,10 +37,10 @@ func (s *shedder) due() bool {
 }
 
 // isolation also records the result for the shedder.
-func (r *Router) isolation() Wait {
-	w := r.cluster.Isolation()
-	r.shed.impaired.Store(w.Reason != "")
-	return w
+func (r *Router) isolation() (reason, cause string) {
+	reason, cause = r.cluster.Isolation()
+	r.shed.impaired.Store(reason != "")
+	return reason, cause
 }
 
 // checkReady is Cluster.Ready with the further condition that the parameter check selects.
@@ -53,22 +53,15 @@ func (c *call) checkReady() (api.Readiness, error) {
 			field:  "check",
 		}
 	}
-	ready, wait := c.router.cluster.Ready()
-	if ready && check != "" {
-		wait = c.router.isolation()
-		ready = wait.Reason == "" || wait.Reason == ReasonNoQuorum && check == "isolation"
+	state := c.router.cluster.Ready()
+	if !state.Ready || check == "" {
+		return state, nil
 	}
-	return readiness(ready, wait), nil
-}
-
-// describeConnectivity adds the cut links and this node's isolation to the status of a cluster.
-func (r *Router) describeConnectivity(out *api.Cluster) {
-	if out != nil {
-		out.CutLinks = r.cluster.CutLinks()
-		if w := r.isolation(); w.Reason == ReasonIsolated {
-			out.Isolated = w.For
-		}
+	reason, cause := c.router.isolation()
+	if reason == "" || reason == ReasonNoQuorum && check == "isolation" {
+		return state, nil
 	}
+	return api.Readiness{Reason: reason, WaitingFor: cause}, nil
 }
 
 // announceStaleness marks a response that is read from the catalog alone.

@@ -15,13 +15,13 @@ import (
 
 type dividedCluster struct {
 	*fakeCluster
-	isolation Wait
-	cuts      []api.CutLink
+	reason, cause string
+	cuts          []api.CutLink
 }
 
-func (d *dividedCluster) Staleness() (Completeness, error) { return d.lacks, d.refuse }
-func (d *dividedCluster) Isolation() Wait                  { return d.isolation }
-func (d *dividedCluster) CutLinks() []api.CutLink          { return d.cuts }
+func (d *dividedCluster) Staleness() (Completeness, error)  { return d.lacks, d.refuse }
+func (d *dividedCluster) Isolation() (reason, cause string) { return d.reason, d.cause }
+func (d *dividedCluster) CutLinks() []api.CutLink           { return d.cuts }
 
 func setupDivided(t *testing.T) (*fixture, *dividedCluster) {
 	f := setup(t, Config{})
@@ -34,7 +34,7 @@ func setupDivided(t *testing.T) (*fixture, *dividedCluster) {
 func TestReadyChecks(t *testing.T) {
 	f, d := setupDivided(t)
 	for reason, want := range map[string][3]int{"": {200, 200, 200}, ReasonNoQuorum: {200, 200, 503}, ReasonIsolated: {200, 503, 503}} {
-		d.isolation.Reason = reason
+		d.reason = reason
 		for i, path := range []string{"/ready", "/ready?check=isolation", "/ready?check=quorum"} {
 			body := `{"ready":true}`
 			if want[i] != 200 {
@@ -56,7 +56,7 @@ func TestImpairedNodeShedsConnections(t *testing.T) {
 			stale  bool
 			want   int
 		}{{"", true, 0}, {ReasonIsolated, false, 0}, {ReasonIsolated, true, 50}, {ReasonNoQuorum, true, 50}} {
-			d.isolation.Reason, f.fake.lacks.Stale = c.reason, c.stale
+			d.reason, f.fake.lacks.Stale = c.reason, c.stale
 			f.get("/ready?check=isolation")
 			closed := 0
 			for range 100 {
@@ -74,8 +74,8 @@ func TestImpairedNodeShedsConnections(t *testing.T) {
 
 func TestStatusReportsCutLinksAndIsolation(t *testing.T) {
 	f, d := setupDivided(t)
-	f.fake.status.Cluster = ClusterStatus{ID: "c", Leader: "n1", LeaseHeld: true}
-	d.isolation = Wait{Reason: ReasonIsolated, For: "stuck"}
+	f.fake.status.Cluster = &api.Cluster{ID: "c", Leader: "n1", LeaseHeld: true}
+	d.reason, d.cause = ReasonIsolated, "stuck"
 	d.cuts = []api.CutLink{{From: "n2", To: "n3", Via: "n1"}, {From: "n3", To: "n2", Via: "n1"}, {From: "n4", To: "n1"}}
 	var s api.Status
 	if err := json.Unmarshal([]byte(f.get("/status").body), &s); err != nil {

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"encoding/binary"
+	"slices"
 	"sync"
 	"time"
 
@@ -24,12 +25,12 @@ type fakeCluster struct {
 	children map[string]map[uint64]bool // group ID + path to the local hashes that follow
 	streams  map[streamKey]*StreamStatus
 	bigram   map[uint32]bool
-	notReady string       // Wait.Reason; "" = ready
+	notReady string       // Readiness.Reason; "" = ready
 	lacks    Completeness // returned by Completeness
 	refuse   error        // the error of Completeness
-	members  []MemberStatus
-	shards   ShardsStatus
-	snapshot SnapshotResult
+	members  []api.Member
+	shards   api.Shards
+	snapshot api.Snapshot
 	removed  []string // "leave a", "remove b", "force b"
 	member   error    // returned by Leave, Remove and Snapshot
 	status   NodeStatus
@@ -144,15 +145,17 @@ func (f *fakeCluster) stream(instance string, rank uint32) *StreamStatus {
 	return f.streams[k]
 }
 
-func (f *fakeCluster) Ready() (bool, Wait) { return f.notReady == "", Wait{Reason: f.notReady} }
+func (f *fakeCluster) Ready() api.Readiness {
+	return api.Readiness{Ready: f.notReady == "", Reason: f.notReady}
+}
 
 func (f *fakeCluster) Status() NodeStatus { return f.status }
 
-func (f *fakeCluster) Members() []MemberStatus { return f.members }
+func (f *fakeCluster) Members() []api.Member { return slices.Clone(f.members) }
 
-func (f *fakeCluster) Shards(context.Context) ShardsStatus { return f.shards }
+func (f *fakeCluster) Shards(context.Context) api.Shards { return f.shards }
 
-func (f *fakeCluster) Snapshot(context.Context) (SnapshotResult, error) { return f.snapshot, f.member }
+func (f *fakeCluster) Snapshot(context.Context) (api.Snapshot, error) { return f.snapshot, f.member }
 
 func (f *fakeCluster) Leave(_ context.Context, name string) error {
 	f.removed = append(f.removed, "leave "+name)
@@ -175,8 +178,7 @@ func (*fakeCluster) EventsLost(uint32) api.EventsLost                 { return a
 func (*fakeCluster) Staleness() (Completeness, error)                 { return Completeness{}, nil }
 func (*fakeCluster) DrainWorker(context.Context, catalog.Drain) error { return catalog.ErrConflict }
 func (*fakeCluster) IngestTotals() (uint64, indexer.Histogram)        { return 0, indexer.Histogram{} }
-func (*fakeCluster) NodeLoads() map[string]api.NodeLoad               { return nil }
-func (*fakeCluster) Isolation() Wait                                  { return Wait{} }
+func (*fakeCluster) Isolation() (reason, cause string)                { return "", "" }
 func (*fakeCluster) CutLinks() []api.CutLink                          { return nil }
 func (*fakeCluster) RelayReport([]byte, bool)                         {}
 func (*fakeCluster) CutOff() bool                                     { return false }

@@ -23,7 +23,7 @@ func TestHealthReadyStatus(t *testing.T) {
 		f.get("/ready").want(t, 503, `{"ready":false,"reason":"`+reason+`"}`)
 		f.get("/health").want(t, 200, "")
 	}
-	f.fake.status.MinWorkers = 3
+	f.fake.status.WorkerGate.Min = 3
 	f.register("7", 0)
 	f.register("7", 1)
 	f.fake.stream("7", 0).Degraded = "batches 5 to 9 lost"

@@ -8,87 +8,22 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/shard"
 )
 
 // members serves GET /members.
 func (c *call) members() error { return c.respond(http.StatusOK, c.router.describeMembers()) }
 
 func (r *Router) describeMembers() []api.Member {
-	out := []api.Member{}
-	for _, m := range r.cluster.Members() {
-		out = append(out, api.Member{
-			Name:        m.Name,
-			Address:     m.Address,
-			HTTP:        m.HTTP,
-			Role:        m.Role,
-			Phase:       m.Phase,
-			Reason:      m.Reason,
-			Alive:       m.Alive,
-			Since:       uint64(m.Since.Seconds()),
-			Boot:        strconv.FormatUint(m.Boot, 16),
-			Zone:        m.Zone,
-			Machine:     m.Machine,
-			Weight:      fourDigits(m.Weight),
-			Version:     m.Version,
-			MaxProtocol: m.MaxProtocol,
-			MaxRanks:    m.MaxRanks,
-			Partitions:  m.Partitions,
-			Ready:       m.Ready,
-			Sources:     m.Sources,
-			Blocks:      m.Blocks,
-			Quarantine:  m.Quarantine,
-			BelowShare:  m.BelowShare,
-		})
+	members := listOrEmpty(r.cluster.Members())
+	for i := range members {
+		members[i].Weight = fourDigits(members[i].Weight)
 	}
-	r.describeLoads(out)
-	return out
+	return members
 }
 
 // shards serves GET /shards.
 func (c *call) shards() error {
-	s := c.router.cluster.Shards(c.r.Context())
-	out := api.Shards{Partitions: []api.Partition{}, Changes: []api.Change{}}
-	for i, p := range s.Partitions {
-		partition := api.Partition{Partition: i, Owners: []api.Owner{}, Blocks: p.Blocks, Receivers: listOrEmpty(p.Receivers)}
-		for _, o := range p.Owners {
-			partition.Owners = append(partition.Owners, api.Owner{
-				Name:    o.Name,
-				Alive:   o.Alive,
-				Ready:   o.Ready,
-				Blocks:  ifKnown(o.Blocks),
-				Stripes: stripeList(o.Except),
-			})
-		}
-		out.Partitions = append(out.Partitions, partition)
-	}
-	for _, j := range s.Changes {
-		change := api.Change{
-			ID:      j.ID,
-			Moves:   []api.Move{},
-			Waiting: listOrEmpty(j.Waiting),
-			Done:    j.Done,
-			Total:   j.Total,
-			Bytes:   j.Bytes,
-			Rate:    uint64(j.Rate),
-		}
-		for _, m := range j.Moves {
-			change.Moves = append(change.Moves, api.Move{Partition: m.Partition, To: m.To, Drop: m.Drop, Stripes: stripeList(m.Except)})
-		}
-		out.Changes = append(out.Changes, change)
-	}
-	return c.respond(http.StatusOK, out)
-}
-
-// stripeList lists the stripes outside except; nil stands for the whole partition.
-func stripeList(except shard.StripeSet) (out []int) {
-	if except == 0 {
-		return nil
-	}
-	for s := range (^except).All() {
-		out = append(out, int(s))
-	}
-	return out
+	return c.respond(http.StatusOK, c.router.cluster.Shards(c.r.Context()))
 }
 
 // leaveMember serves POST /members/{name}/leave. It responds with 202 before the member has left.
@@ -124,14 +59,8 @@ func (c *call) snapshot() error {
 	}
 	// The snapshot may have outlasted the write deadline.
 	_ = http.NewResponseController(c.w).SetWriteDeadline(time.Now().Add(c.router.cfg.WriteTimeout))
-	return c.respond(http.StatusOK, api.Snapshot{
-		Path:    res.Path,
-		Bytes:   res.Bytes,
-		Slots:   res.Slots,
-		Copies:  res.Replicas,
-		Blocks:  res.Blocks,
-		Seconds: fourDigits(res.Took.Seconds()),
-	})
+	res.Seconds = fourDigits(res.Seconds)
+	return c.respond(http.StatusOK, res)
 }
 
 // params returns the query parameters, or 400 if one cannot be decoded. URL.Query would silently drop such a

@@ -7,24 +7,27 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 func TestMembersAndShards(t *testing.T) {
 	f := setup(t, Config{})
 	f.get("/members").want(t, 200, `[]`)
-	f.get("/shards").want(t, 200, `{"partitions":[],"changes":[]}`)
-	f.fake.members = []MemberStatus{
-		{Name: "a", Address: "10.0.0.1:7701", HTTP: "10.0.0.1:8090", Role: "leader", Phase: "active", Alive: true, Since: 90 * time.Second,
-			Boot: 0xfedcba9876543210, Zone: "z\"1", Weight: 1.5, Version: "v1", Partitions: 128, Ready: 127, Sources: 9},
-		{Name: "b", Role: "unknown", Phase: "refused", Reason: "why"},
+	f.fake.members = []api.Member{
+		{Name: "a", Address: "10.0.0.1:7701", HTTP: "10.0.0.1:8090", Role: "leader", Phase: "active", Alive: true, Since: 90,
+			Boot: "fedcba9876543210", Zone: "z\"1", Weight: 1.50001, Version: "v1", Partitions: 128, Ready: 127, Sources: 9},
+		{Name: "b", Role: "unknown", Phase: "refused", Reason: "why", Boot: "0"},
 	}
-	f.fake.shards = ShardsStatus{
-		Partitions: []PartitionStatus{
-			{Owners: []OwnerStatus{{"a", true, true, 1 << 40, 0}, {"b", false, false, -1, 1<<64 - 7}}, Blocks: 5, Receivers: []string{"c"}},
-			{},
+	f.fake.shards = api.Shards{
+		Partitions: []api.Partition{
+			{Owners: []api.Owner{{Name: "a", Alive: true, Ready: true, Blocks: new(uint64(1 << 40))}, {Name: "b", Stripes: []int{1, 2}}}, Blocks: 5, Receivers: []string{"c"}},
+			{Partition: 1, Owners: []api.Owner{}, Receivers: []string{}},
 		},
-		Changes: []ChangeStatus{{ID: 77, Moves: []MoveStatus{{0, "c", "b", 1<<64 - 3}, {1, "a", "", 0}, {2, "", "a", 0}}, Waiting: []string{"a"}, Done: 3, Total: 9, Bytes: 1 << 20, Rate: 1000.7}},
+		Changes: []api.Change{{
+			ID: 77, Moves: []api.Move{{To: "c", Drop: "b", Stripes: []int{1}}, {Partition: 1, To: "a"}, {Partition: 2, Drop: "a"}},
+			Waiting: []string{"a"}, Done: 3, Total: 9, Bytes: 1 << 20, Rate: 1000,
+		}},
 	}
 	f.get("/members").want(t, 200, `[
 	  {"name":"a","address":"10.0.0.1:7701","http":"10.0.0.1:8090","role":"leader","phase":"active","reason":"","alive":true,"since_seconds":90,
@@ -40,7 +43,7 @@ func TestMembersAndShards(t *testing.T) {
 
 func TestSnapshot(t *testing.T) {
 	f := setup(t, Config{})
-	f.fake.snapshot = SnapshotResult{Path: "/data/copies.snap", Bytes: 1 << 40, Slots: 3, Replicas: 768, Blocks: 1 << 36, Took: 1500 * time.Millisecond}
+	f.fake.snapshot = api.Snapshot{Path: "/data/copies.snap", Bytes: 1 << 40, Slots: 3, Copies: 768, Blocks: 1 << 36, Seconds: 1.50001}
 	f.do("POST", "/snapshot", "", "").want(t, 200, `{"path":"/data/copies.snap","bytes":1099511627776,"slots":3,"copies":768,"held_blocks":68719476736,"seconds":1.5}`)
 	if a := f.get("/snapshot"); a.status != 405 {
 		t.Errorf("GET: %d %s", a.status, a.body)
@@ -105,16 +108,12 @@ func TestClusterStatus(t *testing.T) {
 	if a := f.get("/status"); strings.Contains(a.body, `"cluster"`) || strings.Contains(f.get("/metrics").body, "kvcluster_map_index") {
 		t.Errorf("a node alone shows a cluster: %s", a.body)
 	}
-	f.fake.status.Cluster = ClusterStatus{
-		ID: "id", Leader: "a", MapIndex: 99, LeaseHeld: true, MapAge: 1250 * time.Millisecond, Members: 4, Alive: 3, Replicas: 2,
-		Balance: 1.0625, Striped: 2, OwnersPerQuery: 3.5, LogLag: 5, Unready: 7, Unowned: 1, DegradedSlots: 2, UnreadableSlots: 3, Changes: 1, Grace: time.Minute,
-		Disk: DiskStatus{Free: 4096, Low: true, Known: true}, ForeignNodes: []string{"x (h:1) of cluster id2"},
+	f.fake.status.MapAge = 1250 * time.Millisecond
+	f.fake.status.Cluster = &api.Cluster{
+		ID: "id", Leader: "a", MapIndex: 99, LeaseHeld: true, MapAgeMs: 1250, Members: 4, Alive: 3, Replicas: 2,
+		Balance: 1.0625, Striped: 2, OwnersPerQuery: 3.5, LogLag: 5, Unready: 7, Unowned: 1, Degraded: 2, Unreadable: 3, Changes: 1, Grace: 60,
+		Disk: &api.Disk{Free: 4096, Low: true}, Strangers: []string{"x (h:1) of cluster id2"},
 	}
-	f.fake.status.Search = SearchStatus{
-		Local: 10, Calls: 11, Served: 12, Hedges: 4, HedgesWon: 3, Replans: 2, Failed: map[string]uint64{"timeout": 6}, ServedFailed: map[string]uint64{"behind": 8},
-		Partial: map[string]uint64{"slots": 9}, Unreadable: 13, Stale: 5, Refused: 2, LeaseFailed: 14, HedgeDelay: 3 * time.Millisecond,
-	}
-	f.fake.status.Peers = []PeerTraffic{{Peer: "b", Up: true, BytesOut: 21, BytesIn: 22, Known: 29, WireOut: 27, CallsOut: 28, Frames: 23, Blocks: 24, Bytes: 25, ResyncBytes: 26}, {Peer: "c"}}
 	status := decode(t, f.get("/status").body).(map[string]any)["cluster"]
 	want := decode(t, `{"id":"id","leader":"a","map_index":99,"lease_held":true,"map_age_ms":1250,"members":4,"alive":3,"replicas":2,"balance":1.062,"striped_partitions":2,"owners_per_query":3.5,
 	  "log_lag":5,"unready_partitions":7,"unowned_partitions":1,"degraded_slots":2,"unreadable_slots":3,"changes":1,"grace_seconds":60,"strangers":["x (h:1) of cluster id2"],"disk":{"free_bytes":4096,"low":true}}`)
@@ -126,17 +125,8 @@ func TestClusterStatus(t *testing.T) {
 		`kvcluster_members{state="alive"}`: "3", `kvcluster_members{state="not_alive"}`: "1", `kvcluster_has_leader`: "1", `kvcluster_map_index`: "99",
 		`kvcluster_lease_held`: "1", `kvcluster_map_age_seconds`: "1.25", `kvcluster_balance_ratio`: "1.0625", `kvcluster_log_lag_entries`: "5",
 		`kvcluster_partitions{state="unready"}`: "7", `kvcluster_partitions{state="unowned"}`: "1", `kvcluster_slots{state="degraded"}`: "2",
-		`kvcluster_slots{state="unreadable"}`: "3", `kvcluster_layout_changes`: "1", `kvcluster_reads_total{where="local"}`: "10",
-		`kvcluster_reads_total{where="remote"}`: "11", `kvcluster_reads_total{where="served"}`: "12", `kvcluster_read_calls_failed_total{reason="timeout"}`: "6",
-		`kvcluster_served_reads_failed_total{reason="behind"}`: "8", `kvcluster_read_hedges_total{outcome="sent"}`: "4", `kvcluster_read_hedges_total{outcome="won"}`: "3",
-		`kvcluster_read_hedge_delay_seconds`: "0.003", `kvcluster_read_replans_total`: "2", `kvcluster_read_unreadable_slots_total`: "13",
-		`kvcluster_partial_reads_total{reason="slots"}`: "9", `kvcluster_stale_reads_total{outcome="marked"}`: "3", `kvcluster_stale_reads_total{outcome="refused"}`: "2",
-		`kvcluster_lease_failures_total`: "14", `kvcluster_disk_free_bytes`: "4096", `kvcluster_disk_low`: "1", `kvcluster_strangers`: "1",
-		`kvcluster_link_up{peer="b"}`: "1", `kvcluster_link_up{peer="c"}`: "0", `kvcluster_link_bytes_total{direction="out",peer="b"}`: "21",
-		`kvcluster_link_wire_bytes_total{peer="b",what="sessions"}`: "27", `kvcluster_link_wire_bytes_total{peer="b",what="calls"}`: "28",
-		`kvcluster_link_bytes_total{direction="in",peer="b"}`: "22", `kvcluster_forwarded_frames_total{peer="b"}`: "23",
-		`kvcluster_forwarded_known_blocks_total{peer="b"}`: "29",
-		`kvcluster_forwarded_blocks_total{peer="b"}`:       "24", `kvcluster_forwarded_bytes_total{peer="b"}`: "25", `kvcluster_fill_bytes_total{peer="b"}`: "26",
+		`kvcluster_slots{state="unreadable"}`: "3", `kvcluster_layout_changes`: "1",
+		`kvcluster_disk_free_bytes`: "4096", `kvcluster_disk_low`: "1", `kvcluster_strangers`: "1",
 	} {
 		if got := series(body, name); got != want {
 			t.Errorf("%s: %q, want %q", name, got, want)

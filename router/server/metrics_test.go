@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // series returns the value of a series, or "" when there is none.
@@ -30,8 +31,8 @@ func TestMetrics(t *testing.T) {
 	s.Held[indexer.Host] = 12
 	f.fake.stream("1", 1).State = StreamPaused
 	f.fake.status = NodeStatus{
-		Translators: 8192,
-		Index: indexer.Stats{
+		Status: api.Status{Index: api.Index{Translators: 8192}},
+		Stats: indexer.Stats{
 			Held: [indexer.NumTiers]uint64{10, 20}, Distinct: 5, Bytes: map[string]uint64{"chains": 99}, Reserved: 4096, Limbo: 17,
 			Lanes: []indexer.LaneStats{{CPU: 3, Queued: 6, Busy: 250 * time.Millisecond, Frames: 8, Stalled: 1, Apply: indexer.Histogram{Bounds: []time.Duration{time.Millisecond, time.Second}, Counts: []uint64{5, 2, 1}, Sum: 4 * time.Second}}}, OldestPin: time.Second, Revoked: 3, WantShed: 12,
 		},

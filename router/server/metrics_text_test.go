@@ -21,7 +21,7 @@ func TestMetricsTextEqualsTheLibrarys(t *testing.T) {
 	s := f.fake.stream("1", 0)
 	s.Batches, s.LastEvent, s.Rejected = 123456789, 1500*time.Millisecond, map[string]uint64{"malformed": 4, "refused": 1}
 	h := indexer.Histogram{Bounds: []time.Duration{time.Microsecond, time.Second}, Counts: []uint64{5, 2, 1}, Sum: time.Second / 2}
-	f.fake.status = NodeStatus{Lag: h, Index: indexer.Stats{Lanes: []indexer.LaneStats{{CPU: -1, Apply: h}}}}
+	f.fake.status = NodeStatus{Lag: h, Stats: indexer.Stats{Lanes: []indexer.LaneStats{{CPU: -1, Apply: h}}}}
 	scrape := func() []string {
 		w, r := httptest.NewRecorder(), httptest.NewRequest("GET", "/metrics", nil)
 		r.Header.Set("Accept-Encoding", "br, gzip;q=0.5")

@@ -21,6 +21,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -419,8 +420,8 @@ func TestListen(t *testing.T) {
 // A starting node reports what it is waiting for on /health and /status, and rejects other requests with the same
 // details. A Router then takes over the same port.
 func TestStarting(t *testing.T) {
-	starting := Starting{Node: "n1", Version: "v1", Since: time.Now().Add(-time.Minute), Wait: Wait{
-		Reason: "waiting_for_majority", For: "2 of 3 voters are missing", Unreachable: []string{"n2 (10.0.0.2:7947)", "n3 (10.0.0.3:7947)"},
+	starting := Starting{Node: "n1", Version: "v1", Since: time.Now().Add(-time.Minute), Readiness: api.Readiness{
+		Reason: "waiting_for_majority", WaitingFor: "2 of 3 voters are missing", Unreachable: []string{"n2 (10.0.0.2:7947)", "n3 (10.0.0.3:7947)"},
 	}}
 	s, err := Listen(t.Context(), Config{Address: "127.0.0.1:0"}, func() Starting { return starting }, slog.New(slog.DiscardHandler))
 	if err != nil {
@@ -445,8 +446,8 @@ func TestStarting(t *testing.T) {
 		if status != want || header.Get(startingHeader) == "" || (want == 503) != (header.Get("Retry-After") != "") {
 			t.Errorf("%s: HTTP %d, %v", path, status, header)
 		}
-		if body["ready"] != false || body["reason"] != starting.Reason || body["waiting_for"] != starting.For || body["node"] != "n1" || body["waiting_seconds"] != 60.0 ||
-			fmt.Sprint(body["unreachable"]) != fmt.Sprint(starting.Unreachable) || (want == 503) != (body["error"] == "the node is starting and waits for: "+starting.For) {
+		if body["ready"] != false || body["reason"] != starting.Reason || body["waiting_for"] != starting.WaitingFor || body["node"] != "n1" || body["waiting_seconds"] != 60.0 ||
+			fmt.Sprint(body["unreachable"]) != fmt.Sprint(starting.Unreachable) || (want == 503) != (body["error"] == "the node is starting and waits for: "+starting.WaitingFor) {
 			t.Errorf("%s: %v", path, body)
 		}
 	}

@@ -12,19 +12,11 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// Wait describes what a node is waiting for before it can serve its part of the index.
-type Wait struct {
-	Reason string // machine-readable code, such as ReasonInitialWorkers
-	For    string // human-readable description; "" if Reason suffices
-	// Unreachable lists the members that the node is waiting for, each with its address.
-	Unreachable []string
-}
-
 // Starting is the status of a node that has no Router yet.
 type Starting struct {
 	Node, Version string
 	Since         time.Time
-	Wait
+	api.Readiness // what it is waiting for
 	// StoredWorkers, if set, returns the catalog in the node's Raft log, or nil. GET /workers then serves it.
 	StoredWorkers func() *catalog.View
 }
@@ -46,7 +38,7 @@ func startingHandler(now func() Starting) http.HandlerFunc {
 			return
 		}
 		out := api.Starting{
-			Readiness:      readiness(false, s.Wait),
+			Readiness:      s.Readiness,
 			Node:           s.Node,
 			Version:        s.Version,
 			WaitingSeconds: uint64(time.Since(s.Since) / time.Second),
@@ -61,7 +53,7 @@ func startingHandler(now func() Starting) http.HandlerFunc {
 		default:
 			status = http.StatusServiceUnavailable
 			w.Header().Set("Retry-After", "1")
-			out.Error = "the node is starting and waits for: " + cmp.Or(s.For, s.Reason)
+			out.Error = "the node is starting and waits for: " + cmp.Or(s.WaitingFor, s.Reason)
 		}
 		w.Header().Set(startingHeader, "true")
 		w.Header().Set("Content-Type", "application/json")
