@@ -1,6 +1,7 @@
 package node
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"maps"
@@ -64,6 +65,16 @@ func newStreams(name string, m *member.Member, own func() []server.StreamStatus)
 		return nil, s.controlLocal(ctx, c)
 	})
 	return s
+}
+
+// encodeStreams omits the empty fields, which most are.
+func encodeStreams(streams []server.StreamStatus) ([]byte, error) {
+	var out bytes.Buffer
+	e := msgpack.NewEncoder(&out)
+	e.UseCompactInts(true)
+	e.SetOmitEmpty(true)
+	err := e.Encode(streams)
+	return out.Bytes(), err
 }
 
 func (s *streams) local() []server.StreamStatus {

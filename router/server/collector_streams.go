@@ -4,8 +4,6 @@ import (
 	"context"
 	"slices"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"github.com/kvcluster/kvcluster/router/server/internal/dialect"
 	"github.com/kvcluster/kvcluster/router/server/internal/metrics"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -14,7 +12,7 @@ import (
 // streamLabels uses instance_id because Prometheus reserves the label "instance" for the scraped node.
 var streamLabels = []string{"instance_id", "dp_rank", "model", "routing_group"}
 
-func streamDesc(name, help string, more ...string) *prometheus.Desc {
+func streamDesc(name, help string, more ...string) *metrics.Definition {
 	return metrics.Desc("kvcluster_stream_"+name, help, append(streamLabels[:len(streamLabels):len(streamLabels)], more...)...)
 }
 

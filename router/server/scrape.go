@@ -32,7 +32,3 @@ func (r *Router) collect(e metrics.Emitter) {
 
 // RegisterMetrics adds collectors to /metrics. It panics if one is invalid.
 func (r *Router) RegisterMetrics(cs ...prometheus.Collector) { r.metrics.Register(cs...) }
-
-// Registry returns a registry with all of /metrics. Scrapes go through it from then on, which is
-// several times slower with many streams; to add collectors, prefer RegisterMetrics.
-func (r *Router) Registry() *prometheus.Registry { return r.metrics.Registry() }

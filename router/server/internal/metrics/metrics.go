@@ -6,23 +6,14 @@
 package metrics
 
 import (
-	"net/http"
-	"sync"
-	"sync/atomic"
-
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
-// Metrics holds the metrics of one router. It is safe for concurrent use: all fields but handler and export are
-// immutable after New.
+// Metrics holds the metrics of one router. It is safe for concurrent use, and immutable after New.
 type Metrics struct {
-	registry  *prometheus.Registry
-	collector collector
-	// handler replaces serveText once Registry has put the collector into the registry.
-	handler atomic.Pointer[http.Handler]
-	export  sync.Once // guards that registration
+	registry *prometheus.Registry
+	collect  func(Emitter) // reads the state of the node at scrape time
 
 	duration *prometheus.HistogramVec
 	requests *prometheus.CounterVec
@@ -34,8 +25,8 @@ type Metrics struct {
 // New returns the metrics of a node. Each scrape calls collect once.
 func New(collect func(Emitter)) *Metrics {
 	m := &Metrics{
-		registry:  prometheus.NewRegistry(),
-		collector: collect,
+		registry: prometheus.NewRegistry(),
+		collect:  collect,
 		duration: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name:    "dynamo_kvindexer_request_duration_seconds",
 			Help:    "Time from the request's head to its answer.",
@@ -83,32 +74,3 @@ func (m *Metrics) CountRefusal() { m.refused.Inc() }
 
 // Register adds collectors. It panics if one is invalid.
 func (m *Metrics) Register(cs ...prometheus.Collector) { m.registry.MustRegister(cs...) }
-
-// Registry returns a registry with all metrics. Scrapes go through it from then on.
-func (m *Metrics) Registry() *prometheus.Registry {
-	m.export.Do(func() {
-		h := promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError})
-		m.handler.Store(&h)
-		m.registry.MustRegister(m.collector)
-	})
-	return m.registry
-}
-
-// ServeHTTP responds to a scrape.
-func (m *Metrics) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if h := m.handler.Load(); h != nil {
-		(*h).ServeHTTP(w, r)
-		return
-	}
-	m.serveText(w, r)
-}
-
-// collector reads the state of the node at scrape time.
-type collector func(Emitter)
-
-// Describe implements prometheus.Collector. Stream metrics come and go with workers, so
-// the collector is unchecked: it describes nothing.
-func (collector) Describe(chan<- *prometheus.Desc) {}
-
-// Collect implements prometheus.Collector.
-func (collect collector) Collect(out chan<- prometheus.Metric) { collect(Emitter{out: out}) }

@@ -12,36 +12,31 @@ import (
 	"unicode/utf8"
 
 	"github.com/klauspost/compress/gzip"
-	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/common/expfmt"
 )
 
 // A node with thousands of streams has tens of thousands of series. The collector writes them as
-// text directly, because the registry allocates, hashes and sorts each one.
+// text directly, because the registry allocates, hashes and sorts each one. BenchmarkScrape in package server
+// compares the two.
 
-// definition is what a prometheus.Desc does not expose.
-type definition struct {
+// Definition describes a metric family for an Emitter.
+type Definition struct {
 	name, help string
 	labels     []string
 	order      []int // of the labels, by name
 }
 
-// definitions is written by Desc during package initialization, and read-only afterwards.
-var definitions = map[*prometheus.Desc]*definition{}
-
-// Desc defines a metric for an Emitter. Call it only during package initialization.
-func Desc(name, help string, labels ...string) *prometheus.Desc {
-	def := &definition{name: name, help: help, labels: labels}
+// Desc defines a metric.
+func Desc(name, help string, labels ...string) *Definition {
+	def := &Definition{name: name, help: help, labels: labels}
 	for _, label := range slices.Sorted(slices.Values(labels)) {
 		def.order = append(def.order, slices.Index(labels, label))
 	}
-	d := prometheus.NewDesc(name, help, labels, nil)
-	definitions[d] = def
-	return d
+	return def
 }
 
 // exposition collects series in Prometheus's text format, which keeps each family together.
-type exposition map[*definition][]byte
+type exposition map[*Definition][]byte
 
 var (
 	expositions = sync.Pool{New: func() any { return exposition{} }}
@@ -58,8 +53,7 @@ var (
 const usualSample = 256
 
 // add appends one sample. suffix and bound are for histograms, and otherwise empty.
-func (x exposition) add(d *prometheus.Desc, kind, suffix, bound string, v float64, values []string) {
-	def := definitions[d]
+func (x exposition) add(def *Definition, kind, suffix, bound string, v float64, values []string) {
 	b := x[def]
 	if cap(b)-len(b) < usualSample {
 		b = slices.Grow(b, max(usualSample, 2*len(b))) // append grows large slices by only a quarter
@@ -101,15 +95,15 @@ func appendLabel(b []byte, name, value string) []byte {
 	return append(append(append(append(b, name...), `="`...), value...), '"')
 }
 
-// serveText responds to a scrape. A collector that fails does not hide the others.
-func (m *Metrics) serveText(w http.ResponseWriter, r *http.Request) {
+// ServeHTTP responds to a scrape. A collector that fails does not hide the others.
+func (m *Metrics) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	families, _ := m.registry.Gather()
 	x := expositions.Get().(exposition)
 	for def, b := range x {
 		x[def] = b[:0]
 	}
 	defer expositions.Put(x)
-	m.collector(Emitter{text: x})
+	m.collect(Emitter{text: x})
 
 	w.Header().Set("Content-Type", string(expfmt.NewFormat(expfmt.TypeTextPlain)))
 	var out io.Writer = w
@@ -127,7 +121,7 @@ func (m *Metrics) serveText(w http.ResponseWriter, r *http.Request) {
 	for _, f := range families {
 		_, _ = expfmt.MetricFamilyToText(buffered, f)
 	}
-	for _, def := range slices.SortedFunc(maps.Keys(x), func(a, b *definition) int { return strings.Compare(a.name, b.name) }) {
+	for _, def := range slices.SortedFunc(maps.Keys(x), func(a, b *Definition) int { return strings.Compare(a.name, b.name) }) {
 		_, _ = buffered.Write(x[def])
 	}
 }

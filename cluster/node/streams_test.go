@@ -2,6 +2,7 @@ package node
 
 import (
 	"reflect"
+	"slices"
 	"testing"
 
 	"github.com/vmihailenco/msgpack/v5"
@@ -10,6 +11,7 @@ import (
 )
 
 func TestEncodeStreamsKeepsEveryField(t *testing.T) {
+	streamFields := slices.DeleteFunc(reflect.VisibleFields(reflect.TypeFor[server.StreamStatus]()), func(f reflect.StructField) bool { return !f.IsExported() })
 	streams := make([]server.StreamStatus, 1+len(streamFields)) // the last one stays empty
 	for i, f := range streamFields {
 		switch v := reflect.ValueOf(&streams[i]).Elem().FieldByName(f.Name); {
