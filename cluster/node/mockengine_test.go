@@ -48,10 +48,10 @@ func TestMockEngineCaches(t *testing.T) {
 				hits := 0
 				for i := range traffic.Requests {
 					var response struct {
-						Workers map[string]struct{ GPU, CPU uint32 }
+						Instances map[string]struct{ GPU, CPU uint32 }
 					}
 					r.post("/query", map[string]any{"model_name": "m", "token_ids": fleet.Plan().Prompt(i).Tokens}, &response)
-					got, want := response.Workers["mock"], fleet.Depths(fleet.Plan().AppendLocals(nil, i, 16))[0]
+					got, want := response.Instances["mock"], fleet.Depths(fleet.Plan().AppendLocals(nil, i, 16))[0]
 					if got.GPU != 16*want.Device || got.CPU != 16*want.Host {
 						r.t.Errorf("prompt %d: %+v tokens, want %+v blocks", i, got, want)
 					}

@@ -111,22 +111,22 @@ func (r *engineRig) post(path string, request map[string]any, response any) {
 func (r *engineRig) score(s recorded.Step) int {
 	r.t.Helper()
 	var response struct {
-		Workers map[string]struct{ GPU, CPU int }
+		Instances map[string]struct{ GPU, CPU int }
 	}
 	r.post("/query", queryOf(s), &response)
 	if s.Tier == "cpu" {
-		return response.Workers["w"].CPU
+		return response.Instances["w"].CPU
 	}
-	return response.Workers["w"].GPU
+	return response.Instances["w"].GPU
 }
 
 func (r *engineRig) fullAttention(s recorded.Step) int {
 	r.t.Helper()
-	var response struct{ Workers map[string]api.Score }
+	var response struct{ Instances map[string]api.Score }
 	request := queryOf(s)
 	request["prefixes"] = true
 	r.post("/query", request, &response)
-	return int(response.Workers["w"].Prefixes["0"].FullAttention)
+	return int(response.Instances["w"].Prefixes["0"].FullAttention)
 }
 
 func queryOf(s recorded.Step) map[string]any {

@@ -64,9 +64,9 @@ func replayPool(t *testing.T, registerNames bool) {
 			}
 			time.Sleep(time.Second) // until the next turn, while the pool's hashes are resolved
 			for model, truth := range step.Truths {
-				var response struct{ Workers map[string]struct{ CPU int } }
+				var response struct{ Instances map[string]struct{ CPU int } }
 				r.post("/query", map[string]any{"model_name": model, "token_ids": step.Tokens}, &response)
-				if got := response.Workers[model+"-pool"].CPU; got > truth {
+				if got := response.Instances[model+"-pool"].CPU; got > truth {
 					t.Errorf("request %d, %s: score %d, the engine can load %d", i, model, got, truth)
 				} else if got < truth {
 					low = append(low, fmt.Sprintf("request %d, %s: %d of %d", i, model, got, truth))

@@ -90,9 +90,9 @@ func (r *engineRig) want(prompt recorded.Step, gpu, cpu, disk int) {
 	r.t.Helper()
 	request := map[string]any{"model_name": "m", "token_ids": prompt.Tokens, "cache_salt": prompt.Salt, "lora_name": prompt.Lora, "multimodal": prompt.Multimodal}
 	type score struct{ GPU, CPU, Disk int }
-	var query struct{ Workers map[string]score }
+	var query struct{ Instances map[string]score }
 	r.post("/query", request, &query)
-	if got := query.Workers["w"]; got != (score{gpu, cpu, disk}) {
+	if got := query.Instances["w"]; got != (score{gpu, cpu, disk}) {
 		r.t.Errorf("/query: %+v, want %+v", got, score{gpu, cpu, disk})
 	}
 	request["instance_id"] = "w"
