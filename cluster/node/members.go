@@ -18,15 +18,15 @@ import (
 // describeMember returns the fields that the Raft log has.
 func describeMember(m *state.Member) api.Member {
 	return api.Member{
-		Name: m.Name,
-		Address: m.Link,
-		HTTP: m.HTTP,
-		Phase: string(m.Phase),
-		Boot: strconv.FormatUint(m.Boot, 16),
-		Zone: m.Zone,
-		Machine: m.Machine,
-		Weight: m.Weight,
-		Version: m.Version,
+		Name:     m.Name,
+		Address:  m.Link,
+		HTTP:     m.HTTP,
+		Phase:    string(m.Phase),
+		Boot:     strconv.FormatUint(m.Boot, 16),
+		Zone:     m.Zone,
+		Machine:  m.Machine,
+		Weight:   m.Weight,
+		Version:  m.Version,
 		MaxRanks: m.MaxRanks,
 	}
 }

@@ -23,7 +23,7 @@ import (
 func (b *backend) Ready() api.Readiness {
 	if n := b.View().NumWorkers(); n < b.cfg.MinWorkers {
 		return api.Readiness{
-			Reason: server.ReasonInitialWorkers,
+			Reason:     server.ReasonInitialWorkers,
 			WaitingFor: fmt.Sprintf("%d workers to be registered (currently %d)", b.cfg.MinWorkers, n),
 		}
 	}
@@ -50,16 +50,16 @@ func (b *backend) Status() server.NodeStatus { return b.status(b.node.Index().St
 func (b *backend) status(index indexer.Stats) server.NodeStatus {
 	out := server.NodeStatus{
 		Status: api.Status{
-			Node: b.cfg.Name,
-			Version: b.cfg.Version,
-			CannotLose: cannotLoseOnlyNode,
-			WorkerGate: api.WorkerGate{Min: b.cfg.MinWorkers},
-			Process: b.describeProcess(index.Lanes),
+			Node:           b.cfg.Name,
+			Version:        b.cfg.Version,
+			CannotLose:     cannotLoseOnlyNode,
+			WorkerGate:     api.WorkerGate{Min: b.cfg.MinWorkers},
+			Process:        b.describeProcess(index.Lanes),
 			RefusedWorkers: b.refusedWorkers(),
 		},
-		Stats: index,
+		Stats:  index,
 		Events: b.countEvents(),
-		Lag: b.node.Ingest().Lag().Histogram,
+		Lag:    b.node.Ingest().Lag().Histogram,
 	}
 	out.Index.Translators, _ = b.node.Ingest().Memory()
 	return out
@@ -67,10 +67,10 @@ func (b *backend) status(index indexer.Stats) server.NodeStatus {
 
 func (b *backend) describeProcess(lanes []indexer.LaneStats) *api.Process {
 	out := &api.Process{
-		Resident: resources.Resident(),
+		Resident:    resources.Resident(),
 		MemoryLimit: resources.MemoryLimit(),
-		CPUs: threads.Configured(),
-		Placement: b.cfg.placement(),
+		CPUs:        threads.Configured(),
+		Placement:   b.cfg.placement(),
 	}
 	if current := runtime.GOMAXPROCS(0); current < out.CPUs {
 		out.ThreadLimit = current
@@ -86,9 +86,9 @@ func (b *backend) describeProcess(lanes []indexer.LaneStats) *api.Process {
 func (b *backend) countEvents() server.EventCounts {
 	_, c := b.node.Ingest().Totals()
 	out := server.EventCounts{
-		Applied: map[server.EventResult]uint64{},
-		DuplicateStores: c.DuplicateStores,
-		UnknownRemoves: c.Unknown - c.UnknownLower,
+		Applied:             map[server.EventResult]uint64{},
+		DuplicateStores:     c.DuplicateStores,
+		UnknownRemoves:      c.Unknown - c.UnknownLower,
 		UnknownLowerRemoves: c.UnknownLower,
 	}
 	for kind, name := range map[event.Kind]string{event.Stored: "stored", event.Removed: "removed", event.Cleared: "cleared"} {
@@ -127,26 +127,26 @@ func (b *clusterBackend) Status() server.NodeStatus {
 func (b *clusterBackend) describeCluster(v *state.View, members []control.MemberInfo, reads *search.Stats) *api.Cluster {
 	b.recentSizes() // otherwise the balance would be as old as the previous request
 	c := &api.Cluster{
-		ID: cmp.Or(v.Cluster.ClusterID, "-"),
-		MapIndex: v.Index,
-		LeaseHeld: reads.LeaseHeld,
-		MapAgeMs: uint64(reads.MapAge.Milliseconds()),
-		Members: len(v.Members),
-		Replicas: min(v.Cluster.Replicas, len(v.Members)),
-		Protocol: b.m.Control().Protocol(),
-		Balance: b.m.Balance(balanceAge),
-		Striped: v.StripedPartitions(),
+		ID:             cmp.Or(v.Cluster.ClusterID, "-"),
+		MapIndex:       v.Index,
+		LeaseHeld:      reads.LeaseHeld,
+		MapAgeMs:       uint64(reads.MapAge.Milliseconds()),
+		Members:        len(v.Members),
+		Replicas:       min(v.Cluster.Replicas, len(v.Members)),
+		Protocol:       b.m.Control().Protocol(),
+		Balance:        b.m.Balance(balanceAge),
+		Striped:        v.StripedPartitions(),
 		OwnersPerQuery: reads.OwnersPerQuery,
-		LogLag: b.m.LogLag(),
-		Degraded: b.streams.degraded(),
-		Unreadable: b.m.Search().UnreadableSlots(),
-		Changes: len(v.Jobs),
-		Grace: uint64(b.cfg.Cluster.Grace.Seconds()),
-		Stalled: b.m.Stalled(),
-		Disk: b.describeDisk(),
-		Machines: describeMachines(v, members),
-		Shortfalls: describeShortfalls(b.m.Shortfalls(balanceAge)),
-		Zones: describeZones(v, members),
+		LogLag:         b.m.LogLag(),
+		Degraded:       b.streams.degraded(),
+		Unreadable:     b.m.Search().UnreadableSlots(),
+		Changes:        len(v.Jobs),
+		Grace:          uint64(b.cfg.Cluster.Grace.Seconds()),
+		Stalled:        b.m.Stalled(),
+		Disk:           b.describeDisk(),
+		Machines:       describeMachines(v, members),
+		Shortfalls:     describeShortfalls(b.m.Shortfalls(balanceAge)),
+		Zones:          describeZones(v, members),
 	}
 	alive := aliveMembers(members)
 	for _, s := range b.gossip.ForeignNodes() {

@@ -70,7 +70,7 @@ type Cluster interface {
 
 	// Members returns every member of the cluster, sorted by name. The slice belongs to the caller.
 	Members() []api.Member
-	// Shards returns each partition's owners and size, and the shard map changes in progress.
+	// Shards returns each partition's owners and size, and the shard map changes in progress. No list is nil.
 	Shards(ctx context.Context) api.Shards
 	// Leave starts moving a member's partitions and streams to other nodes, after which it leaves the cluster.
 	// It returns once the request is committed; Members and Shards show the progress. Remove deletes a member

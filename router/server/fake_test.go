@@ -59,7 +59,7 @@ func newFake() *fakeCluster {
 	return &fakeCluster{
 		catalog: catalog.New(), held: map[heldKey]indexer.TierMask{}, evicted: map[heldKey]bool{},
 		children: map[string]map[uint64]bool{}, streams: map[streamKey]*StreamStatus{}, bigram: map[uint32]bool{},
-		layout: shard.Layout{Partitions: 16},
+		layout: shard.Layout{Partitions: 16}, shards: api.Shards{Partitions: []api.Partition{}, Changes: []api.Change{}},
 	}
 }
 

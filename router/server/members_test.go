@@ -14,6 +14,7 @@ import (
 func TestMembersAndShards(t *testing.T) {
 	f := setup(t, Config{})
 	f.get("/members").want(t, 200, `[]`)
+	f.get("/shards").want(t, 200, `{"partitions":[],"changes":[]}`)
 	f.fake.members = []api.Member{
 		{Name: "a", Address: "10.0.0.1:7701", HTTP: "10.0.0.1:8090", Role: "leader", Phase: "active", Alive: true, Since: 90,
 			Boot: "fedcba9876543210", Zone: "z\"1", Weight: 1.50001, Version: "v1", Partitions: 128, Ready: 127, Sources: 9},
