@@ -98,7 +98,7 @@ func TestWrongImportsAreRecognized(t *testing.T) {
 }
 
 // benchSupport lists the packages that the benchmarks share. Each may import only those before it.
-var benchSupport = []string{"meter", "report", "mockfleet", "pacedfleet", "routerload", "workload", "driver", "compare"}
+var benchSupport = []string{"meter", "report", "mockfleet", "pacedfleet", "workload", "driver", "compare"}
 
 func TestBenchSupportImportsOneWay(t *testing.T) {
 	const bench = module + "chaos/bench/"

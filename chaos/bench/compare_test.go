@@ -9,10 +9,10 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/bench"
 	"github.com/kvcluster/kvcluster/chaos/bench/compare"
+	"github.com/kvcluster/kvcluster/chaos/bench/fleetbench"
 	"github.com/kvcluster/kvcluster/chaos/bench/peerbench"
 	"github.com/kvcluster/kvcluster/chaos/bench/releasebench"
 	"github.com/kvcluster/kvcluster/chaos/bench/report"
-	"github.com/kvcluster/kvcluster/chaos/bench/sizebench"
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
@@ -36,11 +36,11 @@ func TestPeerInItsShortForm(t *testing.T) {
 func TestSizeInItsShortForm(t *testing.T) {
 	testtier.Long.Require(t)
 	t.Parallel()
-	c := sizebench.Config{
-		Command: []string{buildCommand(t)}, Blocks: []int{sizebench.MinBlocks}, Repeat: 1, Settle: time.Millisecond,
+	c := fleetbench.SizeConfig{
+		Command: []string{buildCommand(t)}, Blocks: []int{fleetbench.MinBlocks}, Repeat: 1, Settle: time.Millisecond,
 	}
 	for _, c.OwnFirstBlocks = range []bool{false, true} {
-		r, err := sizebench.Measure(t.Context(), c)
+		r, err := fleetbench.MeasureSize(t.Context(), c)
 		if err != nil {
 			t.Fatalf("own first blocks %t: %v", c.OwnFirstBlocks, err)
 		}

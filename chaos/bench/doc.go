@@ -1,15 +1,14 @@
 // Package bench has the Scenario in which every benchmark runs, and the errors that they share. Its tests are
 // those that need the kvcluster binary.
 //
-// Each package whose name ends in "bench" implements the `kvcluster bench` command of that name;
-// indexbench also implements `bench oplist`.
-// Command overload is `make overload` and `make bench-scale-out`, and package overflow is `make overflow`.
+// Package goodput and each package whose name ends in "bench" implement the `kvcluster bench` command of that name;
+// indexbench also implements `bench oplist`, and fleetbench `bench size`.
+// Command overload is `make overload` and `make bench-scale-out`, and command overflow is `make overflow`.
 // The other packages support them, and import only those listed below them:
 //
 //	compare     interleaved runs of kvcluster beside another program
-//	driver      clusters, fleets, checked queries, waits for rest and timelines of faults
+//	driver      clusters, routers, fleets, checked queries, waits for rest and timelines of faults
 //	workload    recorded engine batches, and queries with their expected scores
-//	routerload  a proxy or picker process, and requests through it
 //	pacedfleet  thousands of engines that generate events in real time
 //	mockfleet   mock engines that serve requests
 //	report      measures, targets, tables and charts

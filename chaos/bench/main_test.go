@@ -10,7 +10,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/rig"
 )
 
-// The tests that need the kvcluster binary are all in this package, so that it is built once.
+// The tests of the bench commands that need the kvcluster binary are all in this package, so that it is built once.
 func TestMain(m *testing.M) {
 	rig.ServeHub(serveLoadTest)
 	rig.ClearSettings()

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/bench/driver"
 	"github.com/kvcluster/kvcluster/chaos/bench/pacedfleet"
-	"github.com/kvcluster/kvcluster/chaos/bench/routerload"
 	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -27,7 +27,7 @@ type mixedRouters struct {
 	*testing.T
 	index   *client.Client
 	fleet   *pacedfleet.Fleet
-	routers map[string]*routerload.Router
+	routers map[string]*driver.Router
 	stalled chan int // the worker that has received a prompt of stalledTokens
 }
 
@@ -42,7 +42,7 @@ func TestRoutersOfTwoReleases(t *testing.T) {
 		t.Logf("this checkout lacks commit %s, so the current build stands in for it", from.commit)
 		old = current
 	}
-	m := &mixedRouters{T: t, routers: map[string]*routerload.Router{}, stalled: make(chan int, 1)}
+	m := &mixedRouters{T: t, routers: map[string]*driver.Router{}, stalled: make(chan int, 1)}
 	at, err := rig.FreeAddresses(5)
 	m.must(err)
 	node, metrics := at[0], at[1:]
@@ -57,8 +57,8 @@ func TestRoutersOfTwoReleases(t *testing.T) {
 	m.register(0)
 	m.register(1)
 	for release, bin := range map[string]string{"old": old, "new": current} {
-		for _, kind := range []routerload.Kind{routerload.Proxy, routerload.Picker} {
-			r, err := routerload.Start(t.Context(), &rig.Launcher{Command: []string{bin}, Dir: c.dir}, kind, node, metrics[len(m.routers)],
+		for _, kind := range []driver.RouterKind{driver.Proxy, driver.Picker} {
+			r, err := driver.LaunchRouter(t.Context(), &rig.Launcher{Command: []string{bin}, Dir: c.dir}, kind, node, metrics[len(m.routers)],
 				"--index-timeout", "10s", "--probe-timeout", "10s", // a busy machine must not skip the query
 				"--refresh", "100ms", "--load-peers", strings.Join(metrics, ","))
 			m.must(err)
@@ -132,7 +132,7 @@ func (m *mixedRouters) awaitRoute(router string, holder int, toHolder bool) {
 				return fmt.Sprintf("the node does not credit worker %s: %+v, %v", p.Worker, scores, err)
 			}
 		}
-		got, err := m.routers[router].Complete(m.Context(), routerload.Body(append(p.Tokens, 1))) // the last token is never cached
+		got, err := m.routers[router].Complete(m.Context(), driver.CompletionBody(append(p.Tokens, 1))) // the last token is never cached
 		if err != nil || got.Basis != "cache" || (got.Worker == string(p.Worker)) != toHolder || (got.Predicted == p.Cached) != toHolder {
 			return fmt.Sprintf("the %s routes a prompt of which worker %s holds %d tokens as %+v: %v", router, p.Worker, p.Cached, got, err)
 		}
@@ -157,7 +157,7 @@ func (m *mixedRouters) sharesLoad(sender string, peers ...string) {
 	ended := make(chan error, 1)
 	go func() {
 		// A stream counts until its first token. Any other prefill is taken to end after a few seconds.
-		fields := routerload.Body(slices.Repeat([]uint32{1}, stalledTokens))[1:]
+		fields := driver.CompletionBody(slices.Repeat([]uint32{1}, stalledTokens))[1:]
 		_, err := m.routers[sender].Complete(ctx, append([]byte(`{"stream":true,`), fields...))
 		ended <- err
 	}()

@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/mock/driver"
 	"github.com/kvcluster/kvcluster/chaos/mock/mockengine"
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
@@ -42,7 +41,7 @@ func TestParityMixedFormats(t *testing.T) {
 	testtier.System.Require(t)
 	parity(t, requests(800), mockengine.Config{
 		Workers: 12, Formats: []mockengine.Format{mockengine.VLLMMap, mockengine.SGLangMap, mockengine.VLLMArray, mockengine.SGLangArray, mockengine.TRTLLM},
-		BlockSize: 16, Capacity: 4096, Driver: driver.Config{Policy: driver.Random},
+		BlockSize: 16, Capacity: 4096, Driver: mockengine.PlanConfig{Policy: mockengine.Random},
 	})
 }
 
@@ -70,7 +69,7 @@ func TestParityNamespaces(t *testing.T) {
 	testtier.Long.Require(t)
 	parity(t, requests(600), mockengine.Config{
 		Workers: 8, Formats: []mockengine.Format{mockengine.VLLMMap, mockengine.VLLMArray}, BlockSize: 16, Capacity: 4096,
-		Driver: driver.Config{LoraShare: 0.4, SaltShare: 0.4},
+		Driver: mockengine.PlanConfig{LoraShare: 0.4, SaltShare: 0.4},
 	})
 }
 
@@ -223,7 +222,7 @@ func compare(tr *fleetOracle, got queryResponse, locals, window []uint64, bigram
 }
 
 // queryBody encodes a query as JSON. It avoids reflection, because prompts are long.
-func queryBody(model string, p driver.Prompt) []byte {
+func queryBody(model string, p mockengine.Prompt) []byte {
 	b := append(make([]byte, 0, 8*len(p.Tokens)+128), `{"model_name":"`...)
 	b = append(append(b, model...), `","lora_name":"`...)
 	b = append(append(b, p.Lora...), `","cache_salt":"`...)
@@ -239,6 +238,6 @@ func queryBody(model string, p driver.Prompt) []byte {
 
 // appendWindowLocals appends the local hashes of a prompt as an EAGLE engine pages it: each page covers one
 // token more than a block.
-func appendWindowLocals(dst []uint64, p driver.Prompt, blockSize int) []uint64 {
+func appendWindowLocals(dst []uint64, p mockengine.Prompt, blockSize int) []uint64 {
 	return blockhash.Content{Tokens: p.Tokens, BlockSize: blockSize, Window: blockSize + 1}.AppendLocals(dst, p.Seed())
 }

@@ -13,7 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/envelope"
 	"github.com/kvcluster/kvcluster/chaos/model"
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/node"
@@ -84,7 +83,7 @@ func (h *history) last() int {
 func (h *history) bounds(from, prompt int) (least, most [2]int, moving bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	least, most = envelope.Bounds(func(yield func(envelope.Moment) bool) {
+	least, most = model.Envelope(func(yield func(model.Moment) bool) {
 		for _, s := range h.mu.states[from:] {
 			if !yield(s[prompt]) {
 				return

@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/mock/driver"
 	"github.com/kvcluster/kvcluster/chaos/mock/mockengine"
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/node"
@@ -27,7 +26,7 @@ func TestFiveHundredPublishers(t *testing.T) {
 	cfg := mockengine.Config{
 		Workers: workers, Formats: []mockengine.Format{mockengine.VLLMMap, mockengine.SGLangMap, mockengine.VLLMArray, mockengine.TRTLLM},
 		BlockSize: 16, Capacity: 256, Trace: conversations(t, workers), MaxBatchRate: 100,
-		Hash: mockengine.HashFast, Driver: driver.Config{Policy: driver.Random},
+		Hash: mockengine.HashFast, Driver: mockengine.PlanConfig{Policy: mockengine.Random},
 	}
 	f, tr, _ := startFleet(t, url, cfg)
 	await(t, 20*time.Second, func() string {

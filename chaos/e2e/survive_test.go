@@ -17,7 +17,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/mock/driver"
 	"github.com/kvcluster/kvcluster/chaos/mock/mockengine"
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
@@ -42,7 +41,7 @@ func startTraffic(t *testing.T, c *processes, requests int, speedup float64) *cl
 }
 
 func feed(t *testing.T, c *processes, cfg mockengine.Config) *clusterTraffic {
-	cfg.Recorder = &driver.Recorder{}
+	cfg.Recorder = &mockengine.Recorder{}
 	x := &clusterTraffic{t: t, c: c, cfg: cfg}
 	x.fleet, x.oracle, _ = startFleet(t, c.anyURL(), cfg)
 	return x

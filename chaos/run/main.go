@@ -15,8 +15,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/run/internal/check"
-	"github.com/kvcluster/kvcluster/chaos/run/internal/history"
-	"github.com/kvcluster/kvcluster/chaos/run/internal/report"
 	"github.com/kvcluster/kvcluster/chaos/run/internal/runner"
 )
 
@@ -83,9 +81,9 @@ func command(o runner.Options) string {
 }
 
 func checkSaved(dir string, files []string) error {
-	var histories []*history.History
+	var histories []*check.History
 	for _, file := range files {
-		h, err := history.Load(file)
+		h, err := check.LoadHistory(file)
 		if err != nil {
 			return err
 		}
@@ -95,8 +93,8 @@ func checkSaved(dir string, files []string) error {
 }
 
 // conclude checks the histories and writes the reports. incomplete is the reason why faults are missing.
-func conclude(dir, command string, histories []*history.History, incomplete error) error {
-	r := report.Run{Command: command}
+func conclude(dir, command string, histories []*check.History, incomplete error) error {
+	r := runReport{Command: command}
 	for _, h := range histories {
 		r.Verdicts = append(r.Verdicts, check.Judge(h))
 	}

@@ -2,7 +2,6 @@ package main
 
 import (
 	"github.com/kvcluster/kvcluster/chaos/bench/compare"
-	"github.com/kvcluster/kvcluster/chaos/bench/floor"
 	"github.com/kvcluster/kvcluster/chaos/bench/peerbench"
 )
 
@@ -48,4 +47,4 @@ type benchFloorCmd struct {
 }
 
 // Run serves until interrupted.
-func (c *benchFloorCmd) Run(a *app) error { return floor.Serve(a.ctx, c.Listen, c.Endpoints) }
+func (c *benchFloorCmd) Run(a *app) error { return peerbench.ServeFloor(a.ctx, c.Listen, c.Endpoints) }

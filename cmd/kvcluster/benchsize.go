@@ -5,7 +5,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/bench/sizebench"
+	"github.com/kvcluster/kvcluster/chaos/bench/fleetbench"
 )
 
 type benchSizeCmd struct {
@@ -30,7 +30,7 @@ func (c *benchSizeCmd) Run(a *app) error {
 	if err != nil {
 		return fmt.Errorf("find this program: %w", err)
 	}
-	r, err := measure(a, sizebench.Measure, sizebench.Config{
+	r, err := measure(a, fleetbench.MeasureSize, fleetbench.SizeConfig{
 		Command:        []string{self},
 		Blocks:         c.Blocks,
 		Repeat:         c.Repeat,

@@ -6,6 +6,7 @@
 //	Fleet      Cluster.OpenFleet: paced workers (pacedfleet), with registration, markers and a check of their scores
 //	Traffic    Fleet.Play: events and checked queries in an open loop, recorded as a Timeline of one Sample per second
 //	Recording  Cluster.OpenTape: recorded engines (workload), for work that must have the same bytes in every run
+//	Router     Cluster.StartRouter: a proxy or picker process, and requests through it
 //
 // This scenario measures a running cluster. It starts no process.
 //

@@ -29,8 +29,8 @@ type Limits struct {
 	Disks    bool           // enables Node.HangDisk
 }
 
-// insecure opens the nodes to the private network. Unlike the flag, the variable also suits a baseline that lacks it.
-const insecure = "KVCLUSTER_INSECURE=true"
+// insecureVariable opens the nodes to the private network. Unlike the flag, the variable also suits a baseline that lacks it.
+const insecureVariable = "KVCLUSTER_INSECURE=true"
 
 func hostOf(node int) rig.Host { return rig.Host(node + 1) }
 
@@ -55,7 +55,7 @@ func (c *Cluster) confine(l *rig.Launcher, i int) []string {
 	if c.Limits.Apart {
 		threads = max(1, c.Limits.Threads)
 	}
-	l.Env = slices.Concat(l.Env, []string{fmt.Sprint("GOMAXPROCS=", threads), insecure})
+	l.Env = slices.Concat(l.Env, []string{fmt.Sprint("GOMAXPROCS=", threads), insecureVariable})
 	l.Command = c.OnNodeCore(hostOf(i).Command(l.Command[0], l.Command[1:]...).Args...)
 	if len(c.Limits.Cgroups) > 0 {
 		l.Command = c.Limits.Cgroups[i].Command(l.Command...)

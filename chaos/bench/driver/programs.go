@@ -9,7 +9,6 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/bench"
 	"github.com/kvcluster/kvcluster/chaos/bench/pacedfleet"
-	"github.com/kvcluster/kvcluster/chaos/bench/routerload"
 	"github.com/kvcluster/kvcluster/chaos/mock/mockdynamo"
 	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
@@ -105,9 +104,9 @@ func (s *QueryServer) Scores(ctx context.Context, tokens []uint32) (map[string]i
 
 // StartRouter starts a proxy or a picker for some nodes, which lasts as long as a scenario. It has the command and the
 // environment of the nodes.
-func (c *Cluster) StartRouter(s *bench.Scenario, kind routerload.Kind, servers string, flags ...string) *routerload.Router {
+func (c *Cluster) StartRouter(s *bench.Scenario, kind RouterKind, servers string, flags ...string) *Router {
 	l := &rig.Launcher{Command: c.Command, Dir: c.Dir, Env: c.Env}
-	router := bench.Must(routerload.Start(s, l, kind, servers, "", flags...))
+	router := bench.Must(LaunchRouter(s, l, kind, servers, "", flags...))
 	s.Cleanup(router.Close)
 	return router
 }

@@ -17,7 +17,6 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/bench"
 	"github.com/kvcluster/kvcluster/chaos/bench/pacedfleet"
-	"github.com/kvcluster/kvcluster/chaos/bench/routerload"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/routing/scoring"
 )
@@ -79,7 +78,7 @@ type Traffic struct {
 	CacheSeconds int
 
 	out     io.Writer
-	proxy   *routerload.Router
+	proxy   *Router
 	events  []string // since the last sample
 	counted counters // at the last sample
 
@@ -298,14 +297,14 @@ func (t *Traffic) beginRequest() {
 }
 
 // StartProxy starts a proxy with default settings that knows only the first node. The fleet needs Config.Serve.
-func (t *Traffic) StartProxy() { t.proxy = t.StartRouter(t.Scenario, routerload.Proxy, t.Pick(0).URL) }
+func (t *Traffic) StartProxy() { t.proxy = t.StartRouter(t.Scenario, Proxy, t.Pick(0).URL) }
 
 // ProxyClient sends completions through the proxy.
 func (t *Traffic) ProxyClient() Client {
 	return func(ctx context.Context, tokens []uint32, _ api.ID) (Reply, error) {
 		ctx, cancel := context.WithTimeout(ctx, ProbeTimeout)
 		defer cancel()
-		decision, err := t.proxy.Complete(ctx, routerload.Body(tokens))
+		decision, err := t.proxy.Complete(ctx, CompletionBody(tokens))
 		return Reply{Scored: decision.Marked() || decision.Basis == scoring.Cache, Marked: decision.Marked(), Score: UnknownScore}, err
 	}
 }

@@ -14,7 +14,6 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/bench"
 	"github.com/kvcluster/kvcluster/chaos/bench/driver"
 	"github.com/kvcluster/kvcluster/chaos/bench/pacedfleet"
-	"github.com/kvcluster/kvcluster/chaos/bench/routerload"
 	"github.com/kvcluster/kvcluster/router/routing/scoring"
 )
 
@@ -149,7 +148,7 @@ func (r *fleetRun) removeExtra(opened, left group) {
 func (r *fleetRun) proxy() {
 	scope, end := r.Scope()
 	defer end()
-	router := r.StartRouter(scope, routerload.Proxy, r.Servers(), routerload.LongTimeouts...)
+	router := r.StartRouter(scope, driver.Proxy, r.Servers(), driver.LongRouterTimeouts...)
 	r.Await("the proxy to route by scores", func() (err error) {
 		for i := 0; i < warmRequests && err == nil; i++ {
 			err = r.route(router)
@@ -173,11 +172,11 @@ func (r *fleetRun) proxy() {
 }
 
 // route sends a worker's latest request with one more token, and fails if the proxy's prediction is wrong.
-func (r *fleetRun) route(router *routerload.Router) error {
+func (r *fleetRun) route(router *driver.Router) error {
 	ctx, cancel := context.WithTimeout(r, r.cfg.Timeout)
 	defer cancel()
 	p := r.engines.probe(rand.IntN(r.workers), 0)
-	got, err := router.Complete(ctx, routerload.Body(append(slices.Clip(p.Tokens), 0)))
+	got, err := router.Complete(ctx, driver.CompletionBody(append(slices.Clip(p.Tokens), 0)))
 	wrong := r.engines.compare(p, got.Predicted)
 	switch {
 	case err != nil:

@@ -1,5 +1,6 @@
 // Package fleetbench measures the management of thousands of workers on three nodes with default settings, or the
-// arrival of Dynamo's workers (arrival.go). config.go lists the phases in their order.
+// arrival of Dynamo's workers (arrival.go). config.go lists the phases in their order. MeasureSize (size.go) measures how
+// failover time, restart time and peak memory grow with the index.
 //
 // # Load
 //

@@ -1,4 +1,4 @@
-// Package overflow checks nodes under a paced fleet whose caches are full and of real size. It uses only
+// Command overflow (make overflow) checks nodes under a paced fleet whose caches are full and of real size. It uses only
 // the nodes' flags and HTTP API, so it can run any release since 0.6.
 //
 // A node reads its budget from a memory.max file in a mount namespace of its own. Nothing enforces that limit, and
@@ -31,7 +31,7 @@
 // In every row, no score is too high, no worker is cleared, no node is quarantined, and peak RSS stays within any budget.
 // The rows host, raise, join and density-dumps exist only in Dynamo's format, and the hybrid models and queries only in vLLM's.
 // The rows host and restart measure delays, so they need an idle core. The others wait for a slow node.
-package overflow
+package main
 
 import (
 	"cmp"
@@ -48,8 +48,8 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/bench/driver"
 )
 
-// Config selects and sizes the runs. Sizes of 0 select the row's default.
-type Config struct {
+// config selects and sizes the runs. Sizes of 0 select the row's default.
+type config struct {
 	Binary, Dir   string
 	NodeFlags     []string
 	Rows, Formats []string // no rows = all
@@ -67,13 +67,13 @@ type Config struct {
 	Seed          uint64
 }
 
-// Defaults is the full size.
-var Defaults = Config{Formats: []string{"vllm", "dynamo"}, MaxWorkers: 300, PageSize: 16, Tokens: 100_000, Duration: 5 * time.Minute, Turnover: 0.5, Timeout: 10 * time.Minute, Seed: 1}
+// defaults is the full size.
+var defaults = config{Formats: []string{"vllm", "dynamo"}, MaxWorkers: 300, PageSize: 16, Tokens: 100_000, Duration: 5 * time.Minute, Turnover: 0.5, Timeout: 10 * time.Minute, Seed: 1}
 
-func (c Config) validate() error {
+func (c config) validate() error {
 	return errors.Join(
 		bench.Among("row", bench.Map(rows, func(r row) string { return r.name }), c.Rows...),
-		bench.Among("format", Defaults.Formats, c.Formats...),
+		bench.Among("format", defaults.Formats, c.Formats...),
 		bench.Among("page size", strings.Fields("1 2 4 8 16 32 64"), fmt.Sprint(c.PageSize)),
 		bench.Within("-tokens", 2000, 140_000, c.Tokens),
 		bench.Within("-duration", 2*driver.StaleBound+time.Millisecond, 1000*time.Hour, c.Duration),
@@ -84,7 +84,7 @@ func (c Config) validate() error {
 }
 
 // Check runs the rows one after another, and prints their progress and findings. It fails if a finding does.
-func Check(ctx context.Context, c Config, out io.Writer) error {
+func Check(ctx context.Context, c config, out io.Writer) error {
 	if err := c.validate(); err != nil {
 		return err
 	}
@@ -95,7 +95,7 @@ func Check(ctx context.Context, c Config, out io.Writer) error {
 			if !bench.Selects(c.Rows, row.name) || cmp.Or(row.format, format) != format {
 				continue
 			}
-			t := &trial{Config: c, out: out, name: fmt.Sprintf("%s-%s-%d", row.name, format, c.PageSize), dynamo: format == "dynamo", fit: fit}
+			t := &trial{config: c, out: out, name: fmt.Sprintf("%s-%s-%d", row.name, format, c.PageSize), dynamo: format == "dynamo", fit: fit}
 			t.Dir, t.Blocks = filepath.Join(c.Dir, t.name), cmp.Or(c.Blocks, row.blocks)
 			if c.IndexLimit == 0 {
 				t.Budget = cmp.Or(c.Budget, row.budget)

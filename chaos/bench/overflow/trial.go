@@ -1,4 +1,4 @@
-package overflow
+package main
 
 import (
 	"context"
@@ -29,7 +29,7 @@ const (
 // trial is one run of a row.
 type trial struct {
 	*bench.Scenario
-	Config
+	config
 	name   string
 	dynamo bool
 	fit    *capacity // shared by the rows of a format
@@ -82,7 +82,7 @@ func (t *trial) run(ctx context.Context, row func(*trial)) error {
 
 // beside returns a trial with the same settings, for a measurement whose findings are discarded.
 func (t *trial) beside(name string) *trial {
-	other := &trial{Config: t.Config, name: t.name + "-" + name, dynamo: t.dynamo, fit: t.fit, out: t.out}
+	other := &trial{config: t.config, name: t.name + "-" + name, dynamo: t.dynamo, fit: t.fit, out: t.out}
 	other.Dir = filepath.Join(t.Dir, name)
 	return other
 }

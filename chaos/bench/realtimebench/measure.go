@@ -38,7 +38,6 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/bench/driver"
 	"github.com/kvcluster/kvcluster/chaos/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/chaos/bench/report"
-	"github.com/kvcluster/kvcluster/chaos/bench/routerload"
 )
 
 // The default load is a quarter of the reference fleet's, which two cores can both play and index.
@@ -85,8 +84,8 @@ func Rows(other string) []compare.Row {
 		fleetRow("eight", "real-time ingest and queries, eight nodes", other, pacedIngest(8, pacedfleet.BlockSize), slices.Insert(ingestFigures(0, 0, 1.1), 0, busiest)...),
 		fleetRow("page1", "real-time ingest and queries, one node, page size 1", other, pacedIngest(1, 1), ingestFigures(0, 0, 1.1)...),
 		fleetRow("idle", "a proxy without requests", other, prepareIdleProxy, figure{key: "cores", title: "CPU", unit: "cores", must: 0.25, aim: 0.1}),
-		fleetRow("proxy", "CPU per request of a proxy and its node", other, routedRequests(routerload.Proxy), requestFigures...),
-		fleetRow("picker", "CPU per request of a picker and its node", other, routedRequests(routerload.Picker), requestFigures...),
+		fleetRow("proxy", "CPU per request of a proxy and its node", other, routedRequests(driver.Proxy), requestFigures...),
+		fleetRow("picker", "CPU per request of a picker and its node", other, routedRequests(driver.Picker), requestFigures...),
 	}
 }
 

@@ -11,7 +11,6 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/bench/driver"
 	"github.com/kvcluster/kvcluster/chaos/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/chaos/bench/report"
-	"github.com/kvcluster/kvcluster/chaos/bench/routerload"
 	"github.com/kvcluster/kvcluster/chaos/bench/workload"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/routing/scoring"
@@ -55,7 +54,7 @@ func startRouted(b *compare.Bench, workers int) map[string]*routedArm {
 			p := fleet.Newest(i % workers)
 			p.Cached = min(p.Cached, routedTokens-newTokens)
 			_, tail := workload.RandomBlocks(random, 1, routedTokens-p.Cached)
-			a.bodies = append(a.bodies, routerload.Body(append(p.Tokens[:p.Cached], tail...)))
+			a.bodies = append(a.bodies, driver.CompletionBody(append(p.Tokens[:p.Cached], tail...)))
 			p.Tokens = nil
 			a.prompts = append(a.prompts, p)
 		}
@@ -67,16 +66,16 @@ func startRouted(b *compare.Bench, workers int) map[string]*routedArm {
 // routerRun is one router process and the requests that it has routed.
 type routerRun struct {
 	*routedArm
-	router *routerload.Router
+	router *driver.Router
 	// firstHit records, by worker, whether the first request for its prompt went there. Later ones
 	// need not, because routers spread a popular prefix.
 	firstHit map[api.ID]bool
 }
 
 // withRouter calls use with a fresh router, and checks that the requests have followed the caches.
-func (a *routedArm) withRouter(kind routerload.Kind, use func(*routerRun)) {
+func (a *routedArm) withRouter(kind driver.RouterKind, use func(*routerRun)) {
 	a.Part(string(kind), func(s *bench.Scenario) {
-		r := &routerRun{routedArm: a, router: a.StartRouter(s, kind, a.Servers(), routerload.LongTimeouts...), firstHit: map[api.ID]bool{}}
+		r := &routerRun{routedArm: a, router: a.StartRouter(s, kind, a.Servers(), driver.LongRouterTimeouts...), firstHit: map[api.ID]bool{}}
 		use(r)
 		prompts := len(r.firstHit)
 		maps.DeleteFunc(r.firstHit, func(_ api.ID, hit bool) bool { return !hit })
@@ -116,7 +115,7 @@ func prepareIdleProxy(b *compare.Bench) compare.Repetition {
 	b.Inputs = fmt.Sprintf("%d workers; a window of %v, %v after the proxy is ready", workers, window, warmUp)
 	return compare.EachArm(func(s *bench.Scenario, arm string) report.Figures {
 		var cores float64
-		arms[arm].withRouter(routerload.Proxy, func(r *routerRun) {
+		arms[arm].withRouter(driver.Proxy, func(r *routerRun) {
 			s.Sleep(warmUp)
 			cores, _ = r.cores(func() { s.Sleep(window) })
 			r.send(0)
@@ -133,7 +132,7 @@ type requestCost struct {
 
 // cost measures a fresh router under requests for the duration d. The warm-up before and the idle
 // measurement after it each last for idle.
-func (a *routedArm) cost(kind routerload.Kind, d, idle time.Duration) (c requestCost) {
+func (a *routedArm) cost(kind driver.RouterKind, d, idle time.Duration) (c requestCost) {
 	a.withRouter(kind, func(r *routerRun) {
 		r.send(idle)
 		requests, began := 0, time.Now()
@@ -146,7 +145,7 @@ func (a *routedArm) cost(kind routerload.Kind, d, idle time.Duration) (c request
 }
 
 // routedRequests measures the same router in front of a small and a large fleet.
-func routedRequests(kind routerload.Kind) func(*compare.Bench) compare.Repetition {
+func routedRequests(kind driver.RouterKind) func(*compare.Bench) compare.Repetition {
 	return func(b *compare.Bench) compare.Repetition {
 		// By default this is the period of the routers' probes and polls.
 		workers, window := b.Fleet().Workers, windowOf(b)*2/5

@@ -10,7 +10,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/mock/driver"
 	"github.com/kvcluster/kvcluster/chaos/mock/enginemodel"
 	"github.com/kvcluster/kvcluster/chaos/mock/trace"
 )
@@ -40,7 +39,7 @@ type Config struct {
 	// Repeat plays the trace so many times (default 1); -1 = until the context ends.
 	Repeat int
 	// Driver spreads the requests; its Workers is set to Workers x Ranks.
-	Driver driver.Config
+	Driver PlanConfig
 
 	BlockSize    int // tokens per block or page, default 16; 1 is allowed
 	Capacity     int // device blocks of one publisher, default 16,384
@@ -118,7 +117,7 @@ type Config struct {
 	// Sink receives every event that was published, or lost on purpose; nil = none.
 	Sink Sink
 	// Recorder receives every request that a worker admits; nil = none.
-	Recorder *driver.Recorder
+	Recorder *Recorder
 	Logger   *slog.Logger // default: discard
 
 	// NewEncoder and NewHasher replace the engines' encodings and digests; nil = the

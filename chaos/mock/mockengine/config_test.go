@@ -6,7 +6,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/kvcluster/kvcluster/chaos/mock/driver"
 	"github.com/kvcluster/kvcluster/chaos/mock/trace"
 )
 
@@ -51,7 +50,7 @@ func TestValidateNamesTheValue(t *testing.T) {
 	if _, err := New(Config{Generate: trace.GenerateConfig{Requests: -1}}); !errors.Is(err, trace.ErrRange) {
 		t.Errorf("generate: %v", err)
 	}
-	if _, err := New(Config{Trace: tr, Driver: driver.Config{Policy: "near"}}); !errors.Is(err, driver.ErrConfig) {
+	if _, err := New(Config{Trace: tr, Driver: PlanConfig{Policy: "near"}}); !errors.Is(err, ErrPlan) {
 		t.Errorf("driver: %v", err)
 	}
 	if _, err := New(Config{}); err != nil {

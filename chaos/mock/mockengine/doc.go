@@ -2,11 +2,11 @@
 // event batches over real or in-memory sockets, register themselves, and can inject faults.
 //
 // A Fleet is built from a Config, opened on a transport.Network and run. Its traffic is a trace
-// (package trace) that package driver spreads over the
+// (package trace) that a Plan spreads over the
 // workers. One goroutine runs each (instance, rank).
 //
-//	trace --> driver.Plan --> scheduler (trace time) --> batch --> encoder --> transport.Publisher
-//	                            pool, host pool            `--> Sink (normalised records)
+//	trace --> Plan --> scheduler (trace time) --> batch --> encoder --> transport.Publisher
+//	                     pool, host pool            `--> Sink (normalised records)
 //
 // A worker handles a request as follows:
 //

@@ -12,7 +12,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/mock/driver"
 	"github.com/kvcluster/kvcluster/chaos/mock/trace"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/transport"
@@ -26,7 +25,7 @@ var ErrState = errors.New("wrong state")
 // Open.
 type Fleet struct {
 	cfg        Config
-	plan       *driver.Plan
+	plan       *Plan
 	publishers []*publisher
 	http       *http.Client
 	done       chan struct{}
@@ -49,7 +48,7 @@ func New(cfg Config) (*Fleet, error) {
 			return nil, err
 		}
 	}
-	plan, err := driver.New(t, cfg.Driver)
+	plan, err := NewPlan(t, cfg.Driver)
 	if err != nil {
 		return nil, err
 	}
@@ -118,7 +117,7 @@ func formatSalt(f Format) uint64 {
 }
 
 // Plan returns who serves what, with every prompt.
-func (f *Fleet) Plan() *driver.Plan { return f.plan }
+func (f *Fleet) Plan() *Plan { return f.plan }
 
 // Open opens all sockets.
 func (f *Fleet) Open(net transport.Network) error {

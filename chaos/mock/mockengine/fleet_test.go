@@ -6,7 +6,6 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/kvcluster/kvcluster/chaos/mock/driver"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/indexer/event"
@@ -27,9 +26,9 @@ func variants(t testing.TB) map[string]Config {
 	out["single removals"] = Config{Workers: 1, BlockSize: 32, Capacity: 300, SingleRemovals: true}
 	out["chunked prefill"] = Config{Workers: 1, BlockSize: 16, Capacity: 600, PrefillChunk: 100}
 	out["block size 24"] = Config{Workers: 1, BlockSize: 24, Capacity: 500, Formats: []Format{VLLMArray}}
-	out["ranks"] = Config{Workers: 2, Ranks: 3, BlockSize: 16, Capacity: 400, Driver: driver.Config{Policy: driver.Random}}
+	out["ranks"] = Config{Workers: 2, Ranks: 3, BlockSize: 16, Capacity: 400, Driver: PlanConfig{Policy: Random}}
 	out["namespaces"] = Config{Workers: 3, Formats: []Format{VLLMMap, SGLangArray, TRTLLM}, BlockSize: 16, Capacity: 500,
-		HostCapacity: 800, Driver: driver.Config{LoraShare: 0.4, SaltShare: 0.4}}
+		HostCapacity: 800, Driver: PlanConfig{LoraShare: 0.4, SaltShare: 0.4}}
 	out["twice"] = Config{Workers: 2, BlockSize: 16, Capacity: 700, Repeat: 2}
 	for name, c := range out {
 		c.Trace = tr
@@ -44,7 +43,7 @@ func TestRecordsReplayToContents(t *testing.T) {
 	for name, c := range variants(t) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			log, rec := &MemoryLog{}, &driver.Recorder{}
+			log, rec := &MemoryLog{}, &Recorder{}
 			c.Sink, c.Recorder = log, rec
 			f, _ := play(t, c)
 			s := f.Stats()

@@ -5,7 +5,6 @@ import (
 	"math"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/mock/driver"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/indexer/event"
@@ -53,7 +52,7 @@ type outbox struct {
 // task is the state of one request in the engine.
 type task struct {
 	request int
-	ns      driver.Namespace
+	ns      Namespace
 	// The complete blocks of the prompt and of what will be generated.
 	keys, engines, locals []uint64
 	prompt, total         int     // tokens
@@ -68,7 +67,7 @@ type task struct {
 	order                 uint64
 }
 
-func newScheduler(cfg *Config, prof profile, plan *driver.Plan, publisher int, h Hasher) *scheduler {
+func newScheduler(cfg *Config, prof profile, plan *Plan, publisher int, h Hasher) *scheduler {
 	return &scheduler{
 		cfg: cfg, prof: prof, plan: plan, requests: plan.Requests(publisher), hasher: h,
 		pool: newPool(cfg.Capacity), host: newHostPool(cfg.HostCapacity), state: newStateGroup(cfg),

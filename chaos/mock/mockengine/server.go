@@ -8,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/mock/driver"
 	"github.com/kvcluster/kvcluster/chaos/mock/enginemodel"
 	"github.com/kvcluster/kvcluster/chaos/mock/trace"
 	"github.com/kvcluster/kvcluster/transport"
@@ -17,14 +16,14 @@ import (
 // prompts gives a scheduler the content of its requests: a driver.Plan, or a Server's jobs.
 type prompts interface {
 	Trace() *trace.Trace
-	Namespace(request int) driver.Namespace
+	Namespace(request int) Namespace
 	Tokens(request int, output bool) int
 	AppendTokens(dst []uint32, request, from, to int) []uint32
 }
 
 // job is a request that arrived over HTTP.
 type job struct {
-	ns     driver.Namespace
+	ns     Namespace
 	tokens []uint32 // prompt and output
 	prompt int
 	task   *task
@@ -44,8 +43,8 @@ type Progress struct {
 
 type jobs map[int]*job
 
-func (jobs) Trace() *trace.Trace                { return nil } // read only for planned arrivals
-func (j jobs) Namespace(i int) driver.Namespace { return j[i].ns }
+func (jobs) Trace() *trace.Trace         { return nil } // read only for planned arrivals
+func (j jobs) Namespace(i int) Namespace { return j[i].ns }
 func (j jobs) Tokens(i int, output bool) int {
 	if output {
 		return len(j[i].tokens)

@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"time"
-
-	"github.com/kvcluster/kvcluster/chaos/run/internal/history"
 )
 
 // faults requires each fault to have happened, to be reported and to be recovered from.
@@ -20,7 +18,7 @@ func (j *checker) faults() {
 		if f.Growth > maxGrowth {
 			j.fail(Leak, f.End, "an overloaded node grew by %d MiB; the limit is %d", f.Growth>>20, maxGrowth>>20)
 		}
-		slow := f.Effect == history.NodeImpaired || f.Effect == history.CardFull || f.Effect == history.Overload
+		slow := f.Effect == NodeImpaired || f.Effect == CardFull || f.Effect == Overload
 		if !slow && j.reported([]string{"node_quarantined"}, f.Start, f.Settled) {
 			j.fail(NeedlessMark, f.Start, "a node was quarantined although none was slow")
 		}
@@ -37,7 +35,7 @@ func (j *checker) faults() {
 }
 
 func (j *checker) reported(kinds []string, from, to time.Duration) bool {
-	return slices.ContainsFunc(j.h.Statuses, func(s history.Status) bool {
+	return slices.ContainsFunc(j.h.Statuses, func(s Status) bool {
 		return s.At >= from && s.At <= to && slices.ContainsFunc(s.Problems, func(kind string) bool { return slices.Contains(kinds, kind) })
 	})
 }
@@ -47,10 +45,10 @@ const applyLag = time.Second
 
 // registrations compares the audits with the acknowledged calls.
 func (j *checker) registrations() {
-	calls := map[string][]history.Registration{}
+	calls := map[string][]Registration{}
 	var spares []string
 	for _, c := range j.h.Registrations {
-		if c.Outcome == history.NotFound && expect(calls[c.Worker], c.Sent, c.Done) == present {
+		if c.Outcome == NotFound && expect(calls[c.Worker], c.Sent, c.Done) == present {
 			j.fail(LostRegistration, c.Sent, "worker %s was registered, but /unregister did not find it", c.Worker)
 		}
 		if calls[c.Worker] == nil {
@@ -89,10 +87,10 @@ const (
 
 // expect derives a spare worker's state in a period from its calls. A spare is never
 // registered again after a call to unregister it.
-func expect(calls []history.Registration, from, to time.Duration) presence {
+func expect(calls []Registration, from, to time.Duration) presence {
 	state, pendingRegister := either, false
 	for _, c := range calls {
-		settled := c.Outcome != history.Unknown && c.Done <= from
+		settled := c.Outcome != Unknown && c.Done <= from
 		switch {
 		case c.Sent > to:
 		case !c.Remove && settled:
@@ -121,8 +119,8 @@ const (
 )
 
 // Leaks describes where the usage exceeds the baseline, which is the history's first.
-func Leaks(h *history.History, u history.Usage) (leaks []string) {
-	var base history.NodeUsage
+func Leaks(h *History, u Usage) (leaks []string) {
+	var base NodeUsage
 	for _, n := range h.Usage[0].Nodes {
 		base.Memory, base.Descriptors, base.Goroutines = max(base.Memory, n.Memory), max(base.Descriptors, n.Descriptors), max(base.Goroutines, n.Goroutines)
 	}
@@ -164,8 +162,8 @@ func (j *checker) substance() {
 	changing := 0
 	for i, f := range j.Faults {
 		changing += f.Changing
-		audited := slices.ContainsFunc(j.h.Listings, func(l history.Listing) bool { return l.Audit && l.Sent >= f.End && l.Sent <= f.Settled })
-		sampled := slices.ContainsFunc(j.h.Usage, func(u history.Usage) bool { return u.AfterFaults == i+1 && len(u.Nodes) > 0 })
+		audited := slices.ContainsFunc(j.h.Listings, func(l Listing) bool { return l.Audit && l.Sent >= f.End && l.Sent <= f.Settled })
+		sampled := slices.ContainsFunc(j.h.Usage, func(u Usage) bool { return u.AfterFaults == i+1 && len(u.Nodes) > 0 })
 		if f.Error == "" && (!audited || !sampled) {
 			j.fail(Vacuous, f.Settled, "registrations or resource usage were not sampled after the fault")
 		}
@@ -173,10 +171,10 @@ func (j *checker) substance() {
 	if need := minChanging * max(len(j.Faults), 1); changing < need {
 		j.fail(Vacuous, j.h.Duration, "only %d responses during faults were unmarked, non-zero and changed; %d are required", changing, need)
 	}
-	if !slices.ContainsFunc(j.h.Statuses, func(s history.Status) bool { return s.Striped }) {
+	if !slices.ContainsFunc(j.h.Statuses, func(s Status) bool { return s.Striped }) {
 		j.fail(Vacuous, j.h.Duration, "no partition was ever striped")
 	}
-	if !slices.ContainsFunc(j.h.Registrations, func(c history.Registration) bool { return c.Outcome == history.Acknowledged }) {
+	if !slices.ContainsFunc(j.h.Registrations, func(c Registration) bool { return c.Outcome == Acknowledged }) {
 		j.fail(Vacuous, j.h.Duration, "no spare worker was ever registered")
 	}
 }

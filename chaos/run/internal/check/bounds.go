@@ -3,8 +3,6 @@ package check
 import (
 	"sort"
 	"time"
-
-	"github.com/kvcluster/kvcluster/chaos/run/internal/history"
 )
 
 // The bounds of docs/guarantees.md and docs/recovery.md.
@@ -29,21 +27,21 @@ const (
 )
 
 // staleness is added to transit during a fault.
-var staleness = map[history.Effect]time.Duration{
-	history.Planned:       0,
-	history.MemoryFull:    0,
-	history.EngineRestart: time.Second,
-	history.ReplaySilent:  time.Second,
-	history.Overload:      300 * time.Millisecond,
-	history.CardFull:      5 * time.Second, // the run's cards are so slow that links fall silent
-	history.NodeExit:      3 * time.Second,
-	history.NodeSilent:    5 * time.Second,
-	history.EngineCut:     8 * time.Second,
-	history.NodeImpaired:  10 * time.Second,
+var staleness = map[Effect]time.Duration{
+	Planned:       0,
+	MemoryFull:    0,
+	EngineRestart: time.Second,
+	ReplaySilent:  time.Second,
+	Overload:      300 * time.Millisecond,
+	CardFull:      5 * time.Second, // the run's cards are so slow that links fall silent
+	NodeExit:      3 * time.Second,
+	NodeSilent:    5 * time.Second,
+	EngineCut:     8 * time.Second,
+	NodeImpaired:  10 * time.Second,
 }
 
 // before returns the time that lies d of running time before t. Measured stalls do not count.
-func before(h *history.History, t, d time.Duration) time.Duration {
+func before(h *History, t, d time.Duration) time.Duration {
 	i := sort.Search(len(h.Stalls), func(i int) bool { return h.Stalls[i].From >= t })
 	for i--; i >= 0 && h.Stalls[i].To > t-d; i-- {
 		d -= max(t-h.Stalls[i].To, 0)
@@ -53,7 +51,7 @@ func before(h *history.History, t, d time.Duration) time.Duration {
 }
 
 // faultAt returns the fault that was active, or not yet recovered from, during a response.
-func faultAt(h *history.History, r *history.Response) *history.Fault {
+func faultAt(h *History, r *Response) *Fault {
 	i := sort.Search(len(h.Faults), func(i int) bool { return h.Faults[i].Start > r.Done }) - 1
 	if i < 0 || r.Sent > h.Faults[i].Settled {
 		return nil
@@ -63,7 +61,7 @@ func faultAt(h *history.History, r *history.Response) *history.Fault {
 
 // oldest returns the earliest time whose cache contents a response may show. Stalls extend only
 // the transit time, because timeouts run on. A fault does not excuse contents from before its start.
-func oldest(h *history.History, r *history.Response, f *history.Fault) time.Duration {
+func oldest(h *History, r *Response, f *Fault) time.Duration {
 	from := before(h, r.Sent, transit)
 	if f != nil {
 		from = min(from, max(before(h, f.Start, transit), from-staleness[f.Effect]))

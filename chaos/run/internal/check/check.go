@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"time"
-
-	"github.com/kvcluster/kvcluster/chaos/run/internal/history"
 )
 
 // Check names a requirement.
@@ -61,7 +59,7 @@ type Violation struct {
 
 // FaultStats describes what clients saw from the start of a fault until its recovery.
 type FaultStats struct {
-	history.Fault
+	Fault
 	Responses int // of ready nodes
 	Marked    int // of those: partial, stale or failed
 	Handover  int // of those: marked only for a slow handover
@@ -77,7 +75,7 @@ type FaultStats struct {
 
 // Verdict is the result for one cluster.
 type Verdict struct {
-	History    *history.History
+	History    *History
 	Violations []Violation // ordered by time
 	Faults     []FaultStats
 	// Oldest is the highest age of an unmarked score outside faults.
@@ -89,12 +87,12 @@ func (v *Verdict) Passed() bool { return len(v.Violations) == 0 }
 
 type checker struct {
 	Verdict
-	h     *history.History
+	h     *History
 	truth *Truth
 }
 
 // Judge runs all checks.
-func Judge(h *history.History) *Verdict {
+func Judge(h *History) *Verdict {
 	j := &checker{Verdict: Verdict{History: h}, h: h, truth: NewTruth(h)}
 	j.measure()
 	j.scores()
@@ -125,13 +123,13 @@ func (j *checker) fail(check Check, at time.Duration, format string, args ...any
 	j.Violations = append(j.Violations, Violation{check, at, fmt.Sprintf(format, args...), fault, 1})
 }
 
-func (j *checker) stats(f *history.Fault) *FaultStats {
+func (j *checker) stats(f *Fault) *FaultStats {
 	i, _ := slices.BinarySearchFunc(j.Faults, f.Start, func(s FaultStats, start time.Duration) int { return cmp.Compare(s.Start, start) })
 	return &j.Faults[i]
 }
 
 // noteAge records the age of a valid score, unless it may be low for a reason other than delay.
-func (j *checker) noteAge(r *history.Response, worker int, f *history.Fault, limit time.Duration) {
+func (j *checker) noteAge(r *Response, worker int, f *Fault, limit time.Duration) {
 	least, _ := j.truth.bounds(worker, r.Prompt, r.Sent, r.Done)
 	if score := r.Scores[worker]; score < least && (score == 0 && j.behind(r, worker, f) || f != nil && j.mayLose(f, worker)) {
 		return

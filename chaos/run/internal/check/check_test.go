@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
-
-	"github.com/kvcluster/kvcluster/chaos/run/internal/history"
 )
 
 const (
@@ -23,50 +21,50 @@ const (
 
 // good returns a passing history of 60 s. A node is down from 10 s to 15 s, and the cluster
 // has recovered at 25 s.
-func good() *history.History {
-	h := &history.History{
+func good() *History {
+	h := &History{
 		Name: "c1", Duration: 60 * sec,
-		Workers: []history.Worker{{Name: "1", Capacity: 100, Buffer: 100}, {Name: "2", Capacity: 100}},
+		Workers: []Worker{{Name: "1", Capacity: 100, Buffer: 100}, {Name: "2", Capacity: 100}},
 		Prompts: [][]int{{0, 1, 2}, {0, 1, 3}, {4}},
-		Faults: []history.Fault{{
-			Kind: "kill", Effect: history.NodeExit, Targets: []string{"n2"}, Start: 10 * sec, End: 15 * sec, Settled: 25 * sec,
-			Evidence: "exited", Problems: []string{"node_dead"}, Loss: history.LossNoReplay,
+		Faults: []Fault{{
+			Kind: "kill", Effect: NodeExit, Targets: []string{"n2"}, Start: 10 * sec, End: 15 * sec, Settled: 25 * sec,
+			Evidence: "exited", Problems: []string{"node_dead"}, Loss: LossNoReplay,
 		}},
-		Statuses: []history.Status{
+		Statuses: []Status{
 			{At: 12 * sec, Problems: []string{"node_dead"}, Striped: true}, {At: 18 * sec, Problems: []string{"events_lost"}}, {At: 19 * sec, Whole: true},
 		},
-		Listings: []history.Listing{{Sent: 24 * sec, Done: 24 * sec, Audit: true, Workers: []string{"1", "2", "kept"}}, {Sent: 18 * sec, Done: 18 * sec, Cleared: []string{"2"}}},
-		Registrations: []history.Registration{
-			{Sent: 1 * sec, Done: 1 * sec, Worker: "kept", Outcome: history.Acknowledged},
-			{Sent: 2 * sec, Done: 2 * sec, Worker: "removed", Outcome: history.Acknowledged},
-			{Sent: 11 * sec, Done: 11 * sec, Worker: "removed", Remove: true, Outcome: history.Acknowledged},
+		Listings: []Listing{{Sent: 24 * sec, Done: 24 * sec, Audit: true, Workers: []string{"1", "2", "kept"}}, {Sent: 18 * sec, Done: 18 * sec, Cleared: []string{"2"}}},
+		Registrations: []Registration{
+			{Sent: 1 * sec, Done: 1 * sec, Worker: "kept", Outcome: Acknowledged},
+			{Sent: 2 * sec, Done: 2 * sec, Worker: "removed", Outcome: Acknowledged},
+			{Sent: 11 * sec, Done: 11 * sec, Worker: "removed", Remove: true, Outcome: Acknowledged},
 		},
 	}
 	for i := range 2 {
-		h.Usage = append(h.Usage, history.Usage{AfterFaults: i, Nodes: []history.NodeUsage{{Node: "n1", Memory: 50 << 20, Descriptors: 50, Goroutines: 80, Blocks: 400}}})
+		h.Usage = append(h.Usage, Usage{AfterFaults: i, Nodes: []NodeUsage{{Node: "n1", Memory: 50 << 20, Descriptors: 50, Goroutines: 80, Blocks: 400}}})
 	}
 	for s := range 60 {
 		at, blocks := time.Duration(s)*sec, 3-s%2
 		for w := range h.Workers {
-			changes := []history.Change{{Prompt: steady, Held: 7}, {Prompt: changing, Held: 1<<blocks - 1}}
+			changes := []Change{{Prompt: steady, Held: 7}, {Prompt: changing, Held: 1<<blocks - 1}}
 			if w == noReplay && s == 12 {
-				changes = append(changes, history.Change{Prompt: late, Held: 1})
+				changes = append(changes, Change{Prompt: late, Held: 1})
 			}
-			h.Batches = append(h.Batches, history.Batch{At: at, Worker: w, Served: changing, Changes: changes})
+			h.Batches = append(h.Batches, Batch{At: at, Worker: w, Served: changing, Changes: changes})
 		}
 		respond(h, at+500*ms, changing, blocks, blocks)
 	}
 	return h
 }
 
-func respond(h *history.History, at time.Duration, prompt int, scores ...int) *history.Response {
-	i, _ := slices.BinarySearchFunc(h.Responses, at, func(r history.Response, at time.Duration) int { return int(r.Sent - at) })
-	h.Responses = slices.Insert(h.Responses, i, history.Response{Sent: at, Done: at + ms, Node: "n1", Ready: true, Prompt: prompt, Scores: scores})
+func respond(h *History, at time.Duration, prompt int, scores ...int) *Response {
+	i, _ := slices.BinarySearchFunc(h.Responses, at, func(r Response, at time.Duration) int { return int(r.Sent - at) })
+	h.Responses = slices.Insert(h.Responses, i, Response{Sent: at, Done: at + ms, Node: "n1", Ready: true, Prompt: prompt, Scores: scores})
 	return &h.Responses[i]
 }
 
 // doubtLosses has the responses doubt the workers whose loss a fault permits, unless a test has set their doubts.
-func doubtLosses(h *history.History) {
+func doubtLosses(h *History) {
 	j := &checker{h: h, truth: NewTruth(h)}
 	for i := range h.Responses {
 		r := &h.Responses[i]
@@ -81,24 +79,24 @@ func doubtLosses(h *history.History) {
 	}
 }
 
-func slowHandoverAt(h *history.History, at time.Duration) *history.Response {
+func slowHandoverAt(h *History, at time.Duration) *Response {
 	r := respond(h, at, steady, 3, 3)
 	r.Mark, r.Handover = "partial", true
 	return r
 }
 
-func backlogAt(h *history.History, at time.Duration) {
+func backlogAt(h *History, at time.Duration) {
 	r := respond(h, at, steady, 3, 3)
 	r.Mark, r.Backlog = "partial", true
 }
 
 // silence turns the fault into a silent replay endpoint of withReplay.
-func silence(h *history.History) {
-	h.Faults[0].Effect, h.Faults[0].Targets, h.Listings[1].Cleared = history.ReplaySilent, []string{"1"}, []string{"1"}
+func silence(h *History) {
+	h.Faults[0].Effect, h.Faults[0].Targets, h.Listings[1].Cleared = ReplaySilent, []string{"1"}, []string{"1"}
 }
 
 // evict removes the last block of steady from withReplay for good.
-func evict(h *history.History, second int) {
+func evict(h *History, second int) {
 	for _, b := range h.Batches[2*second:] {
 		if b.Worker == withReplay {
 			b.Changes[0].Held = 3
@@ -107,40 +105,40 @@ func evict(h *history.History, second int) {
 }
 
 // unhealed gives noReplay its only request for steady at 19 s, and scores it too low at 24 s.
-func unhealed(h *history.History) {
+func unhealed(h *History) {
 	h.Batches[2*19+noReplay].Served = steady
 	respond(h, 24*sec, steady, 3, 2)
 }
 
 // lossless turns the fault into one that clears no worker.
-func lossless(h *history.History, effect history.Effect) {
-	if h.Faults[0].Effect, h.Listings[1].Cleared = effect, nil; effect == history.NodeExit {
-		h.Faults[0].Loss = history.LossNone
+func lossless(h *History, effect Effect) {
+	if h.Faults[0].Effect, h.Listings[1].Cleared = effect, nil; effect == NodeExit {
+		h.Faults[0].Loss = LossNone
 	}
 }
 
 // fullMemory turns the fault into one that drops blocks of withReplay.
-func fullMemory(h *history.History) {
-	h.Faults[0].Effect, h.Faults[0].Loss = history.MemoryFull, history.LossNone
+func fullMemory(h *History) {
+	h.Faults[0].Effect, h.Faults[0].Loss = MemoryFull, LossNone
 	h.Listings[1].Cleared, h.Listings[1].Dropped = nil, []string{"1"}
 }
 
 // dropThenKill drops blocks of noReplay, and kills a node from 26 s to 28 s without clearing that worker.
-func dropThenKill(h *history.History) {
+func dropThenKill(h *History) {
 	kill := h.Faults[0]
 	kill.Start, kill.End, kill.Settled = 26*sec, 28*sec, 30*sec
 	fullMemory(h)
 	h.Faults, h.Listings[1].Dropped = append(h.Faults, kill), []string{"2"}
-	h.Statuses = append(h.Statuses, history.Status{At: 27 * sec, Problems: kill.Problems}, history.Status{At: 29 * sec, Whole: true})
+	h.Statuses = append(h.Statuses, Status{At: 27 * sec, Problems: kill.Problems}, Status{At: 29 * sec, Whole: true})
 	audit := h.Listings[0]
 	audit.Sent, audit.Done = 29*sec, 29*sec
-	h.Listings, h.Usage = append(h.Listings, audit), append(h.Usage, history.Usage{AfterFaults: 2, Nodes: h.Usage[0].Nodes})
+	h.Listings, h.Usage = append(h.Listings, audit), append(h.Usage, Usage{AfterFaults: 2, Nodes: h.Usage[0].Nodes})
 }
 
 func TestChecks(t *testing.T) {
-	type H = *history.History
-	call := func(h H, at time.Duration, worker string, remove bool, outcome history.Outcome) {
-		h.Registrations = append(h.Registrations, history.Registration{Sent: at, Done: at, Worker: worker, Remove: remove, Outcome: outcome})
+	type H = *History
+	call := func(h H, at time.Duration, worker string, remove bool, outcome Outcome) {
+		h.Registrations = append(h.Registrations, Registration{Sent: at, Done: at, Worker: worker, Remove: remove, Outcome: outcome})
 	}
 	const passes = Check("")
 	for _, c := range []struct {
@@ -154,17 +152,17 @@ func TestChecks(t *testing.T) {
 		{"eviction overdue", TooHigh, func(h H) { respond(h, 31300*ms, changing, 3, 2) }},
 		{"eviction delayed by a stall", passes, func(h H) {
 			respond(h, 31700*ms, changing, 3, 2)
-			h.Stalls = []history.Stall{{From: 31100 * ms, To: 31600 * ms}}
+			h.Stalls = []Stall{{From: 31100 * ms, To: 31600 * ms}}
 		}},
 		{"stall too short", TooHigh, func(h H) {
 			respond(h, 31700*ms, changing, 3, 2)
-			h.Stalls = []history.Stall{{From: 29 * sec, To: 30 * sec}, {From: 31100 * ms, To: 31400 * ms}}
+			h.Stalls = []Stall{{From: 29 * sec, To: 30 * sec}, {From: 31100 * ms, To: 31400 * ms}}
 		}},
 		{"eviction within the fault's bound", passes, func(h H) { evict(h, 11); respond(h, 14200*ms, steady, 3, 3) }},
 		{"eviction past the fault's bound", TooHigh, func(h H) { evict(h, 11); respond(h, 14300*ms, steady, 3, 3) }},
 		{"eviction before the fault", TooHigh, func(h H) { evict(h, 9); respond(h, 10100*ms, steady, 3, 3) }},
-		{"eviction in a short backlog", passes, func(h H) { h.Faults[0].Effect = history.Overload; evict(h, 11); respond(h, 11500*ms, steady, 3, 3) }},
-		{"eviction in a long backlog", TooHigh, func(h H) { h.Faults[0].Effect = history.Overload; evict(h, 11); respond(h, 11600*ms, steady, 3, 3) }},
+		{"eviction in a short backlog", passes, func(h H) { h.Faults[0].Effect = Overload; evict(h, 11); respond(h, 11500*ms, steady, 3, 3) }},
+		{"eviction in a long backlog", TooHigh, func(h H) { h.Faults[0].Effect = Overload; evict(h, 11); respond(h, 11600*ms, steady, 3, 3) }},
 		{"too high but marked", passes, func(h H) { respond(h, 14*sec, late, 1, 1).Mark = "stale" }},
 		{"never held", TooHigh, func(h H) { respond(h, 14*sec, late, 1, 1) }},
 
@@ -178,18 +176,18 @@ func TestChecks(t *testing.T) {
 		}},
 		{"loss of all replicas", passes, func(h H) {
 			respond(h, 16*sec, steady, 0, 3)
-			h.Faults[0].Loss, h.Listings[1].Cleared = history.LossAll, []string{"1"}
+			h.Faults[0].Loss, h.Listings[1].Cleared = LossAll, []string{"1"}
 		}},
-		{"loss in maintenance", TooLow, func(h H) { respond(h, 16*sec, steady, 3, 0); lossless(h, history.Planned) }},
-		{"loss in another engine's restart", TooLow, func(h H) { respond(h, 16*sec, steady, 3, 0); lossless(h, history.EngineRestart) }},
+		{"loss in maintenance", TooLow, func(h H) { respond(h, 16*sec, steady, 3, 0); lossless(h, Planned) }},
+		{"loss in another engine's restart", TooLow, func(h H) { respond(h, 16*sec, steady, 3, 0); lossless(h, EngineRestart) }},
 		{"reported loss with a silent replay", passes, func(h H) { silence(h); respond(h, 16*sec, steady, 0, 3) }},
 		{"unreported loss with a silent replay", SilentLoss, func(h H) { silence(h); respond(h, 16*sec, steady, 0, 3); h.Listings[1].Cleared = nil }},
 		{"loss with another engine's silent replay", TooLow, func(h H) { silence(h); respond(h, 16*sec, steady, 3, 0) }},
 		{"loss before the fault", TooLow, func(h H) { respond(h, 5*sec, steady, 3, 0) }},
 		{"loss after recovery", TooLow, func(h H) { respond(h, 26*sec, steady, 3, 0) }},
 		{"old block without a request", passes, func(h H) { respond(h, 50*sec, steady, 3, 2) }},
-		{"uncredited stream that is behind", passes, func(h H) { respond(h, 20*sec, late, 0, 0); lossless(h, history.NodeExit) }},
-		{"uncredited after recovery", TooLow, func(h H) { respond(h, 26*sec, late, 0, 0); lossless(h, history.NodeExit) }},
+		{"uncredited stream that is behind", passes, func(h H) { respond(h, 20*sec, late, 0, 0); lossless(h, NodeExit) }},
+		{"uncredited after recovery", TooLow, func(h H) { respond(h, 26*sec, late, 0, 0); lossless(h, NodeExit) }},
 		{"not healed by a request", NotHealed, func(h H) { respond(h, 24*sec, steady, 3, 0) }},
 		{"request whose prompt was never queried", passes, func(h H) { unhealed(h) }},
 		{"request whose prompt was just queried", passes, func(h H) { unhealed(h); respond(h, 23100*ms, steady, 3, 2) }},
@@ -201,7 +199,7 @@ func TestChecks(t *testing.T) {
 		{"low and doubted without a loss", passes, func(h H) { respond(h, 16*sec, steady, 0, 3).MayBeLow = []string{"1"} }},
 		{"low and doubted without a fault", TooLow, func(h H) { respond(h, 5*sec, steady, 0, 3).MayBeLow = []string{"1"} }},
 		{"low and doubted in maintenance", TooLow, func(h H) {
-			lossless(h, history.Planned)
+			lossless(h, Planned)
 			respond(h, 16*sec, steady, 0, 3).MayBeLow = []string{"1"}
 		}},
 		{"low and doubted as too high", TooLow, func(h H) { respond(h, 16*sec, steady, 0, 3).MayBeHigh = []string{"1"} }},
@@ -228,51 +226,51 @@ func TestChecks(t *testing.T) {
 		{"reported loss despite replay", NeedlessLoss, func(h H) { h.Listings[1].Cleared = []string{"1"} }},
 		{"loss reported since before the fault", passes, func(h H) {
 			h.Listings[0].Cleared = []string{"1"}
-			h.Listings = append(h.Listings, history.Listing{Sent: sec, Done: sec, Audit: true, Workers: h.Listings[0].Workers, Cleared: []string{"1"}})
+			h.Listings = append(h.Listings, Listing{Sent: sec, Done: sec, Audit: true, Workers: h.Listings[0].Workers, Cleared: []string{"1"}})
 		}},
 
 		{"deadline missed in a stall", passes, func(h H) {
 			r := respond(h, 39600*ms, steady, 3, 3)
-			r.Mark, r.Done, h.Stalls = "partial", 40100*ms, []history.Stall{{From: 39700 * ms, To: 40 * sec}}
+			r.Mark, r.Done, h.Stalls = "partial", 40100*ms, []Stall{{From: 39700 * ms, To: 40 * sec}}
 		}},
 		{"prompt mark after a short stall", NeedlessMark, func(h H) {
 			respond(h, 40*sec, steady, 3, 3).Mark = "partial"
-			h.Stalls = []history.Stall{{From: 39700 * ms, To: 40 * sec}}
+			h.Stalls = []Stall{{From: 39700 * ms, To: 40 * sec}}
 		}},
 		{"mark without a fault", NeedlessMark, func(h H) { respond(h, 40*sec, steady, 3, 3).Mark = "stale" }},
 		{"mark after a stall", passes, func(h H) {
 			respond(h, 40*sec, steady, 3, 3).Mark = "partial"
-			h.Stalls = []history.Stall{{From: 39 * sec, To: 40 * sec}}
+			h.Stalls = []Stall{{From: 39 * sec, To: 40 * sec}}
 		}},
-		{"failure in maintenance", NeedlessMark, func(h H) { respond(h, 12*sec, steady).Error = "refused"; lossless(h, history.Planned) }},
-		{"slow handover in maintenance", passes, func(h H) { slowHandoverAt(h, 12*sec); lossless(h, history.Planned) }},
-		{"other mark in maintenance", NeedlessMark, func(h H) { slowHandoverAt(h, 12*sec).Handover = false; lossless(h, history.Planned) }},
+		{"failure in maintenance", NeedlessMark, func(h H) { respond(h, 12*sec, steady).Error = "refused"; lossless(h, Planned) }},
+		{"slow handover in maintenance", passes, func(h H) { slowHandoverAt(h, 12*sec); lossless(h, Planned) }},
+		{"other mark in maintenance", NeedlessMark, func(h H) { slowHandoverAt(h, 12*sec).Handover = false; lossless(h, Planned) }},
 		{"slow handover without a fault", NeedlessMark, func(h H) { slowHandoverAt(h, 40*sec) }},
 		{"handover slowed by a stall", passes, func(h H) {
 			slowHandoverAt(h, 40*sec)
-			h.Stalls = []history.Stall{{From: 39700 * ms, To: 39850 * ms}}
+			h.Stalls = []Stall{{From: 39700 * ms, To: 39850 * ms}}
 		}},
-		{"backlog in maintenance", NeedlessMark, func(h H) { backlogAt(h, 12*sec); lossless(h, history.Planned) }},
+		{"backlog in maintenance", NeedlessMark, func(h H) { backlogAt(h, 12*sec); lossless(h, Planned) }},
 		{"backlog in a stall", passes, func(h H) {
 			backlogAt(h, 40*sec)
-			h.Stalls = []history.Stall{{From: 39700 * ms, To: 39850 * ms}}
+			h.Stalls = []Stall{{From: 39700 * ms, To: 39850 * ms}}
 		}},
 		{"failure of a draining node", passes, func(h H) {
 			r := respond(h, 12*sec, steady)
 			r.Error, r.Ready = "refused", false
-			lossless(h, history.Planned)
+			lossless(h, Planned)
 		}},
 
 		{"engine not listed", LostRegistration, func(h H) { h.Listings[0].Workers = []string{"1", "kept"} }},
 		{"spare not listed", LostRegistration, func(h H) { h.Listings[0].Workers = []string{"1", "2"} }},
-		{"spare lost between audits", LostRegistration, func(h H) { call(h, 30*sec, "kept", true, history.NotFound) }},
+		{"spare lost between audits", LostRegistration, func(h H) { call(h, 30*sec, "kept", true, NotFound) }},
 		{"removal undone", LostRegistration, func(h H) { h.Listings[0].Workers = []string{"1", "2", "kept", "removed"} }},
 		{"unknown outcomes", passes, func(h H) {
-			call(h, 12*sec, "kept", true, history.Unknown)
-			call(h, 30*sec, "kept", true, history.NotFound)
-			call(h, 12*sec, "delayed", false, history.Unknown)
-			call(h, 13*sec, "delayed", false, history.Acknowledged)
-			call(h, 14*sec, "delayed", true, history.Acknowledged)
+			call(h, 12*sec, "kept", true, Unknown)
+			call(h, 30*sec, "kept", true, NotFound)
+			call(h, 12*sec, "delayed", false, Unknown)
+			call(h, 13*sec, "delayed", false, Acknowledged)
+			call(h, 14*sec, "delayed", true, Acknowledged)
 			h.Listings[0].Workers = []string{"1", "2", "delayed"}
 		}},
 
@@ -334,11 +332,11 @@ func TestRecoveryFigures(t *testing.T) {
 
 func TestSavedHistoryGetsTheSameVerdict(t *testing.T) {
 	h, path := good(), filepath.Join(t.TempDir(), "history.json.gz")
-	reload := func() (*history.History, error) {
+	reload := func() (*History, error) {
 		if err := h.Save(path); err != nil {
 			t.Fatal(err)
 		}
-		return history.Load(path)
+		return LoadHistory(path)
 	}
 	respond(h, 31300*ms, changing, 3, 2)
 	loaded, err := reload()

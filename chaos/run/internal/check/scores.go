@@ -4,8 +4,6 @@ import (
 	"slices"
 	"sort"
 	"time"
-
-	"github.com/kvcluster/kvcluster/chaos/run/internal/history"
 )
 
 const (
@@ -23,7 +21,7 @@ const (
 
 // loss is a worker that scored too low after a fault that may cost it blocks.
 type loss struct {
-	fault  *history.Fault
+	fault  *Fault
 	worker int
 }
 
@@ -37,7 +35,7 @@ func (j *checker) scores() {
 		}
 		f := faultAt(j.h, r)
 		from := oldest(j.h, r, f)
-		unplanned := f != nil && f.Effect != history.Planned
+		unplanned := f != nil && f.Effect != Planned
 		for w, score := range r.Scores {
 			least, most := j.truth.bounds(w, r.Prompt, from, r.Done)
 			name := j.h.Workers[w].Name
@@ -68,15 +66,15 @@ func (j *checker) scores() {
 	}
 }
 
-func (j *checker) wrongScore(check Check, r *history.Response, worker int, limit string, blocks int, from time.Duration) {
+func (j *checker) wrongScore(check Check, r *Response, worker int, limit string, blocks int, from time.Duration) {
 	j.fail(check, r.Sent, "%s credited worker %s with %d blocks of prompt %d, unmarked; the engine held %s %d in the preceding %v",
 		r.Node, j.h.Workers[worker].Name, r.Scores[worker], r.Prompt, limit, blocks, (r.Sent - from).Round(time.Millisecond))
 }
 
 // behind reports whether the worker stored the prompt's first block during a fault. A stream
 // that is behind marks only the responses that credit its worker.
-func (j *checker) behind(r *history.Response, worker int, f *history.Fault) bool {
-	if f == nil || f.Effect == history.Planned {
+func (j *checker) behind(r *Response, worker int, f *Fault) bool {
+	if f == nil || f.Effect == Planned {
 		return false
 	}
 	least, _ := j.truth.bounds(worker, r.Prompt, before(j.h, f.Start, transit), r.Done)
@@ -84,7 +82,7 @@ func (j *checker) behind(r *history.Response, worker int, f *history.Fault) bool
 }
 
 // lastLoss returns the latest fault before a response that may have cost the worker blocks.
-func (j *checker) lastLoss(r *history.Response, worker int) *history.Fault {
+func (j *checker) lastLoss(r *Response, worker int) *Fault {
 	for i := range slices.Backward(j.h.Faults) {
 		if f := &j.h.Faults[i]; f.Start <= r.Done && j.mayLose(f, worker) {
 			return f
@@ -93,20 +91,20 @@ func (j *checker) lastLoss(r *history.Response, worker int) *history.Fault {
 	return nil
 }
 
-func (j *checker) mayLose(f *history.Fault, worker int) bool {
-	return f.Effect == history.MemoryFull || j.mayClear(f, worker)
+func (j *checker) mayLose(f *Fault, worker int) bool {
+	return f.Effect == MemoryFull || j.mayClear(f, worker)
 }
 
-func (j *checker) mayClear(f *history.Fault, worker int) bool {
+func (j *checker) mayClear(f *Fault, worker int) bool {
 	w := j.h.Workers[worker]
 	switch {
-	case f.Effect == history.Planned || f.Loss == history.LossNone:
+	case f.Effect == Planned || f.Loss == LossNone:
 		return false
-	case f.Effect == history.EngineRestart: // its first batches can precede the reconnection
+	case f.Effect == EngineRestart: // its first batches can precede the reconnection
 		return w.Buffer == 0 && slices.Contains(f.Targets, w.Name)
-	case f.Effect == history.ReplaySilent:
+	case f.Effect == ReplaySilent:
 		return slices.Contains(f.Targets, w.Name)
-	case f.Loss == history.LossAll:
+	case f.Loss == LossAll:
 		return true
 	}
 	return len(j.truth.between(worker, f.Start-cursorLag, min(f.End+reconnect, f.Settled))) >= w.Buffer
@@ -114,7 +112,7 @@ func (j *checker) mayClear(f *history.Fault, worker int) bool {
 
 // missedIn reports whether the first block that a response lacks can have been lost in a
 // fault: it was stored before the recovery, and was not credited again by then.
-func (j *checker) missedIn(l loss, r *history.Response) bool {
+func (j *checker) missedIn(l loss, r *Response) bool {
 	if r.Sent <= l.fault.Settled {
 		return true
 	}
@@ -137,20 +135,20 @@ func (j *checker) missedIn(l loss, r *history.Response) bool {
 // copied reports whether the engine can hold several copies of the first block that a response
 // lacks. It recomputes the last block of a cached prompt. Healing restores one copy, so the
 // eviction of another ends the claim.
-func (j *checker) copied(worker int, r *history.Response) bool {
+func (j *checker) copied(worker int, r *Response) bool {
 	block := j.h.Prompts[r.Prompt][r.Scores[worker]]
 	return j.h.Workers[worker].Duplicates && slices.ContainsFunc(j.h.Prompts, func(p []int) bool { return p[len(p)-1] == block })
 }
 
 // mustHaveHealed reports whether a request after the fault proved the missing block long enough ago. The proof
 // is a hash, which may mean nothing to the nodes until a query contains the request's prompt.
-func (j *checker) mustHaveHealed(l loss, r *history.Response) bool {
+func (j *checker) mustHaveHealed(l loss, r *Response) bool {
 	from := min(l.fault.End+staleness[l.fault.Effect], l.fault.Settled)
-	if l.fault.Effect == history.MemoryFull { // RefillLimit applies until then
+	if l.fault.Effect == MemoryFull { // RefillLimit applies until then
 		from = l.fault.Settled
 	}
-	return !j.copied(l.worker, r) && slices.ContainsFunc(j.truth.between(l.worker, from, before(j.h, r.Sent, healing)), func(b history.Batch) bool {
-		proves := b.Served != history.NoPrompt && j.truth.shares(b.Served, r.Prompt, r.Scores[l.worker])
+	return !j.copied(l.worker, r) && slices.ContainsFunc(j.truth.between(l.worker, from, before(j.h, r.Sent, healing)), func(b Batch) bool {
+		proves := b.Served != NoPrompt && j.truth.shares(b.Served, r.Prompt, r.Scores[l.worker])
 		return proves && j.queried(b.Served, from, before(j.h, r.Sent, resolving))
 	})
 }
@@ -169,7 +167,7 @@ func (j *checker) queried(prompt int, from, to time.Duration) bool {
 
 // lostEarlier reports whether the reported loss of an earlier fault explains a low score. A later fault that may
 // clear the worker need not have done so.
-func (j *checker) lostEarlier(l loss, r *history.Response) bool {
+func (j *checker) lostEarlier(l loss, r *Response) bool {
 	for i := range j.h.Faults {
 		earlier := loss{&j.h.Faults[i], l.worker}
 		if earlier.fault.Start >= l.fault.Start || !j.mayLose(earlier.fault, l.worker) {
@@ -183,8 +181,8 @@ func (j *checker) lostEarlier(l loss, r *history.Response) bool {
 }
 
 // lossReported counts a loss, and requires its reports.
-func (j *checker) lossReported(l loss, r *history.Response) {
-	if l.fault.Effect != history.MemoryFull {
+func (j *checker) lossReported(l loss, r *Response) {
+	if l.fault.Effect != MemoryFull {
 		j.stats(l.fault).Cleared++
 	}
 	if missing := j.unreported(l, r); missing != "" {
@@ -194,17 +192,17 @@ func (j *checker) lossReported(l loss, r *history.Response) {
 
 // unreported describes the missing report of a loss, if any. /status and /workers must report a
 // cleared worker, and /workers must report dropped blocks.
-func (j *checker) unreported(l loss, r *history.Response) string {
+func (j *checker) unreported(l loss, r *Response) string {
 	name, from, to := j.h.Workers[l.worker].Name, l.fault.Start, max(l.fault.Settled, r.Done)
-	if l.fault.Effect == history.MemoryFull {
-		if !slices.ContainsFunc(j.h.Listings, func(s history.Listing) bool {
+	if l.fault.Effect == MemoryFull {
+		if !slices.ContainsFunc(j.h.Listings, func(s Listing) bool {
 			return s.Done >= from && s.Sent <= to && slices.Contains(s.Dropped, name)
 		}) {
 			return "/workers did not report memory_limit for it"
 		}
 		return ""
 	}
-	listed := slices.ContainsFunc(j.h.Listings, func(s history.Listing) bool {
+	listed := slices.ContainsFunc(j.h.Listings, func(s Listing) bool {
 		return s.Done >= from && s.Sent <= to && slices.Contains(s.Cleared, name)
 	})
 	if !listed || !j.reported([]string{"events_lost"}, from, to) {
@@ -220,7 +218,7 @@ func (j *checker) marks() {
 	for i := range j.h.Responses {
 		r := &j.h.Responses[i]
 		f := faultAt(j.h, r)
-		if r.Unmarked() || !r.Ready || f != nil && f.Effect != history.Planned {
+		if r.Unmarked() || !r.Ready || f != nil && f.Effect != Planned {
 			continue
 		}
 		delayed := before(j.h, r.Done, time.Second) <= r.Done-time.Second-slowHandover/2
@@ -235,11 +233,11 @@ func (j *checker) marks() {
 
 // starved reports whether stalls explain a mark: they took half of a missed query deadline, or one
 // was long enough for a node to be suspected.
-func (j *checker) starved(r *history.Response) bool {
+func (j *checker) starved(r *Response) bool {
 	if r.Done-r.Sent >= QueryDeadline && before(j.h, r.Done, QueryDeadline/2) <= r.Done-QueryDeadline {
 		return true
 	}
-	return slices.ContainsFunc(j.h.Stalls, func(s history.Stall) bool {
+	return slices.ContainsFunc(j.h.Stalls, func(s Stall) bool {
 		return s.To-s.From >= suspicion && s.From <= r.Done && r.Sent <= s.To+failover
 	})
 }
@@ -248,7 +246,7 @@ func (j *checker) starved(r *history.Response) bool {
 // can hide such a loss from the clients.
 func (j *checker) admittedLosses() {
 	cleared := func(worker string, from, to time.Duration, auditsOnly bool) bool {
-		return slices.ContainsFunc(j.h.Listings, func(l history.Listing) bool {
+		return slices.ContainsFunc(j.h.Listings, func(l Listing) bool {
 			return (l.Audit || !auditsOnly) && l.Sent >= from && l.Sent <= to && slices.Contains(l.Cleared, worker)
 		})
 	}

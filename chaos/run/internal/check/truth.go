@@ -4,16 +4,15 @@ import (
 	"sort"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/envelope"
-	"github.com/kvcluster/kvcluster/chaos/run/internal/history"
+	"github.com/kvcluster/kvcluster/chaos/model"
 )
 
 // Truth indexes the engines' caches over time. The history may grow between calls.
 type Truth struct {
-	h       *history.History
-	indexed int               // batches
-	held    [][][]moment      // by worker and prompt
-	batches [][]history.Batch // by worker
+	h       *History
+	indexed int          // batches
+	held    [][][]moment // by worker and prompt
+	batches [][]Batch    // by worker
 }
 
 type moment struct {
@@ -22,8 +21,8 @@ type moment struct {
 }
 
 // NewTruth returns the index of a history whose workers and prompts are set.
-func NewTruth(h *history.History) *Truth {
-	t := &Truth{h: h, held: make([][][]moment, len(h.Workers)), batches: make([][]history.Batch, len(h.Workers))}
+func NewTruth(h *History) *Truth {
+	t := &Truth{h: h, held: make([][][]moment, len(h.Workers)), batches: make([][]Batch, len(h.Workers))}
 	for w := range t.held {
 		t.held[w] = make([][]moment, len(h.Prompts))
 	}
@@ -45,28 +44,28 @@ func (t *Truth) update() {
 func (t *Truth) bounds(worker, prompt int, from, to time.Duration) (least, most int) {
 	list := t.held[worker][prompt]
 	next := sort.Search(len(list), func(i int) bool { return list[i].at > from })
-	low, high := envelope.Bounds(func(yield func(envelope.Moment) bool) {
-		var first envelope.Moment
+	low, high := model.Envelope(func(yield func(model.Moment) bool) {
+		var first model.Moment
 		if next > 0 {
 			first[0] = list[next-1].held
 		}
 		more := yield(first)
 		for i := next; more && i < len(list) && list[i].at <= to; i++ {
-			more = yield(envelope.Moment{list[i].held})
+			more = yield(model.Moment{list[i].held})
 		}
 	})
 	return low[0], high[0]
 }
 
 // between returns a worker's batches in a period.
-func (t *Truth) between(worker int, from, to time.Duration) []history.Batch {
+func (t *Truth) between(worker int, from, to time.Duration) []Batch {
 	list := t.batches[worker]
 	list = list[sort.Search(len(list), func(i int) bool { return list[i].At >= from }):]
 	return list[:sort.Search(len(list), func(i int) bool { return list[i].At > to })]
 }
 
 // Exact reports whether a response is unmarked and as current as without a fault.
-func (t *Truth) Exact(r *history.Response) bool {
+func (t *Truth) Exact(r *Response) bool {
 	t.update()
 	if !r.Unmarked() {
 		return false
@@ -81,7 +80,7 @@ func (t *Truth) Exact(r *history.Response) bool {
 }
 
 // age returns how long before a response its score was last true, to the millisecond.
-func (t *Truth) age(r *history.Response, worker int, limit time.Duration) time.Duration {
+func (t *Truth) age(r *Response, worker int, limit time.Duration) time.Duration {
 	return time.Millisecond * time.Duration(sort.Search(int(limit/time.Millisecond), func(ms int) bool {
 		least, most := t.bounds(worker, r.Prompt, r.Sent-time.Duration(ms)*time.Millisecond, r.Done)
 		return least <= r.Scores[worker] && r.Scores[worker] <= most

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/run/internal/history"
+	"github.com/kvcluster/kvcluster/chaos/run/internal/check"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
@@ -13,7 +13,7 @@ import (
 const shareLimit = 30 * time.Second
 
 // aftermath checks that a fault has left nothing behind. It is not among the kinds, because it only follows them.
-var aftermath = kind{name: "aftermath", run: joinUnderNewLeader, effect: history.Planned, loss: history.LossNone}
+var aftermath = kind{name: "aftermath", run: joinUnderNewLeader, effect: check.Planned, loss: check.LossNone}
 
 // withAftermath returns the units with that check after each step.
 func withAftermath(units []unit) []unit {

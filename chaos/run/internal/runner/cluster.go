@@ -11,7 +11,6 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/internal/netlab"
 	"github.com/kvcluster/kvcluster/chaos/rig"
-	"github.com/kvcluster/kvcluster/chaos/run/internal/traffic"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/transport"
@@ -55,7 +54,7 @@ type cluster struct {
 	setup       setup
 	secrets     secrets
 	nodes       []*node
-	traffic     *traffic.Traffic // nil until the cluster has formed
+	traffic     *traffic // nil until the cluster has formed
 }
 
 // startCluster bootstraps a cluster and starts its traffic.
@@ -81,9 +80,9 @@ func startCluster(ctx context.Context, s spec) (c *cluster, err error) {
 	if err := errors.Join(c.start(c.nodes...), c.awaitBalanced(ctx)); err != nil {
 		return nil, err
 	}
-	cfg := traffic.Config{Name: s.Name, Seed: s.Seed, Host: netlab.Hub.IP(), Token: c.secrets.admin, TLS: c.secrets.tls}
+	cfg := trafficConfig{Name: s.Name, Seed: s.Seed, Host: netlab.Hub.IP(), Token: c.secrets.admin, TLS: c.secrets.tls}
 	cfg.SilentReplay = s.Units[0].setup() == smallSilent
-	c.traffic, err = traffic.Start(ctx, cfg, c.describe())
+	c.traffic, err = startTraffic(ctx, cfg, c.describe())
 	return c, err
 }
 
@@ -134,7 +133,7 @@ func (c *cluster) start(nodes ...*node) (err error) {
 			addresses = append(addresses, seed.host.IP())
 		}
 		n.api.Close()
-		p, err := l.Begin(n.name, slices.Concat(c.secrets.flags, traffic.ServeFlags(), []string{
+		p, err := l.Begin(n.name, slices.Concat(c.secrets.flags, serveFlags(), []string{
 			"--host", n.host.IP(), "--seeds", strings.Join(addresses, ","), "--data", string(n.disk),
 			"--listen", fmt.Sprint(n.host.IP(), ":", httpPort), "--allow-engines", netlab.Subnet, "--lanes", "1",
 			"--partitions", fmt.Sprint(partitions), "--zone=" + c.setup.zoneOf(n.host),
@@ -154,9 +153,9 @@ func (c *cluster) announce() {
 	}
 }
 
-func (c *cluster) describe() (out []traffic.Node) {
+func (c *cluster) describe() (out []trafficNode) {
 	for _, n := range c.nodes {
-		d := traffic.Node{Name: n.name, URL: n.api.Base(), Log: n.log}
+		d := trafficNode{Name: n.name, URL: n.api.Base(), Log: n.log}
 		if n.running() {
 			d.PID = n.PID()
 		}

@@ -13,7 +13,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/internal/netlab"
 	"github.com/kvcluster/kvcluster/chaos/rig"
-	"github.com/kvcluster/kvcluster/chaos/run/internal/history"
+	"github.com/kvcluster/kvcluster/chaos/run/internal/check"
 )
 
 // spec is the work of one hub process: one cluster and its faults.
@@ -73,7 +73,7 @@ func (c *cluster) saveState(ctx context.Context) {
 }
 
 // runHub runs s in a copy of this program, inside new namespaces.
-func runHub(ctx context.Context, s spec) (*history.History, error) {
+func runHub(ctx context.Context, s spec) (*check.History, error) {
 	raw, err := json.Marshal(s)
 	path := filepath.Join(s.Dir, "schedule.json")
 	if err := errors.Join(err, os.Mkdir(s.Dir, 0o755), os.WriteFile(path, raw, 0o644)); err != nil {
@@ -85,5 +85,5 @@ func runHub(ctx context.Context, s spec) (*history.History, error) {
 	case err != nil:
 		return nil, fmt.Errorf("cluster %s (logs in %s): %w", s.Name, s.Dir, err)
 	}
-	return history.Load(s.historyFile())
+	return check.LoadHistory(s.historyFile())
 }

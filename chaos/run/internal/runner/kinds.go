@@ -3,15 +3,15 @@ package runner
 import (
 	"slices"
 
-	"github.com/kvcluster/kvcluster/chaos/run/internal/history"
+	"github.com/kvcluster/kvcluster/chaos/run/internal/check"
 )
 
 // kind is a kind of fault. run injects it, records evidence and undoes it.
 type kind struct {
 	name     string
 	run      func(*trial) error
-	effect   history.Effect
-	loss     history.Loss
+	effect   check.Effect
+	loss     check.Loss
 	problems []string // /status must name one of them; nil if nothing is promised
 }
 
@@ -31,40 +31,40 @@ const hungDisk = "disk-hung"
 // Half of the random targets are the leader. cpu-share, slow-card and disk-hung stay until the other nodes are exact.
 // LossNoReplay may clear affected workers whose replay is missing, silent, or shorter than the fault and its recovery.
 var kinds = []kind{
-	{"kill-one", killSome(1), history.NodeExit, history.LossNoReplay, dead},
-	{"kill-two", killSome(2), history.NodeExit, history.LossAll, dead},
-	{"kill-all", killAll, history.NodeExit, history.LossNoReplay, nil},
-	{"kill-old-snapshots", killWithOldSnapshots, history.NodeExit, history.LossAll, nil},
-	{"kill-during-join", killDuringJoin, history.NodeExit, history.LossNoReplay, dead},
-	{"kill-during-leave", killDuringLeave, history.NodeExit, history.LossNoReplay, dead},
-	{"pause", pause, history.NodeSilent, history.LossNoReplay, dead},
-	{"pause-brief", pauseBriefly, history.NodeSilent, history.LossNoReplay, nil},
-	{"isolate-node", isolate(1, 0), history.NodeSilent, history.LossNoReplay, dead},
-	{"isolate-minority", isolate(2, 0), history.NodeSilent, history.LossAll, dead},
-	{"zone-outage", zoneOutage, history.NodeSilent, history.LossNoReplay, dead},
-	{"cut-followers", cutFollowers, history.NodeSilent, history.LossNoReplay, []string{"link_cut"}},
-	{"cut-one-way", cutOneWay, history.NodeSilent, history.LossNoReplay, []string{"node_dead", "node_stuck"}},
-	{"cut-gossip", isolate(1, gossipPort), history.NodeImpaired, history.LossNoReplay, dead},
-	{"cut-raft", isolate(1, raftPort), history.NodeImpaired, history.LossNoReplay, []string{"node_stuck", "stale_map", "no_leader"}},
-	{"cut-links", isolate(1, linkPort), history.NodeImpaired, history.LossNoReplay, stuck},
-	{"cut-engines", cutEngines, history.EngineCut, history.LossNoReplay, []string{"no_publisher"}},
-	{"packet-loss", losePackets, history.NodeImpaired, history.LossNoReplay, nil},
-	{"disk-full", fillDisk, history.NodeImpaired, history.LossNoReplay, []string{"disk_full"}},
-	{hungDisk, hangDisk, history.NodeImpaired, history.LossNoReplay, []string{"disk_stalled"}},
-	{"corrupt-snapshot", corruptSnapshot, history.NodeExit, history.LossNoReplay, []string{"snapshot_damaged"}},
-	{"disk-lost", loseDisk, history.NodeExit, history.LossNoReplay, dead},
-	{"cpu-starvation", starve, history.NodeImpaired, history.LossNoReplay, nil},
-	{"cpu-share", shareCPU, history.NodeImpaired, history.LossNoReplay, nil},
-	{"slow-card", slowCard, history.CardFull, history.LossNoReplay, nil},
-	{"memory-full", lowerBudget, history.MemoryFull, history.LossNone, []string{"memory_low"}},
-	{"overload", overload, history.Overload, history.LossNoReplay, []string{"behind"}},
-	{"silent-replay", silenceReplay, history.ReplaySilent, history.LossNoReplay, silent},
-	{"engine-restart", restartEngine, history.EngineRestart, history.LossNoReplay, nil},
-	{"join", join, history.Planned, history.LossNone, nil},
-	{"leave", leave, history.Planned, history.LossNone, nil},
-	{"rolling-restart", rollingRestart, history.Planned, history.LossNone, nil},
-	{"rolling-restart-fast", restartAtOnce, history.Planned, history.LossNone, nil},
-	{"rolling-restart-silent", restartWithSilentReplay, history.Planned, history.LossNone, silent},
+	{"kill-one", killSome(1), check.NodeExit, check.LossNoReplay, dead},
+	{"kill-two", killSome(2), check.NodeExit, check.LossAll, dead},
+	{"kill-all", killAll, check.NodeExit, check.LossNoReplay, nil},
+	{"kill-old-snapshots", killWithOldSnapshots, check.NodeExit, check.LossAll, nil},
+	{"kill-during-join", killDuringJoin, check.NodeExit, check.LossNoReplay, dead},
+	{"kill-during-leave", killDuringLeave, check.NodeExit, check.LossNoReplay, dead},
+	{"pause", pause, check.NodeSilent, check.LossNoReplay, dead},
+	{"pause-brief", pauseBriefly, check.NodeSilent, check.LossNoReplay, nil},
+	{"isolate-node", isolate(1, 0), check.NodeSilent, check.LossNoReplay, dead},
+	{"isolate-minority", isolate(2, 0), check.NodeSilent, check.LossAll, dead},
+	{"zone-outage", zoneOutage, check.NodeSilent, check.LossNoReplay, dead},
+	{"cut-followers", cutFollowers, check.NodeSilent, check.LossNoReplay, []string{"link_cut"}},
+	{"cut-one-way", cutOneWay, check.NodeSilent, check.LossNoReplay, []string{"node_dead", "node_stuck"}},
+	{"cut-gossip", isolate(1, gossipPort), check.NodeImpaired, check.LossNoReplay, dead},
+	{"cut-raft", isolate(1, raftPort), check.NodeImpaired, check.LossNoReplay, []string{"node_stuck", "stale_map", "no_leader"}},
+	{"cut-links", isolate(1, linkPort), check.NodeImpaired, check.LossNoReplay, stuck},
+	{"cut-engines", cutEngines, check.EngineCut, check.LossNoReplay, []string{"no_publisher"}},
+	{"packet-loss", losePackets, check.NodeImpaired, check.LossNoReplay, nil},
+	{"disk-full", fillDisk, check.NodeImpaired, check.LossNoReplay, []string{"disk_full"}},
+	{hungDisk, hangDisk, check.NodeImpaired, check.LossNoReplay, []string{"disk_stalled"}},
+	{"corrupt-snapshot", corruptSnapshot, check.NodeExit, check.LossNoReplay, []string{"snapshot_damaged"}},
+	{"disk-lost", loseDisk, check.NodeExit, check.LossNoReplay, dead},
+	{"cpu-starvation", starve, check.NodeImpaired, check.LossNoReplay, nil},
+	{"cpu-share", shareCPU, check.NodeImpaired, check.LossNoReplay, nil},
+	{"slow-card", slowCard, check.CardFull, check.LossNoReplay, nil},
+	{"memory-full", lowerBudget, check.MemoryFull, check.LossNone, []string{"memory_low"}},
+	{"overload", overload, check.Overload, check.LossNoReplay, []string{"behind"}},
+	{"silent-replay", silenceReplay, check.ReplaySilent, check.LossNoReplay, silent},
+	{"engine-restart", restartEngine, check.EngineRestart, check.LossNoReplay, nil},
+	{"join", join, check.Planned, check.LossNone, nil},
+	{"leave", leave, check.Planned, check.LossNone, nil},
+	{"rolling-restart", rollingRestart, check.Planned, check.LossNone, nil},
+	{"rolling-restart-fast", restartAtOnce, check.Planned, check.LossNone, nil},
+	{"rolling-restart-silent", restartWithSilentReplay, check.Planned, check.LossNone, silent},
 }
 
 // pairs change the number of members. They run one after the other, in either order, so

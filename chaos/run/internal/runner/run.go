@@ -14,7 +14,7 @@ import (
 	"sync"
 
 	"github.com/kvcluster/kvcluster/chaos/internal/netlab"
-	"github.com/kvcluster/kvcluster/chaos/run/internal/history"
+	"github.com/kvcluster/kvcluster/chaos/run/internal/check"
 )
 
 const (
@@ -38,7 +38,7 @@ type Options struct {
 
 // Run injects the faults and returns one history per cluster. A cluster that does not recover
 // is replaced. An error means that some faults have no history.
-func Run(ctx context.Context, o Options) ([]*history.History, error) {
+func Run(ctx context.Context, o Options) ([]*check.History, error) {
 	if o.Faults < 0 || o.Faults > maxFaults || o.Clusters < 1 || o.Clusters > maxClusters {
 		return nil, fmt.Errorf("cannot run %d faults on %d clusters: use 0 to %d faults and 1 to %d clusters", o.Faults, o.Clusters, maxFaults, maxClusters)
 	}
@@ -64,7 +64,7 @@ func Run(ctx context.Context, o Options) ([]*history.History, error) {
 	defer os.Remove(o.Binary)
 
 	shares := deal(units, o.Clusters)
-	histories, errs := make([][]*history.History, len(shares)), make([]error, len(shares))
+	histories, errs := make([][]*check.History, len(shares)), make([]error, len(shares))
 	var wg sync.WaitGroup
 	for i, share := range shares {
 		wg.Go(func() { histories[i], errs[i] = runShare(ctx, o, i+1, share) })
@@ -77,7 +77,7 @@ func Run(ctx context.Context, o Options) ([]*history.History, error) {
 }
 
 // runShare runs units on one cluster after another, until each unit has begun.
-func runShare(ctx context.Context, o Options, number int, units []unit) (out []*history.History, errs error) {
+func runShare(ctx context.Context, o Options, number int, units []unit) (out []*check.History, errs error) {
 	for attempt, failures := 1, 0; len(units) > 0 && failures < maxFailedStarts && ctx.Err() == nil; attempt++ {
 		name := fmt.Sprint("c", number)
 		if attempt > 1 {

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/run/internal/history"
+	"github.com/kvcluster/kvcluster/chaos/run/internal/check"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/transport"
 )
@@ -28,15 +28,15 @@ type trial struct {
 	rng     *rand.Rand
 	members []api.Member // before the fault
 	leader  *node
-	record  history.Fault
+	record  check.Fault
 }
 
 // inject runs one fault, undoes it and waits for recovery. An error means that the cluster
 // is unfit for further faults.
-func (c *cluster) inject(ctx context.Context, s step) (history.Fault, error) {
+func (c *cluster) inject(ctx context.Context, s step) (check.Fault, error) {
 	k := kindNamed(s.Kind)
 	t := &trial{cluster: c, ctx: ctx, rng: rand.New(rand.NewPCG(s.Seed, 0))}
-	t.record = history.Fault{Kind: k.name, Effect: k.effect, Loss: k.loss, Problems: k.problems}
+	t.record = check.Fault{Kind: k.name, Effect: k.effect, Loss: k.loss, Problems: k.problems}
 	err := t.survey()
 	t.record.Start = c.traffic.Now()
 	if err == nil {

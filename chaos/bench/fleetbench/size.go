@@ -1,5 +1,4 @@
-// Package sizebench measures how failover time, restart time and peak memory grow with the index.
-package sizebench
+package fleetbench
 
 import (
 	"context"
@@ -15,8 +14,8 @@ import (
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
-// Config configures Measure.
-type Config struct {
+// SizeConfig configures Measure.
+type SizeConfig struct {
 	Command []string // starts kvcluster: the words before "serve"
 	Blocks  []int    // held by the engines, in ascending order
 	Repeat  int
@@ -43,9 +42,9 @@ var sizeMeasures = []report.Measure{
 	{Key: "rss", Title: "peak RSS of the largest node", Unit: "MiB", Scale: 1 << 20},
 }
 
-// Measure loads three nodes with two replicas, kills one node and restarts it. For each size after
+// MeasureSize loads three nodes with two replicas, kills one node and restarts it. For each size after
 // the first, it also reports how much faster than the data each figure grew.
-func Measure(ctx context.Context, c Config) (*report.Report, error) {
+func MeasureSize(ctx context.Context, c SizeConfig) (*report.Report, error) {
 	return bench.Result(ctx, func(s *bench.Scenario) *report.Report {
 		valid := c.Repeat > 0 && len(c.Blocks) > 0 && slices.IsSorted(c.Blocks) && c.Blocks[0] >= MinBlocks
 		bench.Require(valid, bench.ErrJob, "expected at least one repetition, and ascending sizes of at least %d blocks", MinBlocks)
@@ -66,7 +65,7 @@ func Measure(ctx context.Context, c Config) (*report.Report, error) {
 	})
 }
 
-func (c *Config) row(blocks int) report.Series {
+func (c *SizeConfig) row(blocks int) report.Series {
 	row := report.Series{Row: report.Row{Name: fmt.Sprint(blocks), Title: "held blocks", Measures: slices.Clone(sizeMeasures)}}
 	row.Inputs = fmt.Sprintf("3 nodes, 2 replicas, %d workers", sizeWorkers)
 	if c.OwnFirstBlocks {
@@ -87,7 +86,7 @@ type sizeCluster struct {
 	held    int
 }
 
-func (c *Config) measure(scenario *bench.Scenario, blocks int) report.Figures {
+func (c *SizeConfig) measure(scenario *bench.Scenario, blocks int) report.Figures {
 	const victim = 2
 	tape := workload.BlankTape(sizeWorkers, 1)
 	for i := range tape.Engines {

@@ -1,4 +1,4 @@
-package report
+package main
 
 import (
 	"strings"
@@ -6,22 +6,21 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/run/internal/check"
-	"github.com/kvcluster/kvcluster/chaos/run/internal/history"
 )
 
-func sample(text string) Run {
-	v := &check.Verdict{History: &history.History{Name: text, Duration: 5 * time.Minute, Responses: []history.Response{
+func sample(text string) runReport {
+	v := &check.Verdict{History: &check.History{Name: text, Duration: 5 * time.Minute, Responses: []check.Response{
 		{Sent: 10 * time.Second, Ready: true, Mark: "stale"}, {Sent: 10 * time.Second, Ready: true},
 	}}}
 	for i, exact := range []time.Duration{9, 1, 2} {
 		start := time.Duration(i+1) * time.Minute
 		v.Faults = append(v.Faults, check.FaultStats{
-			Fault:     history.Fault{Kind: "kill", Targets: []string{text}, Evidence: text, Start: start, End: start + 4*time.Second, Settled: start + 20*time.Second},
+			Fault:     check.Fault{Kind: "kill", Targets: []string{text}, Evidence: text, Start: start, End: start + 4*time.Second, Settled: start + 20*time.Second},
 			Responses: 10, Marked: i, Handover: i / 2, Exact: exact * time.Second, Whole: time.Second,
 		})
 	}
 	v.Violations = []check.Violation{{Check: check.TooHigh, At: time.Minute, Text: text, Count: 2}}
-	return Run{Command: text, Verdicts: []*check.Verdict{v}}
+	return runReport{Command: text, Verdicts: []*check.Verdict{v}}
 }
 
 func requireAll(t *testing.T, text string, parts ...string) {
@@ -42,7 +41,7 @@ func TestMarkdown(t *testing.T) {
 	if strings.Contains(out.String(), "\x1b") {
 		t.Error("an escape sequence reaches the terminal")
 	}
-	if (Run{}).Passed() {
+	if (runReport{}).Passed() {
 		t.Error("a run without clusters passes")
 	}
 }

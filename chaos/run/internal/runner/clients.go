@@ -1,4 +1,4 @@
-package traffic
+package runner
 
 import (
 	"context"
@@ -11,32 +11,32 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/run/internal/history"
+	"github.com/kvcluster/kvcluster/chaos/run/internal/check"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
 const (
-	requestTimeout = 3 * time.Second
-	queryEvery     = 125 * time.Millisecond // per node
-	readyEvery     = 500 * time.Millisecond // well below --drain-delay
-	statusEvery    = time.Second
-	listEvery      = time.Second // at one node
-	registerEvery  = 2 * time.Second
-	spares         = 5
-	spareModel     = "spare"
-	slowHandover   = "its stream is paused by a slow handover"
+	clientTimeout = 3 * time.Second
+	queryEvery    = 125 * time.Millisecond // per node
+	readyEvery    = 500 * time.Millisecond // well below --drain-delay
+	statusEvery   = time.Second
+	listEvery     = time.Second // at one node
+	registerEvery = 2 * time.Second
+	spares        = 5
+	spareModel    = "spare"
+	slowHandover  = "its stream is paused by a slow handover"
 )
 
 // target is a running node and its clients.
 type target struct {
-	Node
+	trafficNode
 	client *client.Client
 	stop   context.CancelFunc
 	ready  atomic.Bool
 }
 
-func (t *Traffic) watch(ctx context.Context, n *target) {
+func (t *traffic) watch(ctx context.Context, n *target) {
 	rng := rand.New(rand.NewPCG(t.cfg.Seed, uint64(n.PID)))
 	t.repeat(ctx, queryEvery, func() { t.query(ctx, n, rng) })
 	t.repeat(ctx, readyEvery, func() { n.ready.Store(n.client.Get(ctx, "/ready", nil, nil) == nil) })
@@ -44,8 +44,8 @@ func (t *Traffic) watch(ctx context.Context, n *target) {
 }
 
 // query asks for the latest request's prompt, whose scores have just changed, or for any other.
-func (t *Traffic) query(ctx context.Context, n *target, rng *rand.Rand) {
-	r := history.Response{Node: n.Name, Ready: n.ready.Load(), Prompt: rng.IntN(len(t.prompts))}
+func (t *traffic) query(ctx context.Context, n *target, rng *rand.Rand) {
+	r := check.Response{Node: n.Name, Ready: n.ready.Load(), Prompt: rng.IntN(len(t.prompts))}
 	if rng.IntN(3) == 0 {
 		t.record(func() { r.Prompt = t.lastServed })
 	}
@@ -83,10 +83,10 @@ func (t *Traffic) query(ctx context.Context, n *target, rng *rand.Rand) {
 	})
 }
 
-func (t *Traffic) status(ctx context.Context, n *target) {
+func (t *traffic) status(ctx context.Context, n *target) {
 	var s api.Status
 	var starting *client.Starting
-	out := history.Status{Node: n.Name}
+	out := check.Status{Node: n.Name}
 	if err := n.client.Get(ctx, "/status", nil, &s); errors.As(err, &starting) {
 		out.Problems = []string{"not_ready"}
 	}
@@ -104,8 +104,8 @@ func (t *Traffic) status(ctx context.Context, n *target) {
 	})
 }
 
-func (t *Traffic) list(ctx context.Context, n *target, audit bool) error {
-	l := history.Listing{Sent: t.Now(), Node: n.Name, Audit: audit}
+func (t *traffic) list(ctx context.Context, n *target, audit bool) error {
+	l := check.Listing{Sent: t.Now(), Node: n.Name, Audit: audit}
 	workers, err := n.client.Workers(ctx)
 	if err != nil {
 		return fmt.Errorf("list the workers of %s: %w", n.Name, err)
@@ -125,7 +125,7 @@ func (t *Traffic) list(ctx context.Context, n *target, audit bool) error {
 }
 
 // anyNode returns a function that calls fn with a random running node, if there is one.
-func (t *Traffic) anyNode(stream uint64, fn func(*target)) func() {
+func (t *traffic) anyNode(stream uint64, fn func(*target)) func() {
 	rng := rand.New(rand.NewPCG(t.cfg.Seed, stream))
 	return func() {
 		if nodes := t.running(); len(nodes) > 0 {
@@ -136,10 +136,10 @@ func (t *Traffic) anyNode(stream uint64, fn func(*target)) func() {
 
 // churn returns a function that registers a new spare worker or unregisters the oldest. A call
 // with an unknown outcome is repeated. All spares use one idle engine.
-func (t *Traffic) churn(ctx context.Context) func(*target) {
+func (t *traffic) churn(ctx context.Context) func(*target) {
 	oldest, next := 1000, 1000
 	return func(n *target) {
-		c := history.Registration{Sent: t.Now(), Remove: next-oldest > spares, Outcome: history.Unknown}
+		c := check.Registration{Sent: t.Now(), Remove: next-oldest > spares, Outcome: check.Unknown}
 		var err error
 		id := &next
 		if c.Remove {
@@ -154,11 +154,11 @@ func (t *Traffic) churn(ctx context.Context) func(*target) {
 		}
 		c.Done = t.Now()
 		if err == nil {
-			c.Outcome = history.Acknowledged
+			c.Outcome = check.Acknowledged
 		} else if c.Remove && errors.Is(err, client.ErrNotFound) {
-			c.Outcome = history.NotFound
+			c.Outcome = check.NotFound
 		}
-		if c.Outcome != history.Unknown {
+		if c.Outcome != check.Unknown {
 			*id++
 		}
 		t.record(func() { t.h.Registrations = append(t.h.Registrations, c) })

@@ -1,4 +1,4 @@
-package traffic
+package runner
 
 import (
 	"cmp"
@@ -12,7 +12,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/mock/mockdynamo"
 	"github.com/kvcluster/kvcluster/chaos/mock/mockengine"
-	"github.com/kvcluster/kvcluster/chaos/run/internal/history"
+	"github.com/kvcluster/kvcluster/chaos/run/internal/check"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/transport"
@@ -58,14 +58,14 @@ type engine struct {
 	stopRecovery func()
 }
 
-func (t *Traffic) openEngine(w history.Worker, network transport.Network) (*mockengine.Server, error) {
+func (t *traffic) openEngine(w check.Worker, network transport.Network) (*mockengine.Server, error) {
 	return mockengine.NewServer(mockengine.Config{
 		Host: t.cfg.Host, Model: model, Formats: []mockengine.Format{mockengine.Format(w.Format)}, BlockSize: blockSize,
 		Capacity: w.Capacity, Buffer: w.Buffer, NoReplay: w.Buffer == 0, AnnounceCopies: w.Duplicates, SingleRemovals: w.Duplicates,
 	}, network)
 }
 
-func (t *Traffic) openDynamoWorker(w history.Worker) (err error) {
+func (t *traffic) openDynamoWorker(w check.Worker) (err error) {
 	e := &engine{held: make([]uint64, len(t.prompts)), dynamo: mockdynamo.NewRank(mockdynamo.Identity{Worker: converted + 1, Publisher: 1}, dynamoBuffer)}
 	if e.Server, err = t.openEngine(w, mockdynamo.Network(t.network, e.dynamo)); err != nil {
 		return err
@@ -76,8 +76,8 @@ func (t *Traffic) openDynamoWorker(w history.Worker) (err error) {
 }
 
 // readsDynamo reports whether a node's release can read Dynamo's workers. An older one may be run for comparison.
-func (t *Traffic) readsDynamo(ctx context.Context, node Node) bool {
-	c, err := client.NewWithOptions(node.URL, client.Options{Timeout: requestTimeout, TLS: t.cfg.TLS, Token: func() string { return t.cfg.Token }})
+func (t *traffic) readsDynamo(ctx context.Context, node trafficNode) bool {
+	c, err := client.NewWithOptions(node.URL, client.Options{Timeout: clientTimeout, TLS: t.cfg.TLS, Token: func() string { return t.cfg.Token }})
 	if err != nil {
 		return false
 	}
@@ -85,9 +85,9 @@ func (t *Traffic) readsDynamo(ctx context.Context, node Node) bool {
 	return !errors.Is(c.RequireFeature(ctx, api.FeatureDynamo), client.ErrUnsupported)
 }
 
-func (t *Traffic) openEngines(withDynamo bool) (err error) {
+func (t *traffic) openEngines(withDynamo bool) (err error) {
 	for i, e := range fleet {
-		w := history.Worker{
+		w := check.Worker{
 			Name: strconv.Itoa(i + 1), Format: string(e.format), Capacity: capacity, Buffer: e.buffer,
 			Duplicates: e.format == mockengine.VLLMMap || e.format == mockengine.VLLMArray,
 		}
@@ -123,7 +123,7 @@ func (t *Traffic) openEngines(withDynamo bool) (err error) {
 	return err
 }
 
-func (t *Traffic) closeEngines() (err error) {
+func (t *traffic) closeEngines() (err error) {
 	for _, e := range t.engines {
 		err = errors.Join(err, e.Close())
 		if e.stopRecovery != nil {
@@ -148,7 +148,7 @@ func registration(worker, model string, e *mockengine.Server) client.Registratio
 }
 
 // serveRequests gives the engines requests in turn. Each output is unique.
-func (t *Traffic) serveRequests(ctx context.Context) {
+func (t *traffic) serveRequests(ctx context.Context) {
 	rng := rand.New(rand.NewPCG(t.cfg.Seed, 0))
 	output := make([]uint32, blockSize+1)
 	worker := 0
@@ -168,8 +168,8 @@ func (t *Traffic) serveRequests(ctx context.Context) {
 }
 
 // step changes an engine and records its cache. The caller holds t.mu.
-func (t *Traffic) step(worker, served int, change func() error) {
-	b := history.Batch{At: t.Now(), Worker: worker, Served: served}
+func (t *traffic) step(worker, served int, change func() error) {
+	b := check.Batch{At: t.Now(), Worker: worker, Served: served}
 	if err := change(); err != nil {
 		t.h.Errors = append(t.h.Errors, fmt.Sprintf("engine %s: %v", t.h.Workers[worker].Name, err))
 	}
@@ -177,14 +177,14 @@ func (t *Traffic) step(worker, served int, change func() error) {
 	for p := range t.prompts {
 		if held := e.Holds(t.prompts[p].keys); held != e.held[p] {
 			e.held[p] = held
-			b.Changes = append(b.Changes, history.Change{Prompt: p, Held: held})
+			b.Changes = append(b.Changes, check.Change{Prompt: p, Held: held})
 		}
 	}
 	t.h.Batches = append(t.h.Batches, b)
 }
 
 // Workers returns the names of the engines.
-func (t *Traffic) Workers() (names []string) {
+func (t *traffic) Workers() (names []string) {
 	for _, w := range t.h.Workers {
 		names = append(names, w.Name)
 	}
@@ -192,7 +192,7 @@ func (t *Traffic) Workers() (names []string) {
 }
 
 // RestartEngine ends an engine and starts it again after a delay, with an empty cache.
-func (t *Traffic) RestartEngine(ctx context.Context, worker string, down time.Duration) (evidence string, err error) {
+func (t *traffic) RestartEngine(ctx context.Context, worker string, down time.Duration) (evidence string, err error) {
 	w := slices.Index(t.Workers(), worker)
 	if w < 0 {
 		return "", fmt.Errorf("restart engine %q: expected one of %q", worker, t.Workers())
@@ -201,7 +201,7 @@ func (t *Traffic) RestartEngine(ctx context.Context, worker string, down time.Du
 	set := func(down bool, change func(context.Context) error) {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		t.step(w, history.NoPrompt, func() error { err = change(ctx); return err })
+		t.step(w, check.NoPrompt, func() error { err = change(ctx); return err })
 		e.down = down || err != nil
 		if changes := t.h.Batches[len(t.h.Batches)-1].Changes; len(changes) > 0 {
 			evidence = fmt.Sprintf("worker %s dropped the blocks of %d prompts", worker, len(changes))
@@ -216,12 +216,12 @@ func (t *Traffic) RestartEngine(ctx context.Context, worker string, down time.Du
 }
 
 // OutrunReplay publishes empty batches until no earlier batch can be replayed.
-func (t *Traffic) OutrunReplay(ctx context.Context) {
+func (t *traffic) OutrunReplay(ctx context.Context) {
 	for range longBuffer {
 		t.mu.Lock()
 		for w, e := range t.engines {
 			if !e.down {
-				t.step(w, history.NoPrompt, e.Heartbeat)
+				t.step(w, check.NoPrompt, e.Heartbeat)
 			}
 		}
 		t.mu.Unlock()

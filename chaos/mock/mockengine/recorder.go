@@ -1,4 +1,4 @@
-package driver
+package mockengine
 
 import (
 	"math/rand/v2"

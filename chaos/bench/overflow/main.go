@@ -1,4 +1,3 @@
-// Command run is make overflow. Package overflow describes its rows.
 package main
 
 import (
@@ -14,7 +13,6 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/bench"
 	"github.com/kvcluster/kvcluster/chaos/bench/driver"
-	"github.com/kvcluster/kvcluster/chaos/bench/overflow"
 	"github.com/kvcluster/kvcluster/chaos/rig"
 )
 
@@ -25,11 +23,11 @@ func main() {
 	}
 }
 
-func parseFlags() overflow.Config {
-	c := overflow.Defaults
+func parseFlags() config {
+	c := defaults
 	flag.StringVar(&c.Binary, "binary", "bin/kvcluster", "the kvcluster program to run")
 	flag.StringVar(&c.Dir, "out", "chaos-out", "directory in which each invocation creates its own directory")
-	flag.Func("rows", "some of the rows that package overflow lists, such as over,density (default all)", list(&c.Rows, ','))
+	flag.Func("rows", "some of the rows that chaos/bench/overflow/overflow.go lists, such as over,density (default all)", list(&c.Rows, ','))
 	flag.Func("formats", "event formats (default vllm,dynamo)", list(&c.Formats, ','))
 	flag.Func("node-flags", "further flags for every node, separated by spaces", list(&c.NodeFlags, ' '))
 	flag.IntVar(&c.PageSize, "page-size", c.PageSize, "tokens per block")
@@ -66,7 +64,7 @@ func size(to *int, unit float64) func(string) error {
 	}
 }
 
-func run(c overflow.Config) error {
+func run(c config) error {
 	rig.ClearSettings()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -74,6 +72,6 @@ func run(c overflow.Config) error {
 		bench.Require(flag.NArg() == 0, bench.ErrJob, "unexpected argument %q: separate the values of a flag with commas", flag.Arg(0))
 		c.Binary, c.Dir = driver.CopyBinary(s, c.Binary, c.Dir, "overflow")
 		fmt.Println("node logs:", c.Dir)
-		bench.Check(overflow.Check(s, c, os.Stdout))
+		bench.Check(Check(s, c, os.Stdout))
 	})
 }

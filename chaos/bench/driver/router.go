@@ -1,6 +1,4 @@
-// Package routerload starts a proxy or an endpoint picker as a process, and sends it completions.
-// It plays the gateway for the picker.
-package routerload
+package driver
 
 import (
 	"bytes"
@@ -23,18 +21,18 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/scoring"
 )
 
-// Kind is the command that starts a router.
-type Kind string
+// RouterKind is the command that starts a router.
+type RouterKind string
 
 // The kinds of routers.
 const (
-	Proxy  Kind = "proxy"
-	Picker Kind = "picker"
+	Proxy  RouterKind = "proxy"
+	Picker RouterKind = "picker"
 )
 
 const completionsPath = "/v1/completions"
 
-// Router is a running proxy or picker.
+// Router is a running proxy or picker, to which it sends completions. For the picker it plays the gateway.
 type Router struct {
 	*rig.Process
 	Metrics string // address
@@ -44,12 +42,12 @@ type Router struct {
 	picker *grpc.ClientConn // nil for a proxy
 }
 
-// LongTimeouts are flags for a busy machine, on which the default ones would skip the work that is to be observed.
-var LongTimeouts = []string{"--index-timeout", "10s", "--probe-timeout", "10s"}
+// LongRouterTimeouts are flags for a busy machine, on which the default ones would skip the work that is to be observed.
+var LongRouterTimeouts = []string{"--index-timeout", "10s", "--probe-timeout", "10s"}
 
-// Start starts a router for the index nodes and waits until it is ready. An empty metrics
+// LaunchRouter starts a router for the index nodes and waits until it is ready. An empty metrics
 // address selects a free one.
-func Start(ctx context.Context, l *rig.Launcher, kind Kind, nodes, metrics string, flags ...string) (*Router, error) {
+func LaunchRouter(ctx context.Context, l *rig.Launcher, kind RouterKind, nodes, metrics string, flags ...string) (*Router, error) {
 	at, err := rig.FreeAddresses(2)
 	if err != nil {
 		return nil, err
@@ -93,8 +91,8 @@ type Decision struct {
 // Marked reports whether the router's scores were partial or stale.
 func (d Decision) Marked() bool { return d.Basis == scoring.Partial || d.Basis == scoring.Stale }
 
-// Body returns the completion request for a prompt.
-func Body(tokens []uint32) []byte {
+// CompletionBody returns the completion request for a prompt.
+func CompletionBody(tokens []uint32) []byte {
 	b := []byte(`{"model":"` + pacedfleet.Model + `","max_tokens":1,"prompt":[`)
 	b = slices.Grow(b, 7*len(tokens))
 	for i, t := range tokens {

@@ -1,5 +1,4 @@
-// Package traffic runs mock engines and clients against a real cluster and records a history.
-package traffic
+package runner
 
 import (
 	"context"
@@ -15,20 +14,19 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/mock/mockengine"
 	"github.com/kvcluster/kvcluster/chaos/run/internal/check"
-	"github.com/kvcluster/kvcluster/chaos/run/internal/history"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 
-// ServeFlags returns the flags that every node needs. The caches are small, and the nodes
+// serveFlags returns the flags that every node needs. The caches are small, and the nodes
 // share their cores with other clusters.
-func ServeFlags() []string {
+func serveFlags() []string {
 	return []string{"--stripe-from=100", "--query-deadline=" + check.QueryDeadline.String()}
 }
 
-// Config describes the traffic of one cluster.
-type Config struct {
+// trafficConfig describes the traffic of one cluster.
+type trafficConfig struct {
 	Name  string
 	Seed  uint64
 	Host  string // the address that engines bind
@@ -38,16 +36,16 @@ type Config struct {
 	SilentReplay bool
 }
 
-// Node is a member of the cluster.
-type Node struct {
+// trafficNode is a member of the cluster.
+type trafficNode struct {
 	Name, URL string
 	PID       int    // 0 while the node is down
 	Log       string // path of its output
 }
 
-// Traffic is a running workload.
-type Traffic struct {
-	cfg     Config
+// traffic runs mock engines and clients against a cluster, and records a history.
+type traffic struct {
+	cfg     trafficConfig
 	began   time.Time
 	ctx     context.Context // ends at Stop
 	cancel  context.CancelFunc
@@ -59,25 +57,25 @@ type Traffic struct {
 	settling atomic.Bool
 
 	mu         sync.Mutex
-	h          *history.History // Workers and Prompts are constant after Start
+	h          *check.History // Workers and Prompts are constant after Start
 	truth      *check.Truth
 	engines    []*engine
 	lastServed int
-	members    []Node
+	members    []trafficNode
 	targets    []*target
 	logs       []string
 }
 
 const startTimeout = 2 * time.Minute
 
-// Start registers the engines and starts the clients. It returns when the system prompt's
+// startTraffic registers the engines and starts the clients. It returns when the system prompt's
 // partition is striped and all scores are exact. The history begins there.
-func Start(ctx context.Context, cfg Config, nodes []Node) (*Traffic, error) {
+func startTraffic(ctx context.Context, cfg trafficConfig, nodes []trafficNode) (*traffic, error) {
 	network, err := zmq.New(zmq.Config{})
 	if err != nil {
 		return nil, err
 	}
-	t := &Traffic{cfg: cfg, began: time.Now(), network: network, prompts: newPrompts(), h: &history.History{Name: cfg.Name, Seed: cfg.Seed}}
+	t := &traffic{cfg: cfg, began: time.Now(), network: network, prompts: newPrompts(), h: &check.History{Name: cfg.Name, Seed: cfg.Seed}}
 	t.ctx, t.cancel = context.WithCancel(ctx)
 	for _, p := range t.prompts {
 		t.h.Prompts = append(t.h.Prompts, p.blocks)
@@ -89,7 +87,7 @@ func Start(ctx context.Context, cfg Config, nodes []Node) (*Traffic, error) {
 	return t, nil
 }
 
-func (t *Traffic) start(nodes []Node) error {
+func (t *traffic) start(nodes []trafficNode) error {
 	ctx, cancel := context.WithTimeout(t.ctx, startTimeout)
 	defer cancel()
 	if err := t.openEngines(len(nodes) > 0 && t.readsDynamo(ctx, nodes[0])); err != nil {
@@ -110,7 +108,7 @@ func (t *Traffic) start(nodes []Node) error {
 		if e.dynamo != nil {
 			r.Registration = e.dynamo.Registration(r.Endpoint, e.recovery)
 		}
-		err := poll(ctx, func() error {
+		err := pollUntilDone(ctx, func() error {
 			_, err := running[0].client.Register(ctx, r)
 			return err
 		})
@@ -124,7 +122,7 @@ func (t *Traffic) start(nodes []Node) error {
 	}
 	t.tasks.Go(func() { t.serveRequests(t.ctx) })
 	// A replay from the first batch would hide a loss. That batch is dropped once all streams are live.
-	if err := poll(ctx, func() error { return t.calm(0) }); err != nil {
+	if err := pollUntilDone(ctx, func() error { return t.calm(0) }); err != nil {
 		return err
 	}
 	t.OutrunReplay(ctx)
@@ -137,11 +135,11 @@ func (t *Traffic) start(nodes []Node) error {
 	t.repeat(t.ctx, listEvery, t.anyNode(2, func(n *target) { _ = t.list(t.ctx, n, false) }))
 	t.settling.Store(true)
 	defer t.settling.Store(false)
-	return poll(ctx, func() error { return t.takeBaseline(ctx) })
+	return pollUntilDone(ctx, func() error { return t.takeBaseline(ctx) })
 }
 
 // takeBaseline ends the warm-up, whose responses are not checked.
-func (t *Traffic) takeBaseline(ctx context.Context) error {
+func (t *traffic) takeBaseline(ctx context.Context) error {
 	if err := t.calm(0); err != nil {
 		return err
 	}
@@ -151,21 +149,21 @@ func (t *Traffic) takeBaseline(ctx context.Context) error {
 	}
 	usage, err := t.audit(ctx)
 	if err == nil {
-		t.record(func() { t.h.Usage, t.h.Responses = []history.Usage{usage}, nil })
+		t.record(func() { t.h.Usage, t.h.Responses = []check.Usage{usage}, nil })
 	}
 	return err
 }
 
 // Now returns the time on the history's clock.
-func (t *Traffic) Now() time.Duration { return time.Since(t.began) }
+func (t *traffic) Now() time.Duration { return time.Since(t.began) }
 
 // SetNodes replaces the list of members. Clients ask every node that has a PID.
-func (t *Traffic) SetNodes(nodes []Node) {
+func (t *traffic) SetNodes(nodes []trafficNode) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.members = slices.Clone(nodes)
 	t.targets = slices.DeleteFunc(t.targets, func(n *target) bool {
-		gone := !slices.Contains(nodes, n.Node)
+		gone := !slices.Contains(nodes, n.trafficNode)
 		if gone {
 			n.stop()
 			n.client.Close()
@@ -176,22 +174,22 @@ func (t *Traffic) SetNodes(nodes []Node) {
 		if node.Log != "" && !slices.Contains(t.logs, node.Log) {
 			t.logs = append(t.logs, node.Log)
 		}
-		if node.PID == 0 || slices.ContainsFunc(t.targets, func(n *target) bool { return n.Node == node }) {
+		if node.PID == 0 || slices.ContainsFunc(t.targets, func(n *target) bool { return n.trafficNode == node }) {
 			continue
 		}
-		c, err := client.NewWithOptions(node.URL, client.Options{Timeout: requestTimeout, TLS: t.cfg.TLS, Token: func() string { return t.cfg.Token }})
+		c, err := client.NewWithOptions(node.URL, client.Options{Timeout: clientTimeout, TLS: t.cfg.TLS, Token: func() string { return t.cfg.Token }})
 		if err != nil {
 			t.h.Errors = append(t.h.Errors, err.Error())
 			continue
 		}
 		ctx, stop := context.WithCancel(t.ctx)
-		n := &target{Node: node, client: c, stop: stop}
+		n := &target{trafficNode: node, client: c, stop: stop}
 		t.targets = append(t.targets, n)
 		t.watch(ctx, n)
 	}
 }
 
-func (t *Traffic) running() (nodes []*target) {
+func (t *traffic) running() (nodes []*target) {
 	t.record(func() { nodes = slices.Clone(t.targets) })
 	return nodes
 }
@@ -199,7 +197,7 @@ func (t *Traffic) running() (nodes []*target) {
 var crashLine = regexp.MustCompile(`(?m)^(panic: |fatal error: |WARNING: DATA RACE|.*\bpanic serving ).*`)
 
 // Stop ends the engines and clients, scans the nodes' logs and returns the history.
-func (t *Traffic) Stop() *history.History {
+func (t *traffic) Stop() *check.History {
 	t.cancel()
 	t.tasks.Wait()
 	t.SetNodes(nil)
@@ -220,13 +218,13 @@ func (t *Traffic) Stop() *history.History {
 }
 
 // record runs fn under the lock that guards the history.
-func (t *Traffic) record(fn func()) {
+func (t *traffic) record(fn func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	fn()
 }
 
-func (t *Traffic) repeat(ctx context.Context, period time.Duration, fn func()) {
+func (t *traffic) repeat(ctx context.Context, period time.Duration, fn func()) {
 	t.tasks.Go(func() { every(ctx, period, fn) })
 }
 

@@ -1,6 +1,4 @@
-// Package floor is the least that can stand in for Dynamo's served indexer. It reads the workers' sockets and discards
-// the events, and it gives every query the same response. Its CPU is that of the kernel and the two transports.
-package floor
+package peerbench
 
 import (
 	"context"
@@ -13,8 +11,10 @@ import (
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 
-// Serve runs until ctx ends. It listens on address once it is connected to all endpoints.
-func Serve(ctx context.Context, address string, endpoints []string) error {
+// ServeFloor is the least that can stand in for Dynamo's served indexer. It reads the workers' sockets and discards
+// the events, and it gives every query the same response. Its CPU is that of the kernel and the two transports.
+// It runs until ctx ends. It listens on address once it is connected to all endpoints.
+func ServeFloor(ctx context.Context, address string, endpoints []string) error {
 	return bench.Run(ctx, func(s *bench.Scenario) {
 		network := bench.Must(zmq.New(zmq.Config{}))
 		s.Cleanup(func() { bench.Check(network.Close()) })

@@ -1,5 +1,4 @@
-// Package report presents the verdicts of a chaos run as Markdown and as one HTML page.
-package report
+package main
 
 import (
 	"cmp"
@@ -14,19 +13,19 @@ import (
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
-// Run is a chaos run.
-type Run struct {
+// runReport presents the verdicts of a chaos run as Markdown and as one HTML page.
+type runReport struct {
 	Command  string // repeats the run
 	Verdicts []*check.Verdict
 }
 
 // Passed reports whether the run has clusters and all of them passed.
-func (r Run) Passed() bool {
+func (r runReport) Passed() bool {
 	return len(r.Verdicts) > 0 && !slices.ContainsFunc(r.Verdicts, func(v *check.Verdict) bool { return !v.Passed() })
 }
 
 // Summary gives the verdict and the size of the run.
-func (r Run) Summary() string {
+func (r runReport) Summary() string {
 	var faults, responses, unmarked, violations int
 	for _, v := range r.Verdicts {
 		faults += len(v.Faults)
@@ -48,7 +47,7 @@ func (r Run) Summary() string {
 }
 
 // Recovery returns the table of recovery times by kind of fault. The first row is the header.
-func (r Run) Recovery() [][]string {
+func (r runReport) Recovery() [][]string {
 	byKind := map[string][]check.FaultStats{}
 	for _, v := range r.Verdicts {
 		for _, f := range v.Faults {
@@ -84,7 +83,7 @@ func spread(times []time.Duration) string {
 }
 
 // WriteMarkdown writes the recovery table, the violations and the verdict.
-func (r Run) WriteMarkdown(w io.Writer) error {
+func (r runReport) WriteMarkdown(w io.Writer) error {
 	var b strings.Builder
 	for i, row := range r.Recovery() {
 		fmt.Fprintf(&b, "| %s |\n", strings.Join(row, " | "))

@@ -1,4 +1,4 @@
-package driver
+package mockengine
 
 import (
 	"errors"
@@ -11,8 +11,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// ErrConfig is wrapped by errors about an invalid Config.
-var ErrConfig = errors.New("invalid driver configuration")
+// ErrPlan is wrapped by errors about an invalid Config.
+var ErrPlan = errors.New("invalid driver configuration")
 
 // Policy selects how requests are assigned to workers.
 type Policy string
@@ -31,12 +31,12 @@ func ParsePolicy(s string) (Policy, error) {
 	case Sticky, Random:
 		return p, nil
 	}
-	return "", fmt.Errorf("%w: policy %q, want %s or %s", ErrConfig, s, Sticky, Random)
+	return "", fmt.Errorf("%w: policy %q, want %s or %s", ErrPlan, s, Sticky, Random)
 }
 
-// Config determines a plan together with its trace. The zero value of Seed and
+// PlanConfig determines a plan together with its trace. The zero value of Seed and
 // Policy mean 42 and Sticky.
-type Config struct {
+type PlanConfig struct {
 	Workers int
 	Seed    uint64
 	Policy  Policy
@@ -47,7 +47,7 @@ type Config struct {
 }
 
 // SetDefaults replaces zero values with their defaults.
-func (c *Config) SetDefaults() {
+func (c *PlanConfig) SetDefaults() {
 	if c.Seed == 0 {
 		c.Seed = 42
 	}
@@ -63,21 +63,21 @@ func (c *Config) SetDefaults() {
 }
 
 // Validate returns an error for the first invalid value.
-func (c *Config) Validate() error {
+func (c *PlanConfig) Validate() error {
 	if c.Workers < 1 {
-		return fmt.Errorf("%w: %d workers, want at least 1", ErrConfig, c.Workers)
+		return fmt.Errorf("%w: %d workers, want at least 1", ErrPlan, c.Workers)
 	}
 	if _, err := ParsePolicy(string(c.Policy)); err != nil {
 		return err
 	}
 	if !(c.LoraShare >= 0 && c.LoraShare <= 1) {
-		return fmt.Errorf("%w: LoRA share %g, want 0 to 1", ErrConfig, c.LoraShare)
+		return fmt.Errorf("%w: LoRA share %g, want 0 to 1", ErrPlan, c.LoraShare)
 	}
 	if !(c.SaltShare >= 0 && c.SaltShare <= 1) {
-		return fmt.Errorf("%w: salt share %g, want 0 to 1", ErrConfig, c.SaltShare)
+		return fmt.Errorf("%w: salt share %g, want 0 to 1", ErrPlan, c.SaltShare)
 	}
 	if c.Loras < 1 || c.Loras > 1<<16-1 || c.Salts < 1 || c.Salts > 1<<16-1 {
-		return fmt.Errorf("%w: %d LoRA names and %d salts, want 1 to 65535", ErrConfig, c.Loras, c.Salts)
+		return fmt.Errorf("%w: %d LoRA names and %d salts, want 1 to 65535", ErrPlan, c.Loras, c.Salts)
 	}
 	return nil
 }
@@ -88,10 +88,11 @@ type Namespace struct{ Lora, Salt string }
 // Seed is the seed of the namespace's local hashes.
 func (n Namespace) Seed() uint64 { return blockhash.NamespaceSeed(n.Lora, n.Salt) }
 
-// Plan spreads a trace over workers. It is immutable.
+// Plan spreads a trace over workers. It is immutable, and a pure function of the trace and its PlanConfig. Prompts are
+// regenerated from the trace's IDs rather than stored, so a test can query an index for any of them after a run.
 type Plan struct {
 	trace   *trace.Trace
-	cfg     Config
+	cfg     PlanConfig
 	worker  []uint32   // by request
 	byTime  [][]uint32 // each worker's requests, in order of time
 	lora    []uint16   // by session; 0 = none
@@ -99,8 +100,8 @@ type Plan struct {
 	outputs uint64 // seed of the generated tokens
 }
 
-// New makes a plan.
-func New(t *trace.Trace, cfg Config) (*Plan, error) {
+// NewPlan makes a plan.
+func NewPlan(t *trace.Trace, cfg PlanConfig) (*Plan, error) {
 	cfg.SetDefaults()
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -158,7 +159,7 @@ func share(r *rand.Rand, chance float64, n int) uint16 {
 func (p *Plan) Trace() *trace.Trace { return p.trace }
 
 // Config returns the configuration, defaults filled in.
-func (p *Plan) Config() Config { return p.cfg }
+func (p *Plan) Config() PlanConfig { return p.cfg }
 
 // Worker returns the worker of request i.
 func (p *Plan) Worker(i int) int { return int(p.worker[i]) }

@@ -1,4 +1,4 @@
-package driver
+package mockengine
 
 import (
 	"errors"
@@ -13,13 +13,13 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-func plan(t *testing.T, requests int, c Config) *Plan {
+func plan(t *testing.T, requests int, c PlanConfig) *Plan {
 	t.Helper()
 	tr, err := trace.Generate(trace.DefaultGenerate(requests))
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := New(tr, c)
+	p, err := NewPlan(tr, c)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -27,7 +27,7 @@ func plan(t *testing.T, requests int, c Config) *Plan {
 }
 
 func TestStickySessionsStayOnOneWorker(t *testing.T) {
-	p := plan(t, 4000, Config{Workers: 8})
+	p := plan(t, 4000, PlanConfig{Workers: 8})
 	home := map[uint32]int{}
 	load := make([]int, 8)
 	for i, r := range p.Trace().Requests {
@@ -43,13 +43,13 @@ func TestStickySessionsStayOnOneWorker(t *testing.T) {
 			t.Errorf("worker %d serves %d of 4000 requests, want about 500", w, n)
 		}
 	}
-	if !reflect.DeepEqual(p, plan(t, 4000, Config{Workers: 8, Seed: 42, Policy: Sticky})) {
+	if !reflect.DeepEqual(p, plan(t, 4000, PlanConfig{Workers: 8, Seed: 42, Policy: Sticky})) {
 		t.Error("the defaults are not seed 42 and sticky, or the plan is not deterministic")
 	}
 }
 
 func TestRandomSpreadsSessions(t *testing.T) {
-	p := plan(t, 4000, Config{Workers: 8, Policy: Random})
+	p := plan(t, 4000, PlanConfig{Workers: 8, Policy: Random})
 	home := map[uint32]int{}
 	moved := 0
 	for i, r := range p.Trace().Requests {
@@ -72,7 +72,7 @@ func TestRequestsAreOrderedByTime(t *testing.T) {
 	if tr, err = tr.Duplicate(3); err != nil {
 		t.Fatal(err)
 	}
-	p, err := New(tr, Config{Workers: 4})
+	p, err := NewPlan(tr, PlanConfig{Workers: 4})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -101,7 +101,7 @@ func TestRequestsAreOrderedByTime(t *testing.T) {
 }
 
 func TestTokensAnyStretch(t *testing.T) {
-	p := plan(t, 30, Config{Workers: 2})
+	p := plan(t, 30, PlanConfig{Workers: 2})
 	for i := range p.Trace().Requests {
 		n := p.Tokens(i, true)
 		whole := p.AppendTokens(nil, i, 0, n)
@@ -122,8 +122,8 @@ func TestTokensAnyStretch(t *testing.T) {
 }
 
 func TestNamespacesOnAShare(t *testing.T) {
-	c := Config{Workers: 4, LoraShare: 0.3, SaltShare: 0.1, Loras: 2, Salts: 3}
-	p, none := plan(t, 4000, c), plan(t, 4000, Config{Workers: 4})
+	c := PlanConfig{Workers: 4, LoraShare: 0.3, SaltShare: 0.1, Loras: 2, Salts: 3}
+	p, none := plan(t, 4000, c), plan(t, 4000, PlanConfig{Workers: 4})
 	lora, salt := map[string]int{}, map[string]int{}
 	for i := range p.Trace().Requests {
 		if p.Worker(i) != none.Worker(i) {
@@ -155,10 +155,10 @@ func TestValidate(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, c := range []Config{
+	for _, c := range []PlanConfig{
 		{}, {Workers: 1, Policy: "near"}, {Workers: 1, LoraShare: 1.1}, {Workers: 1, SaltShare: math.NaN()}, {Workers: 1, Salts: -1},
 	} {
-		if _, err := New(tr, c); !errors.Is(err, ErrConfig) {
+		if _, err := NewPlan(tr, c); !errors.Is(err, ErrPlan) {
 			t.Errorf("%+v: error %v", c, err)
 		}
 	}

@@ -1,4 +1,4 @@
-package traffic
+package runner
 
 import (
 	"errors"
@@ -83,7 +83,7 @@ func (r *relay) serve(node net.Conn, target string) {
 }
 
 // Unanswered returns the number of replay requests that silent endpoints have received.
-func (t *Traffic) Unanswered() (requests int64) {
+func (t *traffic) Unanswered() (requests int64) {
 	for _, e := range t.engines {
 		if e.relay != nil {
 			requests += e.relay.withheld.Load()
@@ -94,7 +94,7 @@ func (t *Traffic) Unanswered() (requests int64) {
 
 // SilenceReplay makes one worker's replay endpoint silent until restore is called, and breaks the
 // worker's subscriptions so that a node needs that endpoint. The engine keeps its cache.
-func (t *Traffic) SilenceReplay() (worker string, restore func(), err error) {
+func (t *traffic) SilenceReplay() (worker string, restore func(), err error) {
 	e := t.engines[silenceable]
 	e.relay.silent.Store(true)
 	return t.h.Workers[silenceable].Name, func() { e.relay.silent.Store(false) }, disconnect(e.Endpoint().Publish)

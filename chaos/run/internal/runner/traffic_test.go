@@ -1,4 +1,4 @@
-package traffic
+package runner
 
 import (
 	"os"
@@ -7,17 +7,17 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/run/internal/history"
+	"github.com/kvcluster/kvcluster/chaos/run/internal/check"
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 
 // engines returns traffic without a cluster.
-func engines(t *testing.T) *Traffic {
+func engines(t *testing.T) *traffic {
 	network, err := zmq.New(zmq.Config{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	tr := &Traffic{began: time.Now(), cancel: func() {}, network: network, prompts: newPrompts(), h: &history.History{}}
+	tr := &traffic{began: time.Now(), cancel: func() {}, network: network, prompts: newPrompts(), h: &check.History{}}
 	if err := tr.openEngines(true); err != nil {
 		t.Fatal(err)
 	}
@@ -50,11 +50,11 @@ func TestEnginesKeepTheSystemPromptAndEvictTheRest(t *testing.T) {
 }
 
 func TestStallsAreMerged(t *testing.T) {
-	var stalls []history.Stall
-	for _, s := range []history.Stall{{From: 1, To: 2}, {From: 4, To: 5}, {From: 6, To: 7}, {From: 5, To: 9}} {
+	var stalls []check.Stall
+	for _, s := range []check.Stall{{From: 1, To: 2}, {From: 4, To: 5}, {From: 6, To: 7}, {From: 5, To: 9}} {
 		stalls = addStall(stalls, s)
 	}
-	if want := []history.Stall{{From: 1, To: 2}, {From: 4, To: 9}}; !slices.Equal(stalls, want) {
+	if want := []check.Stall{{From: 1, To: 2}, {From: 4, To: 9}}; !slices.Equal(stalls, want) {
 		t.Errorf("stalls are %v, want %v", stalls, want)
 	}
 }
@@ -65,7 +65,7 @@ func TestStopFindsCrashesInLogs(t *testing.T) {
 	if err := os.WriteFile(log, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	tr.SetNodes([]Node{{Name: "n1", Log: log}})
+	tr.SetNodes([]trafficNode{{Name: "n1", Log: log}})
 	if h := tr.Stop(); len(h.Crashes) != 3 {
 		t.Errorf("crashes are %q, want three", h.Crashes)
 	}

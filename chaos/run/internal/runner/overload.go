@@ -1,4 +1,4 @@
-package traffic
+package runner
 
 import (
 	"context"
@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/run/internal/history"
+	"github.com/kvcluster/kvcluster/chaos/run/internal/check"
 )
 
 const (
@@ -21,17 +21,17 @@ const (
 	adjustEvery                  = time.Second
 )
 
-// Load is the outcome of Overload.
-type Load struct {
+// trafficLoad is the outcome of Overload.
+type trafficLoad struct {
 	Published, Read int  // batches, while the node was behind
 	Moved           bool // the stream went to another node
 }
 
 // Overloadable returns the workers for Overload. A Dynamo worker's stream counts events, and not batches.
-func (t *Traffic) Overloadable() []string { return t.Workers()[:converted] }
+func (t *traffic) Overloadable() []string { return t.Workers()[:converted] }
 
 // Reader returns the ingest node of a worker.
-func (t *Traffic) Reader(ctx context.Context, worker string) (string, error) {
+func (t *traffic) Reader(ctx context.Context, worker string) (string, error) {
 	running := t.running()
 	if len(running) == 0 {
 		return "", errors.New("no node is running")
@@ -54,8 +54,8 @@ func progress(ctx context.Context, n *target, worker string) (reader string, bat
 // Overload makes a worker publish twice as many batches as its ingest node reads, until ctx ends or
 // the stream moves. So the rate doubles until the node falls behind, whatever the machine's speed.
 // The batches leave the cache unchanged, and the worker's other events queue behind them.
-func (t *Traffic) Overload(ctx context.Context, worker, node string) (Load, error) {
-	load, w, running := Load{}, slices.Index(t.Workers(), worker), t.running()
+func (t *traffic) Overload(ctx context.Context, worker, node string) (trafficLoad, error) {
+	load, w, running := trafficLoad{}, slices.Index(t.Workers(), worker), t.running()
 	i := slices.IndexFunc(running, func(n *target) bool { return n.Name == node })
 	if w < 0 || i < 0 {
 		return load, fmt.Errorf("overload node %q with worker %q: expected a running node and one of %q", node, worker, t.Workers())
@@ -95,14 +95,14 @@ func (t *Traffic) Overload(ctx context.Context, worker, node string) (Load, erro
 }
 
 // fill publishes filler batches at a changing rate.
-func (t *Traffic) fill(ctx context.Context, worker int, rate, published *atomic.Int64) {
+func (t *traffic) fill(ctx context.Context, worker int, rate, published *atomic.Int64) {
 	due, last := 0.0, time.Now()
 	every(ctx, fillEvery, func() {
 		now := time.Now()
 		due, last = due+now.Sub(last).Seconds()*float64(rate.Load()), now
 		for ; due >= 1 && ctx.Err() == nil; due-- {
 			t.record(func() {
-				t.step(worker, history.NoPrompt, func() error { return t.engines[worker].Churn(fillerBlocks) })
+				t.step(worker, check.NoPrompt, func() error { return t.engines[worker].Churn(fillerBlocks) })
 			})
 			published.Add(1)
 		}

@@ -1,11 +1,11 @@
-package traffic
+package runner
 
 import (
 	"fmt"
 	"os"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/run/internal/history"
+	"github.com/kvcluster/kvcluster/chaos/run/internal/check"
 )
 
 const (
@@ -16,7 +16,7 @@ const (
 // measureStalls records the time that the machine withheld from the cluster in each period: how
 // late the timer was, or the longest that a thread of a node or of this process waited for a core.
 // A node that is paused, blocked or asleep does not wait for a core.
-func (t *Traffic) measureStalls() {
+func (t *traffic) measureStalls() {
 	var previous map[string]time.Duration
 	for t.ctx.Err() == nil {
 		due := t.Now() + stallEvery
@@ -34,7 +34,7 @@ func (t *Traffic) measureStalls() {
 		}
 		if previous = waits; stalled >= minStall {
 			now := t.Now()
-			t.record(func() { t.h.Stalls = addStall(t.h.Stalls, history.Stall{From: now - stalled, To: now}) })
+			t.record(func() { t.h.Stalls = addStall(t.h.Stalls, check.Stall{From: now - stalled, To: now}) })
 		}
 	}
 }
@@ -53,7 +53,7 @@ func readWaits(pid int, waits map[string]time.Duration) {
 }
 
 // addStall appends the latest stall and merges it with those that it overlaps.
-func addStall(stalls []history.Stall, s history.Stall) []history.Stall {
+func addStall(stalls []check.Stall, s check.Stall) []check.Stall {
 	for n := len(stalls); n > 0 && stalls[n-1].To >= s.From; n-- {
 		s.From, stalls = min(s.From, stalls[n-1].From), stalls[:n-1]
 	}

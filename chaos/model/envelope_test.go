@@ -1,11 +1,11 @@
-package envelope
+package model
 
 import (
 	"slices"
 	"testing"
 )
 
-func TestBounds(t *testing.T) {
+func TestEnvelope(t *testing.T) {
 	for _, c := range []struct {
 		moments     []Moment
 		least, most [2]int
@@ -17,7 +17,7 @@ func TestBounds(t *testing.T) {
 		{[]Moment{{0, 0b0011}, {0b0001, 0b0010}}, [2]int{0, 0}, [2]int{1, 2}},
 		{[]Moment{{0, 0}}, [2]int{0, 0}, [2]int{0, 0}},
 	} {
-		least, most := Bounds(slices.Values(c.moments))
+		least, most := Envelope(slices.Values(c.moments))
 		if least != c.least || most != c.most {
 			t.Errorf("%b: %v to %v, want %v to %v", c.moments, least, most, c.least, c.most)
 		}

@@ -1,7 +1,4 @@
-// Package history is the record of one cluster's chaos run: what the engines held, what the
-// nodes responded, and which faults were injected. The checks read nothing else. All times
-// are offsets from the start of the history on one monotonic clock.
-package history
+package check
 
 import (
 	"compress/gzip"
@@ -13,7 +10,8 @@ import (
 	"time"
 )
 
-// History is the record of one cluster.
+// History is the record of one cluster's chaos run: what the engines held, what the nodes responded, and which faults
+// were injected. The checks read nothing else. All times are offsets from its start on one monotonic clock.
 type History struct {
 	Name     string
 	Seed     uint64
@@ -157,8 +155,8 @@ func (h *History) Save(path string) error {
 	return nil
 }
 
-// Load reads a file that Save wrote.
-func Load(path string) (*History, error) {
+// LoadHistory reads a file that Save wrote.
+func LoadHistory(path string) (*History, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, fmt.Errorf("load history: %w", err)

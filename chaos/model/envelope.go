@@ -1,8 +1,4 @@
-// Package envelope computes the bounds of a score that is read while the engine's cache changes. The score
-// is at least what the engine held throughout the query, and at most what it held at any moment of the
-// query, claim by claim. The caller records the moments and selects those that a query may have seen. The
-// package is pure.
-package envelope
+package model
 
 import (
 	"iter"
@@ -13,9 +9,12 @@ import (
 // block, in the device tier and in the host tier.
 type Moment [2]uint64
 
-// Bounds returns the lowest and highest tier walk for a query that may have seen any of the moments. A walk
+// Envelope bounds a score that is read while the engine's cache changes. The score is at least what the engine held
+// throughout the query, and at most what it held at any moment of the query, claim by claim.
+//
+// It returns the lowest and highest tier walk for a query that may have seen any of the moments. A walk
 // is the device score and its continuation in the host tier, in blocks. There must be at least one moment.
-func Bounds(moments iter.Seq[Moment]) (least, most [2]int) {
+func Envelope(moments iter.Seq[Moment]) (least, most [2]int) {
 	all, some := Moment{^uint64(0), ^uint64(0)}, Moment{}
 	for m := range moments {
 		for t := range m {

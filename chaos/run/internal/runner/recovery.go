@@ -1,4 +1,4 @@
-package traffic
+package runner
 
 import (
 	"bytes"
@@ -13,30 +13,29 @@ import (
 	prommodel "github.com/prometheus/common/model"
 
 	"github.com/kvcluster/kvcluster/chaos/run/internal/check"
-	"github.com/kvcluster/kvcluster/chaos/run/internal/history"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
 const pollEvery = 200 * time.Millisecond
 
 // SuspendRegistrations stops changing the spare workers until the end of the next AwaitRecovery.
-func (t *Traffic) SuspendRegistrations() { t.settling.Store(true) }
+func (t *traffic) SuspendRegistrations() { t.settling.Store(true) }
 
 // AwaitRecovery records a fault that has ended. It waits until the cluster has been whole and
 // exact for check.Calm, then samples registrations and resource usage.
-func (t *Traffic) AwaitRecovery(ctx context.Context, f history.Fault) error {
+func (t *traffic) AwaitRecovery(ctx context.Context, f check.Fault) error {
 	t.settling.Store(true)
 	defer t.settling.Store(false)
 	recovering, cancel := context.WithTimeout(ctx, check.ReturnLimit)
 	defer cancel()
 	within := check.RecoveryLimit
-	if f.Effect == history.MemoryFull {
+	if f.Effect == check.MemoryFull {
 		within = check.RefillLimit
 	}
 	limit := time.AfterFunc(within, cancel)
 	defer limit.Stop()
-	var usage history.Usage
-	err := poll(recovering, func() (err error) {
+	var usage check.Usage
+	err := pollUntilDone(recovering, func() (err error) {
 		if err = t.noQuarantine(); err != nil { // the status shows none while that member is also stuck
 			limit.Reset(within)
 			return err
@@ -68,7 +67,7 @@ func (t *Traffic) AwaitRecovery(ctx context.Context, f history.Fault) error {
 }
 
 // noQuarantine fails if a recent status shows a quarantine.
-func (t *Traffic) noQuarantine() error {
+func (t *traffic) noQuarantine() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, s := range slices.Backward(t.h.Statuses) {
@@ -84,10 +83,10 @@ func (t *Traffic) noQuarantine() error {
 
 // AwaitRecoveryBeside waits until all nodes but a slow one have been exact for check.Calm. Their responses count from
 // notBefore after the fault began.
-func (t *Traffic) AwaitRecoveryBeside(ctx context.Context, slow string, began, notBefore, limit time.Duration) error {
+func (t *traffic) AwaitRecoveryBeside(ctx context.Context, slow string, began, notBefore, limit time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, began+limit+check.Calm-t.Now())
 	defer cancel()
-	err := poll(ctx, func() error {
+	err := pollUntilDone(ctx, func() error {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		from := t.Now() - check.Calm
@@ -104,7 +103,7 @@ func (t *Traffic) AwaitRecoveryBeside(ctx context.Context, slow string, began, n
 }
 
 // exactSince checks the responses of all nodes but one, and returns the nodes that were ready. The caller holds t.mu.
-func (t *Traffic) exactSince(from time.Duration, except string) (responded map[string]bool, err error) {
+func (t *traffic) exactSince(from time.Duration, except string) (responded map[string]bool, err error) {
 	responded = map[string]bool{}
 	for _, r := range slices.Backward(t.h.Responses) {
 		if r.Done < from {
@@ -118,7 +117,7 @@ func (t *Traffic) exactSince(from time.Duration, except string) (responded map[s
 }
 
 // IngestsWithoutReplay reports whether a node reads an engine that cannot replay.
-func (t *Traffic) IngestsWithoutReplay(ctx context.Context, node string) (bool, error) {
+func (t *traffic) IngestsWithoutReplay(ctx context.Context, node string) (bool, error) {
 	for _, w := range t.h.Workers {
 		if w.Buffer > 0 {
 			continue
@@ -130,8 +129,8 @@ func (t *Traffic) IngestsWithoutReplay(ctx context.Context, node string) (bool, 
 	return false, nil
 }
 
-// poll calls try until it succeeds. When ctx ends, it returns the last error that ctx did not cause.
-func poll(ctx context.Context, try func() error) error {
+// pollUntilDone calls try until it succeeds. When ctx ends, it returns the last error that ctx did not cause.
+func pollUntilDone(ctx context.Context, try func() error) error {
 	for last := error(nil); ; transport.Sleep(ctx, pollEvery) {
 		err := try()
 		switch {
@@ -149,7 +148,7 @@ func poll(ctx context.Context, try func() error) error {
 
 // calm returns why the cluster was not whole and exact during the last check.Calm, which must
 // lie after a given time.
-func (t *Traffic) calm(after time.Duration) error {
+func (t *traffic) calm(after time.Duration) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	from := t.Now() - check.Calm
@@ -178,7 +177,7 @@ func (t *Traffic) calm(after time.Duration) error {
 }
 
 // audit lists the workers at every node and returns the nodes' resource usage.
-func (t *Traffic) audit(ctx context.Context) (u history.Usage, err error) {
+func (t *traffic) audit(ctx context.Context) (u check.Usage, err error) {
 	for _, n := range t.running() {
 		if err := t.list(ctx, n, true); err != nil {
 			return u, err
@@ -192,8 +191,8 @@ func (t *Traffic) audit(ctx context.Context) (u history.Usage, err error) {
 	return u, nil
 }
 
-func readUsage(ctx context.Context, n *target) (history.NodeUsage, error) {
-	u := history.NodeUsage{Node: n.Name}
+func readUsage(ctx context.Context, n *target) (check.NodeUsage, error) {
+	u := check.NodeUsage{Node: n.Name}
 	var text []byte
 	if err := n.client.Get(ctx, "/metrics", nil, &text); err != nil {
 		return u, err

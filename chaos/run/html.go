@@ -1,4 +1,4 @@
-package report
+package main
 
 import (
 	_ "embed"
@@ -19,7 +19,7 @@ var page = template.Must(template.New("report").Funcs(template.FuncMap{
 }).Parse(pageText))
 
 // WriteHTML writes a page that loads nothing else.
-func (r Run) WriteHTML(w io.Writer) error { return page.Execute(w, r) }
+func (r runReport) WriteHTML(w io.Writer) error { return page.Execute(w, r) }
 
 // A timeline is drawn in strips, so that a long run keeps its resolution. The x axis is in
 // seconds times pixelsPerSecond.
