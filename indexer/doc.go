@@ -2,16 +2,16 @@
 // change an index (frames), the queries that it serves, and the contract that implementations must meet.
 //
 // On the write path, a FrameBuilder packs operations into a Frame and a Writer applies it. On the read
-// path, a Reader matches a Query and produces Scores, which a Selector can narrow. Nodes read Sets
-// instead, in which slots with equal scores share rows. Index.Dump exports one replica, the data of one
+// path, a Reader matches a Query in one tree and produces Sets, in which slots with equal scores share rows.
+// A Scorer combines a group's trees, and applies its engines' traits and a Selection. Index.Dump exports one replica, the data of one
 // slot in one partition, for resyncs, failovers and snapshots.
 //
 // The contents of an index are a pure function of its frames. This package knows nothing about the
-// network, engine formats or placement, and imports no kvcluster package except its own sub-packages.
+// network, engine formats or placement, and imports no other kvcluster package.
 // It has no locks or goroutines; each interface states its concurrency contract.
 //
 //	indexer/blockhash   local block hashes (XXH3 over tokens)
-//	indexer/indextest    the test suite that every implementation passes
+//	indexer/indextest   the test suite that every implementation passes
 //	indexer/reference   the reference model: plain maps, easy to verify
 //	indexer/tree        the production index: lanes, chains, coverage, lock-free readers
 //

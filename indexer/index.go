@@ -122,29 +122,6 @@ type Query struct {
 	Locals    []uint64 // local hashes of the complete blocks, starting at the root or anchor
 }
 
-// Row is the score of one slot in the device tier: the number of leading blocks
-// of the query that it holds.
-type Row struct {
-	Slot  Slot
-	Depth uint32 // blocks, at least 1
-}
-
-// TierRow is the result of one slot's tier walk. Depth[Device] is the device score. Depth[t] is the depth
-// reached when tier t continues from where tier t-1 ended, so Depth never decreases from tier to tier.
-type TierRow struct {
-	Slot  Slot
-	Depth [NumTiers]uint32 // blocks
-}
-
-// Scores is the result of a query. The next Match reuses its slices.
-type Scores struct {
-	// Rows has one entry for each slot with a device score above 0, in no particular order.
-	Rows []Row
-	// Tiers has one entry for each slot whose lower tiers extend the match beyond its device score, which
-	// may be 0.
-	Tiers []TierRow
-}
-
 // BlockState describes one block of a query for one slot.
 type BlockState struct {
 	Tiers TierMask // tiers in which the slot holds the block at this position
@@ -157,12 +134,15 @@ type BlockState struct {
 
 // Reader serves queries without locks. Only one goroutine at a time may use it.
 type Reader interface {
-	// Match writes the scores of the query into out. A slot's score is exact for the frames that were
-	// applied before the call. With concurrent writes, each counted claim was held at some moment during the
-	// call, possibly between two operations of one frame. A prefix whose claims were held throughout the
-	// call is always counted, regardless of other writes.
-	Match(q Query, out *Scores)
-	MatchDetails(q Query, want Details, out *Result)
+	// MatchSets replaces out by the scores of the query and the wanted tables, for one tree and without traits (see
+	// Scorer). It costs the path plus one pass over its holders.
+	//
+	// A slot's score is exact for the frames that were applied before the call. With concurrent writes, each counted
+	// claim was held at some moment during the call, possibly between two operations of one frame. A prefix whose
+	// claims were held throughout the call is always counted, regardless of other writes.
+	//
+	// Below HybridAnchor, the scores are those of Resumable, Mixed stays empty, and Open has the slots that hold the
+	// last block of the path on the way to a score or a wanted prefix. In other trees, Open stays empty.
 	MatchSets(q Query, want Details, out *Sets)
 	// AppendPath appends the local hashes of the longest path in the tree whose sequence hashes
 	// (blockhash.NextSequence) are a prefix of q.Sequence. No slot holds a deeper block, so that path has the same

@@ -1,5 +1,9 @@
 package indexer
 
+import (
+	"context"
+)
+
 // Read asks for the final scores of one path: what each slot's engine can reuse now.
 type Read struct {
 	// Query is the path from the group's own root, so its Anchor is 0.
@@ -18,85 +22,100 @@ type Traits struct {
 	MinLoad uint32 // the least number of blocks that an engine loads from a lower tier
 }
 
-// Details selects the optional tables of a Result.
+// Details selects the optional tables of Sets.
 type Details uint8
 
 // The optional tables.
 const (
-	OwnPrefixes   Details = 1 << iota // Result.Own
-	MixedPrefixes                     // Result.Mixed
+	OwnPrefixes   Details = 1 << iota // Sets.Own
+	MixedPrefixes                     // Sets.Mixed
 
 	AllDetails = OwnPrefixes | MixedPrefixes
 )
 
-// Result is the response to a Read. The next read reuses its slices.
+// Sets is the result of a Read. Slots with equal figures share rows, and a node passes those from the trees to the
+// response, so a query costs its distinct scores and not its holders. The next read reuses the tables.
 //
-// Own and Mixed omit the usual case, a slot that holds only its device score. Each has at most one row for a slot,
-// in no particular order. With Selection.TopK, they cover only the slots that remain in Scores.
-type Result struct {
-	Scores
-	// Details are the requested tables that are known. A cluster below protocol 13 cannot supply Own.
-	Details Details
+// Own and Mixed omit the usual case, a slot that holds only its device score. A slot is at most once in each. With
+// Selection.TopK, they cover only the slots that remain in Scores.
+type Sets struct {
+	// Scores has the tier walk of each slot that has a score in any tier. Depth[Device] is the number of leading
+	// blocks on the device. Each further tier continues where the previous one ended, so Depth never decreases.
+	Scores Table
 	// Own has each tier's own prefix, counted from the first block. Depth[Device] is the prefix of full-attention
 	// blocks, which exceeds the score of a hybrid slot that lacks a checkpoint. Such a slot may have no score at all.
 	// A lower tier's prefix is what an engine could load: whole chunks, or up to a hybrid slot's last host checkpoint.
 	// A slot without a row has its device score on the device, and 0 in the other tiers.
-	Own []TierRow
-	// Mixed has the longest prefix in any mix of tiers. It is meaningful for the slots in Scores. For a slot
-	// without a row, Length and Device are its device score.
-	Mixed []PrefixRow
-	// Open lists slots whose result could grow with a longer path although their score ends earlier. It may repeat
-	// a slot.
-	Open []Slot
+	Own Table
+	// Mixed has the longest prefix in any mix of tiers (see PrefixOf). It is meaningful for the slots in Scores. For a
+	// slot without a row, Length and Device are its device score.
+	Mixed Table
+	// Open lists slots whose result could grow with a longer path although their score ends earlier. It may repeat a
+	// slot, and its figures are zero.
+	Open Table
+	// Details are the tables that were requested.
+	Details Details
 }
 
-// PrefixRow is the Prefix of one slot.
-type PrefixRow struct {
-	Slot Slot
-	Prefix
+// PrefixOf converts the figures of a row of Sets.Mixed.
+func PrefixOf(figures [NumTiers]uint32) Prefix {
+	return Prefix{Length: figures[0], Device: figures[1], Host: figures[2], Lower: figures[3]}
 }
 
-// Reset empties r and keeps the capacity of its slices.
-func (r *Result) Reset() {
-	r.Rows = r.Rows[:0]
-	r.Tiers = r.Tiers[:0]
-	r.Own = r.Own[:0]
-	r.Mixed = r.Mixed[:0]
-	r.Open = r.Open[:0]
-	r.Details = 0
+func (s *Sets) tables() [4]*Table { return [...]*Table{&s.Scores, &s.Own, &s.Mixed, &s.Open} }
+
+// Reset empties s and keeps the capacity of its tables.
+func (s *Sets) Reset() {
+	s.Scores = s.Scores[:0]
+	s.Own = s.Own[:0]
+	s.Mixed = s.Mixed[:0]
+	s.Open = s.Open[:0]
+	s.Details = 0
 }
 
 // Append adds the rows of a result for other slots.
-func (r *Result) Append(o *Result) {
-	r.Rows = append(r.Rows, o.Rows...)
-	r.Tiers = append(r.Tiers, o.Tiers...)
-	r.Own = append(r.Own, o.Own...)
-	r.Mixed = append(r.Mixed, o.Mixed...)
-	r.Open = append(r.Open, o.Open...)
+func (s *Sets) Append(o *Sets) {
+	s.Scores = append(s.Scores, o.Scores...)
+	s.Own = append(s.Own, o.Own...)
+	s.Mixed = append(s.Mixed, o.Mixed...)
+	s.Open = append(s.Open, o.Open...)
 }
 
-// Keep removes the rows of the slots that keep rejects.
-func (r *Result) Keep(keep func(Slot) bool) {
-	r.Rows = keepRows(r.Rows, func(row *Row) bool { return keep(row.Slot) })
-	r.Tiers = keepRows(r.Tiers, func(row *TierRow) bool { return keep(row.Slot) })
-	r.Own = keepRows(r.Own, func(row *TierRow) bool { return keep(row.Slot) })
-	r.Mixed = keepRows(r.Mixed, func(row *PrefixRow) bool { return keep(row.Slot) })
-	r.Open = keepRows(r.Open, func(slot *Slot) bool { return keep(*slot) })
-}
-
-// keepRows filters rows in place. keep may change the row.
-func keepRows[T any](rows []T, keep func(*T) bool) []T {
-	n := 0
-	for i := range rows {
-		if !keep(&rows[i]) {
-			continue
-		}
-		if n != i {
-			rows[n] = rows[i]
-		}
-		n++
+// Keep removes the slots that are not in a set.
+func (s *Sets) Keep(set SlotSet) {
+	for _, t := range s.tables() {
+		t.Keep(set)
 	}
-	return rows[:n]
 }
 
-func (r *Result) empty() bool { return len(r.Rows)+len(r.Tiers)+len(r.Own)+len(r.Open) == 0 }
+// Remove removes the slots of a set.
+func (s *Sets) Remove(set SlotSet) {
+	for _, t := range s.tables() {
+		t.Remove(set)
+	}
+}
+
+// Prefix describes the longest prefix of a query's path that one slot holds in any mix of tiers. A block
+// that is in several tiers counts in each of the corresponding fields.
+type Prefix struct {
+	Length uint32 // blocks
+	Device uint32 // blocks of the prefix that are on the device
+	Host   uint32 // blocks of the prefix that are in host memory
+	Lower  uint32 // blocks of the prefix that are on disk or external
+}
+
+// Raise sets each field of p to the maximum of its value in p and in o.
+func (p *Prefix) Raise(o Prefix) {
+	p.Length, p.Device = max(p.Length, o.Length), max(p.Device, o.Device)
+	p.Host, p.Lower = max(p.Host, o.Host), max(p.Lower, o.Lower)
+}
+
+type uncountedKey struct{}
+
+// WithUncounted marks the reads of a context as an operator's inspection. They are no traffic, so no node counts them.
+func WithUncounted(ctx context.Context) context.Context {
+	return context.WithValue(ctx, uncountedKey{}, true)
+}
+
+// Uncounted reports whether ctx derives from WithUncounted. It may be nil.
+func Uncounted(ctx context.Context) bool { return ctx != nil && ctx.Value(uncountedKey{}) != nil }

@@ -9,15 +9,6 @@ type Scorer struct {
 	device   bySlot[uint32] // device scores
 	mixed    Table
 	union    union
-
-	// Only Score uses these.
-	sets Sets
-}
-
-// Score is ScoreSets with a row for each slot.
-func (x *Scorer) Score(r Reader, q *Read, out *Result) {
-	x.ScoreSets(r, q, &x.sets)
-	x.sets.Expand(out)
 }
 
 // ScoreSets replaces out by the result of q.

@@ -45,7 +45,6 @@ type Selector struct {
 	set, tied SlotSet
 	keys      []uint64
 	better    []scoreCount
-	sets      Sets // only for results in rows
 }
 
 // scoreCount is a number of slots with one scoreKey.
@@ -75,31 +74,6 @@ func (x *Selector) ApplyToSets(sel *Selection, s *Sets) {
 		s.Own.Keep(scored)
 		s.Mixed.Keep(scored)
 	}
-}
-
-// Apply is ApplyToSets for rows. It keeps their order.
-func (x *Selector) Apply(sel *Selection, s *Scores) {
-	r := Result{Scores: *s}
-	x.ApplyToResult(sel, &r)
-	*s = r.Scores
-}
-
-// ApplyToResult is Apply for all tables of a Result.
-func (x *Selector) ApplyToResult(sel *Selection, r *Result) {
-	if sel.TopK+len(sel.Slots)+len(sel.Except) == 0 {
-		return
-	}
-	x.sets.Collect(r, &x.set)
-	x.ApplyToSets(sel, &x.sets)
-	kept := x.slotsOf(x.sets.Scores)
-	r.Rows = keepRows(r.Rows, func(row *Row) bool { return kept.Has(row.Slot) })
-	r.Tiers = keepRows(r.Tiers, func(row *TierRow) bool { return kept.Has(row.Slot) })
-	kept = x.slotsOf(x.sets.Own)
-	r.Own = keepRows(r.Own, func(row *TierRow) bool { return kept.Has(row.Slot) })
-	kept = x.slotsOf(x.sets.Mixed)
-	r.Mixed = keepRows(r.Mixed, func(row *PrefixRow) bool { return kept.Has(row.Slot) })
-	kept = x.slotsOf(x.sets.Open)
-	r.Open = keepRows(r.Open, func(slot *Slot) bool { return kept.Has(*slot) })
 }
 
 // setOf, slotsOf and best return x.set.

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
 func TestSlotSetAgreesWithAMap(t *testing.T) {
@@ -89,6 +90,60 @@ func TestTopKOfSetsAgreesWithSorting(t *testing.T) {
 			if !slices.Equal(slices.Collect(got.All), want) {
 				t.Fatalf("top %d with seed %d: %v, want %v", sel.TopK, sel.Seed, slices.Collect(got.All), want)
 			}
+		}
+	}
+}
+
+func TestSelectorAgreesWithSorting(t *testing.T) {
+	r := rand.New(rand.NewPCG(17, 2))
+	var x indexer.Selector
+	bySlot := func(a, b reference.Row) int { return cmp.Compare(a.Slot, b.Slot) }
+	for round := range 2000 {
+		sel := indexer.Selection{TopK: r.IntN(12), Seed: uint16(r.Uint32())}
+		var s reference.Scores
+		var want []reference.TierRow
+		restrict := r.IntN(2) == 0
+		for _, n := range r.Perm(r.IntN(40)) {
+			slot, device := indexer.Slot(n*97), r.Uint32N(4)
+			row := reference.TierRow{Slot: slot, Depth: [indexer.NumTiers]uint32{device, device, device, device + r.Uint32N(3)}}
+			if device > 0 {
+				s.Rows = append(s.Rows, reference.Row{Slot: slot, Depth: device})
+			}
+			if row.Depth[indexer.NumTiers-1] > device {
+				s.Tiers = append(s.Tiers, row)
+			}
+			if restrict && len(sel.Slots) > 0 && r.IntN(2) == 0 {
+				continue
+			}
+			if restrict {
+				sel.Slots = append(sel.Slots, slot)
+			}
+			if r.IntN(10) == 0 {
+				sel.Except = append(sel.Except, slot)
+			} else if row.Depth[indexer.NumTiers-1] > 0 {
+				want = append(want, row)
+			}
+		}
+		slices.SortFunc(want, func(a, b reference.TierRow) int {
+			return cmp.Or(cmp.Compare(b.Depth[indexer.NumTiers-1], a.Depth[indexer.NumTiers-1]), cmp.Compare(b.Depth[indexer.Device], a.Depth[indexer.Device]),
+				cmp.Compare(sel.Key(b.Slot, 0, 0), sel.Key(a.Slot, 0, 0)))
+		})
+		if sel.TopK > 0 {
+			want = want[:min(sel.TopK, len(want))]
+		}
+		dropped := func(slot indexer.Slot) bool {
+			return !slices.ContainsFunc(want, func(w reference.TierRow) bool { return w.Slot == slot })
+		}
+		rows := slices.DeleteFunc(slices.Clone(s.Rows), func(r reference.Row) bool { return dropped(r.Slot) })
+		tiers := slices.DeleteFunc(slices.Clone(s.Tiers), func(r reference.TierRow) bool { return dropped(r.Slot) })
+		var sets indexer.Sets
+		(&reference.Result{Scores: s}).Collect(&sets)
+		x.ApplyToSets(&sel, &sets)
+		s.Expand(sets.Scores)
+		slices.SortFunc(rows, bySlot)
+		slices.SortFunc(s.Rows, bySlot)
+		if !slices.Equal(s.Rows, rows) || !slices.Equal(s.Tiers, tiers) {
+			t.Fatalf("round %d, %+v: got %v, want %v and %v", round, sel, s, rows, tiers)
 		}
 	}
 }

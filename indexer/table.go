@@ -132,3 +132,21 @@ func (t Table) Common(set *SlotSet) (common [NumTiers]uint32) {
 	}
 	return common
 }
+
+// keepRows filters rows in place. keep may change the row.
+func keepRows[T any](rows []T, keep func(*T) bool) []T {
+	n := 0
+	for i := range rows {
+		if !keep(&rows[i]) {
+			continue
+		}
+		if n != i {
+			rows[n] = rows[i]
+		}
+		n++
+	}
+	return rows[:n]
+}
+
+// HasLowerTiers reports whether lower tiers extend the device score in a row of Sets.Scores.
+func (r *SetRow) HasLowerTiers() bool { return r.Depth[NumTiers-1] > r.Depth[Device] }

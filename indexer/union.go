@@ -29,7 +29,7 @@ func (m *bySlot[T]) reset() {
 	m.values = m.values[:0]
 }
 
-// slotResult is all that a Result says about one slot.
+// slotResult is all that Sets say about one slot.
 type slotResult struct {
 	score [NumTiers]uint32
 	own   [NumTiers]uint32
@@ -46,8 +46,6 @@ func raise(depth *[NumTiers]uint32, to [NumTiers]uint32) {
 type union struct {
 	bySlot[slotResult]
 	both, inPlain SlotSet
-	rows          Result // of the slots in both
-	sets          Sets   // the same
 }
 
 // add merges plain into s, and overwrites plain.
@@ -101,28 +99,21 @@ func (u *union) takeTable(t *Table, merge func(*slotResult, [NumTiers]uint32)) {
 // putAll moves the merged figures into s.
 func (u *union) putAll(s *Sets) {
 	defer u.reset()
-	u.rows.Reset()
-	u.rows.Details = s.Details
 	for i, slot := range u.slots {
-		u.rows.put(slot, &u.values[i])
+		s.put(slot, &u.values[i])
 	}
-	u.sets.Collect(&u.rows, &u.inPlain)
-	s.Append(&u.sets)
 }
 
-// put appends a slot's rows to the tables that r has.
-func (r *Result) put(slot Slot, s *slotResult) {
-	device := s.score[Device]
-	if device > 0 {
-		r.Rows = append(r.Rows, Row{slot, device})
+// put adds a slot to the requested tables, except to those whose figures follow from its device score.
+func (s *Sets) put(slot Slot, r *slotResult) {
+	device := r.score[Device]
+	if r.score[NumTiers-1] > 0 {
+		s.Scores.Add(slot, device, r.score[Host], r.score[Disk], r.score[External])
 	}
-	if s.score[NumTiers-1] > device {
-		r.Tiers = append(r.Tiers, TierRow{slot, s.score})
+	if s.Details&OwnPrefixes != 0 && r.own != [NumTiers]uint32{Device: device} {
+		s.Own.Add(slot, r.own[Device], r.own[Host], r.own[Disk], r.own[External])
 	}
-	if r.Details&OwnPrefixes != 0 && s.own != [NumTiers]uint32{Device: device} {
-		r.Own = append(r.Own, TierRow{slot, s.own})
-	}
-	if r.Details&MixedPrefixes != 0 && s.mixed != (Prefix{Length: device, Device: device}) {
-		r.Mixed = append(r.Mixed, PrefixRow{slot, s.mixed})
+	if s.Details&MixedPrefixes != 0 && r.mixed != (Prefix{Length: device, Device: device}) {
+		s.Mixed.Add(slot, r.mixed.Length, r.mixed.Device, r.mixed.Host, r.mixed.Lower)
 	}
 }

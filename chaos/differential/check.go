@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/model"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
@@ -44,8 +45,8 @@ func (j *checker) apply(s *Step) {
 
 // scores queries the index for one prompt and returns the tier walk of each holder.
 func (p *pipeline) scores(prompt []uint64) (map[int]model.Walk, error) {
-	var out indexer.Scores
-	p.reader.Match(indexer.Query{Group: group, Partition: p.setup.partition(prompt[0]), Locals: prompt}, &out)
+	var out reference.Scores
+	reference.Match(p.reader, indexer.Query{Group: group, Partition: p.setup.partition(prompt[0]), Locals: prompt}, &out)
 	holders := map[indexer.Slot]int{}
 	for h, r := range p.ranks {
 		holders[r.slot] = h

@@ -218,7 +218,7 @@ func mutated(proto badTranslator) func(translate.Config) translate.Interface {
 // badIndex wraps the reference index with one defect in its queries, purges or writes.
 type badIndex struct {
 	indexer.Index
-	match func(r indexer.Reader, q indexer.Query, out *indexer.Scores)
+	match func(r indexer.Reader, q indexer.Query, out *reference.Scores)
 	purge func(x indexer.Index, g indexer.GroupID, s indexer.Slot) error
 	late  bool // frames with drops are delayed until the next frame, but count as applied
 }
@@ -244,12 +244,14 @@ type badReader struct {
 	b *badIndex
 }
 
-func (r *badReader) Match(q indexer.Query, out *indexer.Scores) {
-	if r.b.match != nil {
-		r.b.match(r.Reader, q, out)
+func (r *badReader) MatchSets(q indexer.Query, want indexer.Details, out *indexer.Sets) {
+	if r.b.match == nil {
+		r.Reader.MatchSets(q, want, out)
 		return
 	}
-	r.Reader.Match(q, out)
+	var result reference.Result
+	r.b.match(r.Reader, q, &result.Scores)
+	result.Collect(out)
 }
 
 type lateWriter struct {
@@ -277,8 +279,8 @@ func (w *lateWriter) Write(f indexer.Frame) error {
 var badIndexes = map[string]badIndex{
 	"a purge does nothing":    {purge: func(indexer.Index, indexer.GroupID, indexer.Slot) error { return nil }},
 	"drops come a frame late": {late: true},
-	"equal sizes stand for equal sets": {match: func(r indexer.Reader, q indexer.Query, out *indexer.Scores) {
-		r.Match(q, out)
+	"equal sizes stand for equal sets": {match: func(r indexer.Reader, q indexer.Query, out *reference.Scores) {
+		reference.Match(r, q, out)
 		sets := make([]map[indexer.Slot]bool, len(q.Locals))
 		for i := range sets {
 			sets[i] = map[indexer.Slot]bool{}
@@ -302,14 +304,14 @@ var badIndexes = map[string]badIndex{
 				case i < len(sets) && (len(active) == len(sets[i]) || sets[i][s]):
 					next[s] = true
 				default:
-					out.Rows = append(out.Rows, indexer.Row{Slot: s, Depth: uint32(i)})
+					out.Rows = append(out.Rows, reference.Row{Slot: s, Depth: uint32(i)})
 				}
 			}
 			active = next
 		}
 	}},
-	"some scores are one too high": {match: func(r indexer.Reader, q indexer.Query, out *indexer.Scores) {
-		r.Match(q, out)
+	"some scores are one too high": {match: func(r indexer.Reader, q indexer.Query, out *reference.Scores) {
+		reference.Match(r, q, out)
 		for i := range out.Rows {
 			if d := out.Rows[i].Depth; int(d) < len(q.Locals) && (uint64(d)+uint64(len(q.Locals)))%17 == 0 {
 				out.Rows[i].Depth++

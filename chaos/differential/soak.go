@@ -12,6 +12,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/model"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
 // Soak configures a run with concurrent writers and readers.
@@ -283,14 +284,14 @@ func (s *soak) read(ctx context.Context, rng *rand.Rand) error {
 	defer r.Close()
 	from := make(map[indexer.Slot]int64, len(s.history))
 	got := make(map[indexer.Slot]uint32, len(s.history))
-	var out indexer.Scores
+	var out reference.Scores
 	for ctx.Err() == nil {
 		i := rng.IntN(len(s.tracked))
 		q := s.tracked[i][:1+rng.IntN(len(s.tracked[i]))]
 		for slot, h := range s.history {
 			from[slot] = h.acked.Load()
 		}
-		r.Match(indexer.Query{Group: group, Partition: s.p.setup.partition(q[0]), Locals: q}, &out)
+		reference.Match(r, indexer.Query{Group: group, Partition: s.p.setup.partition(q[0]), Locals: q}, &out)
 		clear(got)
 		for _, w := range out.Rows {
 			if _, twice := got[w.Slot]; twice || s.history[w.Slot] == nil || w.Depth == 0 {

@@ -22,6 +22,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/node"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
@@ -320,11 +321,11 @@ func TestAlertsOfTheIndex(t *testing.T) {
 					b.Drop(indexer.Device, indexer.MakeRange(9999, 0, 1))
 					return w.Write(b.Frame())
 				},
-				match: func(r indexer.Reader, q indexer.Query, out *indexer.Scores) {
+				match: func(r indexer.Reader, q indexer.Query, out *reference.Scores) {
 					if stall.CompareAndSwap(true, false) {
 						stallReader(t, x.NewReader(), q)
 					}
-					r.Match(q, out)
+					reference.Match(r, q, out)
 				},
 			}
 		}
@@ -353,12 +354,12 @@ func stallReader(t *testing.T, r indexer.Reader, q indexer.Query) {
 	}
 	finished := indexer.Query{Group: q.Group, Partition: q.Partition, Locals: []uint64{0}}
 	t.Cleanup(func() {
-		r.Match(finished, new(indexer.Scores))
+		reference.Match(r, finished, new(reference.Scores))
 		r.Close()
 		_ = unix.Munmap(page)
 	})
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() { _ = recover() }()
 	q.Locals = unsafe.Slice((*uint64)(unsafe.Pointer(&page[0])), 1)
-	r.Match(q, new(indexer.Scores))
+	reference.Match(r, q, new(reference.Scores))
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/node"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
@@ -75,7 +76,7 @@ func (a *failureRecorder) Fatalf(format string, args ...any) { a.Fatal(fmt.Sprin
 type brokenIndex struct {
 	indexer.Index
 	write func(indexer.Writer, indexer.Frame) error
-	match func(indexer.Reader, indexer.Query, *indexer.Scores)
+	match func(indexer.Reader, indexer.Query, *reference.Scores)
 	purge func(indexer.GroupID, indexer.Slot) bool // false = skip the purge
 }
 
@@ -116,12 +117,14 @@ type brokenReader struct {
 	b *brokenIndex
 }
 
-func (r brokenReader) Match(q indexer.Query, out *indexer.Scores) {
-	if r.b.match == nil {
-		r.Reader.Match(q, out)
+func (r brokenReader) MatchSets(q indexer.Query, want indexer.Details, out *indexer.Sets) {
+	if r.b.match == nil || q.Anchor != 0 || want != 0 { // the faults are those of plain scores
+		r.Reader.MatchSets(q, want, out)
 		return
 	}
-	r.b.match(r.Reader, q, out)
+	var result reference.Result
+	r.b.match(r.Reader, q, &result.Scores)
+	result.Collect(out)
 }
 
 // without returns a write function that omits the operations selected by drop.
@@ -202,15 +205,15 @@ func lateDrops(frames int) func(indexer.Writer, indexer.Frame) error {
 }
 
 // neverFalling returns the highest score that a slot has ever had for a prompt.
-func neverFalling() func(indexer.Reader, indexer.Query, *indexer.Scores) {
+func neverFalling() func(indexer.Reader, indexer.Query, *reference.Scores) {
 	type key struct {
 		slot indexer.Slot
 		last uint64
 	}
 	var mu sync.Mutex
 	best := map[key]uint32{}
-	return func(r indexer.Reader, q indexer.Query, out *indexer.Scores) {
-		r.Match(q, out)
+	return func(r indexer.Reader, q indexer.Query, out *reference.Scores) {
+		reference.Match(r, q, out)
 		mu.Lock()
 		defer mu.Unlock()
 		for i, row := range out.Rows {
@@ -234,11 +237,11 @@ func inheritClaims() func(*node.Config) {
 			mu.Unlock()
 			return w.Write(filter(f, func(op *indexer.Op) bool { return op.Kind != indexer.OpClear }))
 		},
-		match: func(r indexer.Reader, q indexer.Query, out *indexer.Scores) {
-			r.Match(q, out)
+		match: func(r indexer.Reader, q indexer.Query, out *reference.Scores) {
+			reference.Match(r, q, out)
 			mu.Lock()
 			defer mu.Unlock()
-			best := indexer.Row{Slot: newest[q.Group]}
+			best := reference.Row{Slot: newest[q.Group]}
 			for _, row := range out.Rows {
 				best.Depth = max(best.Depth, row.Depth)
 			}

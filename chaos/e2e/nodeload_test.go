@@ -21,7 +21,7 @@ func TestAlertsOfABusyNode(t *testing.T) {
 	var slow atomic.Bool
 	urls := startNodes(t, 2, func(c *node.Config) {
 		c.WrapIndex = func(x indexer.Index) indexer.Index {
-			return &brokenIndex{Index: x, match: indexer.Reader.Match, write: func(w indexer.Writer, f indexer.Frame) error {
+			return &brokenIndex{Index: x, write: func(w indexer.Writer, f indexer.Frame) error {
 				if slow.Load() {
 					time.Sleep(writeTime)
 				}

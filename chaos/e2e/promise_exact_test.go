@@ -10,6 +10,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/node"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
 // Promise 1: once the events received so far are applied, the score of a worker is the
@@ -23,8 +24,8 @@ func TestPromise1Exact(t *testing.T) {
 	mustFail(t, "further tiers are not credited", breakIndex(brokenIndex{write: without(func(_ indexer.Frame, op *indexer.Op) bool {
 		return op.Kind == indexer.OpClaim
 	})}), exact)
-	mustFail(t, "all holders of the first block get the best score", breakIndex(brokenIndex{match: func(r indexer.Reader, q indexer.Query, out *indexer.Scores) {
-		r.Match(q, out)
+	mustFail(t, "all holders of the first block get the best score", breakIndex(brokenIndex{match: func(r indexer.Reader, q indexer.Query, out *reference.Scores) {
+		reference.Match(r, q, out)
 		var most uint32
 		for _, row := range out.Rows {
 			most = max(most, row.Depth)

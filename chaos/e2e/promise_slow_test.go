@@ -15,6 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/node"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
@@ -57,13 +58,13 @@ func TestPromise8NothingWaits(t *testing.T) {
 		return w.Write(f)
 	}}), check)
 	var mu sync.Mutex
-	mustFail(t, "queries wait for a long one", breakIndex(brokenIndex{match: func(r indexer.Reader, q indexer.Query, out *indexer.Scores) {
+	mustFail(t, "queries wait for a long one", breakIndex(brokenIndex{match: func(r indexer.Reader, q indexer.Query, out *reference.Scores) {
 		mu.Lock()
 		defer mu.Unlock()
 		if len(q.Locals) > 1000 {
 			stall()
 		}
-		r.Match(q, out)
+		reference.Match(r, q, out)
 	}}), check)
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -134,14 +135,8 @@ func (w *world) outdated(index uint64) bool {
 
 // hasMarker reports whether the node's own index holds the marker m of partition p.
 func (n *node) hasMarker(l incarnation, p uint32, m *prompt) bool {
-	var out indexer.Scores
-	n.index.Load().match(indexer.Query{Group: indexer.GroupID(l.group), Partition: indexer.PartitionID(p), Anchor: m.anchor, Locals: m.locals}, &out)
-	for _, r := range out.Rows {
-		if r.Slot == indexer.Slot(l.slot) {
-			return true
-		}
-	}
-	return false
+	q := indexer.Query{Group: indexer.GroupID(l.group), Partition: indexer.PartitionID(p), Anchor: m.anchor, Locals: m.locals}
+	return n.index.Load().holdsFirst(q, indexer.Slot(l.slot))
 }
 
 // unreadable reports whether the node considers its replica of partition p unreadable.
@@ -187,9 +182,9 @@ func (p *process) askModel(ctx context.Context, model catalog.GroupKey, q *promp
 	defer x.Close()
 	x.Begin(ctx)
 	query := indexer.Query{Group: indexer.GroupID(group.ID), Partition: indexer.PartitionID(a.partition), Locals: q.locals}
-	results := make([]indexer.Result, 1)
-	x.Score([]indexer.Read{{Query: query, Traits: indexer.Traits{Hybrid: p.node.w.cfg.Hybrid}}}, results)
-	scores := &results[0]
+	results := make([]indexer.Sets, 1)
+	x.ScoreSets([]indexer.Read{{Query: query, Traits: indexer.Traits{Hybrid: p.node.w.cfg.Hybrid}}}, results)
+	scores := reference.Expand(&results[0])
 	pin := x.Pin()
 	walks := map[indexer.Slot]walk{}
 	for _, r := range scores.Rows {

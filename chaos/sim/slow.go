@@ -96,10 +96,3 @@ func (r slowReader) MatchSets(q indexer.Query, want indexer.Details, out *indexe
 	r.Reader.MatchSets(q, want, out)
 	time.Sleep(r.x.latency())
 }
-
-// Match implements indexer.Reader.
-func (r slowReader) Match(q indexer.Query, out *indexer.Scores) {
-	time.Sleep(r.x.latency())
-	r.Reader.Match(q, out)
-	time.Sleep(r.x.latency())
-}

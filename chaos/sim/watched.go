@@ -27,13 +27,11 @@ func newWatched(x indexer.Index, wrong func(problem string)) *watched {
 	return w
 }
 
-// match queries the index. It does nothing once the index is closed.
-func (x *watched) match(q indexer.Query, out *indexer.Scores) {
+// holdsFirst reports whether a slot has the first block of a query on its device. A closed index holds nothing.
+func (x *watched) holdsFirst(q indexer.Query, slot indexer.Slot) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if x.mu.reader != nil {
-		x.mu.reader.Match(q, out)
-	}
+	return x.mu.reader != nil && x.mu.reader.Explain(q, slot, nil)[0].Tiers.Has(indexer.Device)
 }
 
 // Close implements indexer.Index.

@@ -19,7 +19,7 @@ import (
 // allReadable is an Owner whose replicas are all readable.
 type allReadable struct{}
 
-var _ completeOwner = allReadable{}
+var _ Owner = allReadable{}
 
 func (allReadable) Mark() uint64 { return 0 }
 func (allReadable) Unreadable(dst []indexer.Slot, _, _ uint64, _ indexer.GroupID, _ indexer.PartitionID, _ iter.Seq2[indexer.Slot, uint64]) []indexer.Slot {
@@ -126,24 +126,24 @@ func pair(t testing.TB, workers, blocks int, faults ...func(*state.View) []state
 }
 
 // match runs a request with one match, and checks that it is complete and has want rows.
-func match(t testing.TB, x *Searcher, q indexer.Query, out *indexer.Scores, want int) {
+func match(t testing.TB, x *Searcher, q indexer.Query, out []indexer.Sets, want int) {
 	x.Begin(context.Background())
-	x.Match(q, out)
-	if c, err := x.Completeness(); c.Partial || c.Stale || err != nil || len(out.Rows) != want {
-		t.Fatalf("%d rows, %+v, %v", len(out.Rows), c, err)
+	x.ScoreSets([]indexer.Read{{Query: q}}, out)
+	if c, err := x.Completeness(); c.Partial || c.Stale || err != nil || out[0].Scores.Len() != want {
+		t.Fatalf("%d rows, %+v, %v", out[0].Scores.Len(), c, err)
 	}
 }
 
 // Local reads do not allocate, and remote reads allocate little.
 func TestLocalAllocatesNothing(t *testing.T) {
 	owner, other, q := pair(t, 100, 50)
-	var out indexer.Scores
-	match(t, owner, q, &out, 100)
-	if n := testing.AllocsPerRun(100, func() { match(t, owner, q, &out, 100) }); n != 0 {
+	out := make([]indexer.Sets, 1)
+	match(t, owner, q, out, 100)
+	if n := testing.AllocsPerRun(100, func() { match(t, owner, q, out, 100) }); n != 0 {
 		t.Errorf("%v allocations", n)
 	}
-	match(t, other, q, &out, 100)
-	if n := testing.AllocsPerRun(100, func() { match(t, other, q, &out, 100) }); n > 25 {
+	match(t, other, q, out, 100)
+	if n := testing.AllocsPerRun(100, func() { match(t, other, q, out, 100) }); n > 25 {
 		t.Errorf("%v allocations of a call", n)
 	}
 }
@@ -187,15 +187,15 @@ func BenchmarkMatch(b *testing.B) {
 	for _, workers := range []int{16, 2000} {
 		owner, other, q := pair(b, workers, 500)
 		withReplicas := owner.withReplicas(b, q.Partition, workers)
-		var out indexer.Scores
+		out := make([]indexer.Sets, 1)
 		for _, c := range []struct {
 			name string
 			ask  func()
 		}{
-			{"index", func() { owner.reader.Match(q, &out) }},
-			{"owner", func() { match(b, owner, q, &out, workers) }},
-			{"owner with copies", func() { match(b, withReplicas, q, &out, workers) }},
-			{"call", func() { match(b, other, q, &out, workers) }},
+			{"index", func() { owner.reader.MatchSets(q, 0, &out[0]) }},
+			{"owner", func() { match(b, owner, q, out, workers) }},
+			{"owner with replicas", func() { match(b, withReplicas, q, out, workers) }},
+			{"call", func() { match(b, other, q, out, workers) }},
 		} {
 			b.Run(fmt.Sprintf("workers=%d/%s", workers, c.name), func(b *testing.B) {
 				b.ReportAllocs()

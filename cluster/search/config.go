@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/replication/receive"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -103,6 +104,12 @@ type Owner interface {
 	// at any time after the mark since, is not current at this moment, or belongs to an assignment epoch
 	// later than the map index. Call it after reading the trees. It iterates incarnations at most once.
 	Unreadable(dst []indexer.Slot, since, index uint64, g indexer.GroupID, p indexer.PartitionID,
+		incarnations iter.Seq2[indexer.Slot, uint64]) []indexer.Slot
+	// UnreadableOf is Unreadable for a set of slots.
+	UnreadableOf(dst *indexer.SlotSet, since, index uint64, g indexer.GroupID, p indexer.PartitionID,
+		wanted indexer.SlotSet, incarnations []*receive.Incarnations)
+	// UnreadableIn checks many partitions at once, at this moment. It may return a slot several times.
+	UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID, partitions []indexer.PartitionID,
 		incarnations iter.Seq2[indexer.Slot, uint64]) []indexer.Slot
 }
 

@@ -33,8 +33,8 @@
 //	completeness.go              record what is missing or stale (with lease.go and pauses.go)
 //	missing.go                   describe it, for the clients that read text
 //
-// A query's scores are one read (Searcher.Score): each owner applies the group's traits and the
-// selection, so this node only merges. Below protocol 13, it takes a round for each tree and for prefixes.
+// A query's scores are one read (Searcher.ScoreSets): each owner applies the group's traits and the
+// selection, so this node only merges.
 //
 // Slots that one owner cannot read are requested from another (Q7). Completeness.Missing lists
 // what no owner could supply. It also lists ranks that were catching up after reassignment at the

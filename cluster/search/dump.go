@@ -41,8 +41,8 @@ func (s *Search) DumpSlot(ctx context.Context, g indexer.GroupID, slot indexer.S
 			local = append(local, p)
 		}
 	}
-	mark := s.owner.Mark()
-	occupied, err := s.index.Occupied(ctx, g, slot, local)
+	mark := s.deps.Owner.Mark()
+	occupied, err := s.deps.Index.Occupied(ctx, g, slot, local)
 	if err != nil {
 		return err
 	}
@@ -86,13 +86,13 @@ type remotePartition struct {
 func (d *slotDump) dumpLocal(p indexer.PartitionID, occupied bool, mark uint64) error {
 	d.buffered = d.buffered[:0]
 	if occupied {
-		mark = d.s.owner.Mark()
-		if err := d.s.index.Dump(d.ctx, d.group, p, d.slot, d.buffer); err != nil {
+		mark = d.s.deps.Owner.Mark()
+		if err := d.s.deps.Index.Dump(d.ctx, d.group, p, d.slot, d.buffer); err != nil {
 			return fmt.Errorf("dump partition %d of slot %d: %w", p, d.slot, err)
 		}
 	}
 	plan := d.s.plan() // after the trees were read
-	unreadable := d.s.owner.Unreadable(nil, mark, plan.view.Index, d.group, p, d.only)
+	unreadable := d.s.deps.Owner.Unreadable(nil, mark, plan.view.Index, d.group, p, d.only)
 	movedAway := plan.segment(p).here&d.stripe == 0
 	if movedAway || (len(unreadable) > 0 && d.isCurrent()) {
 		d.remaining = append(d.remaining, remotePartition{partition: p, reasons: []string{d.s.cfg.Name + ": no in-sync replica"}})

@@ -63,7 +63,7 @@ func TestResponseBelowThePinIsRetried(t *testing.T) {
 func TestMalformedMessages(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
 		r := newThreeNodeRig(t, nil, mutant{})
-		good := appendRequest(nil, &readRequest{kind: kindMatch, query: r.pathQuery(1)})
+		good := appendRequest(nil, &readRequest{kind: kindScore, query: r.pathQuery(1)})
 		other := append([]byte(nil), good...)
 		other[0] = 9
 		for text, req := range map[string][]byte{"request of 0 bytes": nil, "request of 7 bytes": make([]byte, 7), "version 0": make([]byte, 64), "version 9, this node speaks 2": other, "bytes for": good[:64]} {
@@ -78,14 +78,13 @@ func TestMalformedMessages(t *testing.T) {
 		// Unknown groups and partitions.
 		x := r.nodes["c"].s.NewSearcher()
 		defer x.Close()
-		var scores indexer.Scores
 		x.Begin(t.Context())
-		x.Match(indexer.Query{Group: 7, Partition: 1, Locals: path(1)}, &scores)
+		scores := x.rows(indexer.Read{Query: indexer.Query{Group: 7, Partition: 1, Locals: path(1)}})
 		if c, err := x.Completeness(); c.Partial || err != nil || len(scores.Rows) != 0 {
 			t.Errorf("a group that there is not: %+v %v", c, err)
 		}
 		x.Begin(t.Context())
-		x.Match(indexer.Query{Group: 1, Partition: 99, Locals: path(1)}, &scores)
+		scores = x.rows(indexer.Read{Query: indexer.Query{Group: 1, Partition: 99, Locals: path(1)}})
 		if c, _ := x.Completeness(); !c.Partial {
 			t.Error("a partition that there is not is complete")
 		}

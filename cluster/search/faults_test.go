@@ -249,8 +249,8 @@ func unreadableAtOne(t *testing.T, m mutant) *rig {
 				r.fail("%s explains %v", node, states)
 			}
 			_, other := r.slot("1")
-			prefixes := x.Prefixes(r.pathQuery(n), []indexer.Row{{Slot: other}, {Slot: slot}}, nil)
-			if prefixes[0].Length != 3 || prefixes[1].Length != 2 {
+			prefixes := x.prefixes(r.pathQuery(n))
+			if prefixes[other].Length != 3 || prefixes[slot].Length != 2 {
 				r.fail("%s: prefixes %v", node, prefixes)
 			}
 			if c, err := x.Completeness(); c.Partial || err != nil {

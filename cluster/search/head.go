@@ -48,7 +48,7 @@ func (h *headSizes) note(p indexer.PartitionID, matched bool) {
 
 // startsWithHead reports whether the owner of some stripes of a striped partition may get only a head.
 func (f *remoteRead) startsWithHead(stripes shard.StripeSet) bool {
-	return f.x.req.kind.hasScores() && stripes&f.deep == 0 && !f.likelyDeep(stripes)
+	return f.x.req.kind == kindScore && stripes&f.deep == 0 && !f.likelyDeep(stripes)
 }
 
 // likelyDeep reports whether the owner of some stripes should get the whole prompt at once. A long prompt usually

@@ -15,8 +15,7 @@ type horizon struct {
 // next returns the horizon of a later view.
 func (h horizon) next(v *state.View) horizon {
 	last := h.view
-	// Before protocol 11, a response cannot carry the mark of a slow handover that only its owner has seen.
-	if last == nil || !last.Supports(state.Protocol11) || v.Catalog != last.Catalog {
+	if last == nil || v.Catalog != last.Catalog {
 		return horizon{v, v.Index, v.Index}
 	}
 	for _, id := range v.ChangedSources(last) {

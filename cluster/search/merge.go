@@ -1,8 +1,6 @@
 package search
 
 import (
-	"slices"
-
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard"
 )
@@ -93,7 +91,7 @@ func (x *Searcher) stripesOfUnread(plan *plan) (stripes shard.StripeSet) {
 func (x *Searcher) add(a *readResponse, supplied indexer.SlotSet) {
 	to := &x.local
 	switch x.req.kind {
-	case kindMatch, kindScore:
+	case kindScore:
 		a.scores.Keep(supplied)
 		to.scores.Append(&a.scores)
 	case kindExplain:
@@ -111,12 +109,6 @@ func (x *Searcher) add(a *readResponse, supplied indexer.SlotSet) {
 		if len(a.path) > len(to.path) {
 			to.path = append(to.path[:0], a.path...)
 		}
-	case kindPrefix:
-		for i, row := range x.req.rows {
-			if supplied.Has(row.Slot) {
-				to.prefixes[i] = a.prefixes[i]
-			}
-		}
 	}
 }
 
@@ -126,19 +118,17 @@ func (x *Searcher) leaveOut(a *readResponse, slots indexer.SlotSet) {
 		return
 	}
 	switch x.req.kind {
-	case kindMatch, kindScore:
+	case kindScore:
 		a.scores.Remove(slots)
 	case kindExplain:
 		a.states = a.states[:0]
-	case kindPrefix:
-		a.clearPrefixes(&x.req, slots.Has)
 	}
 }
 
 // keep removes the results for the slots that are not in a set.
 func (a *readResponse) keep(q *readRequest, slots indexer.SlotSet) {
 	switch q.kind {
-	case kindMatch, kindScore:
+	case kindScore:
 		a.scores.Keep(slots)
 	case kindExplain:
 		if !slots.Has(q.slot) {
@@ -146,22 +136,12 @@ func (a *readResponse) keep(q *readRequest, slots indexer.SlotSet) {
 				a.states[i] = indexer.BlockState{Known: state.Known}
 			}
 		}
-	case kindPrefix:
-		a.clearPrefixes(q, func(slot indexer.Slot) bool { return !slots.Has(slot) })
-	}
-}
-
-func (a *readResponse) clearPrefixes(q *readRequest, unwanted func(indexer.Slot) bool) {
-	for i := range a.prefixes {
-		if unwanted(q.rows[i].Slot) {
-			a.prefixes[i] = indexer.Prefix{}
-		}
 	}
 }
 
 // keepConcerned removes the slots that a read does not involve.
 func (q *readRequest) keepConcerned(slots indexer.SlotSet) {
-	if q.kind.hasScores() {
+	if q.kind != kindExplain {
 		return
 	}
 	for slot := range slots.All {
@@ -173,11 +153,5 @@ func (q *readRequest) keepConcerned(slots indexer.SlotSet) {
 
 // concerns reports whether a read involves a slot.
 func (q *readRequest) concerns(slot indexer.Slot) bool {
-	switch q.kind {
-	case kindExplain:
-		return slot == q.slot
-	case kindPrefix:
-		return slices.ContainsFunc(q.rows, func(r indexer.Row) bool { return r.Slot == slot })
-	}
-	return true
+	return q.kind != kindExplain || slot == q.slot
 }

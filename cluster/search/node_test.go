@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/replication/receive"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/reference"
@@ -44,11 +45,11 @@ type replicaKey struct {
 	slot      indexer.Slot
 }
 
-// pausingIndex is an index with injectable delays in Match.
+// pausingIndex is an index with injectable delays in MatchSets.
 type pausingIndex struct {
 	*reference.Index
-	pause atomic.Int64 // delay in ns after the next Match
-	hold  atomic.Int64 // delay in ns before every Match
+	pause atomic.Int64 // delay in ns after the next match
+	hold  atomic.Int64 // delay in ns before every match
 }
 
 type pausingReader struct {
@@ -60,15 +61,9 @@ func (x *pausingIndex) NewReader() indexer.Reader {
 	return pausingReader{x.Index.NewReader(), x}
 }
 
-func (r pausingReader) Match(q indexer.Query, out *indexer.Scores) {
+func (r pausingReader) MatchSets(q indexer.Query, want indexer.Details, out *indexer.Sets) {
 	time.Sleep(time.Duration(r.x.hold.Load()))
-	r.Reader.Match(q, out)
-	time.Sleep(time.Duration(r.x.pause.Swap(0)))
-}
-
-func (r pausingReader) MatchDetails(q indexer.Query, want indexer.Details, out *indexer.Result) {
-	time.Sleep(time.Duration(r.x.hold.Load()))
-	r.Reader.MatchDetails(q, want, out)
+	r.Reader.MatchSets(q, want, out)
 	time.Sleep(time.Duration(r.x.pause.Swap(0)))
 }
 
@@ -122,6 +117,21 @@ func (n *rigNode) Unreadable(dst []indexer.Slot, since, _ uint64, _ indexer.Grou
 		if k := (replicaKey{p, slot}); outOfSync[k] || changed[k] > since {
 			dst = append(dst, slot)
 		}
+	}
+	return dst
+}
+
+// UnreadableOf implements Owner.
+func (n *rigNode) UnreadableOf(dst *indexer.SlotSet, since, index uint64, g indexer.GroupID, p indexer.PartitionID, wanted indexer.SlotSet, incarnations []*receive.Incarnations) {
+	for _, slot := range n.Unreadable(nil, since, index, g, p, eachIncarnation(wanted, incarnations)) {
+		dst.Add(slot)
+	}
+}
+
+// UnreadableIn implements Owner.
+func (n *rigNode) UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID, partitions []indexer.PartitionID, incarnations iter.Seq2[indexer.Slot, uint64]) []indexer.Slot {
+	for _, p := range partitions {
+		dst = n.Unreadable(dst, n.Mark(), index, g, p, incarnations)
 	}
 	return dst
 }

@@ -100,7 +100,7 @@ func (l *shortfall) addPaused(x *Searcher) {
 			continue
 		}
 		// Hundreds of streams leave a full node at once, and it has no CPU to look up those that are only counted.
-		concernsAllSlots := x.req.kind != kindExplain && x.req.kind != kindPrefix
+		concernsAllSlots := x.req.kind != kindExplain
 		if l.full() && concernsAllSlots {
 			l.moreRanks += len(p.source.Ranks)
 			continue

@@ -37,13 +37,12 @@ type readResponse struct {
 	// discard the results for them.
 	unreadable indexer.SlotSet
 
-	scores   indexer.Sets         // kindScore, and its Scores for kindMatch
-	open     bool                 // decoded responses: the owner's scores.Open was not empty
-	slots    indexer.SlotSet      // scratch space for encoding and decoding
-	table    indexer.Table        // likewise
-	states   []indexer.BlockState // kindExplain: one for each block
-	path     []uint64             // kindPath
-	prefixes []indexer.Prefix     // kindPrefix: one for each row
+	scores indexer.Sets         // kindScore
+	open   bool                 // decoded responses: the owner's scores.Open was not empty
+	slots  indexer.SlotSet      // scratch space for encoding and decoding
+	table  indexer.Table        // likewise
+	states []indexer.BlockState // kindExplain: one for each block
+	path   []uint64             // kindPath
 }
 
 // appendResponse appends the encoded response to a request of kind k.
@@ -65,8 +64,6 @@ func appendResponse(b []byte, k kind, a *readResponse) []byte {
 	}
 	b = appendSet(appendWords(b, uint64(a.except)), a.unreadable)
 	switch k {
-	case kindMatch:
-		return appendMatch(b, a)
 	case kindScore:
 		return appendResult(b, a)
 	case kindExplain:
@@ -86,11 +83,6 @@ func appendResponse(b []byte, k kind, a *readResponse) []byte {
 		}
 	case kindPath:
 		b = appendWords(appendWords(b, uint64(len(a.path))), a.path...)
-	case kindPrefix:
-		b = appendWords(b, uint64(len(a.prefixes)))
-		for _, p := range a.prefixes {
-			b = appendWords(b, uint64(p.Length)|uint64(p.Device)<<32, uint64(p.Host)|uint64(p.Lower)<<32)
-		}
 	}
 	return b
 }
@@ -128,16 +120,12 @@ func (r *decoder) body(q *readRequest, a *readResponse) {
 	r.bad = r.bad || a.except == shard.AllStripes
 	r.set(&a.unreadable)
 	switch q.kind {
-	case kindMatch:
-		r.match(q, a)
 	case kindScore:
 		r.result(q, a)
 	case kindExplain:
 		r.states(q, a)
 	case kindPath:
 		r.path(q, a)
-	case kindPrefix:
-		r.prefixes(q, a)
 	}
 }
 
@@ -149,23 +137,6 @@ func (r *decoder) path(q *readRequest, a *readResponse) {
 	}
 	for i := range len(hashes) / 8 {
 		a.path = append(a.path, word(hashes, i))
-	}
-}
-
-func (r *decoder) prefixes(q *readRequest, a *readResponse) {
-	n := r.word()
-	if n != uint64(len(q.rows)) {
-		r.bad = true
-		return
-	}
-	for body := r.take(2 * n); len(body) > 0; body = body[16:] {
-		x := word(body, 0)
-		y := word(body, 1)
-		p := indexer.Prefix{Length: uint32(x), Device: uint32(x >> 32), Host: uint32(y), Lower: uint32(y >> 32)}
-		if p.Length > uint32(len(q.query.Locals)) || max(p.Device, p.Host, p.Lower) > p.Length {
-			r.bad = true
-		}
-		a.prefixes = append(a.prefixes, p)
 	}
 }
 

@@ -315,7 +315,7 @@ func (r *rig) store(worker string, n, depth int, tiers ...indexer.Tier) {
 // queryResult is the outcome of a query, keyed by instance.
 type queryResult struct {
 	depth map[string]uint32
-	tiers map[string]indexer.TierRow
+	tiers map[string]reference.TierRow
 	Completeness
 	err  error
 	took time.Duration
@@ -334,14 +334,12 @@ func (r *rig) query(node string, n int) queryResult {
 func (r *rig) queryWith(x *Searcher, at *rigNode, n int) (out queryResult) {
 	start := time.Now()
 	x.Begin(r.t.Context())
-	results := make([]indexer.Result, 1)
-	x.Score([]indexer.Read{{Query: r.pathQuery(n)}}, results)
-	scores := results[0]
+	scores := x.rows(indexer.Read{Query: r.pathQuery(n)})
 	pin := x.Pin()
 	view := at.view.Load()
 	out.Completeness, out.err = x.Completeness()
 	out.took = time.Since(start)
-	out.depth, out.tiers = map[string]uint32{}, map[string]indexer.TierRow{}
+	out.depth, out.tiers = map[string]uint32{}, map[string]reference.TierRow{}
 	g, ok := view.Catalog.GroupByID(1)
 	if !ok {
 		return out
@@ -360,6 +358,26 @@ func (r *rig) queryWith(x *Searcher, at *rigNode, n int) (out queryResult) {
 		}
 	}
 	return out
+}
+
+// rows runs one read, and returns a row for each slot.
+func (x *Searcher) rows(read indexer.Read) reference.Result {
+	sets := make([]indexer.Sets, 1)
+	x.ScoreSets([]indexer.Read{read}, sets)
+	return reference.Expand(&sets[0])
+}
+
+// prefixes returns the longest prefix of each slot that holds the beginning of a path, in any mix of tiers.
+func (x *Searcher) prefixes(q indexer.Query) map[indexer.Slot]indexer.Prefix {
+	result := x.rows(indexer.Read{Query: q, Details: indexer.MixedPrefixes})
+	prefixes := map[indexer.Slot]indexer.Prefix{}
+	for _, row := range result.Rows {
+		prefixes[row.Slot] = indexer.Prefix{Length: row.Depth, Device: row.Depth}
+	}
+	for _, row := range result.Mixed {
+		prefixes[row.Slot] = row.Prefix
+	}
+	return prefixes
 }
 
 func (r *rig) pathQuery(n int) indexer.Query {

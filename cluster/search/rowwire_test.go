@@ -5,20 +5,21 @@ import (
 	"slices"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
-// This file has the encoder of release 1.0, which takes a row for each slot. It can also write invalid responses.
+// This file has a second encoder, which takes a row for each slot. It can also write invalid responses.
 
 // rowResponse is a readResponse whose slots are in lists.
 type rowResponse struct {
 	readResponse
 	unreadable []indexer.Slot
-	scores     indexer.Result
+	scores     reference.Result
 }
 
 func (a *readResponse) inRows() *rowResponse {
 	rows := &rowResponse{readResponse: *a, unreadable: slices.Collect(a.unreadable.All)}
-	a.scores.Expand(&rows.scores)
+	rows.scores = reference.Expand(&a.scores)
 	return rows
 }
 
@@ -29,47 +30,44 @@ func (a *rowResponse) inSets() *readResponse {
 		sets.unreadable.Add(slot)
 	}
 	sets.scores = indexer.Sets{}
-	sets.scores.Collect(&a.scores, new(indexer.SlotSet))
+	a.scores.Collect(&sets.scores)
 	return &sets
 }
 
 func (a *rowResponse) encode(k kind) []byte {
 	b := appendResponse(nil, k, a.inSets())
-	if a.status != statusOK || !k.hasScores() {
+	if a.status != statusOK || k != kindScore {
 		return b
 	}
 	const headWords = 3
 	b = appendSlots(b[:8*headWords], a.unreadable)
-	if k == kindMatch {
-		return appendScores(b, &a.scores.Scores)
-	}
-	var mixed []indexer.TierRow
+	var mixed []reference.TierRow
 	for _, row := range a.scores.Mixed {
-		mixed = append(mixed, indexer.TierRow{Slot: row.Slot, Depth: cells{row.Length, row.Device, row.Host, row.Lower}})
+		mixed = append(mixed, reference.TierRow{Slot: row.Slot, Depth: cells{row.Length, row.Device, row.Host, row.Lower}})
 	}
-	b = appendScores(b, &indexer.Scores{Rows: a.scores.Rows})
-	for _, table := range [][]indexer.TierRow{a.scores.Tiers, a.scores.Own, mixed} {
+	b = appendScores(b, a.scores.Rows)
+	for _, table := range [][]reference.TierRow{a.scores.Tiers, a.scores.Own, mixed} {
 		b = appendRowTable(b, table, new([]indexer.Slot))
 	}
 	return b
 }
 
 // appendScores encodes the rows that have the most common depth as a slot set, and the others as a list.
-func appendScores(b []byte, s *indexer.Scores) []byte {
-	common := commonDepth(s.Rows)
+func appendScores(b []byte, rows []reference.Row) []byte {
+	common := commonDepth(rows)
 	shared := 0
 	top := indexer.Slot(0)
-	for _, r := range s.Rows {
+	for _, r := range rows {
 		if r.Depth == common {
 			shared++
 			top = max(top, r.Slot)
 		}
 	}
-	b = appendWords(b, uint64(common)|uint64(len(s.Rows)-shared)<<32, uint64(len(s.Tiers)))
+	b = appendWords(b, uint64(common)|uint64(len(rows)-shared)<<32, 0)
 	b, width := appendSetHead(b, shared, top)
 	at := len(b)
 	b = appendZeros(b, 8*width)
-	for _, r := range s.Rows {
+	for _, r := range rows {
 		if r.Depth == common && width > 0 {
 			setBit(b[at:], r.Slot)
 		} else if r.Depth == common {
@@ -77,19 +75,16 @@ func appendScores(b []byte, s *indexer.Scores) []byte {
 		}
 	}
 	b = appendZeros(b, -(len(b)-at)&7)
-	for _, r := range s.Rows {
+	for _, r := range rows {
 		if r.Depth != common {
 			b = appendWords(b, uint64(r.Slot)|uint64(r.Depth)<<32)
 		}
-	}
-	for _, t := range s.Tiers {
-		b = appendWords(b, uint64(t.Slot)|uint64(t.Depth[0])<<32, uint64(t.Depth[1])|uint64(t.Depth[2])<<32, uint64(t.Depth[3]))
 	}
 	return b
 }
 
 // commonDepth returns the majority depth (Boyer-Moore vote), or an arbitrary row's if there is no majority.
-func commonDepth(rows []indexer.Row) (d uint32) {
+func commonDepth(rows []reference.Row) (d uint32) {
 	votes := 0
 	for _, r := range rows {
 		switch {
@@ -107,7 +102,7 @@ func commonDepth(rows []indexer.Row) (d uint32) {
 
 // appendRowTable encodes the rows that have the most common figures as a slot set, and the others as a list. Under
 // one system prompt, most workers have equal rows. shared is scratch space.
-func appendRowTable(b []byte, rows []indexer.TierRow, shared *[]indexer.Slot) []byte {
+func appendRowTable(b []byte, rows []reference.TierRow, shared *[]indexer.Slot) []byte {
 	b = appendWords(b, uint64(len(rows)))
 	if len(rows) == 0 {
 		return b
@@ -129,7 +124,7 @@ func appendRowTable(b []byte, rows []indexer.TierRow, shared *[]indexer.Slot) []
 }
 
 // commonCells is commonDepth for a table.
-func commonCells(rows []indexer.TierRow) (common cells) {
+func commonCells(rows []reference.TierRow) (common cells) {
 	votes := 0
 	for i := range rows {
 		switch {

@@ -4,18 +4,8 @@ import (
 	"math"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
-
-// Score is ScoreSets with a row for each slot.
-func (x *Searcher) Score(reads []indexer.Read, out []indexer.Result) {
-	for len(x.sets) < len(reads) {
-		x.sets = append(x.sets, indexer.Sets{})
-	}
-	x.ScoreSets(reads, x.sets)
-	for i := range reads {
-		x.sets[i].Expand(&out[i])
-	}
-}
 
 // ScoreSets replaces each result in out by that of the read at the same index, with its selection applied. The owners
 // compute the final scores, and all reads share one round. Pin then returns the lowest of their map indexes.
@@ -68,4 +58,22 @@ func (q *readRequest) setScore(r *indexer.Read) {
 // score serves a kindScore request from the local trees, without its selection.
 func (s *scratch) score(r indexer.Reader, q *readRequest, out *indexer.Sets) {
 	s.scorer.ScoreSets(r, &indexer.Read{Query: q.query, Sequence: q.sequence, Traits: q.traits, Details: q.details}, out)
+}
+
+// sendable returns a selection, or none if it exceeds the limit on rows in a request.
+func sendable(sel *indexer.Selection) indexer.Selection {
+	if len(sel.Slots)+len(sel.Except) > catalog.MaxSlots {
+		return indexer.Selection{}
+	}
+	return *sel
+}
+
+// selectRows applies the selection at an owner. It first removes unreadable slots, because their rows
+// are invalid and must not displace others.
+func (s *scratch) selectRows(sel *indexer.Selection, a *readResponse) {
+	if sel.TopK == 0 && len(sel.Slots) == 0 {
+		return
+	}
+	a.scores.Remove(a.unreadable)
+	s.selector.ApplyToSets(sel, &a.scores)
 }

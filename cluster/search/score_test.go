@@ -7,8 +7,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/shard"
 )
 
@@ -37,14 +37,17 @@ func (r *rig) storeHybrid(slot indexer.Slot, path []uint64, checkpoint int) {
 }
 
 // score runs reads on a node, and returns their results and the number of RPCs.
-func (r *rig) score(node string, reads ...indexer.Read) (out []indexer.Result, calls uint64) {
+func (r *rig) score(node string, reads ...indexer.Read) (out []reference.Result, calls uint64) {
 	s := r.nodes[node].s
 	before := s.Stats().Calls
 	x := s.NewSearcher()
 	defer x.Close()
 	x.Begin(r.t.Context())
-	out = make([]indexer.Result, len(reads))
-	x.Score(reads, out)
+	sets := make([]indexer.Sets, len(reads))
+	x.ScoreSets(reads, sets)
+	for i := range sets {
+		out = append(out, reference.Expand(&sets[i]))
+	}
 	if c, err := x.Completeness(); c.Partial || c.Stale || err != nil || x.Pin() != r.index {
 		r.t.Errorf("%s: %+v, %v; pin %d at index %d", node, c, err, x.Pin(), r.index)
 	}
@@ -71,15 +74,15 @@ func TestHybridScoresTakeOneRPC(t *testing.T) {
 		r, _ := striped(t)
 		read := hybridRead(counting(20))
 		read.Details = indexer.AllDetails
-		want := indexer.Result{Details: indexer.AllDetails}
+		want := reference.Result{Details: indexer.AllDetails}
 		for slot := range indexer.Slot(4) {
 			device := uint32(slot) + 1
 			held := device + 5
 			r.storeHybrid(slot, read.Locals[:held], int(device))
-			want.Rows = append(want.Rows, indexer.Row{Slot: slot, Depth: device})
-			want.Tiers = append(want.Tiers, indexer.TierRow{Slot: slot, Depth: cells{device, held, held, held}})
-			want.Own = append(want.Own, indexer.TierRow{Slot: slot, Depth: cells{held, held}})
-			want.Mixed = append(want.Mixed, indexer.PrefixRow{Slot: slot, Prefix: indexer.Prefix{Length: held, Device: device, Host: 5}})
+			want.Rows = append(want.Rows, reference.Row{Slot: slot, Depth: device})
+			want.Tiers = append(want.Tiers, reference.TierRow{Slot: slot, Depth: cells{device, held, held, held}})
+			want.Own = append(want.Own, reference.TierRow{Slot: slot, Depth: cells{held, held}})
+			want.Mixed = append(want.Mixed, reference.PrefixRow{Slot: slot, Prefix: indexer.Prefix{Length: held, Device: device, Host: 5}})
 		}
 		for name := range r.nodes {
 			got, calls := r.score(name, read)
@@ -91,17 +94,6 @@ func TestHybridScoresTakeOneRPC(t *testing.T) {
 			if got, _ = r.score(name, best); !slices.Equal(got[0].Own, want.Own[3:]) || !slices.Equal(got[0].Rows, want.Rows[3:]) {
 				t.Errorf("%s: the best is %+v", name, got[0])
 			}
-		}
-
-		// Owners before protocol 13 give the same scores in more rounds, but no own prefixes.
-		old := *r.nodes["a"].view.Load()
-		old.Protocol = state.Protocol12
-		r.nodes["a"].view.Store(&old)
-		want.Own = nil
-		want.Details = indexer.MixedPrefixes
-		got, calls := r.score("a", read)
-		if d := cmp.Diff(want, got[0], wireOptions); d != "" || calls != 3 {
-			t.Errorf("protocol 12: %d RPCs; (-want +got):\n%s", calls, d)
 		}
 		return r
 	})
@@ -119,7 +111,7 @@ func TestHeadIsContinuedBeyondAnEarlyCheckpoint(t *testing.T) {
 		const held = headHashes + 100
 		r.storeHybrid(1, read.Locals[:held], 7)
 		got, calls := r.score("a", read)
-		if want := (indexer.TierRow{Slot: 1, Depth: cells{7, held, held, held}}); !slices.Contains(got[0].Tiers, want) || calls != 2 {
+		if want := (reference.TierRow{Slot: 1, Depth: cells{7, held, held, held}}); !slices.Contains(got[0].Tiers, want) || calls != 2 {
 			t.Errorf("%v in %d RPCs, want %v in 2", got[0].Tiers, calls, want)
 		}
 		read.Selection.Slots = []indexer.Slot{3}
@@ -149,11 +141,44 @@ func TestReadsShareARound(t *testing.T) {
 		if took := time.Since(start); took >= 2*delay || calls != 2 {
 			t.Errorf("%d RPCs took %v of virtual time", calls, took)
 		}
-		for i, want := range [][]indexer.Row{{{Depth: 3}}, nil, {{Depth: 4}}, nil} {
+		for i, want := range [][]reference.Row{{{Depth: 3}}, nil, {{Depth: 4}}, nil} {
 			if !slices.Equal(got[i].Rows, want) {
 				t.Errorf("read %d: %v, want %v", i, got[i].Rows, want)
 			}
 		}
+		return r
+	})
+}
+
+// Slot i holds 2i+2 blocks. One pair of owners has slots 0 and 2, the other 1 and 3.
+func TestOwnersApplyTheSelection(t *testing.T) {
+	inBubble(t, func(t *testing.T) *rig {
+		r, n := striped(t)
+		check := func(sel indexer.Selection, want ...indexer.Slot) {
+			t.Helper()
+			for name, node := range r.nodes {
+				x := node.s.NewSearcher()
+				x.Begin(t.Context())
+				// ScoreSets would select once more, and so hide what the owners have sent.
+				x.req.setScore(&indexer.Read{Query: r.pathQuery(n), Selection: sel})
+				x.execute()
+				scores := reference.Expand(&x.local.scores)
+				var got []indexer.Slot
+				for _, row := range scores.Rows {
+					got = append(got, row.Slot)
+				}
+				if slices.Sort(got); !slices.Equal(got, want) {
+					t.Errorf("%s, %+v: slots %v, want %v", name, sel, got, want)
+				}
+				x.Close()
+			}
+		}
+		check(indexer.Selection{}, 0, 1, 2, 3)
+		check(indexer.Selection{TopK: 1, Seed: 9}, 2, 3)
+		check(indexer.Selection{Slots: []indexer.Slot{0, 3}}, 0, 3)
+		check(indexer.Selection{TopK: 1, Except: []indexer.Slot{3}}, 1, 2)
+		r.setOutOfSync(true, "2", n, "a", "b")
+		check(indexer.Selection{TopK: 1}, 0, 3)
 		return r
 	})
 }

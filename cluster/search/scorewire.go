@@ -2,6 +2,7 @@ package search
 
 import (
 	"encoding/binary"
+	"fmt"
 	"slices"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -35,24 +36,44 @@ func (q *readRequest) decodeScore(flags uint16) bool {
 	return flags>>detailsShift <= uint16(indexer.AllDetails)
 }
 
-// cells are the four figures of a row of an indexer.Table.
-type cells = [indexer.NumTiers]uint32
+// A kindScore request lists the slots of its selection, each with its role.
+const (
+	roleCandidate = iota
+	roleExcept
+)
 
-// appendMatch encodes the response to a kindMatch request.
-func appendMatch(b []byte, a *readResponse) []byte {
-	b = appendDeviceScores(b, a, a.lowerTiers().Len())
-	for _, row := range a.lowerTiers() {
-		d := &row.Depth
-		for slot := range row.Slots {
-			b = appendWords(b, uint64(slot)|uint64(d[0])<<32, uint64(d[1])|uint64(d[2])<<32, uint64(d[3]))
-		}
+func appendSelected(b []byte, slots []indexer.Slot, role uint64) []byte {
+	for _, slot := range slots {
+		b = binary.LittleEndian.AppendUint64(b, uint64(slot)|role<<32)
 	}
 	return b
 }
 
+// decodeSelected adds the slots that appendSelected wrote to q's selection.
+func (q *readRequest) decodeSelected(b []byte) error {
+	for i := range len(b) / 8 {
+		w := word(b, i)
+		slot := indexer.Slot(w)
+		switch role := w >> 32; {
+		case slot >= catalog.MaxSlots:
+			return fmt.Errorf("%w: slot %d", errWire, slot)
+		case role == roleCandidate:
+			q.selection.Slots = append(q.selection.Slots, slot)
+		case role == roleExcept:
+			q.selection.Except = append(q.selection.Except, slot)
+		default:
+			return fmt.Errorf("%w: unknown role of a selected slot", errWire)
+		}
+	}
+	return nil
+}
+
+// cells are the four figures of a row of an indexer.Table.
+type cells = [indexer.NumTiers]uint32
+
 // appendResult encodes the response to a kindScore request.
 func appendResult(b []byte, a *readResponse) []byte {
-	b = appendDeviceScores(b, a, 0)
+	b = appendDeviceScores(b, a)
 	b = appendTable(b, a.lowerTiers(), &a.slots)
 	b = appendTable(b, a.scores.Own, &a.slots)
 	return appendTable(b, a.scores.Mixed, &a.slots)
@@ -70,7 +91,7 @@ func (a *readResponse) lowerTiers() indexer.Table {
 }
 
 // appendDeviceScores encodes the slots that have the most common device score as a set, and the others as a list.
-func appendDeviceScores(b []byte, a *readResponse, tierRows int) []byte {
+func appendDeviceScores(b []byte, a *readResponse) []byte {
 	a.table = a.table[:0]
 	for i := range a.scores.Scores {
 		if row := &a.scores.Scores[i]; row.Depth[indexer.Device] > 0 {
@@ -79,7 +100,7 @@ func appendDeviceScores(b []byte, a *readResponse, tierRows int) []byte {
 	}
 	common := a.table.Common(&a.slots)[indexer.Device]
 	others := a.table.Len() - a.slots.Len()
-	b = appendWords(b, uint64(common)|uint64(others)<<32, uint64(tierRows))
+	b = appendWords(b, uint64(common)|uint64(others)<<32, 0)
 	b = slices.Grow(appendSet(b, a.slots), 8*others)
 	for i := range a.table {
 		if depth := a.table[i].Depth[indexer.Device]; depth != common {
@@ -117,34 +138,10 @@ func appendCells(b []byte, c cells) []byte {
 	return b
 }
 
-// match decodes the response to a kindMatch request.
-func (r *decoder) match(q *readRequest, a *readResponse) {
-	blocks := uint32(len(q.query.Locals))
-	tierRows := r.deviceScores(blocks, a)
-	if tierRows > catalog.MaxSlots {
-		r.bad = true
-		return
-	}
-	a.slots.Reset()
-	a.table = a.table[:0]
-	for body := r.take(3 * tierRows); len(body) > 0 && !r.bad; body = body[24:] {
-		x := word(body, 0)
-		y := word(body, 1)
-		z := word(body, 2)
-		d := cells{uint32(x >> 32), uint32(y), uint32(y >> 32), uint32(z)}
-		r.bad = z>>32 != 0 || !isTierWalk(d, blocks)
-		r.addNew(&a.slots, uint64(uint32(x)))
-		a.table.Add(indexer.Slot(x), d[0], d[1], d[2], d[3])
-	}
-	a.takeLowerTiers()
-}
-
 // result decodes the response to a kindScore request. No figure may exceed the length of the query.
 func (r *decoder) result(q *readRequest, a *readResponse) {
 	blocks := uint32(len(q.query.Locals))
-	if tierRows := r.deviceScores(blocks, a); tierRows > 0 {
-		r.bad = true
-	}
+	r.deviceScores(blocks, a)
 	r.table(&a.table, &a.slots, func(c cells) bool { return isTierWalk(c, blocks) })
 	a.takeLowerTiers()
 	r.table(&a.scores.Own, &a.slots, func(c cells) bool { return max(c[0], c[1], c[2], c[3]) <= blocks })
@@ -165,9 +162,11 @@ func (a *readResponse) takeLowerTiers() {
 }
 
 // deviceScores decodes what appendDeviceScores wrote. It rejects duplicate slots and depths beyond the query.
-func (r *decoder) deviceScores(blocks uint32, a *readResponse) (tierRows uint64) {
+func (r *decoder) deviceScores(blocks uint32, a *readResponse) {
 	head := r.word()
-	tierRows = r.word()
+	if unused := r.word(); unused != 0 {
+		r.bad = true
+	}
 	common := uint32(head)
 	r.set(&a.slots)
 	if !a.slots.Empty() && (common == 0 || common > blocks) {
@@ -181,7 +180,6 @@ func (r *decoder) deviceScores(blocks uint32, a *readResponse) (tierRows uint64)
 		r.addNew(&a.slots, uint64(uint32(w)))
 		a.scores.Scores.Add(indexer.Slot(w), d, d, d, d)
 	}
-	return tierRows
 }
 
 // table replaces dst by what appendTable wrote, and slots by its slots. It rejects duplicate slots and invalid figures.

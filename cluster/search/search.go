@@ -19,8 +19,6 @@ type Search struct {
 	// The fields up to pacer are immutable after New. The others synchronize themselves.
 	cfg         Config
 	deps        Deps
-	index       indexer.Index
-	owner       completeOwner
 	log         *slog.Logger
 	lease       *lease
 	pacer       *pacer
@@ -60,15 +58,13 @@ func New(cfg Config, deps Deps) (*Search, error) {
 		log:     cfg.Logger.With("component", "search"),
 		lease:   newLease(cfg.TServe, cfg.broken.noLease),
 		pacer:   newPacer(cfg.Hedge, cfg.Deadline),
-		index:   deps.Index,
-		owner:   adaptOwner(deps.Owner),
 		servers: make(chan *server, maxIdleServers),
 	}
 	s.horizon.Store(new(horizon))
 	s.calls.idle = make(chan struct{})
 	deps.Handle(Method, s.serve)
 	if deps.HandleQuickly != nil {
-		deps.HandleQuickly(Method, s.serveMatch)
+		deps.HandleQuickly(Method, s.serveQuickly)
 	}
 	return s, nil
 }
@@ -163,16 +159,16 @@ func (s *Search) readOnce(r indexer.Reader, scratch *scratch, q *readRequest, a 
 		return false
 	}
 	early := s.cfg.broken.leaseFirst && s.lease.held(a.index)
-	mark := s.owner.Mark()
+	mark := s.deps.Owner.Mark()
 	scratch.readTrees(r, q, a)
 	if s.cfg.broken.lateMark {
-		mark = s.owner.Mark()
+		mark = s.deps.Owner.Mark()
 	}
 	slots := before.slots(q.query.Group)
 	scratch.creditable.Set(slots.slotsIn(^a.except))
 	scratch.creditable.Remove(slots.catchingUp)
 	if !s.cfg.broken.unreadable {
-		s.owner.UnreadableOf(&a.unreadable, mark, a.index, q.query.Group, q.query.Partition, scratch.creditable, slots.incarnations)
+		s.deps.Owner.UnreadableOf(&a.unreadable, mark, a.index, q.query.Group, q.query.Partition, scratch.creditable, slots.incarnations)
 	}
 	if after := s.plan(); after != before {
 		except := a.except
@@ -188,7 +184,7 @@ func (s *Search) readOnce(r indexer.Reader, scratch *scratch, q *readRequest, a 
 	if a.except != 0 || !slots.catchingUp.Empty() {
 		a.keep(q, scratch.creditable)
 	}
-	if q.kind.hasScores() {
+	if q.kind == kindScore {
 		scratch.selectRows(&q.selection, a)
 	}
 	proved := a.index
@@ -199,7 +195,7 @@ func (s *Search) readOnce(r indexer.Reader, scratch *scratch, q *readRequest, a 
 	if !a.current {
 		a.age = s.lease.age(a.index)
 	}
-	return !a.unreadable.Empty() && (s.owner.Mark() != mark || s.plan() != before)
+	return !a.unreadable.Empty() && (s.deps.Owner.Mark() != mark || s.plan() != before)
 }
 
 // owns narrows a response to the stripes that this process may serve (rule Q4), sets its status, and
@@ -220,20 +216,14 @@ func (s *Search) owns(p *plan, id indexer.PartitionID, a *readResponse) bool {
 
 // scratch holds reusable state for read, so that reads do not allocate. One goroutine uses it at a time.
 type scratch struct {
-	prefixes   indexer.PrefixReader
 	selector   indexer.Selector
-	scorer     indexer.Scorer  // reads the local trees
+	scorer     indexer.Scorer
 	creditable indexer.SlotSet // the slots that a response may credit
-	rows       indexer.Result  // of kindMatch
-	set        indexer.SlotSet
 }
 
 // readTrees fills a response with what the local trees hold.
 func (s *scratch) readTrees(r indexer.Reader, q *readRequest, a *readResponse) {
 	switch q.kind {
-	case kindMatch:
-		r.Match(q.query, &s.rows.Scores)
-		a.scores.Collect(&s.rows, &s.set)
 	case kindScore:
 		s.score(r, q, &a.scores)
 	case kindExplain:
@@ -246,7 +236,5 @@ func (s *scratch) readTrees(r indexer.Reader, q *readRequest, a *readResponse) {
 			Before:    q.before,
 			Sequence:  q.query.Locals,
 		})
-	case kindPrefix:
-		a.prefixes = s.prefixes.Append(a.prefixes[:0], r, q.query, q.rows)
 	}
 }

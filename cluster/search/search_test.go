@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -42,7 +43,7 @@ func TestAnyNodeServesReads(t *testing.T) {
 	})
 }
 
-// Explain, AppendPath and Prefixes return the same results over RPC as locally.
+// Explain, AppendPath and ScoreSets return the same results over RPC as locally.
 func TestReadKindsOverRPC(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
 		r := newThreeNodeRig(t, nil, mutant{})
@@ -59,15 +60,14 @@ func TestReadKindsOverRPC(t *testing.T) {
 				t.Errorf("explain %s: %v, want %v", worker, got, want)
 			}
 		}
-		rows := []indexer.Row{}
-		for _, worker := range []string{"2", "0", "1"} {
+		want := map[indexer.Slot]indexer.Prefix{}
+		for worker, prefix := range map[string]indexer.Prefix{"2": {Length: 5, Host: 5, Lower: 5}, "0": {Length: 8, Device: 8}, "1": {Length: 3, Device: 3}} {
 			_, slot := r.slot(worker)
-			rows = append(rows, indexer.Row{Slot: slot})
+			want[slot] = prefix
 		}
-		want := []indexer.Prefix{{Length: 5, Host: 5, Lower: 5}, {Length: 8, Device: 8}, {Length: 3, Device: 3}}
 		for _, x := range []*Searcher{here, there} {
 			x.Begin(t.Context())
-			if got := x.Prefixes(q, rows, nil); !slices.Equal(got, want) {
+			if got := x.prefixes(q); !maps.Equal(got, want) {
 				t.Errorf("prefixes: %+v", got)
 			}
 			s := append(sequence(1)[:6:6], 1, 2)
@@ -329,8 +329,7 @@ func TestCancellationAndShutdown(t *testing.T) {
 		time.AfterFunc(10*time.Millisecond, cancel)
 		start := time.Now()
 		x.Begin(ctx)
-		var scores indexer.Scores
-		x.Match(r.pathQuery(1), &scores)
+		x.rows(indexer.Read{Query: r.pathQuery(1)})
 		c, err := x.Completeness()
 		if took := time.Since(start); took != 10*time.Millisecond || !c.Partial || err != nil {
 			t.Errorf("after %v: %+v %v", took, c, err)

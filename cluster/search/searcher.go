@@ -9,7 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// Searcher implements indexer.Reader for the whole cluster. It is not safe for concurrent use: all
+// Searcher reads the index of the whole cluster. It is not safe for concurrent use: all
 // fields belong to the querying goroutine. A request has three steps:
 //
 //	Begin
@@ -35,7 +35,6 @@ type Searcher struct {
 	owners        int             // local reads and RPCs so far
 	next          indexer.SlotSet // scratch space
 	supplied      indexer.SlotSet // likewise
-	sets          []indexer.Sets  // the results of Score, before they are expanded
 	calls         []call          // reused as remoteRead.calls
 	encoded       []byte          // reused buffer for the encoded request
 	replies       chan reply      // reused; set to nil if a cancelled RPC may still send to it
@@ -53,12 +52,12 @@ type request struct {
 	readFrom   []string // the nodes whose replicas have been read
 	mostOwners int      // the most owners that any one read has used
 	waiting    int32    // its reads that count in Search.remoteReads
-	lowestPin  uint64   // of the reads since Score began
+	lowestPin  uint64   // of the reads since ScoreSets began
 }
 
 // NewSearcher returns a Searcher, which the caller must close.
 func (s *Search) NewSearcher() *Searcher {
-	return &Searcher{request: new(request), s: s, reader: s.index.NewReader(), scratch: new(scratch)}
+	return &Searcher{request: new(request), s: s, reader: s.deps.Index.NewReader(), scratch: new(scratch)}
 }
 
 // Close releases the Searcher's index reader.
@@ -85,15 +84,7 @@ func (x *Searcher) ReadFrom(node string) bool { return slices.Contains(x.readFro
 // at or before the pin.
 func (x *Searcher) Pin() uint64 { return x.pin }
 
-// Match implements indexer.Reader for the whole cluster.
-func (x *Searcher) Match(q indexer.Query, out *indexer.Scores) {
-	x.req.kind = kindMatch
-	x.req.query = q
-	x.execute()
-	x.local.scores.Scores.ExpandScores(out)
-}
-
-// Explain implements indexer.Reader for the whole cluster.
+// Explain is that of indexer.Reader, for the whole cluster.
 func (x *Searcher) Explain(q indexer.Query, slot indexer.Slot, dst []indexer.BlockState) []indexer.BlockState {
 	x.req.kind = kindExplain
 	x.req.query = q
@@ -109,31 +100,13 @@ func (x *Searcher) Explain(q indexer.Query, slot indexer.Slot, dst []indexer.Blo
 	return dst
 }
 
-// AppendPath implements indexer.Reader for the whole cluster.
+// AppendPath is that of indexer.Reader, for the whole cluster.
 func (x *Searcher) AppendPath(dst []uint64, q indexer.SequenceQuery) []uint64 {
 	x.req.kind = kindPath
 	x.req.before = q.Before
 	x.req.query = indexer.Query{Group: q.Group, Partition: q.Partition, Anchor: q.Anchor, Locals: q.Sequence}
 	x.execute()
 	return append(dst, x.local.path...)
-}
-
-// Prefixes appends an indexer.Prefix for each row's slot. A row's depth is the length of the slot's
-// match across tiers, as far as the caller knows it.
-func (x *Searcher) Prefixes(q indexer.Query, rows []indexer.Row, dst []indexer.Prefix) []indexer.Prefix {
-	x.req.kind = kindPrefix
-	x.req.query = q
-	x.req.rows = rows
-	x.execute()
-	for i := range rows {
-		var p indexer.Prefix
-		if i < len(x.local.prefixes) {
-			p = x.local.prefixes[i]
-		}
-		dst = append(dst, p)
-	}
-	x.req.rows = nil
-	return dst
 }
 
 // execute runs x.req and leaves the result in x.local, without the ranks that are catching up.
@@ -197,6 +170,5 @@ func (a *readResponse) empty() {
 	a.scores.Reset()
 	a.states = a.states[:0]
 	a.path = a.path[:0]
-	a.prefixes = a.prefixes[:0]
 	a.unreadable.Reset()
 }

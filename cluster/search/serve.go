@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -44,15 +43,15 @@ func (s *Search) serve(ctx context.Context, peer string, request []byte) ([]byte
 	return s.respond(x), nil
 }
 
-// serveMatch is the non-blocking handler. It serves a match, which takes microseconds, if this node has
+// serveQuickly is the non-blocking handler. It serves a score, which takes microseconds, if this node has
 // reached the requester's map index. It leaves all other requests to serve.
-func (s *Search) serveMatch(_ string, request []byte) (response []byte, ok bool) {
+func (s *Search) serveQuickly(_ string, request []byte) (response []byte, ok bool) {
 	if len(request) > maxQuickRequest {
 		return nil, false
 	}
 	x := s.server()
 	defer s.release(x)
-	if decodeRequest(request, &x.req) != nil || !x.req.kind.hasScores() || s.deps.View().Index < x.req.index {
+	if decodeRequest(request, &x.req) != nil || x.req.kind != kindScore || s.deps.View().Index < x.req.index {
 		return nil, false
 	}
 	if x.req.sequence { // the first one below a system prompt indexes all its conversations
@@ -65,14 +64,14 @@ func (s *Search) serveMatch(_ string, request []byte) (response []byte, ok bool)
 func (s *Search) respond(x *server) []byte {
 	count := s.countersFor(x.req.uncounted)
 	count.served.Add(1)
-	x.resp.paused = s.anyPaused(&x.req) && s.deps.View().Supports(state.Protocol11)
+	x.resp.paused = s.anyPaused(&x.req)
 	s.read(x.reader, x.scratch, &x.req, &x.resp)
 	if x.resp.status != statusOK {
 		count.servedNotOwner.Add(1)
 	} else if x.resp.except == x.req.except { // otherwise the requester needs the shard map too
 		x.resp.index = s.horizonAt(x.resp.index).slots
 	}
-	estimate := 128 + 16*len(x.resp.prefixes) + 8*len(x.resp.path) + len(x.resp.states) + 8*len(x.resp.scores.Scores)
+	estimate := 128 + 8*len(x.resp.path) + len(x.resp.states) + 8*len(x.resp.scores.Scores)
 	return appendResponse(make([]byte, 0, estimate), x.req.kind, &x.resp)
 }
 
@@ -81,7 +80,7 @@ func (s *Search) server() *server {
 	case x := <-s.servers:
 		return x
 	default:
-		return &server{reader: s.index.NewReader(), scratch: new(scratch)}
+		return &server{reader: s.deps.Index.NewReader(), scratch: new(scratch)}
 	}
 }
 

@@ -16,18 +16,18 @@ func (x slowLongReads) NewReader() indexer.Reader { return slowLongReader{x.Inde
 
 type slowLongReader struct{ indexer.Reader }
 
-func (r slowLongReader) Match(q indexer.Query, out *indexer.Scores) {
+func (r slowLongReader) MatchSets(q indexer.Query, want indexer.Details, out *indexer.Sets) {
 	if len(q.Locals) > testBlocks {
 		time.Sleep(time.Second)
 	}
-	r.Reader.Match(q, out)
+	r.Reader.MatchSets(q, want, out)
 }
 
 func TestSmallReadsDoNotWaitForLongOnes(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
 		r := newThreeNodeRig(t, nil, mutant{})
 		for _, n := range r.nodes {
-			n.s.index = slowLongReads{n.s.index}
+			n.s.deps.Index = slowLongReads{n.s.deps.Index}
 		}
 		long := r.pathQuery(0)
 		long.Locals = slices.Concat(long.Locals, make([]uint64, 1_000_000/16))
@@ -37,7 +37,7 @@ func TestSmallReadsDoNotWaitForLongOnes(t *testing.T) {
 				x := r.nodes["c"].s.NewSearcher()
 				defer x.Close()
 				x.Begin(t.Context())
-				x.Match(long, new(indexer.Scores))
+				x.rows(indexer.Read{Query: long})
 			})
 			time.Sleep(10 * time.Millisecond)
 			got := r.query("c", i%6)
@@ -68,7 +68,7 @@ func TestLongReadIsNotHedgedWhileItIsSent(t *testing.T) {
 			q := r.pathQuery(0)
 			q.Locals = slices.Concat(q.Locals, make([]uint64, c.hashes))
 			x.Begin(t.Context())
-			x.Match(q, new(indexer.Scores))
+			x.rows(indexer.Read{Query: q})
 			if got := int(s.count.hedges.Load()); got != c.hedges {
 				r.fail("%d hashes: %d hedges, want %d", len(q.Locals), got, c.hedges)
 			}
@@ -84,7 +84,7 @@ func TestSequenceReadIsNotServedOnTheConnection(t *testing.T) {
 		for _, sequence := range []bool{false, true} {
 			var q readRequest
 			q.setScore(&indexer.Read{Query: r.pathQuery(0), Sequence: sequence})
-			if _, served := r.nodes["a"].s.serveMatch("c", appendRequest(nil, &q)); served == sequence {
+			if _, served := r.nodes["a"].s.serveQuickly("c", appendRequest(nil, &q)); served == sequence {
 				r.fail("by sequence: %t, served at once: %t", sequence, served)
 			}
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -56,10 +57,11 @@ func TestScatterGatherServesEveryKindOfRead(t *testing.T) {
 			if got := x.AppendPath(nil, indexer.SequenceQuery{Group: 1, Sequence: sequence(n)}); !slices.Equal(got, path(n)) {
 				t.Errorf("%s: path %v, want %v", name, got, path(n))
 			}
-			rows := []indexer.Row{{Slot: 0, Depth: 2}, {Slot: 1, Depth: 4}, {Slot: 2, Depth: 6}, {Slot: 3, Depth: 8}}
-			for i, p := range x.Prefixes(q, rows, nil) {
-				if p.Device != rows[i].Depth {
-					t.Errorf("%s: prefix of slot %d is %+v", name, i, p)
+			rows := []reference.Row{{Slot: 0, Depth: 2}, {Slot: 1, Depth: 4}, {Slot: 2, Depth: 6}, {Slot: 3, Depth: 8}}
+			prefixes := x.prefixes(q)
+			for _, row := range rows {
+				if p := prefixes[row.Slot]; p.Device != row.Depth {
+					t.Errorf("%s: prefix of slot %d is %+v", name, row.Slot, p)
 				}
 			}
 			for _, row := range rows {
@@ -145,7 +147,7 @@ func TestHedgedHeadIsContinued(t *testing.T) {
 			r.nodes["d"].index.pause.Store(int64(30 * time.Millisecond))
 			r.nodes[stalled].index.pause.Store(int64(time.Second))
 			got, calls := r.score("a", read)
-			if want := (indexer.TierRow{Slot: 1, Depth: cells{7, held, held, held}}); !slices.Contains(got[0].Tiers, want) || calls != 3 {
+			if want := (reference.TierRow{Slot: 1, Depth: cells{7, held, held, held}}); !slices.Contains(got[0].Tiers, want) || calls != 3 {
 				t.Errorf("%s stalls: %v in %d RPCs, want %v in 3", stalled, got[0].Tiers, calls, want)
 			}
 			time.Sleep(2 * time.Second)
@@ -210,17 +212,16 @@ func testCalls(t *testing.T, others int32, head, hashes int, want [2]uint64) {
 			}
 			s := r.nodes["a"].s
 			x, before := s.NewSearcher(), s.Stats().Calls
-			var got indexer.Scores
 			waits := 0
 			s.remoteReads.Store(others)
 			x.OnWait(func() { waits++ })
 			x.Begin(t.Context())
-			x.Match(indexer.Query{Group: 1, Locals: long}, &got)
+			got := x.rows(indexer.Read{Query: indexer.Query{Group: 1, Locals: long}})
 			x.Close()
 			if waits != 1 {
 				t.Errorf("depth %d: %d waits announced, want 1", depth, waits)
 			}
-			if calls := s.Stats().Calls - before; !slices.Equal(got.Rows, []indexer.Row{{Slot: 1, Depth: uint32(depth)}}) || calls != want[run] {
+			if calls := s.Stats().Calls - before; !slices.Equal(got.Rows, []reference.Row{{Slot: 1, Depth: uint32(depth)}}) || calls != want[run] {
 				t.Errorf("depth %d: %v in %d calls", depth, got.Rows, calls)
 			}
 		}

@@ -28,12 +28,11 @@ func TestUncountedReads(t *testing.T) {
 			x := r.nodes["c"].s.NewSearcher()
 			defer x.Close()
 			x.Begin(indexer.WithUncounted(t.Context()))
-			results := make([]indexer.Result, 1)
-			x.Score([]indexer.Read{{Query: r.pathQuery(0)}}, results)
+			result := x.rows(indexer.Read{Query: r.pathQuery(0)})
 			_, slot := r.slot("0")
 			states := x.Explain(r.pathQuery(0), slot, nil)
-			if c, err := x.Completeness(); err != nil || c.Partial || len(results[0].Rows) != 2 || states[0].Tiers == 0 {
-				t.Errorf("protocol %d: %+v, %+v, %+v, %v", protocol, results[0].Rows, states, c, err)
+			if c, err := x.Completeness(); err != nil || c.Partial || len(result.Rows) != 2 || states[0].Tiers == 0 {
+				t.Errorf("protocol %d: %+v, %+v, %+v, %v", protocol, result.Rows, states, c, err)
 			}
 			if after := totals("c"); !reflect.DeepEqual(after, coordinator) {
 				t.Errorf("protocol %d: the coordinator counted %+v", protocol, after)

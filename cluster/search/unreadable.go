@@ -25,7 +25,7 @@ func (s *Search) UnreadableSlots() (n int) {
 		var unreadable indexer.SlotSet
 		for stripes, partitions := range byStripes {
 			incarnations := eachIncarnation(table.slotsIn(stripes), table.incarnations)
-			for _, slot := range s.owner.UnreadableIn(nil, view.Index, group, partitions, incarnations) {
+			for _, slot := range s.deps.Owner.UnreadableIn(nil, view.Index, group, partitions, incarnations) {
 				unreadable.Add(slot)
 			}
 		}
@@ -43,24 +43,3 @@ func eachIncarnation(slots indexer.SlotSet, incarnations []*receive.Incarnations
 		}
 	}
 }
-
-// completeOwner has every method that a Search calls on its Owner.
-type completeOwner interface {
-	Owner
-	partitionChecker
-	setChecker
-}
-
-type partitionChecker interface {
-	// UnreadableIn checks many partitions at once. It may return a slot several times.
-	UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID, partitions []indexer.PartitionID,
-		incarnations iter.Seq2[indexer.Slot, uint64]) []indexer.Slot
-}
-
-type setChecker interface {
-	// UnreadableOf is Unreadable for a set of slots.
-	UnreadableOf(dst *indexer.SlotSet, since, index uint64, g indexer.GroupID, p indexer.PartitionID,
-		wanted indexer.SlotSet, incarnations []*receive.Incarnations)
-}
-
-var _ completeOwner = (*receive.Owner)(nil)

@@ -18,22 +18,21 @@ import (
 //	           | partition 32 | hashes 32 |
 //	           | map index that the owner must reach |
 //	           | anchor, or (score) chunk 32, min load 32 |
-//	           | sequence hash before the first, or slot, or (match, score) top k 32, seed 16, 0 16 |
-//	           | rows 32 | 0 32 |
+//	           | sequence hash before the first, or slot, or (score) top k 32, seed 16, 0 16 |
+//	           | (score) selected slots 32 | 0 32 |
 //	           | stripes not requested |
-//	           hashes ... | slot 32, depth 32 ...; for a match or score, 0 = candidate or 1 = excepted as depth
+//	           hashes ... | slot 32, role 32 (0 = candidate, 1 = excepted) ...
 //
 //	response   | version 8 | kind 8 | status 8 | current 1, paused 1, open 1, 0 5 | age of the map in ms 32 |
 //	           | map index |
 //	           | stripes not covered |
 //	           set of unreadable slots
-//	  match    | common depth 32 | others 32 | tier rows 32 | 0 32 |
-//	           set of the slots that have the common depth
-//	           others: slot 32, depth 32 ... | tier rows: slot 32, 4 depths 32, 0 32 ...
-//	  score    a match without tier rows, then the tables of tiers, own prefixes and mixed prefixes
+//	  score    | common device score 32 | others 32 | 0 |
+//	           set of the slots that have the common device score
+//	           others: slot 32, depth 32 ...
+//	           the tables of tiers, own prefixes and mixed prefixes
 //	  explain  | n | n bytes: tiers 0-3, known 4, evicted 5; padded to words
 //	  path     | n | hashes ...
-//	  prefix   | n | length 32, device 32, host 32, lower 32 ...
 //	table      | rows |, then if there are any: | 4 common figures 32 |, the set of their slots,
 //	           others: | slot | 4 figures 32 | ...
 //	set        | members 32 | words of bits 32 |, then bits, or (words 0) members of 32
@@ -51,17 +50,14 @@ var errWire = errors.New("malformed message")
 // kind selects the operation of a read.
 type kind uint8
 
+// Protocols before 13 used the numbers 1 and 4. Do not reuse them.
 const (
-	kindMatch   kind = iota + 1
-	kindExplain      // block states of one slot
-	kindPath         // local hashes of a path; the query's Locals are sequence hashes
-	kindPrefix       // per-tier prefix lengths of the slots in rows
-	kindScore        // final scores and details (indexer.Read); from protocol 13
-	numKinds    = iota + 1
+	kindExplain kind = 2 // block states of one slot
+	kindPath    kind = 3 // local hashes of a path; the query's Locals are sequence hashes
+	kindScore   kind = 5 // final scores and details (indexer.Read)
 )
 
-// hasScores reports whether the read returns a score for every holder of the path.
-func (k kind) hasScores() bool { return k == kindMatch || k == kindScore }
+func (k kind) known() bool { return k == kindExplain || k == kindPath || k == kindScore }
 
 // readRequest is one read of one partition.
 type readRequest struct {
@@ -71,16 +67,14 @@ type readRequest struct {
 	except shard.StripeSet // stripes that are not requested
 	before uint64          // kindPath: the sequence hash that precedes the first one in query
 	slot   indexer.Slot    // kindExplain
-	rows   []indexer.Row   // kindPrefix: the slots, and the length of their matches across tiers
 
 	uncounted bool // see indexer.WithUncounted; from protocol 15
 
-	selection indexer.Selection // kindMatch and kindScore
-
 	// kindScore; see indexer.Read.
-	sequence bool
-	traits   indexer.Traits
-	details  indexer.Details
+	selection indexer.Selection
+	sequence  bool
+	traits    indexer.Traits
+	details   indexer.Details
 }
 
 const requestHead = 7 * 8
@@ -91,13 +85,13 @@ const flagUncounted = 1 << 15
 // appendRequest appends the encoding of q.
 func appendRequest(b []byte, q *readRequest) []byte {
 	arg := q.before
-	rows := q.rows
+	selected := 0
 	switch q.kind {
 	case kindExplain:
 		arg = uint64(q.slot)
-	case kindMatch, kindScore:
+	case kindScore:
 		arg = uint64(q.selection.TopK) | uint64(q.selection.Seed)<<32
-		rows = selectionRows(&q.selection)
+		selected = len(q.selection.Slots) + len(q.selection.Except)
 	}
 	var flags uint16
 	anchor := q.query.Anchor
@@ -111,10 +105,11 @@ func appendRequest(b []byte, q *readRequest) []byte {
 	b = appendWords(b,
 		wireVersion|uint64(q.kind)<<8|uint64(flags)<<16|uint64(q.query.Group)<<32,
 		uint64(q.query.Partition)|uint64(len(q.query.Locals))<<32,
-		q.index, anchor, arg, uint64(len(rows)), uint64(q.except))
+		q.index, anchor, arg, uint64(selected), uint64(q.except))
 	b = append(b, bytesOf(q.query.Locals)...)
-	for _, r := range rows {
-		b = appendWords(b, uint64(r.Slot)|uint64(r.Depth)<<32)
+	if q.kind == kindScore {
+		b = appendSelected(b, q.selection.Slots, roleCandidate)
+		b = appendSelected(b, q.selection.Except, roleExcept)
 	}
 	return b
 }
@@ -127,14 +122,14 @@ func decodeRequest(b []byte, q *readRequest) error {
 	head := word(b, 0)
 	part := word(b, 1)
 	hashes := int(part >> 32)
-	rows := word(b, 5)
+	selected := word(b, 5)
 	switch {
 	case uint8(head) != wireVersion:
 		return fmt.Errorf("%w: request of version %d, this node speaks %d", errWire, uint8(head), wireVersion)
-	case kind(head>>8) == 0 || kind(head>>8) >= numKinds:
+	case !kind(head >> 8).known():
 		return fmt.Errorf("%w: request of kind %d", errWire, uint8(head>>8))
-	case rows > catalog.MaxSlots || len(b) != requestHead+8*(hashes+int(rows)):
-		return fmt.Errorf("%w: %d bytes for %d hashes and %d rows", errWire, len(b), hashes, rows)
+	case selected > catalog.MaxSlots || len(b) != requestHead+8*(hashes+int(selected)):
+		return fmt.Errorf("%w: %d bytes for %d hashes and %d slots", errWire, len(b), hashes, selected)
 	}
 	q.kind = kind(head >> 8)
 	q.index = word(b, 2)
@@ -158,24 +153,13 @@ func decodeRequest(b []byte, q *readRequest) error {
 	if err := q.decodeArgument(word(b, 4)); err != nil {
 		return err
 	}
-	if q.kind != kindPrefix && !q.kind.hasScores() && rows != 0 {
-		return fmt.Errorf("%w: rows in a request of kind %d", errWire, q.kind)
+	if q.kind != kindScore && selected != 0 {
+		return fmt.Errorf("%w: selected slots in a request of kind %d", errWire, q.kind)
 	}
 	q.query.Locals = slices.Grow(q.query.Locals[:0], hashes)[:hashes]
-	q.rows = q.rows[:0]
 	b = b[requestHead:]
 	b = b[copy(bytesOf(q.query.Locals), b):]
-	for i := range int(rows) {
-		w := word(b, i)
-		if uint32(w) >= catalog.MaxSlots {
-			return fmt.Errorf("%w: slot %d", errWire, uint32(w))
-		}
-		q.rows = append(q.rows, indexer.Row{Slot: indexer.Slot(uint32(w)), Depth: uint32(w >> 32)})
-	}
-	if q.kind.hasScores() && !q.takeSelectionRows() {
-		return fmt.Errorf("%w: unknown role of a selected slot", errWire)
-	}
-	return nil
+	return q.decodeSelected(b)
 }
 
 // decodeArgument takes the word whose meaning depends on the kind of the request.
@@ -184,7 +168,7 @@ func (q *readRequest) decodeArgument(arg uint64) error {
 	q.slot = 0
 	q.selection = indexer.Selection{Slots: q.selection.Slots[:0], Except: q.selection.Except[:0]}
 	switch {
-	case q.kind.hasScores() && arg>>48 == 0 && uint32(arg) <= catalog.MaxSlots:
+	case q.kind == kindScore && arg>>48 == 0 && uint32(arg) <= catalog.MaxSlots:
 		q.selection.TopK = int(uint32(arg))
 		q.selection.Seed = uint16(arg >> 32)
 	case q.kind == kindPath:

@@ -11,23 +11,22 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
 // randomRequest and randomResponse generate valid messages.
 func randomRequest(rng *rand.Rand) *readRequest {
-	q := &readRequest{kind: kind(1 + rng.IntN(numKinds-1)), index: rng.Uint64()}
+	q := &readRequest{kind: []kind{kindExplain, kindPath, kindScore}[rng.IntN(3)], index: rng.Uint64()}
 	q.query = indexer.Query{Group: indexer.GroupID(rng.Uint32()), Partition: indexer.PartitionID(rng.Uint32()), Anchor: rng.Uint64()}
 	for range rng.IntN(40) {
 		q.query.Locals = append(q.query.Locals, rng.Uint64())
 	}
 	switch q.kind {
-	case kindMatch, kindScore:
-		if q.kind == kindScore {
-			q.query.Anchor = 0
-			q.sequence = rng.IntN(2) == 0
-			q.traits = indexer.Traits{Hybrid: rng.IntN(2) == 0, Chunk: rng.Uint32(), MinLoad: rng.Uint32()}
-			q.details = indexer.Details(rng.IntN(int(indexer.AllDetails) + 1))
-		}
+	case kindScore:
+		q.query.Anchor = 0
+		q.sequence = rng.IntN(2) == 0
+		q.traits = indexer.Traits{Hybrid: rng.IntN(2) == 0, Chunk: rng.Uint32(), MinLoad: rng.Uint32()}
+		q.details = indexer.Details(rng.IntN(int(indexer.AllDetails) + 1))
 		q.selection = indexer.Selection{TopK: rng.IntN(9), Seed: uint16(rng.Uint32())}
 		for range rng.IntN(3) {
 			q.selection.Slots = append(q.selection.Slots, indexer.Slot(rng.IntN(1<<16)))
@@ -37,10 +36,6 @@ func randomRequest(rng *rand.Rand) *readRequest {
 		q.before = rng.Uint64()
 	case kindExplain:
 		q.slot = indexer.Slot(rng.IntN(1 << 16))
-	case kindPrefix:
-		for range rng.IntN(30) {
-			q.rows = append(q.rows, indexer.Row{Slot: indexer.Slot(rng.IntN(1 << 16)), Depth: rng.Uint32()})
-		}
 	}
 	return q
 }
@@ -66,7 +61,7 @@ func randomResponse(rng *rand.Rand, q *readRequest) *rowResponse {
 	}
 	depth := func() uint32 { return 1 + rng.Uint32N(deepest) }
 	switch q.kind {
-	case kindMatch, kindScore:
+	case kindScore:
 		if deepest == 0 {
 			break
 		}
@@ -76,7 +71,7 @@ func randomResponse(rng *rand.Rand, q *readRequest) *rowResponse {
 			if rng.IntN(4) == 0 {
 				d = depth()
 			}
-			t := indexer.TierRow{Slot: s, Depth: cells{d, d, deepest, deepest}}
+			t := reference.TierRow{Slot: s, Depth: cells{d, d, deepest, deepest}}
 			if rng.IntN(8) == 0 {
 				t.Depth = cells{depth() - 1, depth(), depth(), depth()}
 				slices.Sort(t.Depth[:])
@@ -84,20 +79,17 @@ func randomResponse(rng *rand.Rand, q *readRequest) *rowResponse {
 				t.Depth = cells{d, d, d, d}
 			}
 			if t.Depth[indexer.Device] > 0 {
-				a.scores.Rows = append(a.scores.Rows, indexer.Row{Slot: s, Depth: t.Depth[indexer.Device]})
+				a.scores.Rows = append(a.scores.Rows, reference.Row{Slot: s, Depth: t.Depth[indexer.Device]})
 			}
 			if t.Depth[indexer.External] > t.Depth[indexer.Device] {
 				a.scores.Tiers = append(a.scores.Tiers, t)
 			}
 		}
-		if q.kind == kindMatch {
-			break
-		}
 		for _, s := range slots(2) {
-			a.scores.Own = append(a.scores.Own, indexer.TierRow{Slot: s, Depth: cells{common, rng.Uint32N(2), 0, common}})
+			a.scores.Own = append(a.scores.Own, reference.TierRow{Slot: s, Depth: cells{common, rng.Uint32N(2), 0, common}})
 		}
 		for _, s := range slots(4) {
-			a.scores.Mixed = append(a.scores.Mixed, indexer.PrefixRow{Slot: s, Prefix: indexer.Prefix{Length: deepest, Host: depth(), Lower: 1}})
+			a.scores.Mixed = append(a.scores.Mixed, reference.PrefixRow{Slot: s, Prefix: indexer.Prefix{Length: deepest, Host: depth(), Lower: 1}})
 		}
 	case kindExplain:
 		for range q.query.Locals {
@@ -107,12 +99,6 @@ func randomResponse(rng *rand.Rand, q *readRequest) *rowResponse {
 		for range rng.IntN(int(deepest) + 1) {
 			a.path = append(a.path, rng.Uint64())
 		}
-	case kindPrefix:
-		for range q.rows {
-			p := indexer.Prefix{Length: rng.Uint32N(deepest + 1)}
-			p.Device, p.Host, p.Lower = rng.Uint32N(p.Length+1), rng.Uint32N(p.Length+1), rng.Uint32N(p.Length+1)
-			a.prefixes = append(a.prefixes, p)
-		}
 	}
 	return a
 }
@@ -120,9 +106,9 @@ func randomResponse(rng *rand.Rand, q *readRequest) *rowResponse {
 var wireOptions = cmp.Options{
 	cmp.AllowUnexported(readRequest{}, readResponse{}, rowResponse{}), cmpopts.EquateEmpty(),
 	cmpopts.IgnoreFields(readResponse{}, "slots", "table", "open", "scores", "unreadable"),
-	cmpopts.SortSlices(func(a, b indexer.Row) bool { return a.Slot < b.Slot }),
-	cmpopts.SortSlices(func(a, b indexer.TierRow) bool { return a.Slot < b.Slot }),
-	cmpopts.SortSlices(func(a, b indexer.PrefixRow) bool { return a.Slot < b.Slot }),
+	cmpopts.SortSlices(func(a, b reference.Row) bool { return a.Slot < b.Slot }),
+	cmpopts.SortSlices(func(a, b reference.TierRow) bool { return a.Slot < b.Slot }),
+	cmpopts.SortSlices(func(a, b reference.PrefixRow) bool { return a.Slot < b.Slot }),
 	cmpopts.SortSlices(func(a, b indexer.Slot) bool { return a < b }),
 }
 
@@ -135,10 +121,6 @@ func TestWireRoundTrip(t *testing.T) {
 		raw := appendRequest(nil, wantQ)
 		if err := decodeRequest(raw, &q); err != nil {
 			t.Fatalf("%+v: %v", wantQ, err)
-		}
-		// A request's rows keep their order, because the response lists its prefixes in that order.
-		if !slices.Equal(q.rows, wantQ.rows) {
-			t.Fatalf("rows %v, want %v", q.rows, wantQ.rows)
 		}
 		if d := cmp.Diff(wantQ, &q, wireOptions); d != "" {
 			t.Fatal(d)
@@ -168,21 +150,22 @@ func TestWireRoundTrip(t *testing.T) {
 
 // Two thousand slots with the same depth take one bit each.
 func TestWireSize(t *testing.T) {
+	const emptyTables = 3 * 8
 	a := &rowResponse{readResponse: readResponse{status: statusOK}}
 	for s := range 2000 {
-		a.scores.Rows = append(a.scores.Rows, indexer.Row{Slot: indexer.Slot(s), Depth: 40})
+		a.scores.Rows = append(a.scores.Rows, reference.Row{Slot: indexer.Slot(s), Depth: 40})
 	}
-	if n := len(appendResponse(nil, kindMatch, a.inSets())); n > 320 {
+	if n := len(appendResponse(nil, kindScore, a.inSets())); n > 320+emptyTables {
 		t.Errorf("%d bytes", n)
 	}
 	a.scores.Rows[7].Depth = 3
-	if n := len(appendResponse(nil, kindMatch, a.inSets())); n > 330 {
+	if n := len(appendResponse(nil, kindScore, a.inSets())); n > 330+emptyTables {
 		t.Errorf("with one other depth: %d bytes", n)
 	}
 	for s := range indexer.Slot(2000) {
-		a.scores.Tiers = append(a.scores.Tiers, indexer.TierRow{Slot: s, Depth: cells{40, 50, 50, 50}})
-		a.scores.Own = append(a.scores.Own, indexer.TierRow{Slot: s, Depth: cells{40, 50}})
-		a.scores.Mixed = append(a.scores.Mixed, indexer.PrefixRow{Slot: s, Prefix: indexer.Prefix{Length: 50, Device: 40, Host: 50}})
+		a.scores.Tiers = append(a.scores.Tiers, reference.TierRow{Slot: s, Depth: cells{40, 50, 50, 50}})
+		a.scores.Own = append(a.scores.Own, reference.TierRow{Slot: s, Depth: cells{40, 50}})
+		a.scores.Mixed = append(a.scores.Mixed, reference.PrefixRow{Slot: s, Prefix: indexer.Prefix{Length: 50, Device: 40, Host: 50}})
 	}
 	if n := len(appendResponse(nil, kindScore, a.inSets())); n > 4*320 {
 		t.Errorf("with all tables: %d bytes", n)
@@ -191,46 +174,44 @@ func TestWireSize(t *testing.T) {
 
 // The decoder rejects values that no correct node sends.
 func TestWireRefuses(t *testing.T) {
-	q := &readRequest{kind: kindMatch, query: indexer.Query{Locals: []uint64{1, 2, 3}}}
+	q := &readRequest{kind: kindScore, query: indexer.Query{Locals: []uint64{1, 2, 3}}}
 	ok := readResponse{status: statusOK}
 	row := func(slot, depth uint32) rowResponse {
-		return rowResponse{readResponse: ok, scores: indexer.Result{Scores: indexer.Scores{Rows: []indexer.Row{{Slot: indexer.Slot(slot), Depth: depth}}}}}
+		return rowResponse{readResponse: ok, scores: reference.Result{Scores: reference.Scores{Rows: []reference.Row{{Slot: indexer.Slot(slot), Depth: depth}}}}}
 	}
 	tier := func(d ...uint32) rowResponse {
-		return rowResponse{readResponse: ok, scores: indexer.Result{Scores: indexer.Scores{Tiers: []indexer.TierRow{{Depth: [4]uint32(d)}}}}}
+		return rowResponse{readResponse: ok, scores: reference.Result{Scores: reference.Scores{Tiers: []reference.TierRow{{Depth: [4]uint32(d)}}}}}
 	}
 	for name, a := range map[string]rowResponse{
 		"depth 0": row(1, 0), "too deep": row(1, 4), "slot": row(1<<16, 1),
-		"slot twice":          {readResponse: ok, scores: indexer.Result{Scores: indexer.Scores{Rows: []indexer.Row{{Slot: 1, Depth: 2}, {Slot: 1, Depth: 3}}}}},
-		"same slot and depth": {readResponse: ok, scores: indexer.Result{Scores: indexer.Scores{Rows: []indexer.Row{{Slot: 900, Depth: 2}, {Slot: 900, Depth: 2}}}}},
+		"slot twice":          {readResponse: ok, scores: reference.Result{Scores: reference.Scores{Rows: []reference.Row{{Slot: 1, Depth: 2}, {Slot: 1, Depth: 3}}}}},
+		"same slot and depth": {readResponse: ok, scores: reference.Result{Scores: reference.Scores{Rows: []reference.Row{{Slot: 900, Depth: 2}, {Slot: 900, Depth: 2}}}}},
 		"tiers fall":          tier(1, 3, 2, 3), "tiers too deep": tier(1, 1, 1, 4),
 		"unreadable twice": {readResponse: ok, unreadable: []indexer.Slot{900, 900}},
 		"status":           {readResponse: readResponse{status: numStatus}},
 		"no status":        {},
 	} {
 		var got readResponse
-		if err := decodeResponse(a.encode(kindMatch), q, &got); err == nil {
+		if err := decodeResponse(a.encode(kindScore), q, &got); err == nil {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}
-	score := &readRequest{kind: kindScore, query: q.query}
-	for name, result := range map[string]indexer.Result{
-		"tiers fall":     {Scores: indexer.Scores{Tiers: []indexer.TierRow{{Depth: cells{1, 3, 2, 3}}}}},
-		"own too deep":   {Own: []indexer.TierRow{{Slot: 1, Depth: cells{1}}, {Slot: 2, Depth: cells{1}}, {Slot: 3, Depth: cells{0, 4}}}},
-		"own twice":      {Own: []indexer.TierRow{{Slot: 1, Depth: cells{1}}, {Slot: 1, Depth: cells{2}}}},
-		"mixed too many": {Mixed: []indexer.PrefixRow{{Prefix: indexer.Prefix{Length: 1, Host: 2}}}},
+	for name, result := range map[string]reference.Result{
+		"tiers fall":     {Scores: reference.Scores{Tiers: []reference.TierRow{{Depth: cells{1, 3, 2, 3}}}}},
+		"own too deep":   {Own: []reference.TierRow{{Slot: 1, Depth: cells{1}}, {Slot: 2, Depth: cells{1}}, {Slot: 3, Depth: cells{0, 4}}}},
+		"own twice":      {Own: []reference.TierRow{{Slot: 1, Depth: cells{1}}, {Slot: 1, Depth: cells{2}}}},
+		"mixed too many": {Mixed: []reference.PrefixRow{{Prefix: indexer.Prefix{Length: 1, Host: 2}}}},
 	} {
-		if err := decodeResponse((&rowResponse{readResponse: ok, scores: result}).encode(kindScore), score, &readResponse{}); err == nil {
+		if err := decodeResponse((&rowResponse{readResponse: ok, scores: result}).encode(kindScore), q, &readResponse{}); err == nil {
 			t.Errorf("score with %s", name)
 		}
 	}
 	if err := decodeResponse(appendResponse(nil, kindPath, &readResponse{status: statusOK, path: []uint64{1, 2, 3, 4}}), &readRequest{kind: kindPath, query: q.query}, &readResponse{}); err == nil {
 		t.Error("a path longer than the sequence")
 	}
-	prefix := &readRequest{kind: kindPrefix, query: q.query, rows: []indexer.Row{{Slot: 1}}}
-	for _, p := range [][]indexer.Prefix{nil, {{Length: 4}}, {{Length: 1, Host: 2}}, {{}, {}}} {
-		if err := decodeResponse(appendResponse(nil, kindPrefix, &readResponse{status: statusOK, prefixes: p}), prefix, &readResponse{}); err == nil {
-			t.Errorf("prefixes %v", p)
+	for _, retired := range []kind{1, 4} {
+		if err := decodeRequest(appendRequest(nil, &readRequest{kind: retired}), new(readRequest)); err == nil {
+			t.Errorf("a request of kind %d", retired)
 		}
 	}
 }
@@ -259,10 +240,10 @@ func FuzzResponse(f *testing.F) {
 	rng := rand.New(rand.NewPCG(5, 6))
 	for range 40 {
 		q := randomRequest(rng)
-		f.Add(randomResponse(rng, q).encode(q.kind), byte(q.kind), uint16(len(q.query.Locals)), uint16(len(q.rows)))
+		f.Add(randomResponse(rng, q).encode(q.kind), byte(q.kind), uint16(len(q.query.Locals)))
 	}
-	f.Fuzz(func(t *testing.T, raw []byte, k byte, blocks, rows uint16) {
-		q := &readRequest{kind: kind(k), query: indexer.Query{Locals: make([]uint64, blocks)}, rows: make([]indexer.Row, rows)}
+	f.Fuzz(func(t *testing.T, raw []byte, k byte, blocks uint16) {
+		q := &readRequest{kind: kind(k), query: indexer.Query{Locals: make([]uint64, blocks)}}
 		var a, again readResponse
 		if err := decodeResponse(raw, q, &a); err != nil {
 			return

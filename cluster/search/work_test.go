@@ -13,7 +13,7 @@ import (
 )
 
 // thirdUnreadable is an owner that has lost the ingest node of every third slot.
-type thirdUnreadable struct{ completeOwner }
+type thirdUnreadable struct{ Owner }
 
 func (thirdUnreadable) UnreadableOf(dst *indexer.SlotSet, _, _ uint64, _ indexer.GroupID, _ indexer.PartitionID, wanted indexer.SlotSet, _ []*receive.Incarnations) {
 	for slot := range wanted.All {
@@ -36,7 +36,7 @@ func failOverThird(v *state.View) (commands []state.Command) {
 var markCauses = map[string]func(testing.TB, int) (*Searcher, indexer.Query){
 	"out of sync": func(t testing.TB, workers int) (*Searcher, indexer.Query) {
 		x, _, q := pair(t, workers, 8)
-		x.s.owner = thirdUnreadable{x.s.owner}
+		x.s.deps.Owner = thirdUnreadable{x.s.deps.Owner}
 		return x, q
 	},
 	"catching up": func(t testing.TB, workers int) (*Searcher, indexer.Query) {
@@ -65,9 +65,9 @@ var markCauses = map[string]func(testing.TB, int) (*Searcher, indexer.Query){
 	},
 }
 
-func markedMatch(t testing.TB, x *Searcher, q indexer.Query, out *indexer.Scores) {
+func markedMatch(t testing.TB, x *Searcher, q indexer.Query, out []indexer.Sets) {
 	x.Begin(context.Background())
-	x.Match(q, out)
+	x.ScoreSets([]indexer.Read{{Query: q}}, out)
 	if c, err := x.Marks(); !c.Partial || err != nil {
 		t.Fatalf("%+v, %v", c, err)
 	}
@@ -76,8 +76,8 @@ func markedMatch(t testing.TB, x *Searcher, q indexer.Query, out *indexer.Scores
 func TestMarksAllocateNothingPerWorker(t *testing.T) {
 	for name, open := range markCauses {
 		x, q := open(t, 900)
-		var out indexer.Scores
-		if n := testing.AllocsPerRun(10, func() { markedMatch(t, x, q, &out) }); n > 12 {
+		out := make([]indexer.Sets, 1)
+		if n := testing.AllocsPerRun(10, func() { markedMatch(t, x, q, out) }); n > 12 {
 			t.Errorf("%s: %v allocations without text", name, n)
 		}
 		var missing []string
@@ -172,12 +172,12 @@ func TestLateHedgesContinueOnlyWhileTheyWin(t *testing.T) {
 
 // BenchmarkMarks measures a local read of 2,000 workers for each cause of a mark, with and without its text.
 func BenchmarkMarks(b *testing.B) {
-	var out indexer.Scores
+	out := make([]indexer.Sets, 1)
 	for name, open := range markCauses {
 		x, q := open(b, 2000)
 		b.Run(name, func(b *testing.B) {
 			for b.Loop() {
-				markedMatch(b, x, q, &out)
+				markedMatch(b, x, q, out)
 			}
 		})
 		b.Run(name+" text", func(b *testing.B) {

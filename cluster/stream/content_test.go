@@ -10,6 +10,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
 	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -475,8 +476,8 @@ func (w *world) depth(locals []uint64) int {
 	defer w.mu.Unlock()
 	r := w.index.NewReader()
 	defer r.Close()
-	var s indexer.Scores
-	r.Match(indexer.Query{Group: 1, Locals: locals, Partition: indexer.PartitionID(w.m.cfg.Layout.Partition(1, locals[0], 0))}, &s)
+	var s reference.Scores
+	reference.Match(r, indexer.Query{Group: 1, Locals: locals, Partition: indexer.PartitionID(w.m.cfg.Layout.Partition(1, locals[0], 0))}, &s)
 	for _, row := range s.Rows {
 		return int(row.Depth)
 	}

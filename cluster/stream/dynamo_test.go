@@ -14,6 +14,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/mock/mockdynamo"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/dynamo"
 )
@@ -116,8 +117,8 @@ func (d *dynamoWorker) want(prompt, blocks int) {
 	d.w.t.Helper()
 	slot, locals, r := indexer.Slot(d.registered().Slot), cached(0, prompt, 0, blocks+10).Locals, d.w.index.NewReader()
 	defer r.Close()
-	var s indexer.Scores
-	r.Match(indexer.Query{Group: 1, Locals: locals, Partition: indexer.PartitionID(d.w.m.cfg.Layout.Partition(1, locals[0], 0))}, &s)
+	var s reference.Scores
+	reference.Match(r, indexer.Query{Group: 1, Locals: locals, Partition: indexer.PartitionID(d.w.m.cfg.Layout.Partition(1, locals[0], 0))}, &s)
 	got := 0
 	for _, row := range s.Rows {
 		if row.Slot == slot {

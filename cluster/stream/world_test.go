@@ -258,8 +258,8 @@ func (w *world) scoresIn(v *catalog.View, tokens []uint32, lora, salt string) ma
 	}
 	r := w.index.NewReader()
 	defer r.Close()
-	var s indexer.Scores
-	r.Match(indexer.Query{
+	var s reference.Scores
+	reference.Match(r, indexer.Query{
 		Group: indexer.GroupID(g.ID), Locals: locals,
 		Partition: indexer.PartitionID(shard.Layout{Partitions: 8}.Partition(g.ID, locals[0], 0)),
 	}, &s)
@@ -279,8 +279,8 @@ func (w *world) tier(path string, t indexer.Tier) int {
 	locals := blockhash.AppendTokens(nil, tokens(path), testBlock, blockhash.Seed)
 	r := w.index.NewReader()
 	defer r.Close()
-	var s indexer.Scores
-	r.Match(indexer.Query{
+	var s reference.Scores
+	reference.Match(r, indexer.Query{
 		Group: indexer.GroupID(g.ID), Locals: locals,
 		Partition: indexer.PartitionID(shard.Layout{Partitions: 8}.Partition(g.ID, locals[0], 0)),
 	}, &s)

@@ -178,27 +178,35 @@ func (b *harness) match(name string, q indexer.Query) (rows, tiers) {
 
 // match runs a query and returns the scores as maps. It fails on rows that violate the contract.
 func match(r indexer.Reader, q indexer.Query) (rows, tiers, error) {
-	// Match must discard the previous contents of the slices.
-	out := indexer.Scores{Rows: []indexer.Row{{Slot: 1 << 30, Depth: 9}}, Tiers: []indexer.TierRow{{Slot: 1 << 30}}}
-	r.Match(q, &out)
-	return collect(&out, len(q.Locals))
+	// The reader must discard the previous contents of the tables.
+	var out indexer.Sets
+	out.Scores.Add(1<<30, 9, 9, 9, 10)
+	r.MatchSets(q, 0, &out)
+	return collect(out.Scores, len(q.Locals))
 }
 
-func collect(out *indexer.Scores, n int) (rows, tiers, error) {
+// collect returns the device scores, and the tier walks that go beyond them, for a query of n blocks.
+func collect(scores indexer.Table, n int) (rows, tiers, error) {
 	var errs []error
 	got, lower := rows{}, tiers{}
-	for _, w := range out.Rows {
-		if _, twice := got[w.Slot]; twice || w.Depth == 0 || int(w.Depth) > n {
-			errs = append(errs, fmt.Errorf("bad row %+v of a query of %d blocks (twice: %t)", w, n, twice))
+	seen := map[indexer.Slot]bool{}
+	for _, row := range scores {
+		longest := int(row.Depth[indexer.External])
+		if row.Bits == 0 || !slices.IsSorted(row.Depth[:]) || longest == 0 || longest > n {
+			errs = append(errs, fmt.Errorf("bad row %+v of a query of %d blocks", row, n))
 		}
-		got[w.Slot] = w.Depth
-	}
-	for _, w := range out.Tiers {
-		_, twice := lower[w.Slot]
-		if twice || !slices.IsSorted(w.Depth[:]) || int(w.Depth[indexer.External]) > n {
-			errs = append(errs, fmt.Errorf("bad tier row %+v of a query of %d blocks (twice: %t)", w, n, twice))
+		for slot := range row.Slots {
+			if seen[slot] {
+				errs = append(errs, fmt.Errorf("slot %d has two rows", slot))
+			}
+			seen[slot] = true
+			if row.Depth[indexer.Device] > 0 {
+				got[slot] = row.Depth[indexer.Device]
+			}
+			if row.HasLowerTiers() {
+				lower[slot] = row.Depth
+			}
 		}
-		lower[w.Slot] = w.Depth
 	}
 	return got, lower, errors.Join(errs...)
 }

@@ -18,10 +18,16 @@ func isolatedTrees(b *harness) {
 		p indexer.PartitionID
 		a uint64
 	}
-	places := []place{{1, 1, 0}, {2, 1, 0}, {1, 2, 0}, {1, 1, 8}, {1, 1, 1}, {0, 0, 0}, {1, 1, ^uint64(0)}, {2, 2, 8}}
+	places := []place{{1, 1, 0}, {2, 1, 0}, {1, 2, 0}, {1, 1, 8}, {1, 1, 1}, {0, 0, 0}, {1, 1, indexer.HybridAnchor}, {2, 2, 8}}
 	path := seq(1, 4)
+	store := func(o ops, run indexer.Run, i int) {
+		o.store(run, anchor(places[i].a), path[:i%4+1]...)
+		if places[i].a == indexer.HybridAnchor { // its scores end at checkpoints
+			o.Claim(indexer.DeviceCheckpoint, indexer.MakeRange(run, i%4, 1))
+		}
+	}
 	for i, at := range places {
-		b.do(replicaAt(at.g, at.p, indexer.Slot(i)), func(o ops) { o.store(0, anchor(at.a), path[:i%4+1]...) })
+		b.do(replicaAt(at.g, at.p, indexer.Slot(i)), func(o ops) { store(o, 0, i) })
 	}
 	check := func(name string, gone int) {
 		b.Helper()
@@ -38,7 +44,7 @@ func isolatedTrees(b *harness) {
 		a := replicaAt(at.g, at.p, indexer.Slot(i))
 		b.do(a, func(o ops) { o.drop(0, 0, 1) })
 		check("one dropped", i)
-		b.do(a, func(o ops) { o.Clear(indexer.AllTiers); o.store(1, anchor(at.a), path[:i%4+1]...) })
+		b.do(a, func(o ops) { o.Clear(indexer.AllTiers); store(o, 1, i) })
 	}
 	check("stored again", -1)
 	for _, q := range []indexer.Query{{Group: 2, Partition: 2, Locals: path}, {Group: 2, Partition: 1, Anchor: 8, Locals: path}} {

@@ -15,7 +15,7 @@ import (
 type mutant struct {
 	indexer.Index
 	op    func(h *indexer.Header, o *op, n int) bool // changes the nth operation; false omits it
-	match func(m *mutant, r indexer.Reader, q indexer.Query, out *indexer.Scores)
+	match func(m *mutant, r indexer.Reader, q indexer.Query, out *reference.Scores)
 	purge func(g indexer.GroupID, s indexer.Slot) bool // false skips the purge
 	visit func() func(s indexer.Extent) bool           // false omits the extent from a dump
 	state func(b *indexer.BlockState)                  // changes a result of Explain
@@ -51,12 +51,14 @@ type mutantReader struct {
 	m *mutant
 }
 
-func (r *mutantReader) Match(q indexer.Query, out *indexer.Scores) {
-	if r.m.match != nil {
-		r.m.match(r.m, r.Reader, q, out)
+func (r *mutantReader) MatchSets(q indexer.Query, want indexer.Details, out *indexer.Sets) {
+	if r.m.match == nil {
+		r.Reader.MatchSets(q, want, out)
 		return
 	}
-	r.Reader.Match(q, out)
+	var result reference.Result
+	r.m.match(r.m, r.Reader, q, &result.Scores)
+	result.Collect(out)
 }
 
 func (r *mutantReader) Explain(q indexer.Query, s indexer.Slot, dst []indexer.BlockState) []indexer.BlockState {
@@ -150,9 +152,9 @@ var mutants = map[string]func() *mutant{
 	},
 	"anchors are one tree": func() *mutant {
 		return &mutant{op: func(_ *indexer.Header, o *op, _ int) bool { o.parent.Anchor = 0; return true },
-			match: func(m *mutant, r indexer.Reader, q indexer.Query, out *indexer.Scores) {
+			match: func(m *mutant, r indexer.Reader, q indexer.Query, out *reference.Scores) {
 				q.Anchor = 0
-				r.Match(q, out)
+				reference.Match(r, q, out)
 			}}
 	},
 	"partitions are one tree": func() *mutant {
@@ -168,9 +170,9 @@ var mutants = map[string]func() *mutant{
 				}
 			}
 			return true
-		}, match: func(m *mutant, r indexer.Reader, q indexer.Query, out *indexer.Scores) {
+		}, match: func(m *mutant, r indexer.Reader, q indexer.Query, out *reference.Scores) {
 			q.Partition = 0
-			r.Match(q, out)
+			reference.Match(r, q, out)
 		}}
 	},
 	"purges outside of the first group are forgotten": func() *mutant {
@@ -190,14 +192,14 @@ var mutants = map[string]func() *mutant{
 	},
 	"the tier walk begins at the root in every tier": func() *mutant { return &mutant{match: walkFromRoot} },
 	"rows of depth 0": func() *mutant {
-		return &mutant{match: func(m *mutant, r indexer.Reader, q indexer.Query, out *indexer.Scores) {
-			r.Match(q, out)
-			out.Rows = append(out.Rows, indexer.Row{Slot: 900})
+		return &mutant{match: func(m *mutant, r indexer.Reader, q indexer.Query, out *reference.Scores) {
+			reference.Match(r, q, out)
+			out.Rows = append(out.Rows, reference.Row{Slot: 900})
 		}}
 	},
 	"a row twice": func() *mutant {
-		return &mutant{match: func(m *mutant, r indexer.Reader, q indexer.Query, out *indexer.Scores) {
-			r.Match(q, out)
+		return &mutant{match: func(m *mutant, r indexer.Reader, q indexer.Query, out *reference.Scores) {
+			reference.Match(r, q, out)
 			if n := len(out.Rows); n > 2 {
 				out.Rows = append(out.Rows, out.Rows[0])
 			}
@@ -239,8 +241,8 @@ var mutants = map[string]func() *mutant{
 }
 
 // equalSizes walks the path with sets of slots, but wrongly treats sets of the same size as equal.
-func equalSizes(m *mutant, r indexer.Reader, q indexer.Query, out *indexer.Scores) {
-	r.Match(q, out)
+func equalSizes(m *mutant, r indexer.Reader, q indexer.Query, out *reference.Scores) {
+	reference.Match(r, q, out)
 	out.Rows = out.Rows[:0]
 	holders := make([]map[indexer.Slot]bool, len(q.Locals))
 	for i := range holders {
@@ -266,7 +268,7 @@ func equalSizes(m *mutant, r indexer.Reader, q indexer.Query, out *indexer.Score
 			if i < len(holders) && holders[i][s] {
 				next[s] = true
 			} else {
-				out.Rows = append(out.Rows, indexer.Row{Slot: s, Depth: uint32(i)})
+				out.Rows = append(out.Rows, reference.Row{Slot: s, Depth: uint32(i)})
 			}
 		}
 		active = next
@@ -274,8 +276,8 @@ func equalSizes(m *mutant, r indexer.Reader, q indexer.Query, out *indexer.Score
 }
 
 // walkFromRoot wrongly restarts the walk at the root for each tier, as if the tiers were separate indexes.
-func walkFromRoot(m *mutant, r indexer.Reader, q indexer.Query, out *indexer.Scores) {
-	r.Match(q, out)
+func walkFromRoot(m *mutant, r indexer.Reader, q indexer.Query, out *reference.Scores) {
+	reference.Match(r, q, out)
 	out.Tiers = out.Tiers[:0]
 	for s := range indexer.Slot(8) {
 		var d [indexer.NumTiers]uint32
@@ -291,7 +293,7 @@ func walkFromRoot(m *mutant, r indexer.Reader, q indexer.Query, out *indexer.Sco
 			}
 		}
 		if d[indexer.External] > d[indexer.Device] {
-			out.Tiers = append(out.Tiers, indexer.TierRow{Slot: s, Depth: d})
+			out.Tiers = append(out.Tiers, reference.TierRow{Slot: s, Depth: d})
 		}
 	}
 }

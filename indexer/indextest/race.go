@@ -237,15 +237,15 @@ func raceReader(ctx context.Context, x indexer.Index, all []*history, seed int64
 	r := x.NewReader()
 	defer r.Close()
 	from := make([]int64, len(all))
-	var out indexer.Scores
+	var out indexer.Sets
 	for ctx.Err() == nil {
 		p := rng.IntN(racePaths)
 		path := racePath(p)[:1+rng.IntN(raceLen)]
 		for s, h := range all {
 			from[s] = h.acked.Load()
 		}
-		r.Match(indexer.Query{Group: group, Partition: partition, Locals: path}, &out)
-		got, lower, err := collect(&out, len(path))
+		r.MatchSets(indexer.Query{Group: group, Partition: partition, Locals: path}, 0, &out)
+		got, lower, err := collect(out.Scores, len(path))
 		if len(lower) > 0 {
 			err = errors.Join(err, fmt.Errorf("tier rows %v of a device-only stream", lower))
 		}

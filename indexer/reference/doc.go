@@ -6,6 +6,9 @@
 // One RWMutex guards all state. Write validates a frame and applies it synchronously under the write lock.
 // A query walks the tree under the read lock, so every result is a consistent snapshot.
 //
+// The package also has the form of results that tests compare, with a row for each slot (rows.go), and their
+// derivation from the states of single blocks (blockwalk.go).
+//
 // # Limitations
 //
 // There are no lanes, no back-pressure and no off-heap memory. Queries are slow: they do one map lookup per

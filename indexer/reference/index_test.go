@@ -43,8 +43,8 @@ func TestHeldTable(t *testing.T) {
 		{"clear", func(b *indexer.FrameBuilder) { b.Clear(indexer.AllTiers) }, 0},
 	} {
 		writeFrame(t, w, step.build)
-		var out indexer.Scores
-		r.Match(indexer.Query{Group: 3, Partition: 5, Locals: []uint64{1, 2, 3, 4, 5}}, &out)
+		var out Scores
+		Match(r, indexer.Query{Group: 3, Partition: 5, Locals: []uint64{1, 2, 3, 4, 5}}, &out)
 		var got uint32
 		if len(out.Rows) > 0 {
 			got = out.Rows[0].Depth

@@ -1,49 +1,53 @@
 package reference
 
-import "github.com/kvcluster/kvcluster/indexer"
+import (
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
+)
 
 type reader struct{ index *Index }
 
-// Match implements indexer.Reader.
-func (r *reader) Match(q indexer.Query, out *indexer.Scores) {
-	out.Rows, out.Tiers = out.Rows[:0], out.Tiers[:0]
+// MatchSets implements indexer.Reader slot by slot.
+func (r *reader) MatchSets(q indexer.Query, want indexer.Details, out *indexer.Sets) {
 	x := r.index
 	x.mu.RLock()
 	defer x.mu.RUnlock()
 	path := x.walk(q)
-	if len(path) == 0 {
-		return
-	}
-	seen := map[indexer.Slot]bool{}
-	for t := range path[0].cover {
-		for s := range path[0].cover[t] {
-			if seen[s] {
-				continue
-			}
-			seen[s] = true
-			depth := tierWalk(path, s)
-			device, last := depth[indexer.Device], depth[indexer.External]
-			if device > 0 {
-				out.Rows = append(out.Rows, indexer.Row{Slot: s, Depth: device})
-			}
-			if last > device {
-				out.Tiers = append(out.Tiers, indexer.TierRow{Slot: s, Depth: depth})
-			}
+	result := Result{Details: want}
+	var states []indexer.BlockState
+	for s := range holders(path).All {
+		states = appendHeld(states[:0], path, s)
+		if len(states) < len(q.Locals) { // no figure continues beyond a block that the slot lacks in every tier
+			states = append(states, indexer.BlockState{})
 		}
+		result.AddSlot(q.Anchor, s, states)
 	}
+	result.Collect(out)
 }
 
-// tierWalk returns the depth that s reaches on the path in each tier. Each tier continues where the previous
-// one ended.
-func tierWalk(path []*node, s indexer.Slot) (depth [indexer.NumTiers]uint32) {
-	pos := 0
-	for t := range depth {
-		for pos < len(path) && path[pos].cover[t][s] > 0 {
-			pos++
-		}
-		depth[t] = uint32(pos)
+// holders returns the slots that hold the first block of a path in any tier.
+func holders(path []*node) (slots indexer.SlotSet) {
+	if len(path) == 0 {
+		return nil
 	}
-	return depth
+	for _, cover := range path[0].cover {
+		for s := range cover {
+			slots.Add(s)
+		}
+	}
+	return slots
+}
+
+// appendHeld appends the states of the leading blocks of a path that a slot holds in any tier.
+func appendHeld(dst []indexer.BlockState, path []*node, s indexer.Slot) []indexer.BlockState {
+	for _, n := range path {
+		tiers := n.tiers(s)
+		if tiers == 0 {
+			break
+		}
+		dst = append(dst, indexer.BlockState{Tiers: tiers})
+	}
+	return dst
 }
 
 // walk returns the nodes of the longest prefix of the query that is in the tree.
@@ -89,14 +93,30 @@ func (r *reader) Explain(q indexer.Query, s indexer.Slot, dst []indexer.BlockSta
 // Close implements indexer.Reader.
 func (r *reader) Close() {}
 
-// MatchDetails implements indexer.Reader block by block.
-func (r *reader) MatchDetails(q indexer.Query, want indexer.Details, out *indexer.Result) {
-	indexer.ExplainDetails(r, q, want, out)
-}
-
-// MatchSets implements indexer.Reader block by block.
-func (r *reader) MatchSets(q indexer.Query, want indexer.Details, out *indexer.Sets) {
-	var rows indexer.Result
-	indexer.ExplainDetails(r, q, want, &rows)
-	out.Collect(&rows, new(indexer.SlotSet))
+// AppendPath implements indexer.Reader. At each step it searches the children for the local hash
+// that produces the next sequence hash.
+func (r *reader) AppendPath(dst []uint64, q indexer.SequenceQuery) []uint64 {
+	x := r.index
+	x.mu.RLock()
+	defer x.mu.RUnlock()
+	t := x.mu.trees[treeKey{q.Group, q.Partition}]
+	if t == nil || t.roots[q.Anchor] == nil {
+		return dst
+	}
+	n, before, first := t.roots[q.Anchor], q.Before, q.BeginsPrompt()
+	for _, want := range q.Sequence {
+		var next *node
+		for local, c := range n.children {
+			if blockhash.NextSequence(before, local, first) == want {
+				next = c
+				break
+			}
+		}
+		if next == nil {
+			break
+		}
+		dst = append(dst, next.local)
+		n, before, first = next, want, false
+	}
+	return dst
 }

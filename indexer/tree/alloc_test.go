@@ -19,9 +19,8 @@ func TestAllocations(t *testing.T) {
 	(&sender{l: l, slot: 9}).store(0, 0, indexer.Parent{}, path)
 	r := l.NewReader()
 	defer r.Close()
-	var out indexer.Scores
+	var out indexer.Sets
 	var scorer indexer.Scorer
-	var result indexer.Result
 	read := indexer.Read{Query: indexer.Query{Locals: path}, Traits: indexer.Traits{Hybrid: true, Chunk: 4}, Details: indexer.AllDetails}
 	hybrid := &sender{l: l, slot: 5}
 	hybrid.store(0, 0, indexer.Parent{Anchor: indexer.HybridAnchor}, path)
@@ -37,10 +36,10 @@ func TestAllocations(t *testing.T) {
 	}
 	seqs := [][]uint64{sequence(2, 40), sequence(3, 70)}
 	work := func() {
-		r.Match(indexer.Query{Locals: path}, &out)
+		r.MatchSets(indexer.Query{Locals: path}, 0, &out)
 		host(false)
-		r.Match(indexer.Query{Locals: path}, &out)
-		scorer.Score(r, &read, &result)
+		r.MatchSets(indexer.Query{Locals: path}, 0, &out)
+		scorer.ScoreSets(r, &read, &out)
 		host(true)
 		s.store(1, 0, indexer.Parent{}, seqs[0])
 		s.store(1, 40, indexer.Parent{}, seqs[1])

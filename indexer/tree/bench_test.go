@@ -28,11 +28,11 @@ func BenchmarkMatch(b *testing.B) {
 	l, paths := benchTree(b, 128, 10_000, 96)
 	r := l.NewReader()
 	defer r.Close()
-	var out indexer.Scores
+	var out indexer.Sets
 	rng := rand.New(rand.NewPCG(2, 2))
 	b.ReportAllocs()
 	for b.Loop() {
-		r.Match(indexer.Query{Locals: paths[rng.IntN(len(paths))]}, &out)
+		r.MatchSets(indexer.Query{Locals: paths[rng.IntN(len(paths))]}, 0, &out)
 	}
 }
 

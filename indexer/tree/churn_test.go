@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
 // churn is a fixture with a popular chain whose tail is continuously trimmed and regrown with different blocks.
@@ -62,7 +63,7 @@ func (c *churn) write(stop *atomic.Bool) {
 
 // check verifies that each slot's score is between the depth that it always holds and the most that it ever
 // holds.
-func (c *churn) check(t *testing.T, out *indexer.Scores) bool {
+func (c *churn) check(t *testing.T, out *reference.Scores) bool {
 	t.Helper()
 	seen := make([]bool, c.steady+2)
 	for _, row := range out.Rows {
@@ -95,13 +96,13 @@ func TestChurningEnd(t *testing.T) {
 		var wg sync.WaitGroup
 		wg.Go(func() { c.write(&stop) })
 		r := c.l.NewReader()
-		var out indexer.Scores
+		var out reference.Scores
 		// Count the drops that overlap a query, because on a busy machine the two goroutines may rarely run
 		// together.
 		met, end := uint64(0), time.Now().Add(time.Second)
 		for met < 20_000 && time.Now().Before(end) {
 			before := c.l.drops.now.Load()
-			r.Match(indexer.Query{Locals: c.query}, &out)
+			reference.Match(r, indexer.Query{Locals: c.query}, &out)
 			met += min(c.l.drops.now.Load()-before, 100)
 			if !c.check(t, &out) {
 				break

@@ -148,11 +148,11 @@ func TestCostOfALeaf(t *testing.T) {
 		for i := range siblings {
 			other.store(indexer.Run(1+i), 0, parent, sequence(uint64(100_000+i), 4))
 		}
-		var out indexer.Scores
+		var out indexer.Sets
 		for range readers {
 			r := l.NewReader()
 			defer r.Close()
-			r.Match(indexer.Query{Locals: trunk}, &out)
+			r.MatchSets(indexer.Query{Locals: trunk}, 0, &out)
 		}
 		total := func() (n uint64) {
 			for p, b := range l.arena.live {

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
 // holdLike replaces a slot's blocks by random holdings. Slots with the same seed get the same ones.
@@ -26,7 +27,7 @@ func openStrict(t *testing.T, limboLimit uint64) (*Lane, *Reader) {
 
 // Most slots of each fleet hold the same blocks. They come and go in random order, so their numbers and rows scatter.
 func TestCrowdsAgreeWithTheBlockStates(t *testing.T) {
-	var got, want indexer.Result
+	var sets indexer.Sets
 	crowds, shortCuts := 0, 0
 	play := func(t *testing.T, seed uint64) {
 		l, r := openStrict(t, 0)
@@ -52,14 +53,15 @@ func TestCrowdsAgreeWithTheBlockStates(t *testing.T) {
 				usual := randomPath(rand.New(rand.NewPCG(seed, 1)))
 				for _, path := range [][]uint64{usual, randomPath(rng)} {
 					q := indexer.Query{Anchor: anchor, Locals: path}
-					r.MatchDetails(q, details, &got)
+					r.MatchSets(q, details, &sets)
+					got := reference.Expand(&sets)
 					if r.crowd.found {
 						crowds++
 					}
 					if !r.short.Empty() {
 						shortCuts++
 					}
-					indexer.ExplainDetails(r, q, details, &want)
+					want := blockByBlock(r, q, details, indexer.Slot(slices.Max(slots)+1))
 					if fmt.Sprint(sorted(&got)) != fmt.Sprint(sorted(&want)) {
 						t.Fatalf("seed %d, %+v, details %d:\n%+v, want\n%+v", seed, q, details, got, want)
 					}
@@ -130,8 +132,8 @@ func checkSteadyCrowd(t *testing.T, limboLimit uint64) {
 		for slot := range indexer.Slot(steady) {
 			holdLike(l, slot, q.Anchor, seed)
 		}
-		var got, want indexer.Result
-		indexer.ExplainDetails(r, q, indexer.OwnPrefixes, &want)
+		var sets indexer.Sets
+		want := blockByBlock(r, q, indexer.OwnPrefixes, steady)
 
 		var stop atomic.Bool
 		var lane sync.WaitGroup
@@ -143,12 +145,14 @@ func checkSteadyCrowd(t *testing.T, limboLimit uint64) {
 			stop.Store(true)
 		})
 		for done := false; !done; done = stop.Load() {
-			r.MatchDetails(q, indexer.OwnPrefixes, &got)
+			r.MatchSets(q, indexer.OwnPrefixes, &sets)
+			got := reference.Expand(&sets)
 			sorted(&got)
-			distinct := len(slices.CompactFunc(slices.Clone(got.Rows), func(a, b indexer.Row) bool { return a.Slot == b.Slot }))
+			distinct := len(slices.CompactFunc(slices.Clone(got.Rows), func(a, b reference.Row) bool { return a.Slot == b.Slot }))
 			repeats := distinct != len(got.Rows)
-			got.Keep(func(slot indexer.Slot) bool { return slot < steady })
-			if repeats || fmt.Sprint(&got) != fmt.Sprint(sorted(&want)) {
+			sets.Keep(firstSlots(steady))
+			got = reference.Expand(&sets)
+			if repeats || fmt.Sprint(sorted(&got)) != fmt.Sprint(sorted(&want)) {
 				t.Errorf("seed %d: %+v, want %+v; a slot repeats: %v", seed, got, want, repeats)
 				stop.Store(true)
 			}

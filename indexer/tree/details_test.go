@@ -14,6 +14,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
 // randomPath returns one of a few paths that often share a prefix.
@@ -50,6 +51,9 @@ func randomHoldings(rng *rand.Rand, h indexer.Header, anchor uint64) indexer.Fra
 	return b.Frame()
 }
 
+// maxRandomSlots bounds the slots of a group in eachRandomQuery. Their numbers are multiples of 5.
+const maxRandomSlots = 24
+
 // eachRandomQuery fills groups with random holdings in both trees, and calls check with queries for them.
 func eachRandomQuery(t *testing.T, check func(r *Reader, q indexer.Query)) {
 	x, err := Open(Config{Lanes: 2})
@@ -65,7 +69,7 @@ func eachRandomQuery(t *testing.T, check func(r *Reader, q indexer.Query)) {
 	const groups = 300
 	anchors := []uint64{0, indexer.HybridAnchor}
 	for g := range indexer.GroupID(groups) {
-		for slot := range indexer.Slot(1 + rng.IntN(24)) {
+		for slot := range indexer.Slot(1 + rng.IntN(maxRandomSlots)) {
 			if err := w.Write(randomHoldings(rng, indexer.Header{Group: g, Slot: 5 * slot}, anchors[slot%2])); err != nil {
 				t.Fatal(err)
 			}
@@ -81,24 +85,39 @@ func eachRandomQuery(t *testing.T, check func(r *Reader, q indexer.Query)) {
 	}
 }
 
-func sorted(r *indexer.Result) *indexer.Result {
-	slices.SortFunc(r.Rows, func(a, b indexer.Row) int { return cmp.Compare(a.Slot, b.Slot) })
-	slices.SortFunc(r.Tiers, func(a, b indexer.TierRow) int { return cmp.Compare(a.Slot, b.Slot) })
-	slices.SortFunc(r.Own, func(a, b indexer.TierRow) int { return cmp.Compare(a.Slot, b.Slot) })
-	slices.SortFunc(r.Mixed, func(a, b indexer.PrefixRow) int { return cmp.Compare(a.Slot, b.Slot) })
+func sorted(r *reference.Result) *reference.Result {
+	slices.SortFunc(r.Rows, func(a, b reference.Row) int { return cmp.Compare(a.Slot, b.Slot) })
+	slices.SortFunc(r.Tiers, func(a, b reference.TierRow) int { return cmp.Compare(a.Slot, b.Slot) })
+	slices.SortFunc(r.Own, func(a, b reference.TierRow) int { return cmp.Compare(a.Slot, b.Slot) })
+	slices.SortFunc(r.Mixed, func(a, b reference.PrefixRow) int { return cmp.Compare(a.Slot, b.Slot) })
 	slices.Sort(r.Open)
 	return r
 }
 
+// blockByBlock derives the result for the slots below n from the states of their blocks.
+func blockByBlock(r *Reader, q indexer.Query, want indexer.Details, n indexer.Slot) reference.Result {
+	result := reference.Result{Details: want}
+	var states []indexer.BlockState
+	for slot := range n {
+		states = r.Explain(q, slot, states[:0])
+		result.AddSlot(q.Anchor, slot, states)
+	}
+	return result
+}
+
+// firstSlots returns the slots below n, which is less than 64.
+func firstSlots(n int) indexer.SlotSet { return indexer.SlotSet{1<<n - 1} }
+
 func TestOneWalkAgreesWithTheBlockStates(t *testing.T) {
-	var got, want indexer.Result
+	var sets indexer.Sets
 	rows := map[string]int{}
 	queries := 0
 	eachRandomQuery(t, func(r *Reader, q indexer.Query) {
 		queries++
 		details := indexer.Details(queries / 2 % int(indexer.AllDetails+1))
-		r.MatchDetails(q, details, &got)
-		indexer.ExplainDetails(r, q, details, &want)
+		r.MatchSets(q, details, &sets)
+		got := reference.Expand(&sets)
+		want := blockByBlock(r, q, details, 5*maxRandomSlots)
 		if d := gocmp.Diff(sorted(&want), sorted(&got), cmpopts.EquateEmpty()); d != "" {
 			t.Fatalf("%+v, details %d (-want +got):\n%s", q, details, d)
 		}
@@ -119,33 +138,6 @@ func TestOneWalkAgreesWithTheBlockStates(t *testing.T) {
 	}
 }
 
-func TestPrefixReaderAgreesWithReadPrefix(t *testing.T) {
-	var reader indexer.PrefixReader
-	var rows []indexer.Row
-	for slot := range indexer.Slot(12) {
-		rows = append(rows, indexer.Row{Slot: 5 * slot})
-	}
-	eachRandomQuery(t, func(r *Reader, q indexer.Query) {
-		for i, got := range reader.Append(nil, withoutExplain{r, t}, q, rows) {
-			want, _ := indexer.ReadPrefix(r, q, rows[i].Slot, 0, nil)
-			if got != want {
-				t.Fatalf("%+v, slot %d: %+v, want %+v", q, rows[i].Slot, got, want)
-			}
-		}
-	})
-}
-
-// withoutExplain fails a test that reads block by block, which costs the path once for every worker.
-type withoutExplain struct {
-	*Reader
-	t *testing.T
-}
-
-func (r withoutExplain) Explain(indexer.Query, indexer.Slot, []indexer.BlockState) []indexer.BlockState {
-	r.t.Fatal("the read called Explain")
-	return nil
-}
-
 func sequenceHashes(locals []uint64) []uint64 {
 	hashes := slices.Clone(locals)
 	for i := 1; i < len(hashes); i++ {
@@ -156,14 +148,16 @@ func sequenceHashes(locals []uint64) []uint64 {
 
 func TestSequenceHashesScoreLikeLocalHashes(t *testing.T) {
 	var scorer indexer.Scorer
-	var got, want indexer.Result
+	var sets indexer.Sets
 	eachRandomQuery(t, func(r *Reader, q indexer.Query) {
 		q.Anchor = 0
 		read := indexer.Read{Query: q, Traits: indexer.Traits{Hybrid: true, Chunk: 2}, Details: indexer.AllDetails}
-		scorer.Score(r, &read, &want)
+		scorer.ScoreSets(r, &read, &sets)
+		want := reference.Expand(&sets)
 		read.Locals = sequenceHashes(q.Locals)
 		read.Sequence = true
-		scorer.Score(r, &read, &got)
+		scorer.ScoreSets(r, &read, &sets)
+		got := reference.Expand(&sets)
 		if d := gocmp.Diff(sorted(&want), sorted(&got), cmpopts.EquateEmpty()); d != "" {
 			t.Fatalf("%+v (-want +got):\n%s", q, d)
 		}
@@ -226,10 +220,10 @@ func checkSteadySlots(t *testing.T, limboLimit uint64) {
 		l.Apply(randomHoldings(rng, indexer.Header{Slot: slot}, anchors[slot%2]))
 	}
 	queries := make([]indexer.Query, 20)
-	want := make([]indexer.Result, len(queries))
+	want := make([]reference.Result, len(queries))
 	for i := range queries {
 		queries[i] = indexer.Query{Anchor: anchors[i%2], Locals: randomPath(rng)}
-		indexer.ExplainDetails(r, queries[i], indexer.AllDetails, &want[i])
+		want[i] = blockByBlock(r, queries[i], indexer.AllDetails, steady)
 	}
 
 	var stop atomic.Bool
@@ -247,11 +241,12 @@ func checkSteadySlots(t *testing.T, limboLimit uint64) {
 		}
 		stop.Store(true)
 	})
-	var got indexer.Result
+	var sets indexer.Sets
 	for n := 0; n < len(queries) || !stop.Load(); n++ {
 		i := n % len(queries)
-		r.MatchDetails(queries[i], indexer.AllDetails, &got)
-		got.Keep(func(slot indexer.Slot) bool { return slot < steady })
+		r.MatchSets(queries[i], indexer.AllDetails, &sets)
+		sets.Keep(firstSlots(steady))
+		got := reference.Expand(&sets)
 		if fmt.Sprint(sorted(&got)) != fmt.Sprint(sorted(&want[i])) {
 			t.Fatalf("%+v: %+v, want %+v", queries[i], got, want[i])
 		}

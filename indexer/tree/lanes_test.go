@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
 // A node of a striped partition holds every slot, or every n-th.
@@ -36,9 +37,9 @@ func TestOnePrefixUsesAllLanes(t *testing.T) {
 		if stats.Distinct != lanes*uint64(len(prefix)) {
 			t.Errorf("step %d: %d distinct blocks, want the prefix once in each lane", step, stats.Distinct)
 		}
-		var scores indexer.Scores
+		var scores reference.Scores
 		r := x.NewReader()
-		r.Match(indexer.Query{Group: 1, Partition: 7, Locals: prefix}, &scores)
+		reference.Match(r, indexer.Query{Group: 1, Partition: 7, Locals: prefix}, &scores)
 		r.Close()
 		if len(scores.Rows) != slots {
 			t.Errorf("step %d: %d rows, want %d", step, len(scores.Rows), slots)

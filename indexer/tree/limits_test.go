@@ -13,6 +13,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
 // An event that drops or claims every second block of a long run must not rebuild the run's list of pieces for
@@ -173,9 +174,9 @@ func TestBusyEndOfAPopularChain(t *testing.T) {
 	})
 	r := l.NewReader()
 	defer r.Close()
-	var out indexer.Scores
+	var out reference.Scores
 	for end := time.Now().Add(time.Second); time.Now().Before(end); {
-		r.Match(indexer.Query{Locals: path}, &out)
+		reference.Match(r, indexer.Query{Locals: path}, &out)
 		others := 0
 		for _, row := range out.Rows {
 			if row.Slot != 0 {

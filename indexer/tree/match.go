@@ -7,35 +7,14 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// maxAttempts is the number of walks after which Match accepts a result that failed validation. A walk takes
+// maxAttempts is the number of walks after which MatchSets accepts a result that failed validation. A walk takes
 // about a microsecond, so even a second one is rare. Only a slot that drops blocks continuously causes all of
 // them.
 const maxAttempts = 8
 
-// Match implements indexer.Reader. Below indexer.HybridAnchor, it takes checkpoints for tiers.
-func (r *Reader) Match(q indexer.Query, out *indexer.Scores) {
-	r.match(q, walkPlan{}, &r.sets)
-	r.sets.Scores.ExpandScores(out)
-}
-
-// MatchDetails implements indexer.Reader.
-func (r *Reader) MatchDetails(q indexer.Query, want indexer.Details, out *indexer.Result) {
-	r.MatchSets(q, want, &r.sets)
-	r.sets.Expand(out)
-}
-
 // MatchSets implements indexer.Reader.
 func (r *Reader) MatchSets(q indexer.Query, want indexer.Details, out *indexer.Sets) {
-	r.match(q, walkPlan{checkpoints: q.Anchor == indexer.HybridAnchor, details: want}, out)
-}
-
-// walkPlan says what a walk computes besides the device scores. The zero value continues them in the lower tiers.
-type walkPlan struct {
-	checkpoints bool
-	details     indexer.Details
-}
-
-func (r *Reader) match(q indexer.Query, plan walkPlan, out *indexer.Sets) {
+	plan := walkPlan{checkpoints: q.Anchor == indexer.HybridAnchor, details: want}
 	r.matchLane(r.lanes[0], q, plan, out)
 	for _, l := range r.lanes[1:] { // a slot's replica is in one lane, so rows are disjoint
 		r.matchLane(l, q, plan, &r.result)
@@ -44,6 +23,12 @@ func (r *Reader) match(q indexer.Query, plan walkPlan, out *indexer.Sets) {
 	if r.uses != nil && r.uses.wanted.Load() {
 		r.offerSample(q, out.Scores)
 	}
+}
+
+// walkPlan says what a walk computes besides the device scores. The zero value continues them in the lower tiers.
+type walkPlan struct {
+	checkpoints bool
+	details     indexer.Details
 }
 
 // matchLane replaces out by the result from one lane. A revoked pin always forces another walk, even after

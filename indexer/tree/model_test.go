@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
 // model is the test oracle for a lane. It stores every name individually in plain maps.
@@ -32,7 +33,7 @@ func pathOf(anchor uint64, locals ...uint64) string {
 }
 
 // scores returns the expected result of a query. byPath is the result of model.index.
-func scores(byPath map[string]map[uint32]indexer.TierMask, anchor uint64, locals []uint64) (rows []indexer.Row, tiers []indexer.TierRow) {
+func scores(byPath map[string]map[uint32]indexer.TierMask, anchor uint64, locals []uint64) (rows []reference.Row, tiers []reference.TierRow) {
 	type state struct {
 		pos int
 		d   [indexer.NumTiers]uint32
@@ -52,19 +53,19 @@ func scores(byPath map[string]map[uint32]indexer.TierMask, anchor uint64, locals
 			st.d[t] = uint32(st.pos)
 		}
 		if st.d[0] > 0 {
-			rows = append(rows, indexer.Row{Slot: indexer.Slot(s), Depth: st.d[0]})
+			rows = append(rows, reference.Row{Slot: indexer.Slot(s), Depth: st.d[0]})
 		}
 		if st.d[3] > st.d[0] {
-			tiers = append(tiers, indexer.TierRow{Slot: indexer.Slot(s), Depth: st.d})
+			tiers = append(tiers, reference.TierRow{Slot: indexer.Slot(s), Depth: st.d})
 		}
 	}
 	sortScores(rows, tiers)
 	return rows, tiers
 }
 
-func sortScores(rows []indexer.Row, tiers []indexer.TierRow) {
-	slices.SortFunc(rows, func(a, b indexer.Row) int { return cmp.Compare(a.Slot, b.Slot) })
-	slices.SortFunc(tiers, func(a, b indexer.TierRow) int { return cmp.Compare(a.Slot, b.Slot) })
+func sortScores(rows []reference.Row, tiers []reference.TierRow) {
+	slices.SortFunc(rows, func(a, b reference.Row) int { return cmp.Compare(a.Slot, b.Slot) })
+	slices.SortFunc(tiers, func(a, b reference.TierRow) int { return cmp.Compare(a.Slot, b.Slot) })
 }
 
 // index returns the tiers in which each slot holds each path of a partition.

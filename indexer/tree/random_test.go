@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
 // driver sends random frames to a lane and to the model.
@@ -196,14 +197,14 @@ func (d *driver) check(step int, r *Reader) {
 		d.t.Fatalf("step %d: held %v, distinct %d, copies %d; want %v, %d, %d", step, s.Held, s.Distinct, s.Slots, held, distinct, replicas)
 	}
 	index := [2]map[string]map[uint32]indexer.TierMask{d.m.index(0), d.m.index(1)}
-	var out indexer.Scores
+	var out reference.Scores
 	n := 0
 	for _, w := range d.paths {
 		if n++; n > 60 {
 			break
 		}
 		q := indexer.Query{Partition: indexer.PartitionID(w.partition), Anchor: w.anchor, Locals: append(slices.Clone(w.locals), 5)}
-		r.Match(q, &out)
+		reference.Match(r, q, &out)
 		sortScores(out.Rows, out.Tiers)
 		rows, tiers := scores(index[w.partition], w.anchor, q.Locals)
 		if !slices.Equal(rows, out.Rows) || !slices.Equal(tiers, out.Tiers) {

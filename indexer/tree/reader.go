@@ -33,8 +33,6 @@ type Reader struct {
 	going    []uint32 // indexes in mixed of the slots that hold the whole path so far
 	island   [1]span  // backs the result of islands
 
-	sets indexer.Sets // a result before it is expanded to rows
-
 	// Results from one lane, before they are merged with the others.
 	result indexer.Sets
 	states []indexer.BlockState

@@ -8,6 +8,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
 func sequence(from uint64, n int) []uint64 {
@@ -82,9 +83,9 @@ func TestStalledReader(t *testing.T) {
 	if stalled.ok() || stalled.leave() {
 		t.Error("the stalled reader still believes what it reads")
 	}
-	var out indexer.Scores
+	var out reference.Scores
 	for _, reader := range []*Reader{stalled, r} {
-		reader.Match(indexer.Query{Locals: path}, &out)
+		reference.Match(reader, indexer.Query{Locals: path}, &out)
 		if len(out.Rows) != 1 || out.Rows[0].Depth != 500 {
 			t.Errorf("rows %v", out.Rows)
 		}
@@ -115,7 +116,7 @@ func TestRevokedInMidQuery(t *testing.T) {
 			l.pins.revoke(l.id, 1<<epochBits-1)
 		}
 	}()
-	var out indexer.Scores
+	var out reference.Scores
 	var states []indexer.BlockState
 	var found []uint64
 	for running := true; running; {
@@ -124,7 +125,7 @@ func TestRevokedInMidQuery(t *testing.T) {
 			running = false
 		default:
 		}
-		r.Match(indexer.Query{Locals: path}, &out)
+		reference.Match(r, indexer.Query{Locals: path}, &out)
 		if len(out.Rows) != 1 || out.Rows[0].Depth != 50 {
 			t.Fatalf("rows %v", out.Rows)
 		}
@@ -199,8 +200,8 @@ func TestNoMemory(t *testing.T) {
 	}
 	r := l.NewReader()
 	defer r.Close()
-	var out indexer.Scores
-	r.Match(indexer.Query{Locals: sequence(10, 4000)}, &out)
+	var out reference.Scores
+	reference.Match(r, indexer.Query{Locals: sequence(10, 4000)}, &out)
 	if len(out.Rows) != 0 {
 		t.Errorf("a closed copy is credited: %v", out.Rows)
 	}
@@ -208,7 +209,7 @@ func TestNoMemory(t *testing.T) {
 		l.reclaim(reclaimBudget)
 	}
 	small.store(1, 0, indexer.Parent{}, sequence(2, 1000))
-	r.Match(indexer.Query{Locals: sequence(2, 1000)}, &out)
+	reference.Match(r, indexer.Query{Locals: sequence(2, 1000)}, &out)
 	if faults != 1 || len(out.Rows) != 1 || out.Rows[0].Depth != 1000 {
 		t.Errorf("%d faults, rows %v", faults, out.Rows)
 	}

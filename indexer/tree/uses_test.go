@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
 func TestUsesNameEachBestSlotsOwnHash(t *testing.T) {
@@ -37,7 +38,7 @@ func TestUsesNameEachBestSlotsOwnHash(t *testing.T) {
 
 	x.uses.wanted.Store(true)
 	for _, path := range [][]uint64{{8}, {1, 2, 3, 4, 7}, {1}} { // only the first that matches is sampled
-		r.Match(indexer.Query{Locals: path}, new(indexer.Scores))
+		reference.Match(r, indexer.Query{Locals: path}, new(reference.Scores))
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

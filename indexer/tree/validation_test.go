@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
 // TestDedupeRows checks that a slot which a walk saw twice is reported once.
@@ -15,13 +16,13 @@ func TestDedupeRows(t *testing.T) {
 	r := openTest(t, LaneConfig{}).NewReader()
 	defer r.Close()
 	var table indexer.Table
-	for _, row := range []indexer.Row{{Slot: 7, Depth: 3}, {Slot: 3000, Depth: 9}, {Slot: 7, Depth: 5}, {Slot: 8, Depth: 5}, {Slot: 3000, Depth: 9}} {
+	for _, row := range []reference.Row{{Slot: 7, Depth: 3}, {Slot: 3000, Depth: 9}, {Slot: 7, Depth: 5}, {Slot: 8, Depth: 5}, {Slot: 3000, Depth: 9}} {
 		table.Add(row.Slot, row.Depth, row.Depth, row.Depth, row.Depth)
 	}
 	r.dedupeRows(&table)
-	var out indexer.Scores
-	table.ExpandScores(&out)
-	if want := []indexer.Row{{Slot: 7, Depth: 3}, {Slot: 3000, Depth: 9}, {Slot: 8, Depth: 5}}; !slices.Equal(out.Rows, want) {
+	var out reference.Scores
+	out.Expand(table)
+	if want := []reference.Row{{Slot: 7, Depth: 3}, {Slot: 3000, Depth: 9}, {Slot: 8, Depth: 5}}; !slices.Equal(out.Rows, want) {
 		t.Errorf("rows %v, want %v", out.Rows, want)
 	}
 }

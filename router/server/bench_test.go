@@ -12,13 +12,14 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // quietSearcher returns the same rows for every read at almost no cost, so benchmarks measure only the router.
 type quietSearcher struct {
 	fakeSearcher
-	rows []indexer.Row
+	rows []reference.Row
 }
 
 func (s *quietSearcher) ScoreSets(reads []indexer.Read, out []indexer.Sets) {
@@ -34,7 +35,7 @@ func (s *quietSearcher) Close() {}
 type quietCluster struct {
 	*fakeCluster
 	view *catalog.View
-	rows []indexer.Row
+	rows []reference.Row
 }
 
 func (c *quietCluster) View() *catalog.View { return c.view }
@@ -58,7 +59,7 @@ func newQuietCluster(b testing.TB, n int) *quietCluster {
 		if err != nil {
 			b.Fatal(err)
 		}
-		c.rows = append(c.rows, indexer.Row{Slot: indexer.Slot(i), Depth: uint32(1 + i%500)})
+		c.rows = append(c.rows, reference.Row{Slot: indexer.Slot(i), Depth: uint32(1 + i%500)})
 	}
 	c.view = fake.catalog.View()
 	return c

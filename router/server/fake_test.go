@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -299,17 +300,7 @@ func (s *fakeSearcher) ScoreSets(reads []indexer.Read, out []indexer.Sets) {
 
 func (s *fakeSearcher) Pin() uint64 { return s.pin }
 
-func (s *fakeSearcher) MatchDetails(q indexer.Query, want indexer.Details, out *indexer.Result) {
-	indexer.ExplainDetails(s, q, want, out)
-}
-
 func (s *fakeSearcher) MatchSets(q indexer.Query, want indexer.Details, out *indexer.Sets) {
-	var rows indexer.Result
-	s.MatchDetails(q, want, &rows)
-	out.Collect(&rows, new(indexer.SlotSet))
-}
-
-func (s *fakeSearcher) Match(q indexer.Query, out *indexer.Scores) {
 	f := s.f
 	if f.block != nil {
 		<-f.block
@@ -321,7 +312,8 @@ func (s *fakeSearcher) Match(q indexer.Query, out *indexer.Scores) {
 	if f.onMatch != nil {
 		f.onMatch(f)
 	}
-	out.Rows, out.Tiers = out.Rows[:0], out.Tiers[:0]
+	out.Reset()
+	out.Details = want
 	if len(q.Locals) == 0 {
 		return
 	}
@@ -334,22 +326,18 @@ func (s *fakeSearcher) Match(q indexer.Query, out *indexer.Scores) {
 			slots[k.slot] = true
 		}
 	}
+	result := reference.Result{Details: want}
+	states := make([]indexer.BlockState, len(q.Locals))
 	for slot := range slots {
-		var d [indexer.NumTiers]uint32
-		at := 0
-		for t := range d {
-			for at < len(q.Locals) && f.held[heldKey{uint32(q.Group), slot, pathKey(q.Locals[:at+1])}].Has(indexer.Tier(t)) {
-				at++
+		for i := range states {
+			states[i].Tiers = f.held[heldKey{uint32(q.Group), slot, pathKey(q.Locals[:i+1])}]
+			if states[i].Tiers == 0 { // no figure continues beyond this block
+				break
 			}
-			d[t] = uint32(at)
 		}
-		if d[0] > 0 {
-			out.Rows = append(out.Rows, indexer.Row{Slot: indexer.Slot(slot), Depth: d[0]})
-		}
-		if d[3] > d[0] {
-			out.Tiers = append(out.Tiers, indexer.TierRow{Slot: indexer.Slot(slot), Depth: d})
-		}
+		result.AddSlot(q.Anchor, indexer.Slot(slot), states)
 	}
+	result.Collect(out)
 }
 
 func (s *fakeSearcher) Explain(q indexer.Query, slot indexer.Slot, dst []indexer.BlockState) []indexer.BlockState {

@@ -12,6 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/oplist"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 	"github.com/kvcluster/kvcluster/indexer/tree"
 	"github.com/kvcluster/kvcluster/shard"
@@ -93,17 +94,28 @@ func writeChain(family uint64, c int, locals, engines []uint64) {
 	}
 }
 
+// lookup is the result of a query with a row for each slot, which is what other indexers return.
+type lookup struct {
+	reference.Scores
+	sets indexer.Sets
+}
+
+func (l *lookup) match(r indexer.Reader, q indexer.Query) {
+	r.MatchSets(q, 0, &l.sets)
+	l.Expand(l.sets.Scores)
+}
+
 // querier times lookups.
 type querier struct {
 	reader  *tree.Reader
-	scores  indexer.Scores // of the latest lookup
-	samples []uint32       // in ticks
+	scores  lookup   // of the latest lookup
+	samples []uint32 // in ticks
 }
 
-func (a *querier) match(locals []uint64) []indexer.Row {
+func (a *querier) match(locals []uint64) []reference.Row {
 	q := queryOf(locals)
 	t := meter.Ticks()
-	a.reader.Match(q, &a.scores)
+	a.scores.match(a.reader, q)
 	a.samples = append(a.samples, meter.Since(t))
 	return a.scores.Rows
 }
@@ -131,7 +143,7 @@ type indexArm struct {
 	workers []*translate.Translator
 	seqs    []uint64
 	sets    indexer.Sets
-	scores  indexer.Scores
+	scores  reference.Scores
 	apply   func(indexer.Frame) error
 }
 
@@ -171,8 +183,8 @@ func (a *indexArm) query(locals []uint64) {
 	a.reader.MatchSets(queryOf(locals), 0, &a.sets)
 }
 
-func (a *indexArm) rows() []indexer.Row {
-	a.sets.Scores.ExpandScores(&a.scores)
+func (a *indexArm) rows() []reference.Row {
+	a.scores.Expand(a.sets.Scores)
 	return a.scores.Rows
 }
 

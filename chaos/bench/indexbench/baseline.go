@@ -5,6 +5,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/oplist"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
 // baseline is an exact index built from Go maps. One map leads from a path hash to the node of the
@@ -18,7 +19,7 @@ type baseline struct {
 	sets  []uint64 // words for each node
 	free  []uint32 // nodes without a holder
 	live  []uint64
-	found []indexer.Row
+	found []reference.Row
 }
 
 func newBaseline(workers int) *baseline {
@@ -63,7 +64,7 @@ func (b *baseline) query(locals []uint64) {
 	}
 }
 
-func (b *baseline) rows() []indexer.Row { return b.found }
+func (b *baseline) rows() []reference.Row { return b.found }
 
 // drop scores the workers that hold exactly depth blocks.
 func (b *baseline) drop(word int, set uint64, depth int) {
@@ -71,7 +72,7 @@ func (b *baseline) drop(word int, set uint64, depth int) {
 		return
 	}
 	for ; set != 0; set &= set - 1 {
-		b.found = append(b.found, indexer.Row{Slot: indexer.Slot(64*word + bits.TrailingZeros64(set)), Depth: uint32(depth)})
+		b.found = append(b.found, reference.Row{Slot: indexer.Slot(64*word + bits.TrailingZeros64(set)), Depth: uint32(depth)})
 	}
 }
 

@@ -168,11 +168,11 @@ func (t *bigTree) collections(b *bencher, garbage int) float64 {
 func (t *bigTree) queryLoop(s *bench.Scenario) {
 	reader := t.arm.lane.NewReader()
 	defer reader.Close()
-	var scores indexer.Scores
+	var scores lookup
 	var buf bigChainBuffer
 	for i := 0; s.Err() == nil; i++ {
 		locals, _ := buf.of(i%t.slots, i%700)
-		reader.Match(queryOf(locals), &scores)
+		scores.match(reader, queryOf(locals))
 	}
 }
 

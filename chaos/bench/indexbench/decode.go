@@ -7,6 +7,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/oplist"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
@@ -86,7 +87,7 @@ func decodeOnce(b *bencher, key string, rounds, events int) {
 	b.set("live", livePerBlock(a, before.Growth()))
 	for w := range decodeWorkers { // one complete sequence of each
 		a.query(decodeSequence(w, w, decodePrompt+rounds))
-		if rows := a.rows(); len(rows) != 1 || rows[0] != (indexer.Row{Slot: indexer.Slot(w), Depth: uint32(decodePrompt + rounds)}) {
+		if rows := a.rows(); len(rows) != 1 || rows[0] != (reference.Row{Slot: indexer.Slot(w), Depth: uint32(decodePrompt + rounds)}) {
 			wrong("a sequence of worker %d scores %v", w, rows)
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/bench/meter"
 	"github.com/kvcluster/kvcluster/chaos/oplist"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/indexer/tree"
 )
 
@@ -151,7 +152,7 @@ func (p *replay) issue(ctx context.Context) {
 	reader := p.index.NewReader()
 	defer reader.Close()
 	cpu := meter.ThreadCPU()
-	var scores indexer.Scores
+	var scores lookup
 	var op oplist.Op
 	for i := range p.schedule {
 		s := &p.schedule[i]
@@ -160,7 +161,7 @@ func (p *replay) issue(ctx context.Context) {
 		_ = p.lag.RecordValue(p.ns(deadline, now)) // within range by construction
 		if s.query {
 			if p.tape.At(int(s.op), &op); len(op.Contents) > 0 {
-				reader.Match(queryOf(op.Contents), &scores)
+				scores.match(reader, queryOf(op.Contents))
 			}
 			end := meter.Ticks()
 			_ = p.service.RecordValue(p.ns(now, end))
@@ -293,10 +294,10 @@ func (p *replay) check() {
 		a.play(op)
 	}
 	reader, queries := p.index.NewReader(), p.tape.shuffledPrompts()
-	var scores indexer.Scores
+	var scores lookup
 	for _, q := range queries[:min(checkedQueries, len(queries))] {
 		a.query(q)
-		reader.Match(queryOf(q), &scores)
+		scores.match(reader, queryOf(q))
 		if got, want := bySlot(scores.Rows), bySlot(a.rows()); !slices.Equal(got, want) {
 			wrong("a replayed index answers with %d workers, one that got the events in turn with %d", len(got), len(want))
 		}
@@ -312,7 +313,7 @@ func (p *replay) check() {
 	bench.Check(p.index.Close())
 }
 
-func bySlot(rows []indexer.Row) []indexer.Row {
-	slices.SortFunc(rows, func(a, b indexer.Row) int { return cmp.Compare(a.Slot, b.Slot) })
+func bySlot(rows []reference.Row) []reference.Row {
+	slices.SortFunc(rows, func(a, b reference.Row) int { return cmp.Compare(a.Slot, b.Slot) })
 	return rows
 }

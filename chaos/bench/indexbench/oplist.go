@@ -8,7 +8,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/bench/meter"
 	"github.com/kvcluster/kvcluster/chaos/bench/report"
 	"github.com/kvcluster/kvcluster/chaos/oplist"
-	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
 // RowOplist is the name of the row that applies the op list.
@@ -18,7 +18,7 @@ const RowOplist = "oplist"
 type arm interface {
 	// query scores a prompt in the index's own form, which rows then expands.
 	query(locals []uint64)
-	rows() []indexer.Row
+	rows() []reference.Row
 	store(worker uint32, hasParent bool, parent uint64, locals, keys []uint64)
 	remove(worker uint32, keys []uint64)
 	// ahead prefetches for the next event.

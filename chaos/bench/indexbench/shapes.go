@@ -7,6 +7,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/bench/report"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
 func holesRow() Row {
@@ -96,7 +97,7 @@ func newHolesTree(chains int, rnd *rand.Rand, percent int) *holesTree {
 func (t *holesTree) check(chains []int) {
 	for _, c := range chains {
 		rows := t.match(t.locals[c])
-		if len(rows) != holesHolders || slices.ContainsFunc(rows, func(r indexer.Row) bool { return r.Depth != t.depth[c][r.Slot] }) {
+		if len(rows) != holesHolders || slices.ContainsFunc(rows, func(r reference.Row) bool { return r.Depth != t.depth[c][r.Slot] }) {
 			wrong("chain %d scores %v, expected %v", c, rows, t.depth[c])
 		}
 	}

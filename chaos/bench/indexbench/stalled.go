@@ -54,13 +54,13 @@ func runStalled(b *bencher) {
 		_ = unix.SchedSetAttr(0, &unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_IDLE}, 0)
 		reader := lane.NewReader()
 		defer reader.Close()
-		var scores indexer.Scores
+		var scores lookup
 		for i := 0; !stop.Load(); i++ {
 			if i == 10 {
 				close(started)
 			}
 			t := meter.Ticks()
-			reader.Match(indexer.Query{Locals: locals}, &scores)
+			scores.match(reader, indexer.Query{Locals: locals})
 			longest = max(longest, meter.Ticks()-t)
 		}
 	})

@@ -12,6 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/replication/wire"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/link"
@@ -324,8 +325,8 @@ func (n *node) read(p uint32, path []uint64) {
 	w.mu.Unlock()
 	mark := n.owner.Mark()
 	r := n.index.NewReader()
-	var out indexer.Scores
-	r.Match(indexer.Query{Group: group, Partition: indexer.PartitionID(p), Locals: path}, &out)
+	var out reference.Scores
+	reference.Match(r, indexer.Query{Group: group, Partition: indexer.PartitionID(p), Locals: path}, &out)
 	r.Close()
 	unreadable := map[indexer.Slot]bool{}
 	for _, s := range n.owner.Unreadable(nil, mark, ^uint64(0), group, indexer.PartitionID(p), func(yield func(indexer.Slot, uint64) bool) {

@@ -231,10 +231,10 @@ func (w *world) compare() (replicas int, errs []string) {
 func match(x indexer.Index, q indexer.Query) string {
 	r := x.NewReader()
 	defer r.Close()
-	var out indexer.Scores
-	r.Match(q, &out)
-	slices.SortFunc(out.Rows, func(a, b indexer.Row) int { return int(a.Slot) - int(b.Slot) })
-	slices.SortFunc(out.Tiers, func(a, b indexer.TierRow) int { return int(a.Slot) - int(b.Slot) })
+	var out reference.Scores
+	reference.Match(r, q, &out)
+	slices.SortFunc(out.Rows, func(a, b reference.Row) int { return int(a.Slot) - int(b.Slot) })
+	slices.SortFunc(out.Tiers, func(a, b reference.TierRow) int { return int(a.Slot) - int(b.Slot) })
 	return fmt.Sprint(out)
 }
 

@@ -145,11 +145,11 @@ func compare(t testing.TB, when string, h *history, slot int, a, b *node) {
 	if want := h.want(slot); !slices.Equal(withoutEngines(nb), want) {
 		t.Fatalf("%s: names %v, want %v", when, nb, want)
 	}
-	var sa, sb indexer.Scores
+	var sa, sb reference.Scores
 	for i := 0; i < len(h.paths); i += 1 + len(h.paths)/50 {
 		q := h.paths[i]
-		a.r.Match(q, &sa)
-		b.r.Match(q, &sb)
+		reference.Match(a.r, q, &sa)
+		reference.Match(b.r, q, &sb)
 		if x, y := scoreOf(&sa, slot), scoreOf(&sb, slot); x != y {
 			t.Fatalf("%s: score of %v: %v and %v", when, q, x, y)
 		}
@@ -162,7 +162,7 @@ func compare(t testing.TB, when string, h *history, slot int, a, b *node) {
 	}
 }
 
-func scoreOf(s *indexer.Scores, slot int) (out [1 + indexer.NumTiers]uint32) {
+func scoreOf(s *reference.Scores, slot int) (out [1 + indexer.NumTiers]uint32) {
 	for _, r := range s.Rows {
 		if r.Slot == indexer.Slot(slot) {
 			out[0] = r.Depth

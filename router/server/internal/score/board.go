@@ -21,7 +21,7 @@ func (d *Depths) Raise(o *Depths) {
 	}
 }
 
-// figures are the results of one rank. See indexer.Result.
+// figures are the results of one rank. See indexer.Sets.
 type figures struct {
 	score, own Depths
 	mixed      indexer.Prefix
