@@ -106,10 +106,10 @@ var mutants = []mutant{
 	replication("link.duplicates", Failovers, ""),
 	replication("owner.earlyAck", Moves, wrongScore),
 	replication("owner.lateDump", Moves, ""),
-	switched("search.unreadable", Schedule, ""),
-	switched("search.whole", Schedule, ""),
-	switched("search.behind", Rebalance, "partial without"),
-	switched("search.noLease", Schedule, "vouches that its map"),
+	replication("search.unreadable", Schedule, ""),
+	replication("search.whole", Schedule, ""),
+	replication("search.behind", Rebalance, "partial without"),
+	replication("search.noLease", Schedule, "vouches that its map"),
 	switched("raftlog.ownRead", Schedule, "order: a read"),
 	switched(otherEntry, Schedule, "is another one at"),
 	switched(noPreVote, Schedule, "to term"),
@@ -118,7 +118,9 @@ var mutants = []mutant{
 	{name: "owner.noFence", in: Failovers, edits: []edit{{"cluster/internal/transfer/fence.go", "epoch < g.Epoch", "OLD && !MUTANT"}}},
 	{name: "search.ahead", in: Rebalance, edits: []edit{{"cluster/search/fanout.go", "a.index <= c.index", "OLD || MUTANT"}}},
 	{name: "search.stripeEarly", in: Striping, wantFailure: wrongScore, edits: []edit{trustUnowned,
-		{"cluster/search/plan.go", "if s.cfg.broken.anyOwner {", "if r := v.Received(uint32(i), s.cfg.Name); MUTANT && r != shard.AllStripes { g.here |= r }; OLD"}}},
+		{"cluster/search/plan.go", "s.current.Store(p)", `for i := range p.segments {
+			if r := v.Received(uint32(i), s.cfg.Name); MUTANT && r != shard.AllStripes { p.segments[i].here |= r }
+		}; OLD`}}},
 	{name: "search.stripeLeftOut", in: Striping, wantFailure: wrongScore, edits: []edit{{"cluster/search/completeness.go", "x.pending == 0", "OLD || MUTANT"}}},
 	{name: "search.formerOwner", in: Striping, wantFailure: wrongScore, edits: []edit{trustUnowned,
 		{"cluster/search/plan.go", "s.current.Store(p)", `for i := range p.segments {

@@ -294,9 +294,6 @@ func (m *Member) startSearch(g *tasks.Group) (err error) {
 		StaleReads: m.cfg.StaleReads,
 		Logger:     m.cfg.Logger,
 	}
-	if err := m.cfg.breakRules("search", cfg.Break); err != nil {
-		return err
-	}
 	m.search, err = search.New(cfg, search.Deps{
 		Index:       m.index,
 		Owner:       m.owner,

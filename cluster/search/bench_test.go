@@ -88,17 +88,19 @@ func pair(t testing.TB, workers, blocks int, faults ...func(*state.View) []state
 	}
 	view := st.View()
 	handlers := map[string]func(context.Context, string, []byte) ([]byte, error){}
+	ask := func(peer, _ string, _ time.Duration, req []byte, done func([]byte, error)) func(error) {
+		done(handlers[peer](context.Background(), "b", req))
+		return func(error) {}
+	}
 	node := func(name string, boot uint64) *Search {
 		s, err := New(Config{Name: name, Boot: boot, Deadline: time.Minute, Hedge: -1}, Deps{
 			View: func() *state.View { return view }, Index: x, Owner: allReadable{},
-			Ask: func(peer, _ string, _ time.Duration, req []byte, done func([]byte, error)) func(error) {
-				done(handlers[peer](context.Background(), "b", req))
-				return func(error) {}
-			},
-			Handle:      func(_ string, fn func(context.Context, string, []byte) ([]byte, error)) { handlers[name] = fn },
-			Alive:       func(string) bool { return true },
-			ReadIndex:   func(context.Context) (uint64, error) { return index, nil },
-			WaitApplied: func(context.Context, uint64) error { return nil },
+			Ask: ask, AskBatched: ask, Flush: func() {},
+			HandleQuickly: func(string, func(string, []byte) ([]byte, bool)) {},
+			Handle:        func(_ string, fn func(context.Context, string, []byte) ([]byte, error)) { handlers[name] = fn },
+			Alive:         func(string) bool { return true },
+			ReadIndex:     func(context.Context) (uint64, error) { return index, nil },
+			WaitApplied:   func(context.Context, uint64) error { return nil },
 			Peek: func(context.Context, string, indexer.GroupID, indexer.Slot, uint64, []indexer.PartitionID, func(indexer.PartitionID, indexer.Extent) error) error {
 				return nil
 			},

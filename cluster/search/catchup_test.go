@@ -33,7 +33,7 @@ func (r *rig) markCaughtUp(worker string, incarnation uint64) {
 // rank, on any node and even if the catch-up ends during the read. Later reads are unmarked.
 func TestCatchingUpRankIsMarked(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil)
 		named := func(where string, got queryResult) {
 			t.Helper()
 			_, credited := got.depth["0"]
@@ -101,7 +101,7 @@ func TestCatchingUpRankIsMarked(t *testing.T) {
 // A new slot has no replica until its ingest node opens one. That marks nothing while it is joining.
 func TestJoiningSlotNeedsNoReplica(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil)
 		r.apply(state.Command{Register: &state.Registration{Node: "a", Registration: catalog.Registration{
 			Worker: "new", Group: testGroup, BlockSize: 16, Endpoint: "tcp://new:1", ReplayEndpoint: "tcp://new:2",
 		}}})

@@ -170,7 +170,7 @@ func (x *Searcher) Marks() (Completeness, error) {
 		x.checkLease(latest)
 	}
 	partial := len(l.partitions)+len(l.ranks) > 0
-	c := Completeness{Partial: partial && !s.cfg.broken.whole, Stale: l.staleNode != "", MapAge: l.age}
+	c := Completeness{Partial: partial, Stale: l.staleNode != "", MapAge: l.age}
 	x.counters().recordRequest(l, c, x.mostOwners)
 	if c.Stale && s.cfg.StaleReads == StaleRefuse {
 		return c, fmt.Errorf("%w: node %s cannot confirm that its shard map is current; it may be %v old",

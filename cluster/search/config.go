@@ -46,22 +46,6 @@ type Config struct {
 	TServe     time.Duration
 	StaleReads StaleReads // default StaleMark
 	Logger     *slog.Logger
-
-	broken mutant // for tests
-}
-
-// mutant disables individual safety rules, so that tests can show that each violation is detected.
-type mutant struct {
-	leaseFirst bool // check the lease before the trees are read
-	unreadable bool // skip the check for unreadable slots
-	lateMark   bool // call Owner.Mark after the trees are read
-	anyOwner   bool // serve partitions of which this node is not a ready owner
-	otherBoot  bool // serve partitions for which an earlier process of this node was ready
-	anyProof   bool // accept a lease proof for a later shard map
-	oldView    bool // do not wait for the response's map index
-	behind     bool // respond before the requester's map index is applied
-	noLease    bool // treat every shard map as current
-	whole      bool // never mark a response as partial
 }
 
 // Deps holds the dependencies of a Search. All functions must be safe for concurrent use and must
@@ -76,13 +60,13 @@ type Deps struct {
 	// Ask starts an RPC with the timeout left. It calls done exactly once, and done does not block.
 	// cancel fails an unfinished RPC with the given error. Ask must not retain request.
 	Ask func(peer, method string, left time.Duration, request []byte, done func(response []byte, err error)) (cancel func(error))
-	// AskBatched is like Ask, but may buffer the request until Flush. Set both or neither.
+	// AskBatched is like Ask, but may buffer the request until Flush.
 	AskBatched func(peer, method string, left time.Duration, request []byte, done func(response []byte, err error)) (cancel func(error))
 	Flush      func()
 	// Handle registers the handler for an RPC method. The handler owns the request buffer.
 	Handle func(method string, fn func(ctx context.Context, peer string, request []byte) ([]byte, error))
 	// HandleQuickly registers a non-blocking handler that is tried first. If it returns false, the
-	// regular handler serves the request. It may be nil.
+	// regular handler serves the request.
 	HandleQuickly func(method string, fn func(peer string, request []byte) (response []byte, ok bool))
 	// Alive reports whether a peer is probably reachable. It is only a hint.
 	Alive func(peer string) bool
@@ -150,10 +134,11 @@ func (c Config) Validate() error {
 
 func (d Deps) validate() error {
 	hasLocal := d.View != nil && d.Index != nil && d.Owner != nil
-	hasRPCs := d.Ask != nil && d.Handle != nil && d.Peek != nil
+	hasRPCs := d.Ask != nil && d.AskBatched != nil && d.Flush != nil && d.Peek != nil
+	hasHandlers := d.Handle != nil && d.HandleQuickly != nil
 	hasCluster := d.Alive != nil && d.ReadIndex != nil && d.WaitApplied != nil
-	complete := hasLocal && hasRPCs && hasCluster
-	if !complete || (d.AskBatched == nil) != (d.Flush == nil) {
+	complete := hasLocal && hasRPCs && hasHandlers && hasCluster
+	if !complete {
 		return errors.New("search: a dependency is missing")
 	}
 	return nil

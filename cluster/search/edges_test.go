@@ -15,7 +15,7 @@ import (
 // A path is found although the only slot that stored it is out of sync at one owner.
 func TestPathOfUnreadableSlot(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil)
 		n := r.pathIn(2, 5)
 		r.register("x")
 		g, slot := r.slot("x")
@@ -40,7 +40,7 @@ func TestPathOfUnreadableSlot(t *testing.T) {
 // the pin.
 func TestResponseBelowThePinIsRetried(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, func(c *Config) { c.Hedge = 3 * time.Millisecond }, mutant{})
+		r := newThreeNodeRig(t, func(c *Config) { c.Hedge = 3 * time.Millisecond })
 		r.setOutOfSync(true, "0", 1, "b")
 		c := r.nodes["c"]
 		c.s.peer("b").note(50*time.Millisecond, time.Now()) // make c choose a first
@@ -62,7 +62,7 @@ func TestResponseBelowThePinIsRetried(t *testing.T) {
 // Malformed requests and responses are rejected and counted, and do not affect later reads.
 func TestMalformedMessages(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil)
 		good := appendRequest(nil, &readRequest{kind: kindScore, query: r.pathQuery(1)})
 		other := append([]byte(nil), good...)
 		other[0] = 9
@@ -105,7 +105,7 @@ func TestMalformedMessages(t *testing.T) {
 // Concurrent queries stay correct while views change. Run this test with the race detector.
 func TestConcurrentQueries(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil)
 		want := make([]map[string]uint32, 6)
 		for n := range want {
 			want[n] = r.want(n)

@@ -240,14 +240,12 @@ func (f *remoteRead) scatter(stripes shard.StripeSet, hedge bool) (launched bool
 		}
 		f.calls = append(f.calls, c)
 	}
-	if launched && f.batched() {
+	if launched && f.busy {
 		runtime.Gosched()
 		s.deps.Flush()
 	}
 	return launched
 }
-
-func (f *remoteRead) batched() bool { return f.busy && f.x.s.deps.AskBatched != nil }
 
 // choose returns the best owner and the subset of stripes to request from it. The peer is nil if none is left.
 func (f *remoteRead) choose(owners []remoteOwner, stripes shard.StripeSet) (best remoteOwner) {
@@ -306,7 +304,7 @@ func (f *remoteRead) launch(c *call) {
 	deadline, _ := f.ctx.Deadline()
 	c.inFlight = true
 	ask := s.deps.Ask
-	if f.batched() {
+	if f.busy {
 		ask = s.deps.AskBatched
 	}
 	c.cancel = ask(p.name, Method, deadline.Sub(start), f.x.encoded, func(body []byte, err error) {
@@ -357,12 +355,10 @@ func (f *remoteRead) take(r reply) {
 		return
 	}
 	a.index = max(a.index, c.index) // the owner has waited for an equivalent view
-	if !s.cfg.broken.oldView {
-		if err := s.catchUp(f.ctx, a.index); err != nil {
-			x.counters().behind.Add(1)
-			x.failures = append(x.failures, failure{c.peer.name, c.stripes, err})
-			return
-		}
+	if err := s.catchUp(f.ctx, a.index); err != nil {
+		x.counters().behind.Add(1)
+		x.failures = append(x.failures, failure{c.peer.name, c.stripes, err})
+		return
 	}
 	if refused := c.stripes & a.except; refused != 0 {
 		f.replan(c, refused, a)

@@ -5,80 +5,41 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// scenario injects one fault and checks the behavior that the rules require. TestFaults runs it with all
-// rules, and TestMutants with one rule disabled.
-type scenario func(t *testing.T, m mutant) *rig
+// scenario injects one fault and checks the behavior that the rules require. The mutants of package
+// overlay show that it fails without the rule.
+type scenario func(t *testing.T) *rig
 
 var scenarios = map[string]scenario{
-	"lease lost at the asker":      leaseLostAtRequester,
-	"lease lost at the owner":      leaseLostAtOwner,
-	"paused between lease and end": pausedAfterReading,
-	"map proved while it is read":  provedWhileRead,
-	"responder behind":             responderBehind,
-	"asker behind":                 requesterBehind,
-	"asker never catches up":       requesterStuck,
-	"unreadable at one owner":      unreadableAtOne,
-	"unreadable at all owners":     unreadableAtAll,
-	"filled while it is read":      resyncedDuringRead,
-	"owner restarted":              ownerRestarted,
-	"restart not yet known":        restartUnknown,
-	"partition moved":              partitionMoved,
-	"partition moved to the asker": partitionMovedHere,
-	"only the asker can read it":   movedHereAndUnreadableThere,
-	"moved to the asker and back":  movedHereAndBack,
-	"slot reused":                  slotReused,
+	"lease lost at the requester":      leaseLostAtRequester,
+	"lease lost at the owner":          leaseLostAtOwner,
+	"paused between lease and end":     pausedAfterReading,
+	"map proved while it is read":      provedWhileRead,
+	"responder behind":                 responderBehind,
+	"requester behind":                 requesterBehind,
+	"requester never catches up":       requesterStuck,
+	"unreadable at one owner":          unreadableAtOne,
+	"unreadable at all owners":         unreadableAtAll,
+	"resynced while it is read":        resyncedDuringRead,
+	"owner restarted":                  ownerRestarted,
+	"restart not yet known":            restartUnknown,
+	"partition moved":                  partitionMoved,
+	"partition moved to the requester": partitionMovedHere,
+	"only the requester can read it":   movedHereAndUnreadableThere,
+	"moved to the requester and back":  movedHereAndBack,
+	"slot reused":                      slotReused,
 }
 
 func TestFaults(t *testing.T) {
 	for name, run := range scenarios {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T) *rig { return run(t, mutant{}) })
-		})
-	}
-}
-
-// Each scenario fails when the rule that it depends on is disabled.
-func TestMutants(t *testing.T) {
-	testtier.Long.Require(t)
-	for _, c := range []struct {
-		name, scenario string
-		mutant         mutant
-	}{
-		{"lease checked before the tree is read", "paused between lease and end", mutant{leaseFirst: true}},
-		{"a later map's proof counts", "map proved while it is read", mutant{anyProof: true}},
-		{"no lease at the asker", "lease lost at the asker", mutant{noLease: true}},
-		{"no lease at the owner", "lease lost at the owner", mutant{noLease: true}},
-		{"missing owners not told", "unreadable at all owners", mutant{whole: true}},
-		{"unreadable ignored", "unreadable at one owner", mutant{unreadable: true}},
-		{"unreadable ignored, all owners", "unreadable at all owners", mutant{unreadable: true}},
-		{"copies looked at after the tree only", "filled while it is read", mutant{lateMark: true}},
-		{"not-ready owner answers", "owner restarted", mutant{anyOwner: true}},
-		{"former owner answers", "partition moved", mutant{anyOwner: true}},
-		{"former boot id trusted", "restart not yet known", mutant{otherBoot: true}},
-		{"rows mapped with an old view", "asker behind", mutant{oldView: true}},
-		{"rows mapped with an old view for ever", "asker never catches up", mutant{oldView: true}},
-		{"responder does not wait", "responder behind", mutant{behind: true}},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				r := scenarios[c.scenario](t, c.mutant)
-				found := r.bad
-				r.bad = nil
-				r.end()
-				if len(found) == 0 {
-					t.Error("nothing goes wrong without the rule")
-				}
-				t.Log(strings.Join(found, "\n"))
-			})
+			inBubble(t, run)
 		})
 	}
 }
@@ -87,8 +48,8 @@ func refuse(c *Config) { c.StaleReads = StaleRefuse }
 
 // A node that is isolated from the leader marks its responses stale after TServe, not earlier, and
 // recovers when it reconnects.
-func leaseLostAtRequester(t *testing.T, m mutant) *rig {
-	r := newThreeNodeRig(t, nil, m)
+func leaseLostAtRequester(t *testing.T) *rig {
+	r := newThreeNodeRig(t, nil)
 	for _, node := range []string{"c", "b"} {
 		r.isolate(true, node)
 		time.Sleep(3 * time.Second)
@@ -109,8 +70,8 @@ func leaseLostAtRequester(t *testing.T, m mutant) *rig {
 }
 
 // An owner without a lease may have lost its ownership, so StaleRefuse refuses its responses.
-func leaseLostAtOwner(t *testing.T, m mutant) *rig {
-	r := newThreeNodeRig(t, refuse, m)
+func leaseLostAtOwner(t *testing.T) *rig {
+	r := newThreeNodeRig(t, refuse)
 	r.isolate(true, "a", "b")
 	time.Sleep(7 * time.Second)
 	got := r.query("c", 1)
@@ -127,8 +88,8 @@ func leaseLostAtOwner(t *testing.T, m mutant) *rig {
 }
 
 // A process may be paused between any two steps, so the lease must be checked after the trees are read.
-func pausedAfterReading(t *testing.T, m mutant) *rig {
-	r := newThreeNodeRig(t, func(c *Config) { c.Deadline = time.Minute; c.Hedge = -1 }, m)
+func pausedAfterReading(t *testing.T) *rig {
+	r := newThreeNodeRig(t, func(c *Config) { c.Deadline = time.Minute; c.Hedge = -1 })
 	for _, node := range []string{"a", "c"} {
 		r.isolate(true, "a", "b")
 		r.nodes["a"].index.pause.Store(int64(7 * time.Second))
@@ -145,8 +106,8 @@ func pausedAfterReading(t *testing.T, m mutant) *rig {
 }
 
 // A read under an expired view stays stale even if a later view is confirmed before the read ends.
-func provedWhileRead(t *testing.T, m mutant) *rig {
-	r := newThreeNodeRig(t, func(c *Config) { c.Deadline = time.Minute; c.Hedge = -1 }, m)
+func provedWhileRead(t *testing.T) *rig {
+	r := newThreeNodeRig(t, func(c *Config) { c.Deadline = time.Minute; c.Hedge = -1 })
 	for _, node := range []string{"a", "b"} {
 		r.lag(true, node)
 		r.isolate(true, node)
@@ -168,8 +129,8 @@ func provedWhileRead(t *testing.T, m mutant) *rig {
 
 // An owner whose log is behind the requester's catches up before it responds. Until then it may not know
 // its ownership or the slots' incarnations.
-func responderBehind(t *testing.T, m mutant) *rig {
-	r := newThreeNodeRig(t, nil, m)
+func responderBehind(t *testing.T) *rig {
+	r := newThreeNodeRig(t, nil)
 	r.lag(true, "a", "b")
 	r.register("new")
 	r.store("new", 1, 4)
@@ -190,32 +151,32 @@ func responderBehind(t *testing.T, m mutant) *rig {
 }
 
 // A requester that is behind waits until it can resolve every slot.
-func requesterBehind(t *testing.T, m mutant) *rig {
-	r := newThreeNodeRig(t, nil, m)
+func requesterBehind(t *testing.T) *rig {
+	r := newThreeNodeRig(t, nil)
 	r.lag(true, "c")
 	r.register("new")
 	r.store("new", 1, 4)
 	time.AfterFunc(30*time.Millisecond, func() { r.lag(false, "c") })
-	r.check("asker behind", 1, r.query("c", 1))
+	r.check("requester behind", 1, r.query("c", 1))
 	return r
 }
 
-func requesterStuck(t *testing.T, m mutant) *rig {
-	r := newThreeNodeRig(t, nil, m)
+func requesterStuck(t *testing.T) *rig {
+	r := newThreeNodeRig(t, nil)
 	r.lag(true, "c")
 	r.register("new")
 	r.store("new", 1, 4)
 	got := r.query("c", 1)
 	if !got.Partial || len(got.Missing) != 1 || !strings.Contains(got.Missing[0], "node c has applied the log to") {
-		r.fail("an asker that never catches up: %+v", got)
+		r.fail("an requester that never catches up: %+v", got)
 	}
 	return r
 }
 
 // Slots that one owner cannot read are requested from another, and the first owner's results for them are
 // discarded.
-func unreadableAtOne(t *testing.T, m mutant) *rig {
-	r := newThreeNodeRig(t, nil, m)
+func unreadableAtOne(t *testing.T) *rig {
+	r := newThreeNodeRig(t, nil)
 	_, slot := r.slot("0")
 	n := 1
 	p := r.partition(1, n)
@@ -262,8 +223,8 @@ func unreadableAtOne(t *testing.T, m mutant) *rig {
 }
 
 // A replica that comes in sync between the tree read and the validation is unreadable for that read.
-func resyncedDuringRead(t *testing.T, m mutant) *rig {
-	r := newThreeNodeRig(t, nil, m)
+func resyncedDuringRead(t *testing.T) *rig {
+	r := newThreeNodeRig(t, nil)
 	g, slot := r.slot("0")
 	n := 1
 	for _, node := range []string{"a", "c"} {
@@ -283,8 +244,8 @@ func resyncedDuringRead(t *testing.T, m mutant) *rig {
 	return r
 }
 
-func unreadableAtAll(t *testing.T, m mutant) *rig {
-	r := newThreeNodeRig(t, nil, m)
+func unreadableAtAll(t *testing.T) *rig {
+	r := newThreeNodeRig(t, nil)
 	r.setOutOfSync(true, "1", 1, "a", "b")
 	want := fmt.Sprintf("instance 1 rank 0 in partition %d: ", r.partition(1, 1))
 	for _, node := range []string{"a", "b", "c"} {
@@ -301,8 +262,8 @@ func unreadableAtAll(t *testing.T, m mutant) *rig {
 }
 
 // A restarted process does not serve the partitions that its predecessor owned.
-func ownerRestarted(t *testing.T, m mutant) *rig {
-	r := newThreeNodeRig(t, nil, m)
+func ownerRestarted(t *testing.T) *rig {
+	r := newThreeNodeRig(t, nil)
 	r.kill("a")
 	r.introduce("a", 11)
 	r.start("a", 11)
@@ -316,8 +277,8 @@ func ownerRestarted(t *testing.T, m mutant) *rig {
 }
 
 // As ownerRestarted, but the log does not have the new boot ID yet.
-func restartUnknown(t *testing.T, m mutant) *rig {
-	r := newThreeNodeRig(t, nil, m)
+func restartUnknown(t *testing.T) *rig {
+	r := newThreeNodeRig(t, nil)
 	r.kill("a")
 	r.start("a", 11)
 	time.Sleep(time.Second)
@@ -331,8 +292,8 @@ func restartUnknown(t *testing.T, m mutant) *rig {
 
 // A partition moves while the requester lags. The former owner rejects the read with its map index, and
 // the requester plans again.
-func partitionMoved(t *testing.T, m mutant) *rig {
-	r := newRigBroken(t, nil, m, []string{"a", "b", "c"}, []string{"a"}, []string{"a"}, []string{"a"}, []string{"a"})
+func partitionMoved(t *testing.T) *rig {
+	r := newRig(t, nil, []string{"a", "b", "c"}, []string{"a"}, []string{"a"}, []string{"a"}, []string{"a"})
 	r.register("0")
 	r.store("0", 1, 4)
 	r.lag(true, "c")
@@ -353,19 +314,19 @@ func partitionMoved(t *testing.T, m mutant) *rig {
 	r.lag(true, "c")
 	r.move(uint32(p), "a", "b")
 	if got := r.query("c", 1); !got.Partial {
-		r.fail("an asker that cannot learn the layout: %+v", got)
+		r.fail("an requester that cannot learn the layout: %+v", got)
 	}
 	return r
 }
 
 // The former owner's rejection reveals that the requester itself has become the only owner.
-func partitionMovedHere(t *testing.T, m mutant) *rig { return movedHere(t, m, "a") }
+func partitionMovedHere(t *testing.T) *rig { return movedHere(t, "a") }
 
 // As partitionMovedHere, but a second owner remains that cannot read the slot.
-func movedHereAndUnreadableThere(t *testing.T, m mutant) *rig { return movedHere(t, m, "a", "c") }
+func movedHereAndUnreadableThere(t *testing.T) *rig { return movedHere(t, "a", "c") }
 
-func movedHere(t *testing.T, m mutant, owners ...string) *rig {
-	r := newRigBroken(t, nil, m, []string{"a", "b", "c"}, owners, owners, owners, owners)
+func movedHere(t *testing.T, owners ...string) *rig {
+	r := newRig(t, nil, []string{"a", "b", "c"}, owners, owners, owners, owners)
 	r.register("0")
 	r.store("0", 1, 4)
 	r.setOutOfSync(true, "0", 1, "c")
@@ -380,9 +341,9 @@ func movedHere(t *testing.T, m mutant, owners ...string) *rig {
 }
 
 // The partition moves away from the requester again during its local read.
-func movedHereAndBack(t *testing.T, m mutant) *rig {
+func movedHereAndBack(t *testing.T) *rig {
 	owner := []string{"a"}
-	r := newRigBroken(t, nil, m, []string{"a", "b"}, owner, owner, owner, owner)
+	r := newRig(t, nil, []string{"a", "b"}, owner, owner, owner, owner)
 	r.register("0")
 	r.store("0", 1, 4)
 	r.lag(true, "b")
@@ -396,8 +357,8 @@ func movedHereAndBack(t *testing.T, m mutant) *rig {
 }
 
 // A slot is reused while a response is in flight. The new incarnation must not be credited.
-func slotReused(t *testing.T, m mutant) *rig {
-	r := newThreeNodeRig(t, nil, m)
+func slotReused(t *testing.T) *rig {
+	r := newThreeNodeRig(t, nil)
 	r.nodes["a"].index.pause.Store(int64(50 * time.Millisecond))
 	r.nodes["b"].index.pause.Store(int64(50 * time.Millisecond))
 	_, slot := r.slot("0")

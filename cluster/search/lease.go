@@ -13,7 +13,6 @@ import (
 type lease struct {
 	start  time.Time     // origin of all times in the lease; immutable
 	tserve time.Duration // lease duration; immutable
-	off    bool          // for tests: treat every shard map as current; immutable
 	// proofs holds the latest proofs, newest first. About four are valid at any time.
 	proofs atomic.Pointer[[4]proof]
 	// lastTick is when keepLease last began a renewal, in nanoseconds since start. Renewals begin at
@@ -31,8 +30,8 @@ type proof struct {
 	index uint64
 }
 
-func newLease(tserve time.Duration, off bool) *lease {
-	l := &lease{start: time.Now().Add(-1), tserve: tserve, off: off} // back-dated so that now() is never 0
+func newLease(tserve time.Duration) *lease {
+	l := &lease{start: time.Now().Add(-1), tserve: tserve} // back-dated so that now() is never 0
 	l.proofs.Store(&[4]proof{})
 	return l
 }
@@ -61,7 +60,7 @@ func (l *lease) held(index uint64) bool {
 	at := l.provedAt(index)
 	now := l.now()
 	proved := at != 0 && now <= at+l.tserve
-	return l.off || (proved && !l.wasPaused(now))
+	return proved && !l.wasPaused(now)
 }
 
 // wasPaused reports whether the process is resuming from a long pause. Engine events from the pause are

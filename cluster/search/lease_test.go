@@ -15,7 +15,7 @@ import (
 func TestLeaseAfterAPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const tserve = 5 * time.Second
-		s := &Search{lease: newLease(tserve, false), log: slog.New(slog.DiscardHandler)}
+		s := &Search{lease: newLease(tserve), log: slog.New(slog.DiscardHandler)}
 		s.deps.ReadIndex = func(context.Context) (uint64, error) { return 1, nil }
 		s.deps.WaitApplied = func(context.Context, uint64) error { return nil }
 		s.deps.View = func() *state.View { return &state.View{Index: 1} }
@@ -44,7 +44,7 @@ func TestLeaseAfterAPause(t *testing.T) {
 func TestLeaseWaitsForIngest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const tserve = 5 * time.Second
-		s := &Search{lease: newLease(tserve, false), log: slog.New(slog.DiscardHandler)}
+		s := &Search{lease: newLease(tserve), log: slog.New(slog.DiscardHandler)}
 		var late []time.Duration // each renewal's delay after the aligned time
 		s.deps.ReadIndex = func(context.Context) (uint64, error) {
 			late = append(late, time.Duration(time.Now().UnixNano())%(tserve/4))

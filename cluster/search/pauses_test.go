@@ -55,7 +55,7 @@ func TestSlowHandoverIsMarked(t *testing.T) {
 	// Worker 0 holds the prompt and worker 2 does not.
 	for _, worker := range []string{"0", "2"} {
 		inBubble(t, func(t *testing.T) *rig {
-			r := newThreeNodeRig(t, nil, mutant{})
+			r := newThreeNodeRig(t, nil)
 			for _, line := range script {
 				r.handOver(worker, line.steps...)
 				time.Sleep(line.wait)
@@ -83,7 +83,7 @@ func TestSlowHandoverIsMarked(t *testing.T) {
 func TestHandoverIsMarkedAtOnceAfterAnExpiredLease(t *testing.T) {
 	for absence, marked := range map[time.Duration]bool{time.Second: false, 6 * time.Second: true} {
 		inBubble(t, func(t *testing.T) *rig {
-			r := newThreeNodeRig(t, nil, mutant{})
+			r := newThreeNodeRig(t, nil)
 			time.Sleep(time.Second)
 			r.lag(true, "a")
 			r.handOver("0", state.HandoverOffer, state.HandoverSubscribed, state.HandoverRelease)
@@ -106,8 +106,8 @@ func TestHandoverIsMarkedAtOnceAfterAnExpiredLease(t *testing.T) {
 // A process that has just started sees handovers before it has a lease, but has no replicas from before them.
 func TestHandoverBeforeTheFirstLeaseIsTimedAsUsual(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, nil, mutant{})
-		s := &Search{lease: newLease(5*time.Second, false)}
+		r := newThreeNodeRig(t, nil)
+		s := &Search{lease: newLease(5 * time.Second)}
 		time.Sleep(time.Minute)
 		r.handOver("0", state.HandoverOffer, state.HandoverSubscribed)
 		s.timePauses(r.state.View())
@@ -122,7 +122,7 @@ func TestHandoverBeforeTheFirstLeaseIsTimedAsUsual(t *testing.T) {
 
 func TestSlowHandoverMarksOnlyWhatItAffects(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil)
 		r.apply(state.Command{Register: &state.Registration{Node: "a", Registration: catalog.Registration{
 			Worker: "other", Group: catalog.GroupKey{Model: "other", RoutingGroup: "default"}, BlockSize: 16, Endpoint: "tcp://other:1",
 		}}})
@@ -154,7 +154,7 @@ func TestSlowHandoverMarksOnlyWhatItAffects(t *testing.T) {
 
 func TestHandoversOfOneRaftEntryAreTimedSeparately(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil)
 		var offers []state.Command
 		for id, a := range r.state.View().Assignments {
 			offers = append(offers, state.Command{Handover: &state.AdvanceHandover{Source: id, AssignmentEpoch: a.AssignmentEpoch, Step: state.HandoverOffer, To: "b"}})
@@ -177,7 +177,7 @@ func TestHandoversOfOneRaftEntryAreTimedSeparately(t *testing.T) {
 func TestHandoverStepsDelayNoRead(t *testing.T) {
 	for _, lagging := range [][]string{{"c"}, {"a", "b"}} {
 		inBubble(t, func(t *testing.T) *rig {
-			r := newThreeNodeRig(t, nil, mutant{})
+			r := newThreeNodeRig(t, nil)
 			r.lag(true, lagging...)
 			r.handOver("0", state.HandoverOffer, state.HandoverSubscribed, state.HandoverRelease)
 			r.check("a quick handover", 1, r.query("c", 1))

@@ -50,7 +50,7 @@ func (s *Search) plan() *plan {
 	}
 	p := &plan{view: v, segments: make([]segment, len(v.Owners)), tables: &s.tables}
 	self, known := v.Member(s.cfg.Name)
-	present := known && (self.Boot == s.cfg.Boot || s.cfg.broken.otherBoot)
+	present := known && self.Boot == s.cfg.Boot
 	boots := make(map[string]uint64, len(v.Members))
 	peers := make(map[string]*peer, len(v.Members))
 	for _, m := range v.Members {
@@ -67,9 +67,6 @@ func (s *Search) plan() *plan {
 			case ready && present:
 				g.here = o.Stripes()
 			}
-		}
-		if s.cfg.broken.anyOwner {
-			g.here = shard.AllStripes
 		}
 	}
 	// Concurrent callers build equal plans. If a late store installs an older view's plan, the next call

@@ -49,7 +49,7 @@ func TestRandomFaults(t *testing.T) {
 	for seed := range uint64(runs) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := newFaultRig(t, seed, mutant{})
+				s := newFaultRig(t, seed)
 				s.run(250)
 				s.end()
 				sum.current, sum.partial = sum.current+s.counts.current, sum.partial+s.counts.partial
@@ -63,36 +63,10 @@ func TestRandomFaults(t *testing.T) {
 	}
 }
 
-// The checker detects these mutants within 40 schedules. It allows a node TServe to learn of a new
-// incarnation, so mutants that use an old view are left to TestMutants.
-func TestRandomFaultsDetectMutants(t *testing.T) {
-	testtier.Long.Require(t)
-	for name, m := range map[string]mutant{
-		"unreadable": {unreadable: true}, "any owner": {anyOwner: true}, "other boot": {otherBoot: true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			for seed := range uint64(40) {
-				found := 0
-				synctest.Test(t, func(t *testing.T) {
-					s := newFaultRig(t, seed, m)
-					s.run(250)
-					found, s.bad = len(s.bad), nil
-					s.end()
-				})
-				if found > 0 {
-					t.Logf("found with seed %d", seed)
-					return
-				}
-			}
-			t.Error("not found")
-		})
-	}
-}
-
-func newFaultRig(t testing.TB, seed uint64, m mutant) *faultRig {
+func newFaultRig(t testing.TB, seed uint64) *faultRig {
 	owners := [][]string{{"a", "b"}, {"b", "c"}, {"c", "d"}, {"d", "a"}}
 	s := &faultRig{
-		rig: newRigBroken(t, nil, m, []string{"a", "b", "c", "d"}, owners...),
+		rig: newRig(t, nil, []string{"a", "b", "c", "d"}, owners...),
 		rng: rand.New(rand.NewPCG(seed, 9)), boot: 100,
 		startedAt: map[string]time.Time{}, gone: map[string]gone{}, down: map[string]bool{}, unknown: map[string]time.Time{}, former: map[formerOwner]time.Time{},
 	}

@@ -190,7 +190,7 @@ func (r *rig) end() {
 		r.kill(name)
 	}
 	for _, b := range r.bad {
-		r.t.Error(b)
+		r.t.Error("violation:", b)
 	}
 }
 
@@ -418,9 +418,9 @@ func inBubble(t *testing.T, scenario func(t *testing.T) *rig) {
 }
 
 // newThreeNodeRig starts nodes a and b, which own every partition, and c, which owns none.
-func newThreeNodeRig(t testing.TB, tune func(*Config), m mutant) *rig {
+func newThreeNodeRig(t testing.TB, tune func(*Config)) *rig {
 	both := []string{"a", "b"}
-	r := newRigBroken(t, tune, m, []string{"a", "b", "c"}, both, both, both, both)
+	r := newRig(t, tune, []string{"a", "b", "c"}, both, both, both, both)
 	for i := range 3 {
 		r.register(fmt.Sprint(i))
 	}
@@ -429,15 +429,6 @@ func newThreeNodeRig(t testing.TB, tune func(*Config), m mutant) *rig {
 		r.store("1", n, 3)
 	}
 	return r
-}
-
-func newRigBroken(t testing.TB, tune func(*Config), m mutant, names []string, owners ...[]string) *rig {
-	return newRig(t, func(c *Config) {
-		if tune != nil {
-			tune(c)
-		}
-		c.broken = m
-	}, names, owners...)
 }
 
 // sequence returns the sequence hashes of a path.

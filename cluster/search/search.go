@@ -56,16 +56,14 @@ func New(cfg Config, deps Deps) (*Search, error) {
 		cfg:     cfg,
 		deps:    deps,
 		log:     cfg.Logger.With("component", "search"),
-		lease:   newLease(cfg.TServe, cfg.broken.noLease),
+		lease:   newLease(cfg.TServe),
 		pacer:   newPacer(cfg.Hedge, cfg.Deadline),
 		servers: make(chan *server, maxIdleServers),
 	}
 	s.horizon.Store(new(horizon))
 	s.calls.idle = make(chan struct{})
 	deps.Handle(Method, s.serve)
-	if deps.HandleQuickly != nil {
-		deps.HandleQuickly(Method, s.serveQuickly)
-	}
+	deps.HandleQuickly(Method, s.serveQuickly)
 	return s, nil
 }
 
@@ -158,18 +156,12 @@ func (s *Search) readOnce(r indexer.Reader, scratch *scratch, q *readRequest, a 
 	if !s.owns(before, q.query.Partition, a) {
 		return false
 	}
-	early := s.cfg.broken.leaseFirst && s.lease.held(a.index)
 	mark := s.deps.Owner.Mark()
 	scratch.readTrees(r, q, a)
-	if s.cfg.broken.lateMark {
-		mark = s.deps.Owner.Mark()
-	}
 	slots := before.slots(q.query.Group)
 	scratch.creditable.Set(slots.slotsIn(^a.except))
 	scratch.creditable.Remove(slots.catchingUp)
-	if !s.cfg.broken.unreadable {
-		s.deps.Owner.UnreadableOf(&a.unreadable, mark, a.index, q.query.Group, q.query.Partition, scratch.creditable, slots.incarnations)
-	}
+	s.deps.Owner.UnreadableOf(&a.unreadable, mark, a.index, q.query.Group, q.query.Partition, scratch.creditable, slots.incarnations)
 	if after := s.plan(); after != before {
 		except := a.except
 		if !s.owns(after, q.query.Partition, a) {
@@ -187,11 +179,7 @@ func (s *Search) readOnce(r indexer.Reader, scratch *scratch, q *readRequest, a 
 	if q.kind == kindScore {
 		scratch.selectRows(&q.selection, a)
 	}
-	proved := a.index
-	if s.cfg.broken.anyProof {
-		proved = latest
-	}
-	a.current = s.lease.held(proved) || early
+	a.current = s.lease.held(a.index)
 	if !a.current {
 		a.age = s.lease.age(a.index)
 	}

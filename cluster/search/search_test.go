@@ -21,7 +21,7 @@ import (
 // All nodes return the same result: an owner without an RPC, any other node with one.
 func TestAnyNodeServesReads(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil)
 		r.store("2", 1, 5, indexer.Host, indexer.Disk)
 		for n := range 6 {
 			for _, node := range []string{"a", "b", "c"} {
@@ -46,7 +46,7 @@ func TestAnyNodeServesReads(t *testing.T) {
 // Explain, AppendPath and ScoreSets return the same results over RPC as locally.
 func TestReadKindsOverRPC(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil)
 		r.store("2", 1, 5, indexer.Host, indexer.Disk)
 		here, there := r.nodes["a"].s.NewSearcher(), r.nodes["c"].s.NewSearcher()
 		defer here.Close()
@@ -89,7 +89,7 @@ func TestReadKindsOverRPC(t *testing.T) {
 // After an owner dies, all reads succeed and only a few RPCs fail.
 func TestOwnerDies(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil)
 		r.kill("a")
 		for n := range 40 {
 			r.check("a gone", n%6, r.query("c", n%6))
@@ -104,7 +104,7 @@ func TestOwnerDies(t *testing.T) {
 // A network partition drops the RPCs to one owner. The requester hedges to the other, and then prefers it.
 func TestOwnerSilent(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil)
 		r.net.CutMesh("c", "a")
 		slow := 0
 		for n := range 100 {
@@ -130,7 +130,7 @@ func TestOwnerSilent(t *testing.T) {
 func TestSlowOwner(t *testing.T) {
 	for _, hedge := range []time.Duration{0, 3 * time.Millisecond, -1} {
 		inBubble(t, func(t *testing.T) *rig {
-			r := newThreeNodeRig(t, func(c *Config) { c.Hedge = hedge }, mutant{})
+			r := newThreeNodeRig(t, func(c *Config) { c.Hedge = hedge })
 			r.nodes["a"].index.hold.Store(int64(80 * time.Millisecond))
 			var longest time.Duration
 			for n := range 60 {
@@ -156,7 +156,7 @@ func TestSlowOwner(t *testing.T) {
 // they are unresponsive.
 func TestAllOwnersGone(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil)
 		r.net.CutMesh("c", "a")
 		r.net.CutMesh("c", "b")
 		got := r.query("c", 1)
@@ -188,7 +188,7 @@ func TestAllOwnersGone(t *testing.T) {
 // An owner that is wrongly reported dead is still probed once a second.
 func TestAliveIsAHint(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil)
 		r.mu.Lock()
 		r.nodes["c"].dead = map[string]bool{"a": true, "b": true}
 		r.mu.Unlock()
@@ -206,7 +206,7 @@ func TestAliveIsAHint(t *testing.T) {
 // A partition without a ready owner yields a partial response.
 func TestNoReadyOwner(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil)
 		r.introduce("a", 11) // both have restarted, so their ownership is recorded under old boot IDs
 		r.introduce("b", 12)
 		got := r.query("c", 1)
@@ -220,7 +220,7 @@ func TestNoReadyOwner(t *testing.T) {
 // Completeness.Missing has no duplicates and a bounded length.
 func TestMissingIsBounded(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil)
 		for i := range 40 {
 			name := fmt.Sprint("x", i)
 			r.register(name)
@@ -244,7 +244,7 @@ func TestReadyWhileServingReads(t *testing.T) {
 	for name, tune := range map[string]func(*Config){"mark": nil, "refuse": refuse} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) *rig {
-				r := newThreeNodeRig(t, tune, mutant{})
+				r := newThreeNodeRig(t, tune)
 				r.isolate(true, "a")
 				time.Sleep(6 * time.Second)
 				ready, _, _ := r.nodes["a"].s.Ready()
@@ -261,7 +261,7 @@ func TestReadyWhileServingReads(t *testing.T) {
 // Ready depends on the lease, the boot ID and the shard map.
 func TestReady(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, refuse, mutant{})
+		r := newThreeNodeRig(t, refuse)
 		want := func(node, reason string) {
 			t.Helper()
 			if ok, got, detail := r.nodes[node].s.Ready(); got != reason || ok != (reason == "") || ok != (detail == "") {
@@ -292,7 +292,7 @@ func TestReady(t *testing.T) {
 func TestFirstProof(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
 		var log bytes.Buffer // written by one goroutine at a time, and read after synctest.Wait
-		r := newThreeNodeRig(t, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) }, mutant{})
+		r := newThreeNodeRig(t, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
 		r.kill("a")
 		r.introduce("a", 12)
 		n := r.start("a", 12)
@@ -320,7 +320,7 @@ func TestFirstProof(t *testing.T) {
 // A request ends when its context is cancelled. After Run has returned, a remote read reports the shutdown.
 func TestCancellationAndShutdown(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil)
 		r.net.CutMesh("c", "a")
 		r.net.CutMesh("c", "b")
 		x := r.nodes["c"].s.NewSearcher()
@@ -357,7 +357,7 @@ func TestConfig(t *testing.T) {
 // DumpSlot combines partitions from the owners that can read them.
 func TestDumpSlot(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil)
 		g, slot := r.slot("0")
 		incarnation := r.incarnation("0")
 		dump := func(node string) (n int, err error) {

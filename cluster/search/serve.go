@@ -32,13 +32,11 @@ func (s *Search) serve(ctx context.Context, peer string, request []byte) ([]byte
 		s.count.malformed.Add(1)
 		return nil, fmt.Errorf("read for %s: %w", peer, err)
 	}
-	if !s.cfg.broken.behind {
-		if err := s.catchUp(ctx, x.req.index); err != nil {
-			count := s.countersFor(x.req.uncounted)
-			count.served.Add(1)
-			count.servedBehind.Add(1)
-			return nil, fmt.Errorf("read for %s: %w", peer, err)
-		}
+	if err := s.catchUp(ctx, x.req.index); err != nil {
+		count := s.countersFor(x.req.uncounted)
+		count.served.Add(1)
+		count.servedBehind.Add(1)
+		return nil, fmt.Errorf("read for %s: %w", peer, err)
 	}
 	return s.respond(x), nil
 }

@@ -25,7 +25,7 @@ func (r slowLongReader) MatchSets(q indexer.Query, want indexer.Details, out *in
 
 func TestSmallReadsDoNotWaitForLongOnes(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil)
 		for _, n := range r.nodes {
 			n.s.deps.Index = slowLongReads{n.s.deps.Index}
 		}
@@ -54,7 +54,7 @@ func TestSmallReadsDoNotWaitForLongOnes(t *testing.T) {
 // A hedge would put the long request in front of small ones on the other owner's connection too.
 func TestLongReadIsNotHedgedWhileItIsSent(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil)
 		for range 40 { // the hedge delay falls to 1 ms
 			r.query("c", 0)
 		}
@@ -80,7 +80,7 @@ func TestLongReadIsNotHedgedWhileItIsSent(t *testing.T) {
 // Such a read may have to index a wide fork first, which would hold up the peer's frames and heartbeats.
 func TestSequenceReadIsNotServedOnTheConnection(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil)
 		for _, sequence := range []bool{false, true} {
 			var q readRequest
 			q.setScore(&indexer.Read{Query: r.pathQuery(0), Sequence: sequence})

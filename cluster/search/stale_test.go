@@ -8,7 +8,7 @@ import (
 // A response that no owner contributes to needs the lease like any other.
 func TestStaleWithoutAnOwner(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil)
 		r.kill("a")
 		r.kill("b")
 		x := r.nodes["c"].s.NewSearcher()
@@ -31,7 +31,7 @@ func TestStaleWithoutAnOwner(t *testing.T) {
 // An owner without a lease, such as one that has just restarted, marks only the responses that need it.
 func TestStaleOwnerIsTheLastResort(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
-		r := newThreeNodeRig(t, nil, mutant{})
+		r := newThreeNodeRig(t, nil)
 		r.isolate(true, "a")
 		time.Sleep(7 * time.Second)
 		for range 20 {

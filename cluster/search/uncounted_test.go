@@ -12,7 +12,7 @@ import (
 func TestUncountedReads(t *testing.T) {
 	for _, protocol := range []int{state.Protocol14, state.Protocol15} {
 		inBubble(t, func(t *testing.T) *rig {
-			r := newThreeNodeRig(t, nil, mutant{})
+			r := newThreeNodeRig(t, nil)
 			view := *r.nodes["c"].view.Load()
 			view.Protocol = protocol
 			r.nodes["c"].view.Store(&view)

@@ -5,13 +5,14 @@ const (
 	linkDir     = "transport/link/"
 	sendDir     = "cluster/replication/send/"
 	receiveDir  = "cluster/replication/receive/"
+	searchDir   = "cluster/search/"
 	transferDir = "cluster/internal/transfer/"
 )
 
 // skipCall replaces a call that returns only an error.
 const skipCall = "func() error { if MUTANT { return nil }; return OLD }()"
 
-// Replication holds the mutants that each remove one rule of the links or of replication. TestReplicationMutants
+// Replication holds the mutants that each remove one rule of the links, of replication or of reads. TestReplicationMutants
 // runs the packages' own tests against them, and the simulation uses some too.
 var Replication = []Edit{
 	// Duplicate frames are delivered.
@@ -112,4 +113,27 @@ var Replication = []Edit{
 	{"owner.refusedStaysReadable", transferDir + "fence.go", "v == RefusedEpoch", "!MUTANT && OLD"},
 	// A fence that precedes its incarnation is forgotten.
 	{"owner.earlyFenceForgotten", transferDir + "fence.go", "g = g.Fenced(g.Fence)", "if !MUTANT { OLD }"},
+
+	// An owner checks its lease before it reads the trees.
+	{"search.leaseFirst", searchDir + "search.go", "mark := s.deps.Owner.Mark()", "early := MUTANT && s.lease.held(a.index); OLD"},
+	{"search.leaseFirst", searchDir + "search.go", "a.current = s.lease.held(a.index)", "OLD || early"},
+	// The proof of a later shard map confirms an earlier one.
+	{"search.anyProof", searchDir + "search.go", "if !a.current {", "if MUTANT { a.current = s.lease.held(latest) }; OLD"},
+	// Every shard map counts as current.
+	{"search.noLease", searchDir + "lease.go", "proved && !l.wasPaused(now)", "OLD || MUTANT"},
+	// Unreadable replicas are credited.
+	{"search.unreadable", searchDir + "search.go", "if after := s.plan();", "if MUTANT { a.unreadable.Reset() }; OLD"},
+	// A replica counts as readable if it is in sync after the trees are read.
+	{"search.lateMark", searchDir + "search.go", "scratch.readTrees(r, q, a)", "OLD; if MUTANT { mark = s.deps.Owner.Mark() }"},
+	// A node serves partitions of which it is not a ready owner.
+	{"search.anyOwner", searchDir + "plan.go", "s.current.Store(p)", "for i := range p.segments { if MUTANT { p.segments[i].here = shard.AllStripes } }; OLD"},
+	// A node serves the partitions for which its previous process was ready.
+	{"search.otherBoot", searchDir + "plan.go", "self.Boot == s.cfg.Boot", "(OLD || MUTANT)"},
+	// A requester does not wait for the map index of a response.
+	{"search.oldView", searchDir + "fanout.go", "s.catchUp(f.ctx, a.index); err != nil {\n\t\tx.counters().behind",
+		"func() error { if MUTANT { return nil }; return s.catchUp(f.ctx, a.index) }(); err != nil { x.counters().behind"},
+	// An owner does not wait for the map index of a request.
+	{"search.behind", searchDir + "serve.go", "s.catchUp(ctx, x.req.index)", skipCall},
+	// No response is partial.
+	{"search.whole", searchDir + "completeness.go", "Partial: partial", "OLD && !MUTANT"},
 }

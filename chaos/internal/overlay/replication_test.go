@@ -29,6 +29,11 @@ func scenario(name, mutants string) detector {
 	return detector{"receive", "TestScenarios/" + strings.ReplaceAll(name, " ", "_"), "-test.count=20", "violation:", mutants}
 }
 
+// readFault returns a detector for one scenario of package search.
+func readFault(name, mutants string) detector {
+	return detector{"search", "TestFaults/" + strings.ReplaceAll(name, " ", "_"), "", "violation:", mutants}
+}
+
 var detectors = []detector{
 	{"link", "TestMachinesRandom", "-link.schedules=3000", "last steps:",
 		"link.duplicates link.earlyAck link.ignoreBoot link.noResend link.mixSessions link.ownClock"},
@@ -64,9 +69,25 @@ var detectors = []detector{
 	scenario("cursor behind a lapse", "owner.cursorForKept"),
 	scenario("cursor of another ingest node", "owner.cursorForKept"),
 	scenario("fault report is retried", "owner.forgetBroken"),
+
+	// The random checker allows a node TServe to learn of an incarnation, so it cannot detect the use of an old view.
+	{"search", "TestRandomFaults", "-search.runs=40", "violation:", "search.unreadable search.anyOwner search.otherBoot"},
+	readFault("paused between lease and end", "search.leaseFirst"),
+	readFault("map proved while it is read", "search.anyProof"),
+	readFault("lease lost at the requester", "search.noLease"),
+	readFault("lease lost at the owner", "search.noLease"),
+	readFault("unreadable at one owner", "search.unreadable"),
+	readFault("unreadable at all owners", "search.whole search.unreadable"),
+	readFault("resynced while it is read", "search.lateMark"),
+	readFault("owner restarted", "search.anyOwner"),
+	readFault("partition moved", "search.anyOwner"),
+	readFault("restart not yet known", "search.otherBoot"),
+	readFault("requester behind", "search.oldView"),
+	readFault("requester never catches up", "search.oldView"),
+	readFault("responder behind", "search.behind"),
 }
 
-// The tests of packages link, send and receive detect every mutant of Replication. This test is excluded under the
+// The tests of packages link, send, receive and search detect every mutant of Replication. This test is excluded under the
 // race detector, which finds nothing here, takes ten times as long and changes the detection probabilities.
 func TestReplicationMutants(t *testing.T) {
 	testtier.Long.Require(t)
@@ -75,7 +96,7 @@ func TestReplicationMutants(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	build := exec.CommandContext(t.Context(), "go", "test", "-c", "-vet=off", "-overlay", list, "-o", work, "./"+linkDir, "./"+sendDir, "./"+receiveDir)
+	build := exec.CommandContext(t.Context(), "go", "test", "-c", "-vet=off", "-overlay", list, "-o", work, "./"+linkDir, "./"+sendDir, "./"+receiveDir, "./"+searchDir)
 	build.Dir = repository
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build with edits: %v\n%s", err, out)
