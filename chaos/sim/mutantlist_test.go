@@ -116,7 +116,7 @@ var mutants = []mutant{
 	{name: "catalog.sameSlot", in: Schedule, edits: []edit{{"shard/catalog/catalog.go", "s, err := w.group.acquire(h)",
 		"if MUTANT { w.group.slots[r.Slot].holder, r.Incarnation = h, index; c.changed(index); return Retired{}, nil }; OLD"}}},
 	{name: "owner.noFence", in: Failovers, edits: []edit{{"cluster/internal/transfer/fence.go", "epoch < g.Epoch", "OLD && !MUTANT"}}},
-	{name: "search.ahead", in: Rebalance, edits: []edit{{"cluster/search/fanout.go", "a.index <= c.index", "OLD || MUTANT"}}},
+	{name: "search.ahead", in: Rebalance, edits: []edit{{"cluster/search/remote.go", "a.index <= c.index", "OLD || MUTANT"}}},
 	{name: "search.stripeEarly", in: Striping, wantFailure: wrongScore, edits: []edit{trustUnowned,
 		{"cluster/search/plan.go", "s.current.Store(p)", `for i := range p.segments {
 			if r := v.Received(uint32(i), s.cfg.Name); MUTANT && r != shard.AllStripes { p.segments[i].here |= r }

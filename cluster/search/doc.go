@@ -2,8 +2,8 @@
 // merges their responses, and reports whether the result is partial or stale.
 //
 // HTTP and prompt hashing belong to package server, the blocks to package indexer, and ownership
-// decisions to the Raft log. This package imports neither the router nor the replication packages;
-// it reaches them through Deps. ARCHITECTURE.md defines slot, stripe and the other terms, and
+// decisions to the Raft log. This package reaches the log, the links and the state of
+// the replicas through Deps. ARCHITECTURE.md defines slot, stripe and the other terms, and
 // docs/design/rules.md the cited rules.
 //
 // # Path of a read
@@ -25,13 +25,12 @@
 //
 // The files, in the order of a read:
 //
-//	searcher.go, score.go        start a read, and serve the local stripes
-//	plan.go, peers.go, head.go   choose the owners, and how much of the prompt each gets
-//	fanout.go                    send, hedge and retry the RPCs
-//	serve.go, search.go          take the steps above at an owner
-//	merge.go                     combine the responses
-//	completeness.go              record what is missing or stale (with lease.go and pauses.go)
-//	missing.go                   describe it, for the clients that read text
+//	searcher.go           start a read, and serve the local stripes
+//	remote.go             wait for the other owners, hedge and retry
+//	scatter.go            choose each owner (with plan.go and peers.go), and send it the prompt or its head
+//	serve.go, search.go   take the steps above at an owner
+//	merge.go              combine the responses
+//	completeness.go       record and describe what is missing or stale (with lease.go and pauses.go)
 //
 // A query's scores are one read (Searcher.ScoreSets): each owner applies the group's traits and the
 // selection, so this node only merges.

@@ -3,9 +3,15 @@ package search
 import (
 	"context"
 	"errors"
+	"iter"
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/replication/receive"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/metric"
+	"github.com/kvcluster/kvcluster/shard"
 )
 
 // counters holds the totals since New. Stats documents them.
@@ -131,5 +137,58 @@ func (s *Search) Stats() Stats {
 		MapAge:       s.lease.age(latest),
 		LeaseFailed:  c.leaseFailed.Load(),
 		HedgeDelay:   s.pacer.delay(),
+	}
+}
+
+// ownerBounds are the upper bounds of the histogram of owners per request.
+var ownerBounds = [...]int{1, 2, 3, 4, 6, 8, 12, 16, 24, 32, 64}
+
+// CollectMetrics implements metric.Source.
+func (s *Search) CollectMetrics(out metric.Sink) {
+	cumulative := map[float64]uint64{}
+	count := uint64(0)
+	for i := range s.count.byOwners {
+		count += s.count.byOwners[i].Load()
+		if i < len(ownerBounds) {
+			cumulative[float64(ownerBounds[i])] = count
+		}
+	}
+	out.Histogram("kvcluster_query_owners", "Owners asked per query, including this node, hedges and retries.",
+		count, float64(s.count.owners.Load()), cumulative)
+}
+
+// UnreadableSlots counts the live slots that a read on this node would report as out of sync
+// in some partition that the node serves (rule Q5). It visits every replica on the node.
+func (s *Search) UnreadableSlots() (n int) {
+	plan := s.plan()
+	view := plan.view
+	byStripes := map[shard.StripeSet][]indexer.PartitionID{}
+	for p, segment := range plan.segments {
+		if segment.here != 0 {
+			byStripes[segment.here] = append(byStripes[segment.here], indexer.PartitionID(p))
+		}
+	}
+	for _, g := range view.Catalog.Groups() {
+		group := indexer.GroupID(g.ID)
+		table := plan.slots(group)
+		var unreadable indexer.SlotSet
+		for stripes, partitions := range byStripes {
+			incarnations := eachIncarnation(table.slotsIn(stripes), table.incarnations)
+			for _, slot := range s.deps.Owner.UnreadableIn(nil, view.Index, group, partitions, incarnations) {
+				unreadable.Add(slot)
+			}
+		}
+		n += unreadable.Len()
+	}
+	return n
+}
+
+func eachIncarnation(slots indexer.SlotSet, incarnations []*receive.Incarnations) iter.Seq2[indexer.Slot, uint64] {
+	return func(yield func(indexer.Slot, uint64) bool) {
+		for slot := range slots.All {
+			if !yield(slot, incarnations[slot/64][slot%64]) {
+				return
+			}
+		}
 	}
 }

@@ -130,7 +130,7 @@ var Replication = []Edit{
 	// A node serves the partitions for which its previous process was ready.
 	{"search.otherBoot", searchDir + "plan.go", "self.Boot == s.cfg.Boot", "(OLD || MUTANT)"},
 	// A requester does not wait for the map index of a response.
-	{"search.oldView", searchDir + "fanout.go", "s.catchUp(f.ctx, a.index); err != nil {\n\t\tx.counters().behind",
+	{"search.oldView", searchDir + "remote.go", "s.catchUp(f.ctx, a.index); err != nil {\n\t\tx.counters().behind",
 		"func() error { if MUTANT { return nil }; return s.catchUp(f.ctx, a.index) }(); err != nil { x.counters().behind"},
 	// An owner does not wait for the map index of a request.
 	{"search.behind", searchDir + "serve.go", "s.catchUp(ctx, x.req.index)", skipCall},

@@ -4,11 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime"
 	"slices"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard"
 )
@@ -212,117 +210,6 @@ func (f *remoteRead) inFlight() (stripes shard.StripeSet) {
 		}
 	}
 	return stripes
-}
-
-// scatter greedily covers stripes with RPCs, and reports whether it started any.
-func (f *remoteRead) scatter(stripes shard.StripeSet, hedge bool) (launched bool) {
-	s := f.x.s
-	for stripes != 0 && len(f.calls) < cap(f.replies) && f.ctx.Err() == nil {
-		plan := s.plan()
-		segment := plan.segment(f.x.req.query.Partition)
-		o := f.choose(segment.others, stripes)
-		if o.peer == nil {
-			break
-		}
-		c := call{peer: o.peer, stripes: o.stripes, spent: o.stripes, index: max(plan.view.Index, f.x.pin), hedge: hedge}
-		switch {
-		case !s.deps.Alive(o.name) && !o.probe(time.Now()):
-			f.fail(&c, errNotAlive)
-		case !s.begin():
-			f.fail(&c, errEnded)
-		default:
-			if segment.striped && f.startsWithHead(c.stripes) {
-				c.head = s.heads.choose(&f.x.req.query, f.busy)
-			}
-			f.launch(&c)
-			stripes &^= c.stripes
-			launched = true
-		}
-		f.calls = append(f.calls, c)
-	}
-	if launched && f.busy {
-		runtime.Gosched()
-		s.deps.Flush()
-	}
-	return launched
-}
-
-// choose returns the best owner and the subset of stripes to request from it. The peer is nil if none is left.
-func (f *remoteRead) choose(owners []remoteOwner, stripes shard.StripeSet) (best remoteOwner) {
-	now := time.Now()
-	var bestRank [3]float64
-	from := int(f.x.s.rotation.Add(1)) // rotate among equally ranked owners
-	for i := range owners {
-		o := owners[(from+i)%len(owners)]
-		o.stripes &= stripes
-		for k := range f.calls {
-			if f.calls[k].peer == o.peer {
-				o.stripes &^= f.calls[k].spent
-			}
-		}
-		if o.stripes == 0 {
-			continue
-		}
-		rank := [3]float64{1, -float64(o.stripes.Len()), o.price(now)} // the lowest wins
-		if f.x.s.deps.Alive(o.name) {
-			rank[0] = 0
-		}
-		if best.peer == nil || slices.Compare(rank[:], bestRank[:]) < 0 {
-			best = o
-			bestRank = rank
-		}
-	}
-	return best
-}
-
-// launch sends c. The caller must append c to f.calls next, because the reply refers to that index.
-func (f *remoteRead) launch(c *call) {
-	s := f.x.s
-	p := c.peer
-	q := f.x.req
-	q.index = s.horizonAt(c.index).owners
-	q.except = ^c.stripes
-	q.uncounted = f.x.uncounted && s.deps.View().Supports(state.Protocol15)
-	if c.head > 0 {
-		q.query.Locals = q.query.Locals[:c.head]
-	}
-	f.x.encoded = appendRequest(f.x.encoded[:0], &q)
-	if c.hedge {
-		f.x.counters().hedges.Add(1)
-		if !s.pacer.spend() {
-			f.unpaid++
-		}
-	} else {
-		s.pacer.earn()
-	}
-	f.x.counters().calls.Add(1)
-	f.x.owners++
-	p.inFlight.Add(1)
-	start := time.Now()
-	replies := f.replies
-	number := len(f.calls)
-	deadline, _ := f.ctx.Deadline()
-	c.inFlight = true
-	ask := s.deps.Ask
-	if f.busy {
-		ask = s.deps.AskBatched
-	}
-	c.cancel = ask(p.name, Method, deadline.Sub(start), f.x.encoded, func(body []byte, err error) {
-		defer s.end()
-		end := time.Now()
-		p.inFlight.Add(-1)
-		took := end.Sub(start)
-		switch {
-		case err == nil:
-			s.pacer.note(took)
-			p.note(took, end)
-		case errors.Is(err, context.Canceled): // another owner responded first, or the client is gone
-			p.note(took, end)
-		default:
-			p.note(s.cfg.Deadline, end)
-		}
-		replies <- reply{call: number, body: body, err: err}
-	})
 }
 
 // takeArrived processes queued replies. On a busy node, they may be ready together with an expired timer.
