@@ -87,8 +87,7 @@ func BenchmarkFrame(b *testing.B) {
 
 func benchFrame(b *testing.B, x indexer.Index, blocks int) {
 	links := &nullLinks{}
-	o, err := New(Config{Name: "o", Index: x, Links: links, Logger: quietLog,
-		Broken: func(context.Context, string, indexer.Header) error { return nil }})
+	o, err := newBareOwner(x, links)
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -131,8 +130,7 @@ func benchFrame(b *testing.B, x indexer.Index, blocks int) {
 
 // BenchmarkUnreadable checks 2,000 slots, all of which are readable.
 func BenchmarkUnreadable(b *testing.B) {
-	o, err := New(Config{Name: "o", Index: nullIndex{}, Links: &nullLinks{}, Logger: quietLog,
-		Broken: func(context.Context, string, indexer.Header) error { return nil }})
+	o, err := newBareOwner(nullIndex{}, &nullLinks{})
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -157,8 +155,7 @@ func BenchmarkUnreadable(b *testing.B) {
 }
 
 func TestFrameDoesNotAllocate(t *testing.T) {
-	o, err := New(Config{Name: "o", Index: nullIndex{}, Links: &nullLinks{}, Logger: quietLog,
-		Broken: func(context.Context, string, indexer.Header) error { return nil }})
+	o, err := newBareOwner(nullIndex{}, &nullLinks{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -188,4 +185,13 @@ func TestFrameDoesNotAllocate(t *testing.T) {
 	if n := o.Stats().Ignored["closed"]; n != 0 {
 		t.Errorf("%d frames ignored", n)
 	}
+}
+
+// newBareOwner returns an Owner without an ingest node or a fan-out beside it.
+func newBareOwner(x indexer.Index, links Links) (*Owner, error) {
+	return New(Config{
+		Name: "o", Index: x, Links: links, Logger: quietLog,
+		Broken:     func(context.Context, string, indexer.Header) error { return nil },
+		FlushLocal: func(context.Context, indexer.GroupID, indexer.Slot) error { return nil },
+	})
 }
