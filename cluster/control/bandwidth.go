@@ -3,13 +3,11 @@ package control
 import (
 	"cmp"
 	"context"
-	"errors"
 	"math"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/state"
-	"github.com/kvcluster/kvcluster/transport/link"
 )
 
 const (
@@ -86,7 +84,7 @@ func (t bandwidthTest) arrivesInTime(ctx context.Context, calls Calls, padding [
 	ctx, cancel := context.WithTimeout(ctx, atRate+paddingSlack)
 	defer cancel()
 	_, err := calls.Call(ctx, t.member.Name, methodPadding, padding)
-	return err == nil || errors.Is(err, link.ErrMethod) // an older release refuses a request once it has all of it
+	return err == nil
 }
 
 func servePadding(context.Context, string, []byte) ([]byte, error) { return nil, nil }

@@ -42,17 +42,15 @@ func TestBandwidthTest(t *testing.T) {
 		link  pipe
 		want  bool
 	}{
-		"a healthy link":                 {31 * mbit, pipe{rate: 97 * mbit}, true},
-		"a fifth of it":                  {31 * mbit, pipe{rate: 19 * mbit}, false},
-		"a hundredth of it":              {31 * mbit, pipe{rate: mbit}, false},
-		"just the share, and far away":   {31 * mbit, pipe{rate: 31 * mbit, delay: 150 * time.Millisecond}, true},
-		"a large share":                  {4000 * mbit, pipe{rate: 10_000 * mbit, delay: 150 * time.Millisecond}, true},
-		"a large share on a slow link":   {500 * mbit, pipe{rate: 100 * mbit}, false},
-		"an idle fleet":                  {0, pipe{rate: mbit}, true},
-		"a share below the first size":   {100, pipe{rate: mbit}, true},
-		"an older release":               {31 * mbit, pipe{rate: 97 * mbit, err: link.ErrMethod}, true},
-		"an older release on a slow one": {31 * mbit, pipe{rate: 19 * mbit, err: link.ErrMethod}, false},
-		"no connection":                  {31 * mbit, pipe{rate: 97 * mbit, err: link.ErrDown}, false},
+		"a healthy link":               {31 * mbit, pipe{rate: 97 * mbit}, true},
+		"a fifth of it":                {31 * mbit, pipe{rate: 19 * mbit}, false},
+		"a hundredth of it":            {31 * mbit, pipe{rate: mbit}, false},
+		"just the share, and far away": {31 * mbit, pipe{rate: 31 * mbit, delay: 150 * time.Millisecond}, true},
+		"a large share":                {4000 * mbit, pipe{rate: 10_000 * mbit, delay: 150 * time.Millisecond}, true},
+		"a large share on a slow link": {500 * mbit, pipe{rate: 100 * mbit}, false},
+		"an idle fleet":                {0, pipe{rate: mbit}, true},
+		"a share below the first size": {100, pipe{rate: mbit}, true},
+		"no connection":                {31 * mbit, pipe{rate: 97 * mbit, err: link.ErrDown}, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			test := bandwidthTest{rate: c.share, span: time.Second}

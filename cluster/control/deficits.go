@@ -2,7 +2,6 @@ package control
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -11,7 +10,6 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"github.com/kvcluster/kvcluster/cluster/state"
-	"github.com/kvcluster/kvcluster/transport/link"
 )
 
 // Deficits returns plan.Deficits as of the leader's latest round of health checks. Only the leader knows the event
@@ -25,9 +23,6 @@ func (c *Control) Deficits(ctx context.Context) (map[string]plan.Deficit, error)
 		return nil, err
 	}
 	body, err := c.deps.Calls.Call(ctx, name, methodDeficits, nil)
-	if errors.Is(err, link.ErrMethod) {
-		return c.deficitsByCount(), nil
-	}
 	if err != nil {
 		return nil, err
 	}
@@ -44,21 +39,6 @@ func (c *Control) serveDeficits(context.Context, string, []byte) ([]byte, error)
 		return nil, raftlog.ErrNoLeader
 	}
 	return msgpack.Marshal(*own)
-}
-
-// deficitsByCount compares the members' numbers of streams, for a leader that explains nothing.
-func (c *Control) deficitsByCount() map[string]plan.Deficit {
-	deficits := plan.Deficits(plan.Input{View: c.View(), Health: healthOf(c.latestRights())})
-	for name, d := range deficits {
-		if d.Cause != "" {
-			deficits[name] = plan.Deficit{
-				Cause:   "unknown",
-				Reason:  "the leader runs an older release, which gives no reason",
-				Streams: d.Streams,
-			}
-		}
-	}
-	return deficits
 }
 
 // publishDeficits updates the result of Deficits, once in each round of health checks.

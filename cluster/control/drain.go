@@ -31,7 +31,7 @@ func (c *Control) Drain(ctx context.Context, notBefore time.Time) error {
 		switch {
 		case !c.isMember() || !c.hasSuccessor(v):
 			return ErrNoSuccessor
-		case v.Supports(state.Protocol8) && !self.Draining:
+		case !self.Draining:
 			attemptCtx, cancel := context.WithTimeout(ctx, drainAttempt)
 			_ = c.propose(attemptCtx, state.Command{Drain: &state.Drain{Member: self.Name, Boot: self.Boot}}) // the view shows the outcome
 			cancel()
@@ -58,12 +58,8 @@ func (c *Control) Drain(ctx context.Context, notBefore time.Time) error {
 // neededFor returns why this draining node should not exit yet, or "".
 func (c *Control) neededFor(v *state.View) string {
 	others := c.successors(v)
-	streams := 0
-	if v.Supports(state.Protocol8) { // otherwise they fail over when this process ends
-		streams = streamsToHandOver(v, c.cfg.Self.Name)
-	}
-	// An older leader moves neither replicas nor votes for a drain.
-	leaderHelps := v.Supports(state.Protocol10) && plan.OutlastsDrain(v, len(others))
+	streams := streamsToHandOver(v, c.cfg.Self.Name)
+	leaderHelps := plan.OutlastsDrain(v, len(others))
 	partitions := c.soleReplicas(v, others, leaderHelps)
 	if len(v.Handovers()) == 0 && plan.AwaitsSnapshots(plan.Input{View: v, Rights: c.latestRights()}) {
 		// The leader moves none of this node's streams, and waiting would use up the stopped members' grace period.

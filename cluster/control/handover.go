@@ -72,9 +72,6 @@ func movesForBalance(v *state.View, health map[string]plan.Health, cmd state.Com
 // offerInstead replaces the planned assignments of sources whose ingest node is alive with
 // offers. Those beyond the limit are dropped and planned again later.
 func offerInstead(v *state.View, health map[string]plan.Health, limit int, cmds []state.Command) (out []state.Command) {
-	if !v.Supports(state.Protocol8) {
-		return cmds
-	}
 	available := limit - len(v.Handovers())
 	for _, cmd := range cmds {
 		if cmd.Assign == nil {

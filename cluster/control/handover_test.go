@@ -11,7 +11,7 @@ import (
 
 func TestOnlyLiveNodesHandOver(t *testing.T) {
 	health := map[string]plan.Health{"live": plan.Alive, "dead": plan.Dead}
-	v := &state.View{Protocol: state.Protocol8, Assignments: map[uint64]state.Assignment{0: {Node: "dead"}}}
+	v := &state.View{Assignments: map[uint64]state.Assignment{0: {Node: "dead"}}}
 	var cmds []state.Command
 	for source := range uint64(2 * maxHandovers) {
 		if source > 1 { // source 1 has no ingest node
@@ -26,12 +26,6 @@ func TestOnlyLiveNodesHandOver(t *testing.T) {
 	for i, c := range got {
 		if (c.Handover != nil) != (i > 1) {
 			t.Errorf("source %d: %+v", i, c)
-		}
-	}
-	v.Protocol = state.Protocol7
-	for _, c := range offerInstead(v, health, maxHandovers, cmds) {
-		if c.Assign == nil {
-			t.Fatalf("protocol 7 does not have %+v", c)
 		}
 	}
 }

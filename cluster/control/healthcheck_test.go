@@ -200,7 +200,7 @@ func TestUnready(t *testing.T) {
 	}
 	expect("a new leader prefers no member", map[string]int{"a": 3, "b": 3, "c": 3})
 	round(nil)
-	expect("all links open, or release 0.2", nil)
+	expect("all links open", nil)
 
 	r.gossip["c"] = roster.Sighting{}
 	round(map[string][]string{"a": {"c"}})

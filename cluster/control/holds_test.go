@@ -27,9 +27,6 @@ func TestEveryNodeExplainsADeficit(t *testing.T) {
 				t.Errorf("at %s: %+v, %v", n.name, got, err)
 			}
 		}
-		if got := w.ctl("n1").deficitsByCount(); got["n0"].Cause != "" || got["n1"].Cause != "unknown" {
-			t.Errorf("under an older leader: %+v", got)
-		}
 	})
 }
 

@@ -126,9 +126,6 @@ func (c *Control) admit(ctx context.Context, m state.Member, highestProtocol int
 	v := c.View()
 	old, known := v.Member(m.Name)
 	m = m.Announced()
-	if !v.Supports(state.Protocol11) {
-		m.Machine = ""
-	}
 	if known && old.Announced() == m {
 		return nil
 	}

@@ -2,6 +2,7 @@ package control
 
 import (
 	"math"
+	"slices"
 	"testing"
 	"time"
 
@@ -22,7 +23,7 @@ type reliefRounds struct {
 
 func newReliefRounds() *reliefRounds {
 	r := &reliefRounds{now: time.Unix(1e9, 0), view: &state.View{
-		Protocol: state.Protocol8, Members: []state.Member{{Name: "a", ServerID: "a", Phase: state.Active}, {Name: "b", ServerID: "b", Phase: state.Active}},
+		Members:     []state.Member{{Name: "a", ServerID: "a", Phase: state.Active}, {Name: "b", ServerID: "b", Phase: state.Active}},
 		Assignments: map[uint64]state.Assignment{1: {Node: "a", AssignmentEpoch: 1}},
 	}}
 	r.roster = roster.New(roster.Config{Period: 5 * time.Second}, r.now)
@@ -48,7 +49,12 @@ func (r *reliefRounds) report(intakes ...Intake) {
 	}
 	r.roster.Observe(roster.Round{Began: r.now, Reports: reportsOf(replies)})
 	r.observe(r.now, r.view, replies)
-	r.roster.Decide(nil) // this protocol has no quarantine, and no command for a share
+	for _, change := range r.roster.Decide(nil) { // only reduced shares are committed, so that no member is quarantined
+		if q := change.Command.Quarantine; q != nil && q.To.IsZero() {
+			i := slices.IndexFunc(r.view.Members, func(m state.Member) bool { return m.Name == q.Member })
+			r.view.Members[i].Reduced = q.Reduced
+		}
+	}
 }
 
 func (r *reliefRounds) run(d time.Duration, a, b Intake) plan.Streams {

@@ -44,9 +44,7 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer) error 
 		return nil
 	}
 
-	if view.Supports(state.Protocol8) {
-		input.FreeHandovers = &free
-	}
+	input.FreeHandovers = &free
 	cmds = plan.Next(input)
 	if rebalances {
 		moves := slices.ContainsFunc(cmds, func(cmd state.Command) bool { return movesForBalance(view, health, cmd) })

@@ -14,17 +14,17 @@ const (
 	minRateSpan = 8 * time.Second
 )
 
-// Intake is a member's report on the streams that it ingests. Release 0.4 and earlier report none.
+// Intake is a member's report on the streams that it ingests.
 type Intake struct {
 	Behind  bool           `msgpack:"Behind"` // it has paused streams, or is about to
 	Sources []SourceIntake `msgpack:"Sources"`
 	// Cause is the result of Pressure.Behind. Utilization is that of its network link or CPU, if it knows
-	// their limits. Release 0.5 reports neither.
+	// their limits.
 	Cause       string  `msgpack:"Cause,omitempty"`
 	Utilization float64 `msgpack:"Utilization,omitempty"`
 	Queued      bool    `msgpack:"Queued,omitempty"`  // see admission.Pressure
 	Loading     bool    `msgpack:"Loading,omitempty"` // see stream.Manager.Loading
-	// Unreachable has the sources whose engines it cannot connect to. Release 0.7 reports none.
+	// Unreachable has the sources whose engines it cannot connect to.
 	Unreachable []uint64 `msgpack:"Unreachable,omitempty"`
 }
 
@@ -84,9 +84,7 @@ func (r *streamRates) observe(now time.Time, v *state.View, replies []reply) {
 				m = &rateMeter{}
 				r.meters[s.ID] = m
 			}
-			if v.Supports(state.Protocol8) { // before it, a move is a failover
-				r.movable[s.ID] = s.movable()
-			}
+			r.movable[s.ID] = s.movable()
 			r.noReplay[s.ID] = s.NoReplay
 			delete(r.waiting, s.ID)
 			if s.Waiting && (!s.Fixed || catchesUp(v, s.ID)) { // a failover that has not ended can be repeated

@@ -23,9 +23,9 @@ import (
 //	log.status        empty               -> status (msgpack)
 //	control.why       identity (msgpack)  -> why the process is not admitted, as text, or ErrRemoved
 //	control.votes     identity (msgpack)  -> one byte: 1 if that server is a Raft voter, otherwise 0
-//	control.voters    empty               -> voterList (msgpack); release 0.6 lacks it
-//	control.deficits  empty               -> plan.Deficit by member (msgpack); release 0.7 lacks it
-//	control.padding   any bytes           -> empty; release 0.8 lacks it
+//	control.voters    empty               -> voterList (msgpack)
+//	control.deficits  empty               -> plan.Deficit by member (msgpack)
+//	control.padding   any bytes           -> empty
 //	control.withdraw  identity (msgpack)  -> one byte if that process was a member and has been
 //	                                         removed; empty if it was not a member
 const (
@@ -61,12 +61,12 @@ type status struct {
 	Stalled    string `msgpack:"Stalled"`    // the lane or event loop that makes no progress
 
 	LeaderUnheard bool     `msgpack:"LeaderUnheard"`       // see leaderDeadInGossip
-	Unreached     []string `msgpack:"Unreached,omitempty"` // see Node.Unreached; release 0.2 reports none
+	Unreached     []string `msgpack:"Unreached,omitempty"` // see Node.Unreached
 	Resigned      bool     `msgpack:"Resigned,omitempty"`  // see roster.Roster.Resigned
 	Intake        Intake   `msgpack:"Intake"`
 }
 
-// statusDetail is the request for a status. Release 0.6 ignores it.
+// statusDetail is the request for a status.
 type statusDetail string
 
 const (

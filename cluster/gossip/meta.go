@@ -49,10 +49,10 @@ var ErrMeta = errors.New("gossip meta damaged")
 //
 //	| version u8 | flags u8 (bit 0: HasData, bit 1: Keyless) | Protocol uvarint | Boot u64 | Started u64 | Weight f64 |
 //	| Name | ServerID | ClusterID | Raft | Link | HTTP | Zone | Version |     each: length u8, bytes
-//	| MaxProtocol uvarint |                                                  absent in protocol 7
-//	| Machine |                                                              length u8, bytes; absent before protocol 11
+//	| MaxProtocol uvarint |                                                  absent in release 0.1
+//	| Machine |                                                              length u8, bytes; absent before release 0.7
 //
-// all little-endian.
+// all little-endian. The forms of old releases are still read, so that their refusal can name the remedy.
 func (m Meta) Pack() ([]byte, error) {
 	b := make([]byte, 0, 256)
 	b = append(b, metaVersion, 0)

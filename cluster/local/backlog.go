@@ -18,7 +18,7 @@ type Backlog struct {
 	Streams int    `msgpack:"Streams"`
 	Group   uint32 `msgpack:"Group"`
 	Worker  string `msgpack:"Instance"`
-	// Cause and Paused are those of stream.Behind. Release 0.4 reports neither.
+	// Cause and Paused are those of stream.Behind.
 	Cause  stream.Cause `msgpack:"Cause"`
 	Paused int          `msgpack:"Paused"`
 	// Workers is that of stream.Behind. If it is empty, any worker that Node ingests may be late.

@@ -8,11 +8,8 @@ import (
 )
 
 // DrainWorker makes a worker unroutable, or undoes that. It returns when this node's view has the
-// change. Before the cluster runs protocol 9, the error wraps state.ErrRefused.
+// change.
 func (n *Node) DrainWorker(ctx context.Context, d catalog.Drain) error {
-	if err := n.View().RequireProtocol(state.Protocol9, "draining a worker"); err != nil {
-		return err
-	}
 	_, err := n.propose(ctx, state.Command{DrainWorker: &d})
 	return err
 }

@@ -307,24 +307,9 @@ func (n *Node) propose(ctx context.Context, c state.Command) (state.Result, erro
 // Register adds one rank of a worker. It returns once the catalog has the rank, without waiting for the
 // stream to connect. In a cluster the leader assigns the stream, unless the engines connect to this node.
 func (n *Node) Register(ctx context.Context, r catalog.Registration) error {
-	if r.NoFullReports {
-		if err := n.View().RequireProtocol(state.Protocol9, "no_full_reports"); err != nil {
-			return fmt.Errorf("%w: %w", catalog.ErrConflict, err) // not an outage, so not retried
-		}
-	}
-	if r.DynamoPublisher != 0 {
-		if err := n.View().RequireProtocol(state.Protocol10, "dynamo_publisher_id"); err != nil {
-			return fmt.Errorf("%w: %w", catalog.ErrConflict, err)
-		}
-	}
-	if r.HasPoolFields() {
-		if err := n.View().RequireProtocol(state.Protocol14, "a registration with pool, pool_url, pool_model or pool_parts"); err != nil {
-			return fmt.Errorf("%w: %w", catalog.ErrConflict, err)
-		}
-	}
 	if r.PoolStandbys != "" { // ModelPath is dropped instead, because users do not choose to send it
 		if err := n.View().RequireProtocol(state.Protocol15, "pool_standbys"); err != nil {
-			return fmt.Errorf("%w: %w", catalog.ErrConflict, err)
+			return fmt.Errorf("%w: %w", catalog.ErrConflict, err) // not an outage, so not retried
 		}
 	}
 	if err := n.admitRank(ctx, r.Worker, r.Rank); err != nil {

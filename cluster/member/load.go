@@ -38,7 +38,7 @@ func (m *Member) SetUtilization(measure func() float64) { m.utilization.Store(&m
 // SetLoad sets the function that describes this node's load in its reports, in any encoding. It must not block.
 func (m *Member) SetLoad(describe func() []byte) { m.load.Store(&describe) }
 
-// Report asks a member for its memory and the result of its SetLoad function. The load is nil before protocol 12.
+// Report asks a member for its memory and the result of its SetLoad function.
 func (m *Member) Report(ctx context.Context, name string) (_ Memory, load []byte, _ error) {
 	r, err := m.reporter.Fetch(ctx, name)
 	return r.Memory, r.Load, err

@@ -20,7 +20,7 @@ const (
 // maxAwaitedReports bounds the wait for a member to free its former replicas, or to get in sync. It may never do so.
 const maxAwaitedReports = 40
 
-// Memory is a member's report. The zero Usage of a release that reports none has no limit.
+// Memory is a member's report. A Usage without a budget has no limit.
 type Memory struct {
 	Usage  budget.Usage
 	Blocks uint64 // in its replicas at that time

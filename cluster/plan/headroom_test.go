@@ -178,7 +178,7 @@ func TestLeaveKeepsWhatFitsNowhere(t *testing.T) {
 	})
 }
 
-func TestRepairWaitsForAMeasurementButNotForAnOlderRelease(t *testing.T) {
+func TestRepairWaitsForAMeasurementButNotForABudget(t *testing.T) {
 	eachFleet(t, 3, 0.7, func(w *memoryWorld) {
 		w.health["n1"] = Gone
 		in := w.input()

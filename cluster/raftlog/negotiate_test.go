@@ -6,7 +6,7 @@ import (
 )
 
 func TestWireNeedsACommonProtocol(t *testing.T) {
-	ranges := [][2]int{{7, 7}, {7, 8}, {8, 8}, {7, 9}, {9, 10}}
+	ranges := [][2]int{{7, 13}, {14, 14}, {13, 14}, {14, 15}, {15, 15}, {15, 16}}
 	for _, from := range ranges {
 		for _, to := range ranges {
 			a, b := newServer(t, "a", "one"), newServer(t, "b", "one")

@@ -168,7 +168,7 @@ type streams struct {
 	closed     atomic.Bool                                  // set by the first Close
 
 	security  transport.Security                           // nil = plain TCP
-	protocols atomic.Pointer[func() (lowest, highest int)] // see Wire.SetProtocols; nil = protocol 7 only
+	protocols atomic.Pointer[func() (lowest, highest int)] // see Wire.SetProtocols
 }
 
 // Dial implements raft.StreamLayer.
@@ -184,7 +184,7 @@ func (s *streams) Dial(address raft.ServerAddress, timeout time.Duration) (net.C
 		}
 	}
 	for lowest, protocol := s.acceptedProtocols(); ; protocol-- {
-		hello := append([]byte(wireMagic), versionByte(protocol), byte(len(cluster)), byte(len(server)))
+		hello := append([]byte(wireMagic), byte(protocol), byte(len(cluster)), byte(len(server)))
 		hello = append(append(hello, cluster...), server...)
 		conn, v, err := connect(at, hello, timeout, s.security)
 		if errors.Is(err, transport.ErrTryPlaintext) {

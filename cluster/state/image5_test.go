@@ -15,13 +15,13 @@ func TestImageOfFormat5(t *testing.T) {
 	s.protocol, s.members["a"] = Protocol11, new(want)
 	written, err := s.Snapshot()
 	fixture, readErr := os.ReadFile("testdata/image-5.msgpack")
-	for _, image := range [][]byte{written, fixture} {
+	for format, image := range map[int][]byte{lowestImageFormat: written, 5: fixture} {
 		var header struct{ Format int }
 		restored, restoreErr := Restore(image)
 		if err := errors.Join(err, readErr, restoreErr, msgpack.Unmarshal(image, &header)); err != nil {
 			t.Fatal(err)
 		}
-		if got := *restored.members["a"]; got != want || header.Format != 5 {
+		if got := *restored.members["a"]; got != want || header.Format != format {
 			t.Errorf("image of format %d with %+v", header.Format, got)
 		}
 	}

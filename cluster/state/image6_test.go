@@ -44,19 +44,19 @@ func TestImageOfFormat6(t *testing.T) {
 	}
 	for _, c := range []struct {
 		image  []byte
-		format int
-	}{{fixture, 6}, {imageWithPool(t, Protocol14), 6}, {imageWithPool(t, Protocol13), 5}} {
+		pooled bool
+	}{{fixture, true}, {imageWithPool(t, Protocol14), true}, {imageWithPool(t, Protocol14-1), false}} {
 		var header struct{ Format int }
 		restored, err := Restore(c.image)
 		if err := errors.Join(err, msgpack.Unmarshal(c.image, &header)); err != nil {
 			t.Fatal(err)
 		}
 		for _, want := range pooledRanks {
-			if c.format < 6 {
+			if !c.pooled {
 				want = want.WithoutPoolFields()
 			}
-			if w, _ := restored.View().Catalog.Worker(want.Worker); w.Ranks[0].Registration != want || header.Format != c.format {
-				t.Errorf("image of format %d with %+v, want format %d with %+v", header.Format, w.Ranks[0].Registration, c.format, want)
+			if w, _ := restored.View().Catalog.Worker(want.Worker); w.Ranks[0].Registration != want || header.Format != 6 {
+				t.Errorf("image of format %d with %+v, want format 6 with %+v", header.Format, w.Ranks[0].Registration, want)
 			}
 		}
 	}

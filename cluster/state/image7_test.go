@@ -42,7 +42,7 @@ func TestImageOfFormat7(t *testing.T) {
 		image  []byte
 		format int
 		want   catalog.Doubts
-	}{{fixture, 7, storedDoubts}, {imageWithDoubts(t, Protocol15), 7, storedDoubts}, {imageWithDoubts(t, Protocol14), 5, 0}} {
+	}{{fixture, 7, storedDoubts}, {imageWithDoubts(t, Protocol15), 7, storedDoubts}, {imageWithDoubts(t, Protocol14), 6, 0}} {
 		var header struct{ Format int }
 		restored, err := Restore(c.image)
 		if err := errors.Join(err, msgpack.Unmarshal(c.image, &header)); err != nil {

@@ -42,7 +42,7 @@ func TestImageOfFormat8(t *testing.T) {
 	for _, c := range []struct {
 		image  []byte
 		format int
-	}{{fixture, 8}, {current, 8}, {older, 5}} {
+	}{{fixture, 8}, {current, 8}, {older, 6}} {
 		var header struct{ Format int }
 		restored, err := Restore(c.image)
 		if err := errors.Join(err, msgpack.Unmarshal(c.image, &header)); err != nil {
@@ -64,7 +64,7 @@ func TestMaintainersAloneNeedFormat8(t *testing.T) {
 	for protocol, want := range map[int]struct {
 		format      int
 		maintainers string
-	}{Protocol14: {5, ""}, Protocol15: {8, "operator"}} {
+	}{Protocol14: {6, ""}, Protocol15: {8, "operator"}} {
 		image, snapshotErr := stateWithRanks(t, protocol, r).Snapshot()
 		restored, err := Restore(image)
 		var header struct{ Format int }

@@ -43,8 +43,11 @@ type purgeImage struct {
 // Format 9 adds Member.MaxRanks.
 const imageFormat = 9
 
+// lowestImageFormat is that of LowestProtocol. Every member reads it.
+const lowestImageFormat = 6
+
 // formatOf returns the oldest format that can hold a catalog, because a leader sends its image to
-// older members during an upgrade.
+// members of the previous release during an upgrade.
 func formatOf(c catalog.Image) int {
 	if c.NeedsProtocol15() {
 		return 8
@@ -54,18 +57,7 @@ func formatOf(c catalog.Image) int {
 	}) {
 		return 7
 	}
-	if c.HasPoolFields() {
-		return 6
-	}
-	if c.HasDynamoWorkers() {
-		return 4
-	}
-	if slices.ContainsFunc(c.Workers, func(w catalog.WorkerImage) bool {
-		return w.Drainers != 0 || slices.ContainsFunc(w.Ranks, func(r catalog.Rank) bool { return r.NoFullReports })
-	}) {
-		return 3
-	}
-	return 2
+	return lowestImageFormat
 }
 
 // Snapshot returns the state as bytes. The caller must not apply entries meanwhile; a
@@ -78,13 +70,8 @@ func (s *State) Snapshot() ([]byte, error) {
 	im.Format = formatOf(im.Catalog)
 	for n, m := range s.members {
 		im.Members[n] = *m
-		switch {
-		case m.MaxRanks > 0:
+		if m.MaxRanks > 0 {
 			im.Format = max(im.Format, 9)
-		case m.Machine != "" || m.Reduced > 0 || m.LeavesAtShutdown:
-			im.Format = max(im.Format, 5)
-		case !m.Quarantine.IsZero():
-			im.Format = max(im.Format, 4)
 		}
 	}
 	waiting := map[catalog.Retired][]string{}

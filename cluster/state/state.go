@@ -133,7 +133,7 @@ type Assignment struct {
 	// AssignmentEpoch is the assignment epoch, a fencing token: the Raft index of the entry that made the assignment.
 	// A source's first assignment uses the source ID, which is the index of its registration.
 	AssignmentEpoch uint64 `msgpack:"Tenure"`
-	// Rerouted is set if another node could not reach the engine. Only leaders up to release 0.7 read it.
+	// Rerouted is set if another node could not reach the engine. It is stored, but decides nothing.
 	Rerouted bool     `msgpack:"Rerouted,omitempty"`
 	Handover Handover `msgpack:"Handover,omitempty"`
 }

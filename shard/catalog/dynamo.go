@@ -2,7 +2,6 @@ package catalog
 
 import (
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 )
@@ -37,11 +36,4 @@ func (w *worker) checkDynamo(r Registration) error {
 		}
 	}
 	return nil
-}
-
-// HasDynamoWorkers reports whether any rank has Registration.DynamoPublisher.
-func (im Image) HasDynamoWorkers() bool {
-	return slices.ContainsFunc(im.Workers, func(w WorkerImage) bool {
-		return slices.ContainsFunc(w.Ranks, func(r Rank) bool { return r.DynamoPublisher != 0 })
-	})
 }

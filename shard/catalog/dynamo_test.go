@@ -8,7 +8,7 @@ import (
 func TestDynamoRegistration(t *testing.T) {
 	c := New()
 	first := Registration{Worker: "7/a", Group: GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://a:1", DynamoPublisher: 1, ReplayEndpoint: "tcp://a:2", DynamoRecoveryPath: "p"}
-	if err := c.Register(1, first); err != nil || !FromImage(c.Image()).View().Sources()[0].IsDynamo() || !c.Image().HasDynamoWorkers() {
+	if err := c.Register(1, first); err != nil || !FromImage(c.Image()).View().Sources()[0].IsDynamo() {
 		t.Fatalf("%v: %+v", err, c.Image())
 	}
 	for name, x := range map[string]struct {

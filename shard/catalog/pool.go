@@ -39,9 +39,6 @@ func (r Registration) Standbys() []string {
 	return strings.Split(r.PoolStandbys, ",")
 }
 
-// HasPoolFields reports whether the registration needs protocol 14.
-func (r Registration) HasPoolFields() bool { return r.Pool != "" || r.DescribesPool() }
-
 // WithoutPoolFields returns the registration as a member before protocol 14 reads it.
 func (r Registration) WithoutPoolFields() Registration {
 	r.Pool = ""
@@ -173,13 +170,6 @@ func (w *worker) checkSamePool(r Registration) error {
 		}
 	}
 	return nil
-}
-
-// HasPoolFields reports whether any rank has a field of protocol 14.
-func (im Image) HasPoolFields() bool {
-	return slices.ContainsFunc(im.Workers, func(w WorkerImage) bool {
-		return slices.ContainsFunc(w.Ranks, func(r Rank) bool { return r.HasPoolFields() })
-	})
 }
 
 // NeedsProtocol15 reports whether any rank has a field of the registration that protocol 15 adds.

@@ -35,14 +35,13 @@ type Registration struct {
 	HashStrategy  string `msgpack:"HashStrategy,omitempty"`
 	HashAlgorithm string `msgpack:"HashAlgorithm,omitempty"`
 	// NoFullReports: no request to this vLLM sets kv_cache_report_mode=full, so every store is a
-	// new copy. It needs protocol 9.
+	// new copy.
 	NoFullReports bool `msgpack:"NoFullReports,omitempty"`
 	// DynamoPublisher, if not 0, means that Endpoint belongs to Dynamo's event plane, and names one run of the
-	// rank. ReplayEndpoint and DynamoRecoveryPath then locate its recovery endpoint. They need protocol 10.
+	// rank. ReplayEndpoint and DynamoRecoveryPath then locate its recovery endpoint.
 	DynamoPublisher    uint64 `msgpack:"DynamoPublisher,omitempty"`
 	DynamoRecoveryPath string `msgpack:"DynamoRecoveryPath,omitempty"`
 	// Pool is the instance of the pool that an engine uses, NoPool, or "" if that is not stated.
-	// It needs protocol 14, as do the three fields that describe a pool.
 	Pool      string `msgpack:"Pool,omitempty"`
 	PoolURL   string `msgpack:"PoolURL,omitempty"`   // the master's HTTP address; "" = its default port is tried
 	PoolModel string `msgpack:"PoolModel,omitempty"` // the model's name in the keys; "" = one that fits the model

@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
-	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
 // slowerThan is the part of another member's speed below which a member is clearly slower.
@@ -23,7 +22,7 @@ func (member *record) speed() float64 {
 func (d *decision) deservesQuarantine(member *record) bool {
 	displaced, found := d.placeFor(member)
 	exempt := d.within(maxBackoffPeriods, member.workload.abandonedAt)
-	if !found || exempt || !d.view.Supports(state.Protocol10) {
+	if !found || exempt {
 		return false
 	}
 	peers := d.peersOf(member)

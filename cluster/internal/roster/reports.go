@@ -31,7 +31,7 @@ type Report struct {
 	Unreached  []string // the members to which it has no link
 
 	Cause       string // why it is behind
-	Paused      bool   // it has paused streams; release 0.5 says only that
+	Paused      bool   // it has paused streams
 	Queued      bool   // see admission.Pressure
 	Waiting     int    // streams with a backlog
 	Utilization float64

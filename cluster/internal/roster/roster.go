@@ -94,9 +94,7 @@ func (r *Roster) Follow(now time.Time, v *state.View, gossip func(state.Member) 
 			member.checks = checks{}
 			member.workload = workload{}
 		}
-		if v.Supports(state.Protocol11) || m.Quarantine != member.Quarantine { // see move
-			member.moveTo(now, positionOf(m), r.cfg.Period)
-		}
+		member.moveTo(now, positionOf(m), r.cfg.Period)
 		member.Member = m
 		member.noteSighting(now, gossip(m))
 		records[i] = member

@@ -107,10 +107,6 @@ func (d *decision) quarantine(rule string, member *record, at rung) (out []Chang
 }
 
 func (d *decision) move(rule string, member *record, to position) []Change {
-	if !member.inQuarantine() && !to.inQuarantine() && !d.view.Supports(state.Protocol11) { // the log cannot store a reduced share yet
-		member.moveTo(d.now, to, d.cfg.Period)
-		return nil
-	}
 	return []Change{{rule, to.command(member.Member)}}
 }
 

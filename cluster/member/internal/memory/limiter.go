@@ -8,9 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"math"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
@@ -20,7 +18,6 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/budget"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
-	"github.com/kvcluster/kvcluster/transport"
 )
 
 // A full node does not drop blocks itself (rule N8). It asks its feeders, the ingest nodes that write to it, for the
@@ -32,15 +29,11 @@ import (
 const (
 	methodCacheSizes  = "ingest.cache_sizes"  // the response has each rank's blocks in 64 bits
 	methodLimitCaches = "ingest.limit_caches" // the argument is in blocks
-	methodShed        = "ingest.shed"         // before protocol 11; the argument is the fraction to drop, as a float64
 	// These are the same for dead workers. Release 1.1 rejects them, so its workers all share one limit.
 	methodDeadSizes = "ingest.dead_cache_sizes"
 	methodLimitDead = "ingest.limit_dead_caches"
 	// feederTimeout limits one request. A slower feeder still drops its blocks.
 	feederTimeout = time.Second
-	// shedCooldown is how long further requests of methodShed for a partition are ignored. Its owners reach
-	// their limits at the same time, and each of them sends a request.
-	shedCooldown = budget.LimitPeriod * 4 / 5
 )
 
 var errShed = errors.New("malformed request to drop blocks")
@@ -59,27 +52,17 @@ func parseShed(req []byte, partitions int) (arg uint64, set partitionSet, err er
 	return binary.LittleEndian.Uint64(req), bytes.Clone(req[8:]), nil
 }
 
-// cooldowns enforces shedCooldown on an ingest node.
-type cooldowns struct {
-	mu struct {
-		sync.Mutex
-		last []time.Time // when blocks were last dropped, by partition
-	}
-}
-
 // Limiter is both ends of these RPCs. It is safe for concurrent use.
 type Limiter struct {
-	peers     *peers.Directory
-	ingest    *stream.Manager
-	index     indexer.Index
-	log       *slog.Logger
-	cooldowns cooldowns
+	peers  *peers.Directory
+	ingest *stream.Manager
+	index  indexer.Index
+	log    *slog.Logger
 }
 
 // NewLimiter returns a Limiter that drops blocks when other owners request it.
 func NewLimiter(directory *peers.Directory, manager *stream.Manager, index indexer.Index, log *slog.Logger) *Limiter {
 	l := &Limiter{peers: directory, ingest: manager, index: index, log: log}
-	directory.Handle(methodShed, l.serveShed)
 	l.serveCaches(methodCacheSizes, methodLimitCaches, manager.CacheSizes, manager.LimitCaches)
 	l.serveCaches(methodDeadSizes, methodLimitDead, manager.DeadCacheSizes, manager.LimitDeadCaches)
 	return l
@@ -94,11 +77,6 @@ func (l *Limiter) Run(ctx context.Context) error {
 func (l *Limiter) dropExcess(ctx context.Context, e budget.Excess) {
 	v := l.peers.View()
 	feeders := l.feeders(v, e.OfProcess)
-	if !v.Supports(state.Protocol11) {
-		l.askFeeders(ctx, feeders, methodShed, math.Float64bits(e.Share))
-		transport.Sleep(ctx, budget.LimitPeriod) // the response does not wait for the effect
-		return
-	}
 	withDead := feeders
 	if !slices.ContainsFunc(v.Catalog.Workers(), hasDeadRank) { // a slow feeder would delay each further request
 		withDead = nil
@@ -190,45 +168,4 @@ func (l *Limiter) serveCaches(
 		}
 		return nil, err
 	})
-}
-
-// serveShed makes this node's ingest drop blocks for an owner that exceeds its memory limit.
-func (l *Limiter) serveShed(_ context.Context, peer string, req []byte) ([]byte, error) {
-	n := len(l.peers.View().Owners)
-	arg, set, err := parseShed(req, n)
-	if err != nil {
-		return nil, err
-	}
-	share := math.Float64frombits(arg)
-	if !(share > 0 && share <= 1) {
-		return nil, fmt.Errorf("%w: share %v", errShed, share)
-	}
-	in := l.cooldowns.take(set, n, time.Now())
-	if in == nil {
-		return nil, nil
-	}
-	l.log.Debug("an owner is over its memory limit and requests dropping blocks", "owner", peer, "share", share)
-	l.ingest.Shed(share, func(p indexer.PartitionID) bool { return int(p) < len(in) && in[p] })
-	return nil, nil
-}
-
-// take returns the partitions in the bitmap set that are not in their cooldown, and starts it for them.
-// It returns nil if there are none. n is the number of partitions.
-func (s *cooldowns) take(set partitionSet, n int, now time.Time) (in []bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.mu.last == nil {
-		s.mu.last = make([]time.Time, n)
-	}
-	for p := range n {
-		if !set.has(indexer.PartitionID(p)) || now.Sub(s.mu.last[p]) < shedCooldown {
-			continue
-		}
-		if in == nil {
-			in = make([]bool, n)
-		}
-		in[p] = true
-		s.mu.last[p] = now
-	}
-	return in
 }

@@ -59,9 +59,7 @@ func (o *Owners) Run(ctx context.Context) error {
 			return nil
 		case <-o.wanted:
 		}
-		if v := o.peers.View(); v.Supports(state.Protocol11) {
-			o.latest.Store(o.poll(ctx, v))
-		}
+		o.latest.Store(o.poll(ctx, o.peers.View()))
 		transport.Sleep(ctx, minPollInterval)
 	}
 }

@@ -7,7 +7,6 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/internal/recency"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
-	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/cluster/stream"
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -36,9 +35,7 @@ func NewSuccession(directory *peers.Directory, orders *recency.Orders) Successio
 
 // Send implements stream.Succession.
 func (s Succession) Send(successor string, order recency.Order) {
-	if s.peers.View().Supports(state.Protocol12) {
-		s.peers.Notify(successor, methodOrderOfUse, recency.Encode(order))
-	}
+	s.peers.Notify(successor, methodOrderOfUse, recency.Encode(order))
 }
 
 // Uses tells ingest nodes which of their blocks the queries at this owner match.
@@ -67,7 +64,7 @@ func (u *Uses) send(use indexer.Use) {
 	switch node := v.Assignment(source.ID).Node; {
 	case node == u.peers.Self():
 		u.ingest.NoteUse(use)
-	case u.peers.Alive(node) && v.Supports(state.Protocol12):
+	case u.peers.Alive(node):
 		req, _ := binary.Append(nil, binary.LittleEndian, use) // a Use has a fixed size
 		u.peers.Notify(node, methodUse, req)
 	}

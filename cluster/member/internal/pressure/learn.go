@@ -2,7 +2,6 @@ package pressure
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -12,7 +11,6 @@ import (
 )
 
 // methodLatestNotice has no request. It returns the node's latest notice, or nothing if it has nothing to announce.
-// Release 1.0 and earlier respond with link.ErrMethod.
 const methodLatestNotice = "ingest.notice"
 
 // ServeLatestNotice begins to respond to LearnBacklogs at other nodes. It may precede Attach.
@@ -45,11 +43,7 @@ func (m *Monitor) learnFrom(ctx context.Context, peer string) {
 	// The timeout starts short and doubles, because responses are lost until the peer has a link to this process.
 	for timeout := noticeEvery; ctx.Err() == nil && unknown(); timeout *= 2 {
 		retryAt := time.Now().Add(timeout)
-		switch err := m.fetchNotice(ctx, peer, retryAt); {
-		case err == nil:
-			return
-		case errors.Is(err, link.ErrMethod): // if that release has a backlog, it renews its notice meanwhile
-			_ = transport.Sleep(ctx, 2*renewEvery)
+		if m.fetchNotice(ctx, peer, retryAt) == nil {
 			return
 		}
 		_ = transport.Sleep(ctx, time.Until(retryAt))

@@ -110,10 +110,10 @@ func TestStartWaitsForABoundedTime(t *testing.T) {
 		aliveInGossip, stopped, canBeAsked bool
 		want                               time.Duration
 	}{
-		"healthy":     {aliveInGossip: true, canBeAsked: true},
-		"release 1.0": {aliveInGossip: true, want: 2 * renewEvery},
-		"frozen":      {aliveInGossip: true, stopped: true, want: noticeTTL},
-		"dead":        {stopped: true},
+		"healthy":  {aliveInGossip: true, canBeAsked: true},
+		"starting": {aliveInGossip: true, want: noticeTTL},
+		"frozen":   {aliveInGossip: true, stopped: true, want: noticeTTL},
+		"dead":     {stopped: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			old, starting, stopOld := startPair(t, c.aliveInGossip)

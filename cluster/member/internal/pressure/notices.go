@@ -17,7 +17,6 @@ import (
 
 // A node that is behind, or has doubts that the catalog cannot carry yet, notifies all members, so that each marks its
 // responses. The notices bypass Raft, because an overloaded node cannot afford a commit for each stream.
-// Nodes before release 0.4 reject the method and mark nothing.
 const (
 	methodBehind = "ingest.behind"
 	noticeEvery  = 100 * time.Millisecond

@@ -1,5 +1,4 @@
 // Package report lets a member describe itself to the others: its memory, its load, and the sizes of its stripes.
-// One message carries all of that from protocol 12 on. older.go has the separate RPCs of earlier protocols.
 package report
 
 import (
@@ -66,11 +65,10 @@ func New(deps Deps) *Reporter {
 	return r
 }
 
-// Serve registers the RPC handlers. s says which replicas are out of sync.
+// Serve registers the RPC handler. s says which replicas are out of sync.
 func (r *Reporter) Serve(s *search.Search) {
 	r.search.Store(s)
 	r.deps.Peers.Handle(methodReport, r.serve)
-	r.serveOlderPeers()
 }
 
 // Fetch returns a member's report without its stripes.
@@ -86,9 +84,6 @@ func (r *Reporter) FetchWithStripes(ctx context.Context, name string) (Report, e
 func (r *Reporter) fetch(ctx context.Context, name string, req request) (out Report, err error) {
 	if name == r.deps.Peers.Self() {
 		return r.own(ctx, req)
-	}
-	if !r.deps.Peers.View().Supports(state.Protocol12) {
-		return r.fetchFromOlderPeer(ctx, name, req)
 	}
 	encoded, err := msgpack.Marshal(req)
 	if err != nil {

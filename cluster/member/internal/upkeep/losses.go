@@ -3,7 +3,6 @@ package upkeep
 import (
 	"context"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -17,7 +16,7 @@ import (
 )
 
 const (
-	// methodLosses takes a list of losses.Loss in msgpack. Releases up to 0.4 reject it.
+	// methodLosses takes a list of losses.Loss in msgpack.
 	methodLosses  = "ingest.losses"
 	lossesTimeout = time.Second
 )
@@ -49,9 +48,6 @@ func (s LossSharer) Run(ctx context.Context) error {
 		for i, x := range members {
 			versions[i] = acknowledged[x.Boot]
 			list, current := s.Ingest.LossesSince(versions[i])
-			if !s.Peers.View().Supports(state.Protocol12) {
-				list = slices.DeleteFunc(list, func(l losses.Loss) bool { return l.Rank.Drops })
-			}
 			switch {
 			case len(list) == 0:
 				versions[i] = current
