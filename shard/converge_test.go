@@ -24,7 +24,7 @@ func converge(t *rapid.T, cfg PlaceConfig, ms []Member, now Placement) (Placemen
 		if was, is := now.Balance(cfg.Weights, ms), next.Balance(cfg.Weights, ms); ms[0].Zone == "" && reflect.DeepEqual(repaired, now) && is > was+1e-9 {
 			t.Fatalf("the fullest member had %g times its share and has %g", was, is)
 		}
-		moves += Moves(now, next)
+		moves += countMoves(now, next)
 		now = next
 		if most := 2 * int(cfg.Partitions) * min(cfg.Replicas, len(ms)); moves > most {
 			t.Fatalf("%d copies were made, no more than %d expected", moves, most)

@@ -252,16 +252,3 @@ func (p *placer) report(out Placement) {
 		}
 	}
 }
-
-// Moves counts the replicas that are in b but not in a.
-func Moves(a, b Placement) int {
-	n := 0
-	for part, owners := range b.Owners {
-		for _, o := range owners {
-			if part >= len(a.Owners) || !slices.Contains(a.Owners[part], o) {
-				n++
-			}
-		}
-	}
-	return n
-}

@@ -158,7 +158,7 @@ func TestMinimalMovement(t *testing.T) {
 			after := place(t, cfg, nodes(n+1), &before)
 			joined := nodes(n + 1)[n].Name
 			ideal := float64(256*min(r, n+1)) / float64(n+1)
-			if moved := Moves(before, after); float64(moved) > ideal*1.3+2 {
+			if moved := countMoves(before, after); float64(moved) > ideal*1.3+2 {
 				t.Errorf("%d -> %d members, R=%d: %d copies moved, ideal %.0f", n, n+1, r, moved, ideal)
 			}
 			for part, owners := range after.Owners {
@@ -254,4 +254,17 @@ func TestFixed(t *testing.T) {
 			t.Errorf("partition %d went from %v to %v", part, before.Owners[part], owners)
 		}
 	}
+}
+
+// countMoves counts the replicas that are in b but not in a.
+func countMoves(a, b Placement) int {
+	n := 0
+	for part, owners := range b.Owners {
+		for _, o := range owners {
+			if part >= len(a.Owners) || !slices.Contains(a.Owners[part], o) {
+				n++
+			}
+		}
+	}
+	return n
 }

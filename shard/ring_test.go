@@ -31,7 +31,7 @@ func settle(t *testing.T, cfg PlaceConfig, members []Member, now Placement) (_ P
 		if slices.EqualFunc(next.Owners, now.Owners, slices.Equal) {
 			return now, moves
 		}
-		now, moves = next, moves+Moves(now, next)
+		now, moves = next, moves+countMoves(now, next)
 	}
 	t.Fatal("placement does not converge")
 	return now, moves

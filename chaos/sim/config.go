@@ -74,8 +74,6 @@ type Config struct {
 	Unpressed bool
 	// SlowVoters excuses the elections that take place while every quorum includes a node with a slow or full card.
 	SlowVoters bool
-	// Broken lists the rules to switch off; see member.Config.
-	Broken []string
 	// Log, if set, receives the log lines of the nodes and the driver.
 	Log func(line string)
 }

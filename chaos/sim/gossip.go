@@ -150,7 +150,7 @@ type gossipEndpoint struct {
 	proofs keyProofs
 }
 
-var _ member.CompleteGossip = (*gossipEndpoint)(nil)
+var _ member.Gossip = (*gossipEndpoint)(nil)
 
 // Peers implements member.Gossip.
 func (g *gossipEndpoint) Peers() []gossip.Peer {
@@ -165,10 +165,10 @@ func (g *gossipEndpoint) Peers() []gossip.Peer {
 	return peers
 }
 
-// Vouch implements member.CompleteGossip.
+// Vouch implements member.Gossip.
 func (g *gossipEndpoint) Vouch(alive func(name string) bool) { g.vouch.Store(&alive) }
 
-// Incompatibility implements member.CompleteGossip. Only status reports show it.
+// Incompatibility implements member.Gossip. Only status reports show it.
 func (g *gossipEndpoint) Incompatibility() error { return nil }
 
 // probed returns the peers as the probes alone show them.

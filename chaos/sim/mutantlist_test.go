@@ -10,10 +10,9 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/internal/overlay"
 )
 
-// mutant is a cluster that lacks a rule: by switches (Config.Broken), by edits of its source, or both.
+// mutant is a cluster that lacks a rule, by edits of its source.
 type mutant struct {
 	name        string
-	switches    []string
 	edits       []edit
 	in          family // the schedules that are searched for a failure
 	wantFailure string // required text of the failure, if a particular check must detect the mutant
@@ -29,11 +28,6 @@ type edit struct{ file, old, new string }
 
 // wrongScore is part of the failure message of the envelope check.
 const wrongScore = "justified are"
-
-// switched returns a mutant that consists of one switch.
-func switched(name string, in family, wantFailure string) mutant {
-	return mutant{name: name, switches: []string{name}, in: in, wantFailure: wantFailure}
-}
 
 // replication returns a mutant of overlay.Replication.
 func replication(name string, in family, wantFailure string) mutant {
@@ -87,6 +81,20 @@ var trustUnowned = edit{"cluster/search/search.go", "scratch.creditable, slots.i
 	}
 `}
 
+// otherEntries replaces the command at every 16th log index on its way to node n1, by one that aborts job 1.
+var otherEntries = edit{"chaos/sim/raftnet.go", "if a.LeaderCommitIndex > 0 {", `if MUTANT && to == "n1" {
+		changed := *a
+		changed.Entries = nil
+		for _, l := range a.Entries {
+			if l.Type == raft.LogCommand && l.Index%16 == 0 {
+				l = &raft.Log{Index: l.Index, Term: l.Term, Type: l.Type, Data: []byte("\x81\xa5Abort\x01")}
+			}
+			changed.Entries = append(changed.Entries, l)
+		}
+		a = &changed
+	}
+	OLD`}
+
 // The function that keeps a node alive although gossip has lost it.
 const (
 	vouchFile = "cluster/member/internal/pressure/monitor.go"
@@ -110,9 +118,11 @@ var mutants = []mutant{
 	replication("search.whole", Schedule, ""),
 	replication("search.behind", Rebalance, "partial without"),
 	replication("search.noLease", Schedule, "vouches that its map"),
-	switched("raftlog.ownRead", Schedule, "order: a read"),
-	switched(otherEntry, Schedule, "is another one at"),
-	switched(noPreVote, Schedule, "to term"),
+	{name: "raftlog.ownRead", in: Schedule, wantFailure: "order: a read", edits: []edit{
+		{"cluster/raftlog/readindex.go", "ReadIndex(ctx context.Context) (uint64, error) {", "OLD if MUTANT { return l.raft.CommitIndex(), nil };"}}},
+	{name: "raft.otherEntry", in: Schedule, wantFailure: "is another one at", edits: []edit{otherEntries}},
+	{name: "raft.noPreVote", in: Schedule, wantFailure: "to term", edits: []edit{
+		{"cluster/raftlog/log.go", "rc := raft.DefaultConfig()", "OLD; rc.PreVoteDisabled = MUTANT"}}},
 	{name: "catalog.sameSlot", in: Schedule, edits: []edit{{"shard/catalog/catalog.go", "s, err := w.group.acquire(h)",
 		"if MUTANT { w.group.slots[r.Slot].holder, r.Incarnation = h, index; c.changed(index); return Retired{}, nil }; OLD"}}},
 	{name: "owner.noFence", in: Failovers, edits: []edit{{"cluster/internal/transfer/fence.go", "epoch < g.Epoch", "OLD && !MUTANT"}}},

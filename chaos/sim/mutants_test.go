@@ -87,7 +87,6 @@ func (m *mutant) failures(t *testing.T, seed uint64) []string {
 		return m.scenario(t, seed)
 	}
 	cfg, steps := m.in(seed, 0)
-	cfg.Broken = m.switches
 	r, _ := execute(t, cfg, steps, *flagRun)
 	return r.Failures
 }

@@ -192,9 +192,9 @@ func (n *node) start(bootstrap bool) error {
 		},
 		Deadline: deadline, TServe: tServe, LinkTimeout: linkTimeout, Heartbeat: heartbeat, Grace: w.unlessPinned(cmp.Or(w.cfg.Grace, grace)), Settle: w.unlessPinned(settle),
 		DrainTimeout: drainTimeout, StripeFrom: w.stripeFrom(), WeighEvery: w.weighEvery(),
-		StuckAfter: w.stuckAfter(), SnapshotEvery: w.cfg.SnapshotEvery, Bounded: true, SharedViews: true, Logger: logger, Broken: w.cfg.Broken,
+		StuckAfter: w.stuckAfter(), SnapshotEvery: w.cfg.SnapshotEvery, Logger: logger,
 	}, member.Deps{
-		Links: clockedMesh{w.net.mem, &n.clock}, Network: &p.network, Raft: w.breakRaft(p.raft), Stores: stores, Gossip: p.gossip, LowSpace: dir.LowSpace, Snapshots: dir.Files(),
+		Links: clockedMesh{w.net.mem, &n.clock}, Network: &p.network, Raft: p.raft, Stores: stores, Gossip: p.gossip, LowSpace: dir.LowSpace, Snapshots: dir.Files(),
 		OpenIndex: func(onFault indexer.FaultHandler) (indexer.Index, error) {
 			time.Sleep(loadTime)
 			return p.openIndex(onFault)

@@ -159,8 +159,8 @@ func TestWholeClusterRestarts(t *testing.T) {
 		}
 		w.settle()
 		after := w.leader().p().log.View()
-		for id, a := range after.Assignments {
-			if was := before.Assignments[id]; was.Node != a.Node || was.AssignmentEpoch >= a.AssignmentEpoch {
+		for id, a := range after.AllAssignments() {
+			if was := before.Assignment(id); was.Node != a.Node || was.AssignmentEpoch >= a.AssignmentEpoch {
 				t.Errorf("source %d was read as %+v and is as %+v", id, was, a)
 			}
 		}

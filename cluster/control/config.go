@@ -117,18 +117,12 @@ func (c Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// Peer and Meta are aliases of the types in package gossip.
-type (
-	Peer = gossip.Peer
-	Meta = gossip.Meta
-)
-
-// Gossip provides liveness hints. *gossip.Gossip implements it. Only Run receives from Changed.
+// Gossip provides liveness hints. *gossip.Gossip implements it.
 type Gossip interface {
 	// Peers returns all nodes that gossip knows, including dead ones.
 	Peers() []gossip.Peer
-	// Changed signals that the result of Peers may have changed. Signals are coalesced.
-	Changed() <-chan struct{}
+	// Watch returns a new channel that signals when the result of Peers may have changed. Signals are coalesced.
+	Watch() <-chan struct{}
 }
 
 // Calls is the RPC interface of a link.Hub.
@@ -175,7 +169,7 @@ type Sizes interface {
 	Headroom() *plan.Headroom
 }
 
-// Deps holds the dependencies of a Control. Log, Gossip and Calls are required.
+// Deps holds the dependencies of a Control. All are required.
 type Deps struct {
 	Log      *raftlog.Log
 	Gossip   Gossip
@@ -183,20 +177,4 @@ type Deps struct {
 	Node     Node
 	Pressure Pressure
 	Sizes    Sizes
-
-	// These functions serve programs written for release 0.7 and earlier. They stand in for the methods of Node,
-	// Pressure or Sizes if that is nil, and any may be nil itself. Congested is Pressure.UnderPressure.
-	LowSpace  func() bool
-	Stalled   func() string
-	Unreached func() []string
-	Relay     func(member string) string
-	Intake    func() Intake
-	Behind    func() string
-	Congested func() bool
-	Slow      func(member string) bool
-	Adopting  func(member string) bool
-	Cause     func(member string) string
-	Weights   func() []float64
-	Loads     func() *plan.Loads
-	Headroom  func() *plan.Headroom
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -22,17 +23,18 @@ import (
 // use, and may be called before Run.
 type Control struct {
 	// cfg, deps and log are immutable after New. The fields from view to deficits synchronize themselves.
-	cfg          Config
-	deps         Deps
-	log          *slog.Logger
-	view         atomic.Pointer[state.View] // latest applied view
-	wake         chan struct{}              // wakes Run; capacity 1
-	changed      watch.Watch                // notified when the view or mu.refusalReason changes
-	removed      chan struct{}              // closed when this process has been removed
-	removal      sync.Once                  // closes removed
-	leaving      atomic.Bool                // this node's phase was Leaving in the last view that listed it
-	shuttingDown atomic.Bool                // the process is shutting down; set by Drain and HandOver
-	resigned     atomic.Bool                // see roster.Roster.Resigned
+	cfg           Config
+	deps          Deps
+	log           *slog.Logger
+	view          atomic.Pointer[state.View] // latest applied view
+	wake          chan struct{}              // wakes Run; capacity 1
+	gossipChanged <-chan struct{}            // wakes Run
+	changed       watch.Watch                // notified when the view or mu.refusalReason changes
+	removed       chan struct{}              // closed when this process has been removed
+	removal       sync.Once                  // closes removed
+	leaving       atomic.Bool                // this node's phase was Leaving in the last view that listed it
+	shuttingDown  atomic.Bool                // the process is shutting down; set by Drain and HandOver
+	resigned      atomic.Bool                // see roster.Roster.Resigned
 	// deficits is nil unless this node is the leader, and has polled the members.
 	deficits atomic.Pointer[map[string]plan.Deficit]
 	// The fields from roster to lastAdmissionCheck belong to the goroutine of Run.
@@ -61,10 +63,9 @@ func New(cfg Config, deps Deps) (*Control, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	if deps.Log == nil || deps.Gossip == nil || deps.Calls == nil {
-		return nil, errors.New("control: log, gossip and calls are required")
+	if deps.Log == nil || slices.Contains([]any{deps.Gossip, deps.Calls, deps.Node, deps.Pressure, deps.Sizes}, nil) {
+		return nil, errors.New("control: log, gossip, calls, node, pressure and sizes are required")
 	}
-	deps.adaptFuncs()
 	rosterConfig := roster.Config{
 		Self:       cfg.Self.Name,
 		Period:     cfg.StuckAfter,
@@ -76,6 +77,7 @@ func New(cfg Config, deps Deps) (*Control, error) {
 		deps:               deps,
 		log:                cfg.Logger.With("component", "control"),
 		wake:               make(chan struct{}, 1),
+		gossipChanged:      deps.Gossip.Watch(),
 		removed:            make(chan struct{}),
 		roster:             roster.New(rosterConfig, time.Now()),
 		lastAdmissionCheck: time.Now(),
@@ -161,13 +163,12 @@ func (c *Control) Run(ctx context.Context) error {
 		} else {
 			timer.Reset(transport.UntilNextRound(time.Now(), followerTicks*c.cfg.Tick))
 		}
-		gossip := c.deps.Gossip.Changed()
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-removed:
 			continue
-		case <-gossip:
+		case <-c.gossipChanged:
 		case <-c.wake:
 		case <-c.deps.Log.LeaderCh():
 		case <-timer.C:

@@ -36,7 +36,7 @@ func TestKillLeaderAndFollowers(t *testing.T) {
 				return false
 			}
 			v := l.p().log.View()
-			for _, a := range v.Assignments {
+			for _, a := range v.AllAssignments() {
 				if !w.reach(l.name, a.Node) {
 					return false
 				}
@@ -110,7 +110,7 @@ func TestMinorityLeader(t *testing.T) {
 			t.Error("a leader that is cut off answers ReadIndex")
 		}
 		w.settle() // the other nodes now consider it gone
-		for id, a := range w.leader().p().log.View().Assignments {
+		for id, a := range w.leader().p().log.View().AllAssignments() {
 			if a.Node == old.name {
 				t.Errorf("source %d is still read by %s", id, a.Node)
 			}
@@ -206,7 +206,7 @@ func TestBoundSource(t *testing.T) {
 		w.kill("n2")
 		w.settle() // after the grace period its replicas are rebuilt, although it still has a stream
 		for _, s := range w.leader().p().log.View().Catalog.Sources() {
-			if a := w.leader().p().log.View().Assignments[s.ID]; s.Worker == "1" && a.Node != "n2" {
+			if a := w.leader().p().log.View().Assignment(s.ID); s.Worker == "1" && a.Node != "n2" {
 				t.Errorf("read by %q", a.Node)
 			}
 		}
@@ -216,7 +216,7 @@ func TestBoundSource(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.settle()
-		for _, a := range w.leader().p().log.View().Assignments {
+		for _, a := range w.leader().p().log.View().AllAssignments() {
 			if a.Node == "n2" {
 				t.Error("still read by a node that was removed")
 			}

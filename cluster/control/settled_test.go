@@ -133,9 +133,9 @@ func (w *world) unsettled() string {
 		}
 	}
 	for _, s := range v.Catalog.Sources() {
-		a, ok := v.Assignments[s.ID]
+		a := v.Assignment(s.ID)
 		m, member := v.Member(a.Node)
-		if !ok || !member || !up(m) && !catalog.Binds(s.Endpoint) {
+		if !member || !up(m) && !catalog.Binds(s.Endpoint) {
 			return fmt.Sprintf("source %d is read by %q", s.ID, a.Node)
 		}
 	}

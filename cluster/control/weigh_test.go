@@ -45,7 +45,7 @@ func TestWeights(t *testing.T) {
 		setWeights(nil)
 		time.Sleep((unevenChecks + 1) * weighEvery)
 		w.settle()
-		if n := shard.Moves(before, placed(w)); n != 0 {
+		if n := countMoves(before, placed(w)); n != 0 {
 			t.Errorf("%d copies moved for what weighed more for a moment", n)
 		}
 		setWeights(weights)
@@ -62,8 +62,21 @@ func TestWeights(t *testing.T) {
 		w.connect()
 		time.Sleep(time.Minute)
 		w.settle()
-		if n := shard.Moves(even, placed(w)); n != 0 {
+		if n := countMoves(even, placed(w)); n != 0 {
 			t.Errorf("%d copies moved since another member leads", n)
 		}
 	})
+}
+
+// countMoves counts the replicas that are in b but not in a.
+func countMoves(a, b shard.Placement) int {
+	n := 0
+	for part, owners := range b.Owners {
+		for _, o := range owners {
+			if part >= len(a.Owners) || !slices.Contains(a.Owners[part], o) {
+				n++
+			}
+		}
+	}
+	return n
 }

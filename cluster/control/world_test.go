@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/kvcluster/kvcluster/cluster/gossip"
+	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/transport"
@@ -137,6 +138,11 @@ func (w *world) close() {
 	time.Sleep(time.Minute) // let Raft's remaining timers expire
 }
 
+// memoryLog is a log store that is never full.
+type memoryLog struct{ *raft.InmemStore }
+
+func (memoryLog) Full() bool { return false }
+
 // add creates a node with an empty data directory and starts its first process. The name "a.1" puts it in zone a.
 func (w *world) add(name string) *node {
 	n := &node{w: w, name: name, serverID: fmt.Sprintf("id-%s-%d", name, len(w.all())), poke: make(chan struct{}, 1)}
@@ -145,7 +151,7 @@ func (w *world) add(name string) *node {
 	if zone, _, ok := strings.Cut(name, "."); ok {
 		n.mu.zone = zone
 	}
-	n.stores = raftlog.Stores{Log: raft.NewInmemStore(), Stable: raft.NewInmemStore(), Snapshots: raft.NewInmemSnapshotStore()}
+	n.stores = raftlog.Stores{Log: memoryLog{raft.NewInmemStore()}, Stable: raft.NewInmemStore(), Snapshots: raft.NewInmemSnapshotStore()}
 	n.start()
 	w.mu.Lock()
 	w.mu.nodes[name] = n
@@ -179,11 +185,7 @@ func (n *node) start() {
 	p.ctl, err = New(Config{
 		Self: n.member(), ClusterID: p.clusterID, MaxProtocol: p.maxProtocol, Grace: testGrace, StartGrace: 5 * time.Second,
 		RemoveAfter: n.w.removeAfter, Settle: time.Second, MaxMoves: moveBound, Logger: n.logger(),
-	}, Deps{Log: p.log, Gossip: gossip, Calls: n, LowSpace: func() bool { return n.p().low }, Weights: n.weights,
-		Congested: func() bool { return n.p().congested },
-		Slow:      func(string) bool { return n.p().congested },
-		Behind:    func() string { return map[bool]string{true: "network"}[n.p().congested] },
-	})
+	}, Deps{Log: p.log, Gossip: gossip, Calls: n, Node: sensors{n}, Pressure: sensors{n}, Sizes: sensors{n}})
 	if err != nil {
 		n.w.t.Fatal(err)
 	}
@@ -203,9 +205,25 @@ func (n *node) start() {
 	n.w.connect()
 }
 
-// weights returns the weights that the test has set, or equal weights.
-func (n *node) weights() []float64 {
-	if w := n.p().weights; w != nil {
+// sensors implements Node, Pressure and Sizes. It reports only the faults that the test has injected.
+type sensors struct{ n *node }
+
+func (s sensors) LowSpace() bool         { return s.n.p().low }
+func (s sensors) UnderPressure() bool    { return s.n.p().congested }
+func (s sensors) Slow(string) bool       { return s.n.p().congested }
+func (s sensors) Behind() string         { return map[bool]string{true: "network"}[s.n.p().congested] }
+func (sensors) Stalled() string          { return "" }
+func (sensors) Unreached() []string      { return nil }
+func (sensors) Relay(string) string      { return "" }
+func (sensors) Intake() Intake           { return Intake{} }
+func (sensors) Adopting(string) bool     { return false }
+func (sensors) Cause(string) string      { return "" }
+func (sensors) Loads() *plan.Loads       { return nil }
+func (sensors) Headroom() *plan.Headroom { return nil }
+
+// Weights returns the weights that the test has set, or equal weights.
+func (s sensors) Weights() []float64 {
+	if w := s.n.p().weights; w != nil {
 		return w
 	}
 	return slices.Repeat([]float64{1}, parts)
@@ -350,7 +368,7 @@ func (w *world) connect() {
 // testGossip reports reachable nodes as alive, and unreachable ones as dead after the detect delay.
 type testGossip struct{ n *node }
 
-func (g *testGossip) Changed() <-chan struct{} { return g.n.poke }
+func (g *testGossip) Watch() <-chan struct{} { return g.n.poke }
 
 func (g *testGossip) Peers() (out []gossip.Peer) {
 	w := g.n.w

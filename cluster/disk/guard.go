@@ -68,7 +68,7 @@ func (g *guard) StoreLogs(logs []*raft.Log) error {
 	return nil
 }
 
-// Full implements raftlog.SpaceReporter.
+// Full implements raftlog.LogStore.
 func (g *guard) Full() bool { return g.dir.onlyReserveLeft() }
 
 func (g *guard) checkReserve() error {

@@ -17,9 +17,9 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/kvcluster/kvcluster/chaos/testtier"
-	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"golang.org/x/sys/unix"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 // failingStore is a store whose writes can be made to fail, as on a full disk. Stored data stays readable.
@@ -197,7 +197,7 @@ func TestLowSpaceAndReserve(t *testing.T) {
 		if err := s.Stable.SetUint64([]byte("CurrentTerm"), 3); err != nil {
 			t.Errorf("term: %v", err)
 		}
-		if _, err := s.Snapshots.Create(raft.SnapshotVersionMax, 1, 1, raft.Configuration{}, 1, nil); !errors.Is(err, ErrNoSpace) || !s.Log.(raftlog.SpaceReporter).Full() {
+		if _, err := s.Snapshots.Create(raft.SnapshotVersionMax, 1, 1, raft.Configuration{}, 1, nil); !errors.Is(err, ErrNoSpace) || !s.Log.Full() {
 			t.Errorf("a snapshot on a full disk: %v", err)
 		}
 		terms := 0

@@ -52,7 +52,7 @@ type Config struct {
 	Logger      *slog.Logger
 
 	// Transport replaces the sockets, for tests and simulations. Nothing listens on Bind then.
-	Transport memberlist.Transport
+	Transport memberlist.NodeAwareTransport
 	// Resolve replaces the system resolver.
 	Resolve func(ctx context.Context, host string) ([]netip.Addr, error)
 	// Clock replaces the wall clock.

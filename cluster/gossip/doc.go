@@ -37,7 +37,7 @@
 //
 // Every Config.Rejoin, Run retries seeds and formerly live nodes that are not alive. memberlist forgets a dead
 // node after 25 probe intervals, so the two sides of a longer network partition would otherwise never
-// reconnect. Forget stops the retries for a removed node.
+// reconnect.
 //
 // # Adding a key
 //
@@ -50,7 +50,7 @@
 //     taken under Gossip.mu or under memberlist's lock.
 //   - memberlist's callbacks run under its lock. They use only the table and atomic counters, never call
 //     memberlist, and never block.
-//   - Peers and Changed never wait for the network or for memberlist's lock.
+//   - Peers and Watch never wait for the network or for memberlist's lock.
 //   - A packed Meta is at most 512 bytes. This is checked first, because memberlist panics on a larger one.
 //   - memberlist's messages are logged at warning level or below, and each kind at most once in ten seconds.
 //

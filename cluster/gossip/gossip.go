@@ -33,7 +33,6 @@ type Gossip struct {
 		meta    Meta                   // this node's current metadata
 		cluster string                 // this node's cluster ID: from Meta, or else from the first node that it joined
 		address string                 // the advertised host:port; empty before Start
-		seeds   []string               // addresses that Run retries
 		rivals  []Peer                 // confirmed name or ID conflicts; see Conflicts
 	}
 	stats  stats // atomic counters
@@ -56,7 +55,7 @@ func New(cfg Config) (*Gossip, error) {
 	g := &Gossip{cfg: cfg, log: log, keys: keys, wake: make(chan struct{}, 1)}
 	g.table = newTable(g.nodeName())
 	g.proofs.stage.Store(uint32(cfg.KeyStage))
-	g.mu.meta, g.mu.cluster, g.mu.seeds = cfg.Meta, cfg.Meta.ClusterID, append([]string(nil), cfg.Seeds...)
+	g.mu.meta, g.mu.cluster = cfg.Meta, cfg.Meta.ClusterID
 	// A greeting may arrive as soon as the port is open, so the table needs the metadata before Start.
 	g.table.setMeta(g.mu.meta, g.mu.cluster)
 	return g, nil
@@ -176,13 +175,6 @@ func (g *Gossip) SetMeta(m Meta) error {
 	default:
 	}
 	return nil
-}
-
-// SetSeeds replaces the seeds that Run tries.
-func (g *Gossip) SetSeeds(addrs []string) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.mu.seeds = append([]string(nil), addrs...)
 }
 
 // publishMeta passes each change of Meta to memberlist, until ctx ends.

@@ -93,7 +93,7 @@ func TestPacketLossCausesNoFalseDeaths(t *testing.T) {
 		w.cluster(5)
 		w.net.SetLoss(0.1)
 		w.net.SetDelay(func(from, to string) time.Duration { return time.Duration(len(from)+len(to)) * 100 * time.Microsecond })
-		changed := w.nodes["n1"].Changed()
+		changed := w.nodes["n1"].Watch()
 		for len(changed) > 0 {
 			<-changed
 		}
@@ -183,14 +183,12 @@ func TestOneWayPartitionCausesNoFalseDeaths(t *testing.T) {
 func TestSeedComesLater(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		cfg := w.config(2)
-		cfg.Seeds = []string{addrOf(1), addrOf(2)}
+		cfg.Seeds = []string{addrOf(1), addrOf(2), addrOf(3)}
 		n := w.startConfig(cfg, addrOf(2))
 		time.Sleep(time.Minute)
 		w.start(1)
 		w.await("both see both", 10*time.Second, func() bool { return w.allSee(2) })
-		// Run uses the seeds from SetSeeds.
 		w.start(3)
-		n.SetSeeds([]string{addrOf(3)})
 		w.await("all see all", 10*time.Second, func() bool { return w.allSee(3) })
 		if got := n.Stats(); got.Rejoins < 2 || got.Alive != 3 || got.Known != 3 {
 			t.Errorf("stats %+v", got)
@@ -276,12 +274,6 @@ func TestLeave(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		w.stop("n3")
-		n1 := w.nodes["n1"]
-		n1.Forget("server-4") // has no effect on a live node
-		n1.Forget("server-3")
-		if p := n1.Peers(); len(p) != 3 || p[2].Name != "n4" || !p[2].Alive {
-			t.Errorf("peers %+v", p)
-		}
 	})
 }
 
@@ -289,9 +281,9 @@ func TestLeave(t *testing.T) {
 func TestChangesAreCoalesced(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		n := w.start(1)
-		other := n.Watch()
+		watchers := []<-chan struct{}{n.Watch(), n.Watch()}
 		time.Sleep(time.Second)
-		for _, ch := range []<-chan struct{}{n.Changed(), other} {
+		for _, ch := range watchers {
 			for len(ch) > 0 {
 				<-ch
 			}
@@ -307,7 +299,7 @@ func TestChangesAreCoalesced(t *testing.T) {
 		if got := n.Stats().Changes - before; got < 1 || got > 6 {
 			t.Errorf("20 joins were told %d times", got)
 		}
-		for _, ch := range []<-chan struct{}{n.Changed(), other} {
+		for _, ch := range watchers {
 			if len(ch) != 1 {
 				t.Errorf("a watcher has %d signals", len(ch))
 			}

@@ -111,10 +111,7 @@ func (g *Gossip) askForProofs(ctx context.Context) {
 
 // InquireKeyStage greets the seeds, and returns the stage that their responses call for.
 func (g *Gossip) InquireKeyStage(ctx context.Context) KeyStage {
-	g.mu.Lock()
-	seeds := slices.Clone(g.mu.seeds)
-	g.mu.Unlock()
-	targets, _ := g.targets(ctx, seeds) // Run reports the seeds that do not resolve
+	targets, _ := g.targets(ctx, g.cfg.Seeds) // Run reports the seeds that do not resolve
 	replies := make([]KeyReply, len(targets))
 	var asking sync.WaitGroup
 	for i, t := range targets {

@@ -53,10 +53,7 @@ func (g *Gossip) tryLost(ctx context.Context) {
 	}
 	rand.Shuffle(len(lost), func(i, j int) { lost[i], lost[j] = lost[j], lost[i] })
 	lost = lost[:min(len(lost), maxRetries)]
-	g.mu.Lock()
-	seeds := slices.Clone(g.mu.seeds)
-	g.mu.Unlock()
-	targets, errs := g.targets(ctx, append(seeds, lost...))
+	targets, errs := g.targets(ctx, slices.Concat(g.cfg.Seeds, lost))
 	for _, err := range errs {
 		g.log.emit(slog.LevelWarn, "seed "+err.Error(), "a seed cannot be used", "err", err)
 	}

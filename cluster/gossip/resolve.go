@@ -78,7 +78,7 @@ func (c Config) listen(logger *log.Logger) (t memberlist.NodeAwareTransport, ip 
 		return nil, "", 0, err
 	}
 	if c.Transport != nil {
-		return adaptTransport(c.Transport), ip, port, nil
+		return c.Transport, ip, port, nil
 	}
 	bind, err := c.resolveOne(c.Bind)
 	if err != nil {

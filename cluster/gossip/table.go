@@ -39,14 +39,12 @@ type table struct {
 		foreign   map[string]ForeignNode // foreign nodes, by server ID
 		watchers  []chan struct{}        // signaled after each batch of changes; capacity 1 each
 	}
-	vouch   atomic.Pointer[func(name string) bool] // see Gossip.Vouch
-	changed chan struct{}                          // the watcher that Gossip.Changed returns; immutable
+	vouch atomic.Pointer[func(name string) bool] // see Gossip.Vouch
 }
 
 func newTable(self string) *table {
 	t := &table{self: self, dirty: make(chan struct{}, 1)}
 	t.mu.processes, t.mu.foreign = map[string]*Peer{}, map[string]ForeignNode{}
-	t.changed = t.watch()
 	return t
 }
 
@@ -236,17 +234,6 @@ func (t *table) rivals(m Meta) []Peer {
 	return out
 }
 
-func (t *table) forget(serverID string) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for name, p := range t.mu.processes {
-		if p.ServerID == serverID && !p.Alive {
-			delete(t.mu.processes, name)
-			t.markDirty()
-		}
-	}
-}
-
 // Peers returns all known nodes, including this one, sorted by name, with one Peer per ServerID. Up to maxDead
 // dead nodes stay in the list until Forget.
 func (g *Gossip) Peers() []Peer {
@@ -269,12 +256,5 @@ func (g *Gossip) Peers() []Peer {
 // drops probes, but still carries other traffic. Changes of the result are not signaled.
 func (g *Gossip) Vouch(alive func(name string) bool) { g.table.vouch.Store(&alive) }
 
-// Changed returns a channel that receives a value after each batch of changes to Peers. Every call returns the
-// same channel, so it serves one consumer. Others must use Watch.
-func (g *Gossip) Changed() <-chan struct{} { return g.table.changed }
-
-// Watch returns a new channel that behaves like Changed. It lasts as long as the Gossip.
+// Watch returns a new channel that receives a value after each batch of changes to Peers. It lasts as long as the Gossip.
 func (g *Gossip) Watch() <-chan struct{} { return g.table.watch() }
-
-// Forget drops a node that is not alive, so that it is neither reported nor tried again.
-func (g *Gossip) Forget(serverID string) { g.table.forget(serverID) }

@@ -24,10 +24,9 @@ type Log interface {
 type SoloLog struct {
 	mu struct {
 		sync.Mutex
-		state  *state.State
-		viewOf func(*state.State) *state.View
-		index  uint64              // index of the last entry
-		fns    []func(*state.View) // subscribers; called with mu held
+		state *state.State
+		index uint64              // index of the last entry
+		fns   []func(*state.View) // subscribers; called with mu held
 	}
 }
 
@@ -35,7 +34,6 @@ type SoloLog struct {
 func NewSoloLog(member state.Member, partitions uint32) (*SoloLog, error) {
 	l := &SoloLog{}
 	l.mu.state = state.New()
-	l.mu.viewOf = (*state.State).View
 	moves := make([]state.Move, partitions)
 	for p := range moves {
 		moves[p] = state.Move{Partition: uint32(p), To: member.Name}
@@ -56,13 +54,6 @@ func NewSoloLog(member state.Member, partitions uint32) (*SoloLog, error) {
 	return l, nil
 }
 
-// ShareViews makes the log publish state.State.SharedView, which a large fleet needs. View.Assignments is then nil.
-func (l *SoloLog) ShareViews() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.mu.viewOf = (*state.State).SharedView
-}
-
 // Propose implements Log.
 func (l *SoloLog) Propose(ctx context.Context, c state.Command) (state.Result, error) {
 	if err := ctx.Err(); err != nil {
@@ -74,7 +65,7 @@ func (l *SoloLog) Propose(ctx context.Context, c state.Command) (state.Result, e
 	r := l.mu.state.Apply(l.mu.index, c)
 	if r.Code == state.OK {
 		for _, fn := range l.mu.fns {
-			fn(l.mu.viewOf(l.mu.state))
+			fn(l.mu.state.SharedView())
 		}
 	}
 	return r, nil
@@ -85,7 +76,7 @@ func (l *SoloLog) Subscribe(fn func(*state.View)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.mu.fns = append(l.mu.fns, fn)
-	fn(l.mu.viewOf(l.mu.state))
+	fn(l.mu.state.SharedView())
 }
 
 // newCommandID returns the random id that makes a command idempotent.

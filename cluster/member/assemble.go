@@ -193,11 +193,8 @@ func (m *Member) startLinks(g *tasks.Group) error {
 }
 
 func (m *Member) openLog(g *tasks.Group) (err error) {
-	cfg := raftlog.Config{ServerID: m.cfg.Self.ServerID, Heartbeat: m.cfg.Heartbeat, SharedViews: m.cfg.SharedViews, Logger: m.peerLog.Logger()}
-	if err := m.cfg.breakRules("raftlog", cfg.Break); err != nil {
-		return err
-	}
-	forwarder := control.NewForwarder(m.hub, controlGossip{Gossip: m.gossip})
+	cfg := raftlog.Config{ServerID: m.cfg.Self.ServerID, Heartbeat: m.cfg.Heartbeat, Logger: m.peerLog.Logger()}
+	forwarder := control.NewForwarder(m.hub, m.gossip)
 	m.raft, err = raftlog.Open(cfg, m.deps.Stores, m.deps.Raft, forwarder)
 	if err != nil {
 		return err
@@ -268,7 +265,7 @@ func (m *Member) makeControl() (err error) {
 	}
 	m.control, err = control.New(cfg, control.Deps{
 		Log:      m.raft,
-		Gossip:   controlGossip{Gossip: m.gossip, changed: m.gossip.Watch()},
+		Gossip:   m.gossip,
 		Calls:    m.hub,
 		Node:     controlNode{m},
 		Pressure: m.pressure,
@@ -364,10 +361,8 @@ func (m *Member) startIngest(g *tasks.Group, index indexer.Index) (err error) {
 
 	g.Run("node", m.node.Run)
 	g.Run("owners' memory", owners.Run)
-	if m.cfg.Bounded {
-		g.Run("memory limit", limiter.Run)
-		g.Run("uses", uses.Run)
-	}
+	g.Run("memory limit", limiter.Run)
+	g.Run("uses", uses.Run)
 	return nil
 }
 

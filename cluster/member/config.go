@@ -1,12 +1,8 @@
 package member
 
 import (
-	"fmt"
 	"log/slog"
-	"strings"
 	"time"
-
-	"github.com/hashicorp/raft"
 
 	"github.com/kvcluster/kvcluster/cluster/gossip"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
@@ -53,25 +49,7 @@ type Config struct {
 	// SnapshotEvery is the interval between index snapshots in Deps.Snapshots. If it is 0, snapshots are
 	// written only at shutdown and on request.
 	SnapshotEvery time.Duration
-	// Bounded is set if the index has a memory limit, or Ingest has a budget. The node then asks ingest nodes to drop blocks (rule N8).
-	Bounded bool
-	// SharedViews is raftlog.Config.SharedViews.
-	SharedViews bool
-	Logger      *slog.Logger // nil = discard
-
-	// Broken lists safety rules to disable, for mutation tests of the simulation. Each entry is
-	// "raftlog." or "search." followed by the name of a mutant in that package.
-	Broken []string
-}
-
-// breakRules disables the rules that Broken lists for pkg. off is that package's Config.Break.
-func (c *Config) breakRules(pkg string, off func(rule string) bool) error {
-	for _, name := range c.Broken {
-		if rule, ok := strings.CutPrefix(name, pkg+"."); ok && !off(rule) {
-			return fmt.Errorf("member: no rule %q can be switched off", name)
-		}
-	}
-	return nil
+	Logger        *slog.Logger // nil = discard
 }
 
 // Gossip is the part of *gossip.Gossip that a member needs.
@@ -83,24 +61,17 @@ type Gossip interface {
 	SetMeta(gossip.Meta) error
 	// Leave announces that this process is exiting. It may be called more than once.
 	Leave(timeout time.Duration) error
-}
-
-// CompleteGossip has every method that a member calls on its Gossip. New supplies those that a Gossip lacks.
-type CompleteGossip interface {
-	Gossip
 	// Vouch sets a function that keeps a node alive although it has missed its probes.
 	Vouch(alive func(name string) bool)
 	// Incompatibility explains why a peer's protocol versions are refused, or returns nil.
 	Incompatibility() error
 }
 
-var _ CompleteGossip = (*gossip.Gossip)(nil)
-
 // Deps holds the dependencies of a Member. All but Snapshots and LowSpace are required.
 type Deps struct {
 	Links   transport.MeshNetwork // between nodes
 	Network transport.Network     // to engines
-	Raft    raft.Transport
+	Raft    raftlog.Transport
 	Stores  raftlog.Stores
 	Gossip  Gossip
 	// OpenIndex opens the index with the member's fault handler. Run closes the index before it returns.

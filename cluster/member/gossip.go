@@ -18,14 +18,6 @@ const (
 // peersEvery is the interval at which the peers are refreshed in the absence of change signals.
 const peersEvery = time.Second
 
-// controlGossip implements control.Gossip.
-type controlGossip struct {
-	Gossip
-	changed <-chan struct{} // nil for a caller that does not wait for changes
-}
-
-func (g controlGossip) Changed() <-chan struct{} { return g.changed }
-
 // announce publishes this node's cluster ID, addresses and highest protocol version in gossip.
 func announce(g Gossip, cfg *Config) error {
 	meta := g.Meta()

@@ -40,7 +40,7 @@ func (m *Member) join(g *tasks.Group) error {
 	}
 	if m.cfg.Bootstrap {
 		m.waiting.Store(&Waiting{Reason: "founding", For: "the Raft log to start"})
-		_, err := control.Bootstrap(g.Context(), m.raft, controlGossip{Gossip: m.gossip}, control.BootstrapConfig{
+		_, err := control.Bootstrap(g.Context(), m.raft, m.gossip, control.BootstrapConfig{
 			First:      m.cfg.Self,
 			ClusterID:  m.cfg.ClusterID,
 			Partitions: m.cfg.Partitions,

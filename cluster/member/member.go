@@ -39,7 +39,7 @@ type Member struct {
 	log  *slog.Logger
 
 	// These exist from New on, and synchronize themselves.
-	gossip        CompleteGossip
+	gossip        Gossip
 	admission     admission.Node
 	pressureState *pressure.State
 	memory        *memory.Gauge
@@ -86,7 +86,7 @@ func New(cfg Config, deps Deps) (*Member, error) {
 		cfg:    cfg,
 		deps:   deps,
 		log:    cfg.Logger.With("component", "member", "node", cfg.Self.Name),
-		gossip: adaptGossip(deps.Gossip),
+		gossip: deps.Gossip,
 		memory: memory.NewGauge(cfg.Ingest.Process),
 	}
 	m.admission.Buffers.Free = m.memory.FreeForBuffers

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/member/internal/sizes"
-	"github.com/kvcluster/kvcluster/indexer/budget"
 )
 
 // Sizes is an immutable measurement of the partitions, in blocks. A block counts once for each slot and
@@ -43,10 +42,6 @@ func (m *Member) Balance(maxAge time.Duration) float64 {
 	return m.sizes.Balance(maxAge)
 }
 
-// Sizes returns the cached sizes, or nil before the first measurement. If they are older than maxAge, it
-// starts a refresh without waiting for it.
-func (m *Member) Sizes(maxAge time.Duration) *Sizes { return sizesOf(m.sizes.Cached(maxAge)) }
-
 // FreshSizes is like Sizes, but waits for the refresh until ctx is done.
 func (m *Member) FreshSizes(ctx context.Context, maxAge time.Duration) *Sizes {
 	return sizesOf(m.sizes.Fresh(ctx, maxAge))
@@ -66,6 +61,3 @@ func (m *Member) Shortfalls(maxAge time.Duration) (now uint64, without map[strin
 	}
 	return 0, nil
 }
-
-// ShedPeriod is the interval at which a node checks its index against the memory limit.
-const ShedPeriod = budget.LimitPeriod

@@ -169,7 +169,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		Self: self, ClusterID: id, Bootstrap: bootstrap, Partitions: cfg.Partitions, Replicas: c.Replicas, MaxProtocol: c.MaxProtocol,
 		Ingest: cfg.Ingest, StaleReads: staleReads, Deadline: c.QueryDeadline, TServe: c.TServe, LinkTimeout: c.LinkTimeout, Heartbeat: c.Heartbeat, Grace: c.Grace, Logger: logflood.Limit(logger),
 		DrainTimeout: c.DrainTimeout, DrainDelay: c.DrainDelay, RemoveAfter: c.RemoveAfter,
-		SnapshotEvery: c.SnapshotEvery, ResyncRate: c.ResyncRate, StripeFrom: c.StripeFrom, Bounded: true, SharedViews: true,
+		SnapshotEvery: c.SnapshotEvery, ResyncRate: c.ResyncRate, StripeFrom: c.StripeFrom,
 	}, member.Deps{
 		Links: translatedNetwork{zmtp.Network{Security: c.security()}, "tcp://" + plan.link.bound()}, Network: sockets, Raft: raftNet, Stores: stores, Gossip: g, LowSpace: dataDir.LowSpace,
 		Snapshots: snapshotDir{snapshot.OSDir(dataDir.Dir()), dataDir},

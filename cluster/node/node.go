@@ -67,7 +67,6 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	if err != nil {
 		return err
 	}
-	solo.ShareViews()
 	n, err := local.New(local.Config{Name: cfg.Name, Ingest: cfg.Ingest}, local.Deps{Log: solo, Index: idx, Network: network, Logger: logflood.Limit(logger)})
 	if err != nil {
 		return err

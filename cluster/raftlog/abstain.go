@@ -15,22 +15,10 @@ const (
 	pausedTimeout = 24 * time.Hour
 )
 
-// SpaceReporter is an optional method of Stores.Log.
-type SpaceReporter interface {
-	// Full reports that an append would be refused for lack of disk space.
-	Full() bool
-}
-
-// completeStore has every method that a Log calls on Stores.Log.
-type completeStore interface {
-	raft.LogStore
-	SpaceReporter
-}
-
 // candidacy decides whether this server stands for election. A server that cannot append would
 // win, fail to store the first entry of its term and step down, again and again. It still votes.
 type candidacy struct {
-	completeStore
+	LogStore
 	hold     time.Duration             // how long to abstain after failedAt; immutable
 	failedAt atomic.Pointer[time.Time] // time of the latest failed append to a store that was not full; nil after a success
 	unfit    atomic.Bool               // see Log.SetUnfit
@@ -42,7 +30,7 @@ func (c *candidacy) StoreLog(log *raft.Log) error { return c.StoreLogs([]*raft.L
 
 // StoreLogs implements raft.LogStore.
 func (c *candidacy) StoreLogs(logs []*raft.Log) error {
-	err := c.completeStore.StoreLogs(logs)
+	err := c.LogStore.StoreLogs(logs)
 	if err == nil {
 		c.failedAt.Store(nil)
 	} else if !c.Full() {
@@ -69,13 +57,13 @@ func (t gatedTransport) RequestVote(id raft.ServerID, target raft.ServerAddress,
 	return t.Transport.RequestVote(id, target, args, resp)
 }
 
-// RequestPreVote implements raft.WithPreVote. A refused pre-vote leaves the term unchanged.
-func (t gatedPreVoteTransport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+// RequestPreVote implements raft.Transport. A refused pre-vote leaves the term unchanged.
+func (t gatedTransport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
 	if t.abstains() {
 		resp.Term, resp.Granted = args.Term, false
 		return nil
 	}
-	return t.WithPreVote.RequestPreVote(id, target, args, resp)
+	return t.Transport.RequestPreVote(id, target, args, resp)
 }
 
 // SetUnfit keeps this server out of elections for a reason other than its disk, or lets it back in.

@@ -10,12 +10,12 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// reporting is a fillableStore that implements SpaceReporter.
+// reporting is a fillableStore that reports when it is full.
 type reporting struct{ *fillableStore }
 
 func (s reporting) Full() bool { return s.full.Load() }
 
-func testClusterWith(t *testing.T, store raft.LogStore, ids ...raft.ServerID) *testCluster {
+func testClusterWith(t *testing.T, store LogStore, ids ...raft.ServerID) *testCluster {
 	r := newTestCluster(t)
 	r.store["a"] = Stores{Log: store, Stable: raft.NewInmemStore(), Snapshots: raft.NewInmemSnapshotStore()}
 	for _, id := range ids {
@@ -28,7 +28,7 @@ func testClusterWith(t *testing.T, store raft.LogStore, ids ...raft.ServerID) *t
 func TestUnfitServerStaysOutOfElections(t *testing.T) {
 	for _, cause := range []string{"full disk", "unfit"} {
 		synctest.Test(t, func(t *testing.T) {
-			disk := reporting{&fillableStore{LogStore: raft.NewInmemStore()}}
+			disk := reporting{&fillableStore{LogStore: newLogStore()}}
 			r := testClusterWith(t, disk, "a", "b", "c")
 			defer r.close()
 			r.bootstrap()
@@ -61,8 +61,8 @@ func TestUnfitServerStaysOutOfElections(t *testing.T) {
 func TestSoleVoterWaitsForItsDisk(t *testing.T) {
 	for _, knows := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
-			disk := &fillableStore{LogStore: raft.NewInmemStore()}
-			store, limit := raft.LogStore(disk), uint64(60/failureHold)
+			disk := &fillableStore{LogStore: newLogStore()}
+			store, limit := LogStore(disk), uint64(60/failureHold)
 			if knows {
 				store, limit = reporting{disk}, 0
 			}

@@ -11,7 +11,7 @@ import (
 
 // counted is a transport that counts requests without entries, except heartbeats.
 type counted struct {
-	raft.Transport
+	Transport
 	empty *atomic.Int64
 }
 
@@ -28,7 +28,7 @@ func TestAnnounceCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var count atomic.Int64
 		r := &testCluster{t: t, logs: map[raft.ServerID]*Log{}, trans: map[raft.ServerID]*raft.InmemTransport{}, store: map[raft.ServerID]Stores{}}
-		r.wrap = func(tr raft.Transport) raft.Transport { return counted{tr, &count} }
+		r.wrap = func(tr Transport) Transport { return counted{tr, &count} }
 		for _, id := range []raft.ServerID{"a", "b", "c"} {
 			r.start(id)
 		}

@@ -29,9 +29,23 @@ var (
 // Stores holds Raft's persistent state. Package cluster/disk opens the stores in the data directory;
 // simulations keep them in memory.
 type Stores struct {
-	Log       raft.LogStore
+	Log       LogStore
 	Stable    raft.StableStore
 	Snapshots raft.SnapshotStore
+}
+
+// LogStore holds the entries of the log.
+type LogStore interface {
+	raft.LogStore
+	// Full reports that an append would be refused for lack of disk space.
+	Full() bool
+}
+
+// Transport connects the servers. Wire implements it over TCP.
+type Transport interface {
+	raft.Transport
+	raft.WithPreVote
+	raft.WithClose
 }
 
 // Forwarder sends a follower's command to the leader and returns its result.
@@ -49,11 +63,7 @@ type Config struct {
 	SnapshotEvery, KeepLogs uint64
 	// ApplyTimeout bounds the enqueueing of one command. Default 5 s.
 	ApplyTimeout time.Duration
-	// SharedViews publishes state.State.SharedView, which a large fleet needs. View.Assignments is then nil.
-	SharedViews bool
-	Logger      *slog.Logger
-
-	broken mutant // for simulations
+	Logger       *slog.Logger
 }
 
 func (c *Config) applyDefaults() {

@@ -16,7 +16,7 @@ var errDiskStalled = errors.New("this server's disk makes no progress")
 // diskWatch notices a write that does not return. Raft's main goroutine hangs in it, while other goroutines go
 // on sending heartbeats. Such a leader would keep its followers and commit nothing.
 type diskWatch struct {
-	completeStore
+	LogStore
 	stable raft.StableStore
 	after  time.Duration // immutable
 
@@ -49,13 +49,13 @@ func (d *diskWatch) StoreLog(log *raft.Log) error { return d.StoreLogs([]*raft.L
 // StoreLogs implements raft.LogStore.
 func (d *diskWatch) StoreLogs(logs []*raft.Log) error {
 	defer d.begin()()
-	return d.completeStore.StoreLogs(logs)
+	return d.LogStore.StoreLogs(logs)
 }
 
 // DeleteRange implements raft.LogStore.
 func (d *diskWatch) DeleteRange(first, last uint64) error {
 	defer d.begin()()
-	return d.completeStore.DeleteRange(first, last)
+	return d.LogStore.DeleteRange(first, last)
 }
 
 // Set implements raft.StableStore.

@@ -14,9 +14,8 @@ import (
 // fsm applies log entries to the state and publishes views. Raft calls it from one goroutine, but views are
 // read from any.
 type fsm struct {
-	log    *slog.Logger                   // immutable
-	viewOf func(*state.State) *state.View // immutable
-	mu     struct {
+	log *slog.Logger // immutable
+	mu  struct {
 		sync.Mutex
 		state       *state.State        // replaced by Restore
 		subscribers []func(*state.View) // called with the lock held, for every new view
@@ -24,7 +23,7 @@ type fsm struct {
 }
 
 func newFSM(log *slog.Logger) *fsm {
-	f := &fsm{log: log, viewOf: (*state.State).View}
+	f := &fsm{log: log}
 	f.mu.state = state.New()
 	return f
 }
@@ -66,7 +65,7 @@ func (f *fsm) publishLocked() {
 	if len(f.mu.subscribers) == 0 {
 		return
 	}
-	v := f.viewOf(f.mu.state)
+	v := f.mu.state.SharedView()
 	for _, fn := range f.mu.subscribers {
 		fn(v)
 	}
@@ -75,14 +74,14 @@ func (f *fsm) publishLocked() {
 func (f *fsm) view() *state.View {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.viewOf(f.mu.state)
+	return f.mu.state.SharedView()
 }
 
 func (f *fsm) subscribe(fn func(*state.View)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.mu.subscribers = append(f.mu.subscribers, fn)
-	fn(f.viewOf(f.mu.state))
+	fn(f.mu.state.SharedView())
 }
 
 // Snapshot implements raft.FSM. The state is small (a few megabytes at 2,000 workers), so it is encoded

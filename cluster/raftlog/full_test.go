@@ -12,9 +12,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// fillableStore fails appends while full is set. Deletions always succeed.
+// fillableStore fails appends while full is set. Deletions always succeed. It does not report that it is full.
 type fillableStore struct {
-	raft.LogStore
+	LogStore
 	full atomic.Bool
 }
 
@@ -34,7 +34,7 @@ func (s *fillableStore) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft
 func TestNoRoomToReplace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newTestCluster(t)
-		disk := &fillableStore{LogStore: raft.NewInmemStore()}
+		disk := &fillableStore{LogStore: newLogStore()}
 		r.store["a"] = Stores{Log: disk, Stable: raft.NewInmemStore(), Snapshots: raft.NewInmemSnapshotStore()}
 		for _, id := range []raft.ServerID{"a", "b", "c"} {
 			r.start(id)
@@ -68,7 +68,7 @@ func TestNoRoomToReplace(t *testing.T) {
 func TestTail(t *testing.T) {
 	for seed := range uint64(200) {
 		rng := rand.New(rand.NewPCG(seed, 1))
-		disk := &fillableStore{LogStore: raft.NewInmemStore()}
+		disk := &fillableStore{LogStore: newLogStore()}
 		log := &tail{LogStore: disk}
 		first, terms := uint64(1), map[uint64]uint64{1: 1} // the log that Raft expects; its first entry is only ever removed by compaction
 		last := uint64(1)

@@ -29,17 +29,10 @@ type replicationGate struct {
 // gatedTransport wraps the transport that Raft uses. It applies the replicationGate, suppresses the vote
 // requests of an abstaining server, records acks, and disables pipelining. Its fields are immutable.
 type gatedTransport struct {
-	raft.Transport
-	raft.WithClose
+	Transport
 	*replicationGate
 	abstains func() bool // see candidacy
 	acks     *acks
-}
-
-// gatedPreVoteTransport is a gatedTransport over a transport that supports pre-votes.
-type gatedPreVoteTransport struct {
-	gatedTransport
-	raft.WithPreVote
 }
 
 // AppendEntries implements raft.Transport.

@@ -103,7 +103,7 @@ func TestConcurrentReadsOnIsolatedNewLeader(t *testing.T) {
 
 // silent is a transport that delays entries for one server by 10 s, like a connection to a dead host.
 type silent struct {
-	raft.Transport
+	Transport
 	to raft.ServerAddress
 }
 
@@ -128,7 +128,7 @@ func TestFailedTransferLeavesLeaderUsable(t *testing.T) {
 		if err := r.logs["a"].Close(); err != nil {
 			t.Fatal(err)
 		}
-		r.wrap = func(tr raft.Transport) raft.Transport { return silent{tr, "b"} }
+		r.wrap = func(tr Transport) Transport { return silent{tr, "b"} }
 		r.start("a")
 		for i := range 10 { // Raft's own transfer misses the loss of leadership in about half of the rounds
 			r.lead(t, "a")
@@ -255,7 +255,7 @@ func TestServeReturnsWhenContextEnds(t *testing.T) {
 }
 
 type slowStore struct {
-	raft.LogStore
+	LogStore
 	delay time.Duration
 }
 
@@ -269,7 +269,7 @@ func TestHoldWaitsForEntriesInFlight(t *testing.T) {
 	const write = 20 * time.Millisecond
 	for name, after := range map[string]time.Duration{"command": write / 2, "barrier": write + write/2} {
 		synctest.Test(t, func(t *testing.T) {
-			r := testClusterWith(t, slowStore{raft.NewInmemStore(), write}, "a")
+			r := testClusterWith(t, slowStore{newLogStore(), write}, "a")
 			defer r.close()
 			a := r.logs["a"]
 			if err := a.Bootstrap(t.Context(), "a", state.Command{ID: id(1), Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 4, Replicas: 1}}); err != nil {
@@ -306,7 +306,7 @@ func TestCandidateAsksForNoOtherElection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		stands := make(chan raft.ServerID)
 		r := newTestCluster(t)
-		r.wrap = func(tr raft.Transport) raft.Transport { return withoutVotes{tr.(*raft.InmemTransport), stands} }
+		r.wrap = func(tr Transport) Transport { return withoutVotes{tr.(*raft.InmemTransport), stands} }
 		for _, id := range []raft.ServerID{"a", "b", "c"} {
 			r.start(id)
 		}

@@ -49,20 +49,17 @@ type Log struct {
 
 // Open starts Raft on the stores. It may restore state from disk before it returns. The caller must call
 // Close.
-func Open(cfg Config, stores Stores, transport raft.Transport, fwd Forwarder) (*Log, error) {
+func Open(cfg Config, stores Stores, transport Transport, fwd Forwarder) (*Log, error) {
 	cfg.applyDefaults()
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	disk := &diskWatch{completeStore: adaptStore(stores.Log), stable: stores.Stable, after: stalledHeartbeats * cfg.Heartbeat}
-	candidacy := &candidacy{completeStore: disk, hold: failureHold * cfg.Heartbeat}
+	disk := &diskWatch{LogStore: stores.Log, stable: stores.Stable, after: stalledHeartbeats * cfg.Heartbeat}
+	candidacy := &candidacy{LogStore: disk, hold: failureHold * cfg.Heartbeat}
 	entries := &tail{LogStore: candidacy}
 	l := &Log{cfg: cfg, log: cfg.Logger.With("component", "raft"), trans: transport, fwd: fwd, barrierTerm: make(chan uint64, 1), entries: entries, stable: disk, disk: disk, candidacy: candidacy, acks: new(acks)}
 	l.barrierTerm <- 0
 	l.fsm = newFSM(l.log)
-	if cfg.SharedViews {
-		l.fsm.viewOf = (*state.State).SharedView
-	}
 	l.fsm.subscribe(func(*state.View) { l.applied.Notify() })
 	rc := raft.DefaultConfig()
 	rc.LocalID = raft.ServerID(cfg.ServerID)
@@ -75,7 +72,8 @@ func Open(cfg Config, stores Stores, transport raft.Transport, fwd Forwarder) (*
 	rc.Logger = HCLog(l.log)
 	gate := newReplicationGate()
 	gate.stalled, gate.beats.every, l.beats = disk.stalled, cfg.Heartbeat/5, &gate.beats
-	r, err := raft.NewRaft(rc, l.fsm, entries, disk, stores.Snapshots, newGatedTransport(transport, gate, candidacy.abstains, l.acks))
+	gated := gatedTransport{Transport: transport, replicationGate: gate, abstains: candidacy.abstains, acks: l.acks}
+	r, err := raft.NewRaft(rc, l.fsm, entries, disk, stores.Snapshots, gated)
 	if err != nil {
 		return nil, fmt.Errorf("open raft log: %w", err)
 	}

@@ -21,9 +21,16 @@ type testCluster struct {
 	logs  map[raft.ServerID]*Log
 	trans map[raft.ServerID]*raft.InmemTransport
 	store map[raft.ServerID]Stores
-	wrap  func(raft.Transport) raft.Transport // wraps the transport of each server that starts; nil = none
-	dead  raft.ServerID                       // Forward to this server blocks until the context ends
+	wrap  func(Transport) Transport // wraps the transport of each server that starts; nil = none
+	dead  raft.ServerID             // Forward to this server blocks until the context ends
 }
+
+// memoryLog is a LogStore that is never full.
+type memoryLog struct{ *raft.InmemStore }
+
+func newLogStore() LogStore { return memoryLog{raft.NewInmemStore()} }
+
+func (memoryLog) Full() bool { return false }
 
 func newTestCluster(t *testing.T, ids ...raft.ServerID) *testCluster {
 	r := &testCluster{t: t, logs: map[raft.ServerID]*Log{}, trans: map[raft.ServerID]*raft.InmemTransport{}, store: map[raft.ServerID]Stores{}}
@@ -36,13 +43,13 @@ func newTestCluster(t *testing.T, ids ...raft.ServerID) *testCluster {
 func (r *testCluster) start(id raft.ServerID) {
 	r.t.Helper()
 	if _, ok := r.store[id]; !ok {
-		r.store[id] = Stores{Log: raft.NewInmemStore(), Stable: raft.NewInmemStore(), Snapshots: raft.NewInmemSnapshotStore()}
+		r.store[id] = Stores{Log: newLogStore(), Stable: raft.NewInmemStore(), Snapshots: raft.NewInmemSnapshotStore()}
 	}
 	_, tr := raft.NewInmemTransport(raft.ServerAddress(id))
 	r.trans[id] = tr
 	r.heal(id)
 	s := r.store[id]
-	var through raft.Transport = tr
+	var through Transport = tr
 	if r.wrap != nil {
 		through = r.wrap(tr)
 	}
@@ -252,7 +259,7 @@ func TestFoundCompletesAnInterruptedBootstrap(t *testing.T) {
 			if err := stable.SetUint64([]byte("CurrentTerm"), term); err != nil {
 				t.Fatal(err)
 			}
-			r.store["a"] = Stores{Log: raft.NewInmemStore(), Stable: stable, Snapshots: raft.NewInmemSnapshotStore()}
+			r.store["a"] = Stores{Log: newLogStore(), Stable: stable, Snapshots: raft.NewInmemSnapshotStore()}
 			r.start("a")
 			err := r.logs["a"].Bootstrap(t.Context(), "a", state.Command{ID: id(1), Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 4, Replicas: 1}})
 			if bootstrapped := r.logs["a"].View().Cluster.ClusterID == "c"; !errors.Is(err, want) || bootstrapped != (want == nil) {

@@ -27,7 +27,7 @@ func TestRejectionsDoNotStallReplication(t *testing.T) {
 		return w
 	}
 	leader, follower := wire("a"), wire("b")
-	stores := Stores{Log: raft.NewInmemStore(), Stable: raft.NewInmemStore(), Snapshots: raft.NewInmemSnapshotStore()}
+	stores := Stores{Log: newLogStore(), Stable: raft.NewInmemStore(), Snapshots: raft.NewInmemSnapshotStore()}
 	l, err := Open(Config{ServerID: "a"}, stores, leader, nil)
 	must(err)
 	defer func() { must(l.Close()) }()

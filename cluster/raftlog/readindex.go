@@ -32,9 +32,6 @@ type proof struct {
 // ReadIndex returns a log index such that a state that has applied it is no older than this call (rule Q3).
 // On any server but the leader it returns ErrNoLeader.
 func (l *Log) ReadIndex(ctx context.Context) (uint64, error) {
-	if l.cfg.broken.ownRead {
-		return l.raft.CommitIndex(), nil
-	}
 	if l.raft.State() != raft.Leader {
 		return 0, ErrNoLeader
 	}
@@ -74,9 +71,6 @@ func (l *Log) prove(p *proof) {
 		return
 	}
 	p.index = l.lastCommand(l.raft.CommitIndex())
-	if l.cfg.broken.noProof {
-		return
-	}
 	if err := l.confirmTerm(ctx, term, sent); err != nil {
 		p.err = fmt.Errorf("%w: %w", ErrNoLeader, err)
 	}

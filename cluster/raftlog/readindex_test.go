@@ -49,27 +49,24 @@ func TestProofsAreShared(t *testing.T) {
 
 // A newly isolated leader has not stepped down yet, but ReadIndex still fails because it needs a quorum.
 func TestProofAsksTheVoters(t *testing.T) {
-	for _, broken := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
-			r := newTestCluster(t, "a", "b", "c")
-			defer r.close()
-			r.bootstrap()
-			lead := r.logs["a"]
-			lead.cfg.broken.noProof = broken
-			r.isolate("a")
-			if lead.Follows() {
-				t.Fatal("it knows already")
-			}
-			if _, err := lead.ReadIndex(t.Context()); errors.Is(err, ErrNoLeader) == broken {
-				t.Errorf("without the proof: %t, answer: %v", broken, err)
-			}
-		})
-	}
+	synctest.Test(t, func(t *testing.T) {
+		r := newTestCluster(t, "a", "b", "c")
+		defer r.close()
+		r.bootstrap()
+		lead := r.logs["a"]
+		r.isolate("a")
+		if lead.Follows() {
+			t.Fatal("it knows already")
+		}
+		if _, err := lead.ReadIndex(t.Context()); !errors.Is(err, ErrNoLeader) {
+			t.Errorf("a read index without a quorum: %v", err)
+		}
+	})
 }
 
 // slowResponses delivers requests at once and their responses late, as a full card does.
 type slowResponses struct {
-	raft.Transport
+	Transport
 	delay *atomic.Int64
 }
 
@@ -84,7 +81,7 @@ func TestProofIgnoresResponsesFromBeforeTheCall(t *testing.T) {
 		var delay atomic.Int64
 		r := newTestCluster(t)
 		defer r.close()
-		r.wrap = func(tr raft.Transport) raft.Transport { return slowResponses{tr, &delay} }
+		r.wrap = func(tr Transport) Transport { return slowResponses{tr, &delay} }
 		r.start("a")
 		r.wrap = nil
 		r.start("b")

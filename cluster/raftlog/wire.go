@@ -104,7 +104,7 @@ func (w *Wire) RequestVote(id raft.ServerID, at raft.ServerAddress, req *raft.Re
 	return p.RequestVote(id, target, req, resp)
 }
 
-// RequestPreVote implements raft.WithPreVote.
+// RequestPreVote implements raft.Transport.
 func (w *Wire) RequestPreVote(id raft.ServerID, at raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
 	p, target := w.pools.to(id, at)
 	return p.RequestPreVote(id, target, req, resp)

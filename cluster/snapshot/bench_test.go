@@ -24,7 +24,7 @@ func BenchmarkSnapshot(b *testing.B) {
 		saved := time.Since(begin)
 		x := openTree(b)
 		begin = time.Now()
-		l, err := Load(context.Background(), OSDir(dir), header, x, quiet)
+		l, err := Load(context.Background(), OSDir(dir), header, x, quiet, unlimited)
 		if err != nil || len(l.Slots) != len(slots) {
 			b.Fatal(err)
 		}

@@ -14,7 +14,7 @@ func TestLoadOmitsWhatDoesNotFit(t *testing.T) {
 		t.Fatal(err)
 	}
 	x := openTree(t)
-	l, err := LoadWithin(t.Context(), dir, header, x, quiet, func() int64 { return int64(len(slots[1].Dump)) })
+	l, err := Load(t.Context(), dir, header, x, quiet, func() int64 { return int64(len(slots[1].Dump)) })
 	if err != nil {
 		t.Fatal(err)
 	}

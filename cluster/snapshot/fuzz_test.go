@@ -56,7 +56,7 @@ func loadAny(t *testing.T, dump []byte, replicas uint32) {
 	if err := os.WriteFile(filepath.Join(dir, FileName), file(t, header, []Slot{s}), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	l, err := Load(context.Background(), OSDir(dir), header, x, quiet)
+	l, err := Load(context.Background(), OSDir(dir), header, x, quiet, unlimited)
 	if err != nil {
 		t.Fatal(err)
 	}

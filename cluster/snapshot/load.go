@@ -7,7 +7,6 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
-	"math"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/replication/wire"
@@ -52,13 +51,10 @@ type Kept struct {
 // An unusable file is logged and renamed to BadName, and leaves nothing in the index. Load returns an error
 // only if ctx ends or the index fails. The caller must not serve queries from the loaded replicas until a
 // failover has put them in sync.
-func Load(ctx context.Context, dir Dir, h Header, index indexer.Index, log *slog.Logger) (*Loaded, error) {
-	return LoadWithin(ctx, dir, h, index, log, func() int64 { return math.MaxInt64 })
-}
-
-// LoadWithin is Load within a memory budget, of which free returns the remaining bytes. It omits the slots that do
-// not fit, without holding them in memory, and counts them in Result.Skipped.
-func LoadWithin(ctx context.Context, dir Dir, h Header, index indexer.Index, log *slog.Logger, free func() int64) (*Loaded, error) {
+//
+// free returns the remaining bytes of the memory budget. Load omits the slots that do not fit, without holding them in
+// memory, and counts them in Result.Skipped.
+func Load(ctx context.Context, dir Dir, h Header, index indexer.Index, log *slog.Logger, free func() int64) (*Loaded, error) {
 	path := dir.Path(FileName)
 	_ = dir.Remove(tmpName) // left by a process that was killed during Save
 	l := &Loaded{index: index}

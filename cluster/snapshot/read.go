@@ -11,15 +11,11 @@ import (
 	"github.com/zeebo/xxh3"
 )
 
-// Read reads and verifies a whole snapshot. It calls head first, and then visit for each slot. visit must not
-// retain the dump. The visited slots are valid only if Read returns nil, because a later part may be missing.
+// scan reads and verifies a whole snapshot. It calls head first, and then visit for each slot. visit must not
+// retain the dump. The visited slots are valid only if scan returns nil, because a later part may be missing.
+// A dump whose size admit rejects is only verified, and its slot is visited without it.
 //
 // Errors wrap ErrDamaged or ErrVersion, or come from in, head or visit. Memory use is that of the largest record.
-func Read(in io.Reader, head func(Header) error, visit func(Slot) error) error {
-	return scan(in, head, func(int) bool { return true }, visit)
-}
-
-// scan is Read, but only verifies the dumps whose size admit rejects. It visits their slots without a Dump.
 func scan(in io.Reader, head func(Header) error, admit func(bytes int) bool, visit func(Slot) error) error {
 	r := reader{in: bufio.NewReaderSize(in, 64<<10)}
 	h, err := r.head()

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"math"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -112,7 +113,7 @@ func file(tb testing.TB, h Header, slots []Slot) []byte {
 
 // readAll returns the header and all slots of a file.
 func readAll(raw []byte) (h Header, slots []Slot, err error) {
-	err = Read(bytes.NewReader(raw), func(x Header) error { h = x; return nil }, func(s Slot) error {
+	err = scan(bytes.NewReader(raw), func(x Header) error { h = x; return nil }, func(int) bool { return true }, func(s Slot) error {
 		s.Dump = bytes.Clone(s.Dump)
 		slots = append(slots, s)
 		return nil
@@ -254,7 +255,7 @@ func TestLoadAndKeep(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, tmpName), []byte("half"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	l, err := Load(context.Background(), OSDir(dir), header, x, quiet)
+	l, err := Load(context.Background(), OSDir(dir), header, x, quiet, unlimited)
 	if err != nil || len(l.Slots) != 4 || l.Header != header {
 		t.Fatalf("%+v, %v", l, err)
 	}
@@ -329,7 +330,7 @@ func TestLoadRefuses(t *testing.T) {
 				t.Fatal(err)
 			}
 			var logged bytes.Buffer
-			l, err := Load(context.Background(), OSDir(dir), header, x, slog.New(slog.NewTextHandler(&logged, nil)))
+			l, err := Load(context.Background(), OSDir(dir), header, x, slog.New(slog.NewTextHandler(&logged, nil)), unlimited)
 			if err != nil || len(l.Slots) != 0 {
 				t.Fatalf("%+v, %v", l, err)
 			}
@@ -396,3 +397,6 @@ func TestSaveFails(t *testing.T) {
 type fullDisk struct{}
 
 func (fullDisk) Write([]byte) (int, error) { return 0, io.ErrShortWrite }
+
+// unlimited is the free memory of a node without a budget.
+func unlimited() int64 { return math.MaxInt64 }

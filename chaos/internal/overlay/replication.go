@@ -6,6 +6,7 @@ const (
 	sendDir     = "cluster/replication/send/"
 	receiveDir  = "cluster/replication/receive/"
 	searchDir   = "cluster/search/"
+	raftlogDir  = "cluster/raftlog/"
 	transferDir = "cluster/internal/transfer/"
 )
 
@@ -136,4 +137,7 @@ var Replication = []Edit{
 	{"search.behind", searchDir + "serve.go", "s.catchUp(ctx, x.req.index)", skipCall},
 	// No response is partial.
 	{"search.whole", searchDir + "completeness.go", "Partial: partial", "OLD && !MUTANT"},
+
+	// The leader serves a read index without confirming its leadership with a quorum.
+	{"raftlog.noProof", raftlogDir + "readindex.go", "l.confirmTerm(ctx, term, sent)", skipCall},
 }

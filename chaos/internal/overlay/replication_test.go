@@ -85,9 +85,11 @@ var detectors = []detector{
 	readFault("requester behind", "search.oldView"),
 	readFault("requester never catches up", "search.oldView"),
 	readFault("responder behind", "search.behind"),
+
+	{"raftlog", "TestProofAsksTheVoters", "", "without a quorum", "raftlog.noProof"},
 }
 
-// The tests of packages link, send, receive and search detect every mutant of Replication. This test is excluded under the
+// The tests of packages link, send, receive, search and raftlog detect every mutant of Replication. This test is excluded under the
 // race detector, which finds nothing here, takes ten times as long and changes the detection probabilities.
 func TestReplicationMutants(t *testing.T) {
 	testtier.Long.Require(t)
@@ -96,7 +98,7 @@ func TestReplicationMutants(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	build := exec.CommandContext(t.Context(), "go", "test", "-c", "-vet=off", "-overlay", list, "-o", work, "./"+linkDir, "./"+sendDir, "./"+receiveDir, "./"+searchDir)
+	build := exec.CommandContext(t.Context(), "go", "test", "-c", "-vet=off", "-overlay", list, "-o", work, "./"+linkDir, "./"+sendDir, "./"+receiveDir, "./"+searchDir, "./"+raftlogDir)
 	build.Dir = repository
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build with edits: %v\n%s", err, out)

@@ -6,6 +6,7 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
+	"math"
 	"slices"
 	"testing"
 
@@ -33,7 +34,7 @@ func load(t *testing.T, f snapshot.Dir) int {
 	t.Helper()
 	x := reference.New(reference.Config{})
 	defer x.Close()
-	l, err := snapshot.Load(context.Background(), f, snapshot.Header{ClusterID: "c", ServerID: "s"}, x, slog.New(slog.DiscardHandler))
+	l, err := snapshot.Load(context.Background(), f, snapshot.Header{ClusterID: "c", ServerID: "s"}, x, slog.New(slog.DiscardHandler), func() int64 { return math.MaxInt64 })
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,7 +12,7 @@ import (
 
 type logStore struct{ f *Dir }
 
-// Full implements raftlog.SpaceReporter.
+// Full implements raftlog.LogStore.
 func (s logStore) Full() bool {
 	s.f.disk.mu.Lock()
 	defer s.f.disk.mu.Unlock()

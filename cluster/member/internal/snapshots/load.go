@@ -21,7 +21,7 @@ func (s *Store) Load(ctx context.Context) error {
 		return nil
 	}
 	s.mu.refused = map[replica]bool{}
-	loaded, err := snapshot.LoadWithin(ctx, s.deps.Dir, s.deps.Identity, s.deps.Index, s.deps.Log, s.deps.Memory.Free)
+	loaded, err := snapshot.Load(ctx, s.deps.Dir, s.deps.Identity, s.deps.Index, s.deps.Log, s.deps.Memory.Free)
 	if err != nil {
 		return err
 	}
