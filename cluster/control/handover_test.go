@@ -40,7 +40,7 @@ func TestOverdueHandovers(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	apply(state.Command{Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 1, Replicas: 1}, Protocol: state.Protocol8})
+	apply(state.Command{Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 1, Replicas: 1}, Protocol: state.LowestProtocol})
 	for name := range health {
 		apply(state.Command{Introduce: &state.Member{Name: name, ServerID: name, Boot: 1}})
 	}

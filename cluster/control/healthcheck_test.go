@@ -28,7 +28,7 @@ type rounds struct {
 func newRounds(t *testing.T, members ...string) *rounds {
 	r := &rounds{t: t, s: state.New(), now: time.Unix(1e9, 0), gossip: map[string]roster.Sighting{}}
 	r.roster = roster.New(roster.Config{Period: 5 * time.Second, Grace: time.Hour}, r.now)
-	r.do(state.Command{Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 1, Replicas: 1}})
+	r.do(state.Command{Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 1, Replicas: 1}, Protocol: state.LowestProtocol})
 	for _, m := range members {
 		r.do(state.Command{Introduce: &state.Member{Name: m, ServerID: "id-" + m, Boot: 1, Link: m + ":7948"}})
 	}
@@ -98,7 +98,7 @@ func (r *rounds) stuckAfter(respond func(m state.Member) (status, error)) (n int
 			st.ServerID = m.ServerID
 			replies = append(replies, reply{m, st, err, r.slow})
 		}
-		if len(r.round(replies)) > 0 {
+		if slices.ContainsFunc(r.round(replies), func(c state.Command) bool { return c.Stuck != nil }) {
 			break
 		}
 	}
@@ -166,7 +166,11 @@ func TestHealthCheck(t *testing.T) {
 	if !r.roster.Isolated() {
 		t.Error("it does not know that it is cut off itself")
 	}
-	at := r.s.Index()
+	var at uint64
+	for at != r.s.Index() { // until the congested member has its full share again
+		at = r.s.Index()
+		want("a recovery", never, "")(r.stuckAfter(well))
+	}
 	want("nothing is decided, so nobody need follow", never, "")(r.stuckAfter(stopped(at, true)))
 	r.do(state.Command{Leave: new("c")})
 	if n, requester := r.stuckAfter(stopped(at, true)); requester != "b" || n > stuckRounds+1 {

@@ -36,7 +36,6 @@ type quarantineRounds struct {
 
 func newQuarantineRounds(t *testing.T, members ...string) *quarantineRounds {
 	r := &quarantineRounds{rounds: newRounds(t, members...), totals: map[string]uint64{}}
-	r.do(state.Command{RaiseProtocol: new(state.Protocol10), Boots: slices.Repeat([]uint64{1}, len(members))})
 	for _, m := range members[:2] {
 		r.do(state.Command{Begin: &state.Begin{Moves: []state.Move{{To: m}}}})
 	}

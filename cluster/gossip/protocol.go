@@ -25,7 +25,7 @@ const OldClusterRemedy = "upgrade all nodes to release 1.1 first, without --max-
 // protocolRemedy says what to do about a peer that shares no version with this node.
 func protocolRemedy(peer Meta) string {
 	if peer.HighestProtocol() < state.LowestProtocol {
-		return "If the cluster still runs that version, " + OldClusterRemedy + ". Otherwise upgrade that node."
+		return "Upgrade that node; if the cluster still runs its version, " + OldClusterRemedy + "."
 	}
 	return "Run the same release as the cluster or the next one, and check --max-protocol."
 }

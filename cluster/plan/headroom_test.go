@@ -211,7 +211,7 @@ func TestNoMoveOverfillsItsTarget(t *testing.T) {
 			w.must(state.Command{Drain: &state.Drain{Member: "n1", Boot: 1}})
 			w.must(state.Command{Drain: &state.Drain{Member: "n2", Boot: 1}})
 		case 3:
-			w.must(state.Command{RaiseProtocol: new(state.Protocol10), Boots: []uint64{1, 1, 1, 1, 1}[:nodes]})
+			w.must(state.Command{RaiseProtocol: new(state.LowestProtocol), Boots: []uint64{1, 1, 1, 1, 1}[:nodes]})
 			w.must(state.Command{Quarantine: &state.SetQuarantine{Member: "n1", Boot: 1, To: state.Quarantine{Cause: "cpu"}}})
 		}
 		w.rest()

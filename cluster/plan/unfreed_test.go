@@ -14,7 +14,7 @@ type stuckWorld struct {
 
 func newStuckWorld(t *testing.T) *stuckWorld {
 	w := &stuckWorld{memoryWorld: newMemoryWorld(t, 3, perStripe(1000), 0.7)}
-	w.must(state.Command{RaiseProtocol: new(state.Protocol10), Boots: []uint64{1, 1, 1}})
+	w.must(state.Command{RaiseProtocol: new(state.LowestProtocol), Boots: []uint64{1, 1, 1}})
 	for name := range w.budgets {
 		w.budgets[name] *= 4
 	}

@@ -45,7 +45,7 @@ type logEdge struct {
 
 func newLogTree() *logTree {
 	commands := []state.Command{
-		{Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 1, Replicas: 2}, Protocol: state.Protocol8},
+		{Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 1, Replicas: 2}, Protocol: state.LowestProtocol},
 		{Introduce: &state.Member{Name: "a", ServerID: "a", Boot: 1}},
 		{Introduce: &state.Member{Name: "b", ServerID: "b", Boot: 1}},
 		{Register: &state.Registration{Node: "a", Registration: catalog.Registration{

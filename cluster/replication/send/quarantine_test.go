@@ -16,7 +16,7 @@ func TestIsolatedMemberGetsNoFrames(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := threeNodes(t, nil)
-		w.must(state.Command{RaiseProtocol: new(state.Protocol10), Boots: []uint64{w.node("a").boot, w.node("b").boot, w.node("c").boot}})
+		w.must(state.Command{RaiseProtocol: new(state.LowestProtocol), Boots: []uint64{w.node("a").boot, w.node("b").boot, w.node("c").boot}})
 		quarantine := func(q state.Quarantine) {
 			w.must(state.Command{Quarantine: &state.SetQuarantine{Member: "b", Boot: w.node("b").boot, To: q}})
 		}
@@ -54,7 +54,7 @@ func TestSidelinedMemberGetsNoFramesThatAJobDrops(t *testing.T) {
 				t.Errorf("want %d closed replicas: %+v", want, st)
 			}
 		}
-		w.must(state.Command{RaiseProtocol: new(state.Protocol10), Boots: []uint64{w.node("a").boot, w.node("b").boot, w.node("c").boot}})
+		w.must(state.Command{RaiseProtocol: new(state.LowestProtocol), Boots: []uint64{w.node("a").boot, w.node("b").boot, w.node("c").boot}})
 		w.must(state.Command{Quarantine: &state.SetQuarantine{Member: "b", Boot: w.node("b").boot, To: state.Quarantine{Cause: "network", Step: 1}}})
 		expectClosed(0)
 		stalled.Store(true)
