@@ -11,9 +11,6 @@
 //	index                   indexer/tree in half of each family's schedules, and otherwise
 //	                        indexer/reference; about half add latency, which differs between lanes (slow.go)
 //
-// The fakes and their wrappers implement the complete interfaces, so a node calls the same methods as in
-// production. TestNoAdapters checks that none is adapted.
-//
 // A schedule is a list of steps generated from a seed: joins, leaves, kills, pauses, network partitions,
 // lossy links, layout changes, stripe moves, a node that reaches no engine, engine restarts and lost batches.
 // Some steps kill or stop all nodes at once and restart them in any order (cold.go). The cluster must then

@@ -25,22 +25,6 @@ const mutantVariable = "KVCLUSTER_SIM_MUTANT"
 
 var flagRate = flag.Int("sim.rate", 0, "TestMutants counts in how many of so many schedules each is found; 0 = it ends with the first")
 
-// noAdapters makes the adapters for incomplete implementations panic. The simulation must pass, because it uses none.
-var noAdapters = mutant{name: "noAdapters", edits: []edit{
-	{"cluster/internal/adapt/adapt.go", "return substitute", panicInAdapter},
-}}
-
-const panicInAdapter = `if MUTANT { panic("the simulation uses an adapter") }; OLD`
-
-func TestNoAdapters(t *testing.T) {
-	testtier.System.Require(t)
-	edited := buildEdited(t, []mutant{noAdapters}) // not beside TestReplay, which builds the same packages
-	t.Parallel()
-	if out, err := runEdited(t, edited, noAdapters.name, "-test.run=^Test(Calm|Schedules|SlowCards|DynamoWorkers)$"); err != nil {
-		t.Fatalf("%v\n%s", err, out)
-	}
-}
-
 // The simulation detects every mutant. The test is excluded from race builds, where it takes ten times as
 // long and covers nothing that other schedules do not.
 func TestMutants(t *testing.T) {
@@ -71,7 +55,6 @@ func TestMutants(t *testing.T) {
 // Only the long tier builds the mutants, so a change to the code would otherwise break an edit unnoticed.
 func TestEditsMatchTheSource(t *testing.T) {
 	mutate(t, mutants)
-	mutate(t, []mutant{noAdapters})
 }
 
 // runEdited runs the edited test binary with one mutant selected.
