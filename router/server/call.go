@@ -30,7 +30,7 @@ type call struct {
 	code   int              // status of the response; 0 = nothing written yet
 	model  string           // for the access log
 	member string           // member name from the URL path
-	search *score.Searcher  // borrowed from Router.pool; nil = none
+	search *score.Scorer    // borrowed from Router.pool; nil = none
 	ticket gate.Ticket
 	writer dialect.Writer
 

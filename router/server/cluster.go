@@ -3,10 +3,10 @@ package server
 import (
 	"context"
 	"errors"
-	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/server/internal/score"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -98,47 +98,11 @@ const (
 // router responds with 503.
 var ErrUnavailable = errors.New("unavailable")
 
-// Searcher performs the index reads of one request at a time. It is not safe for concurrent use.
-type Searcher interface {
-	// Begin starts a request. Its reads share one deadline and are canceled with ctx.
-	Begin(ctx context.Context)
-	// ScoreSets replaces out[i] by the final scores of reads[i], in one round. Pin then covers all of them.
-	ScoreSets(reads []indexer.Read, out []indexer.Sets)
-	// Only explanations read block by block. See indexer.Reader.
-	AppendPath(dst []uint64, q indexer.SequenceQuery) []uint64
-	Explain(q indexer.Query, slot indexer.Slot, dst []indexer.BlockState) []indexer.BlockState
-	// OnWait sets a function that the querying goroutine calls before each wait for other nodes.
-	OnWait(func())
-	// ReadFrom reports whether the request may have used the replicas of a node.
-	ReadFrom(node string) bool
-	Close()
-	// Pin returns the shard map index at which the latest read was served. Cluster.View has reached that index.
-	// A slot in the result belongs to the incarnation that holds it in a view taken after the read, provided
-	// that the incarnation began at or before the pin. Otherwise the slot must not be credited.
-	Pin() uint64
-	// Completeness ends the request and reports what its results may lack. A standalone node returns the zero
-	// value. An error wraps ErrUnavailable and means that the results must not be used: they are stale, and
-	// the node is configured to refuse stale reads.
-	Completeness() (Completeness, error)
-}
-
-// Completeness describes what a response may lack (guarantee 3: incomplete responses are marked).
-type Completeness struct {
-	// Partial is set if part of the cluster did not respond, or a credited stream is behind. Missing lists the
-	// causes.
-	Partial bool
-	Missing []string
-	// Stale is set if this node, or an owner that it read from, cannot confirm that its shard map is current.
-	// MapAge is an upper bound on the age of that map; 0 = unknown.
-	Stale  bool
-	MapAge time.Duration
-	// EventsLost is set from Cluster.EventsLost. A Searcher leaves it empty.
-	EventsLost api.EventsLost
-
-	// AppendMissing, if a Searcher sets it, supplies further entries of Missing. The router calls it before the next
-	// request, and only for a client that reads text.
-	AppendMissing func([]string) []string
-}
+// A Cluster supplies the searchers of queries, and those report their completeness.
+type (
+	Searcher     = score.Searcher
+	Completeness = score.Completeness
+)
 
 // Backlog reports that a node has not applied engine events within the staleness bound.
 type Backlog struct {

@@ -65,9 +65,8 @@ func (c *call) checkReady() (api.Readiness, error) {
 }
 
 // announceStaleness marks a response that is read from the catalog alone.
-func (c *call) announceStaleness() (score.Marks, error) {
-	staleness, refusal := c.router.cluster.Staleness()
-	m := score.Marks(staleness)
+func (c *call) announceStaleness() (score.Completeness, error) {
+	m, refusal := c.router.cluster.Staleness()
 	c.announce(m)
 	return m, refusal
 }

@@ -206,7 +206,7 @@ func TestStepsOfAQueryFollowItsDistinctScores(t *testing.T) {
 		pool := f.router(t).pool
 		s := pool.Acquire(nil)
 		q := request.Query{Prompt: request.Prompt{Kind: request.LocalHashes, Hashes: f.locals}}
-		found := s.Search(f.view.Groups()[0], &q, indexer.OwnPrefixes, nil)
+		found := s.Score(f.view.Groups()[0], &q, indexer.OwnPrefixes, nil)
 		steps, ranks := 0, 0
 		for first, end := range found.Extents {
 			steps++
@@ -238,7 +238,7 @@ func TestAMinorityOfEqualHoldersIsCreditedTogether(t *testing.T) {
 		pool := f.router(t).pool
 		s := pool.Acquire(nil)
 		q := request.Query{Prompt: request.Prompt{Kind: request.LocalHashes, Hashes: f.locals}}
-		found := s.Search(f.view.Groups()[0], &q, indexer.AllDetails, nil)
+		found := s.Score(f.view.Groups()[0], &q, indexer.AllDetails, nil)
 		together := 0
 		for w := range found.Holders {
 			if found.Alike(w, w) {

@@ -84,7 +84,7 @@ func (c *call) explainRank(view *catalog.View, g *catalog.Group, prompt request.
 	if err := c.beginSearch(g, &request.Limits{Restricted: true, Candidates: []string{instance}}); err != nil {
 		return nil, err
 	}
-	node := explain.Node{View: r.cluster.View, Stream: func() explain.Stream { return r.explainStream(instance, rank.Rank) }}
+	node := explain.NodeState{View: r.cluster.View, Stream: func() explain.StreamFacts { return r.explainStream(instance, rank.Rank) }}
 	e := explain.Explain(c.search, node, explain.Subject{Group: g, Instance: instance, Rank: rank, Prompt: prompt})
 	e.Doubts = r.doubtsOf(g, &rank)
 	e.Completeness, err = c.endSearch(false, true)
@@ -97,12 +97,12 @@ func (c *call) explainRank(view *catalog.View, g *catalog.Group, prompt request.
 	return e, nil
 }
 
-func (r *Router) explainStream(instance string, rank uint32) explain.Stream {
+func (r *Router) explainStream(instance string, rank uint32) explain.StreamFacts {
 	s := r.streamsByRank().of(instance, rank)
 	if s == nil {
-		return explain.Stream{State: string(StreamPending), Silent: true}
+		return explain.StreamFacts{State: string(StreamPending), Silent: true}
 	}
-	return explain.Stream{
+	return explain.StreamFacts{
 		State:               string(s.State),
 		Stopped:             s.State == StreamPaused || s.State == StreamFailed,
 		Fetching:            s.State == StreamBuffering || s.State == StreamCatchingUp,

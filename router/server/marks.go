@@ -58,7 +58,7 @@ func (r *Router) uncommittedDoubts() *catalog.Uncommitted {
 
 // doubtsOf describes the doubts of one rank, as a query would.
 func (r *Router) doubtsOf(g *catalog.Group, rank *catalog.Rank) []api.Doubt {
-	return score.Describe(r.uncommittedDoubts().Doubts(g, rank))
+	return score.DescribeDoubts(r.uncommittedDoubts().Doubts(g, rank))
 }
 
 // delays reports whether a backlog can hold events of a query's candidates. It then marks the response whichever
@@ -73,17 +73,9 @@ func delays(b *Backlog, group uint32, l *request.Limits) bool {
 	return !l.Restricted || b.Delays(l.Candidates)
 }
 
-// indexReader implements score.Reader.
-type indexReader struct{ Searcher }
-
-func (r indexReader) Marks() (score.Marks, error) {
-	m, err := r.Completeness()
-	return score.Marks(m), err
-}
-
 // endSearch ends the searcher's request, counts the response, and sets the headers for a partial or stale one.
 // hinted means that the response uses unconfirmed blocks of a peer's dump, and withText that it names what it lacks.
-func (c *call) endSearch(hinted, withText bool) (score.Marks, error) {
+func (c *call) endSearch(hinted, withText bool) (score.Completeness, error) {
 	m, err := c.search.End(withText)
 	switch {
 	case c.route.explains:
@@ -125,7 +117,7 @@ func headerText(parts []string) string {
 
 // announce sets the headers that mark a response. They serve proxies, and dialects whose bodies have no field
 // for the marks. On an impaired node it may also close the connection (see shedder).
-func (c *call) announce(m score.Marks) {
+func (c *call) announce(m score.Completeness) {
 	if (m.Partial || m.Stale) && c.router.shed.due() {
 		c.w.Header().Set("Connection", "close")
 	}

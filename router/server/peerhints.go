@@ -63,7 +63,7 @@ func (r *Router) loadHints(ctx context.Context) score.Hints {
 	return nil
 }
 
-func fetchDump(ctx context.Context, peer string, access *Access) (*peerdump.Dump, error) {
+func fetchDump(ctx context.Context, peer string, access *Access) (*peerdump.PeerDump, error) {
 	ctx, cancel := context.WithTimeout(ctx, dumpTimeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, strings.TrimRight(strings.TrimSpace(peer), "/")+"/dump", nil)
@@ -85,7 +85,7 @@ func fetchDump(ctx context.Context, peer string, access *Access) (*peerdump.Dump
 	if res.StatusCode != http.StatusOK {
 		return nil, fmt.Errorf("GET /dump: HTTP %d", res.StatusCode)
 	}
-	return peerdump.Read(bounded.NewReader(res.Body, maxDumpBytes), maxHintBlocks)
+	return peerdump.ReadPeerDump(bounded.NewReader(res.Body, maxDumpBytes), maxHintBlocks)
 }
 
 // usefulHints drops the ranks that the index knows from their first batch, and those that

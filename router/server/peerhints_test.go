@@ -61,7 +61,7 @@ func TestHintsEndWithACompleteHistoryOrARestart(t *testing.T) {
 	}
 	hints, incarnations := score.Hints{}, map[peerdump.RankID]uint64{}
 	for rank := range uint32(5) {
-		hints[peerdump.RankID{Rank: rank}] = &peerdump.Rank{}
+		hints[peerdump.RankID{Rank: rank}] = &peerdump.PeerRank{}
 	}
 	for _, want := range [][]uint32{{0, 3, 4}, {0, 4}} {
 		hints = usefulHints(hints, streams, incarnations)

@@ -63,11 +63,11 @@ func (c *call) score(g *catalog.Group, q *request.Query) (found *score.Result, e
 	if err := c.beginSearch(g, &q.Limits); err != nil {
 		return nil, err
 	}
-	found = c.search.Search(g, q, dialect.Details(c.req.Dialect, q), hints)
+	found = c.search.Score(g, q, dialect.DetailsFor(c.req.Dialect, q), hints)
 	if !c.route.explains {
 		c.countMatch(uint64(q.Blocks(g.BlockSize)), uint64(found.Best()))
 	}
-	asText := !dialect.Compact(c.req.Dialect, c.r.Header)
+	asText := !dialect.WantsCompact(c.req.Dialect, c.r.Header)
 	found.Completeness, err = c.endSearch(found.Hinted, asText)
 	// Text for all workers of a large fleet costs several times their scores.
 	if err == nil && asText && q.Limits.TopK == 0 && c.ticket.Return(c.r.Context()) != nil {
@@ -76,7 +76,7 @@ func (c *call) score(g *catalog.Group, q *request.Query) (found *score.Result, e
 	return found, err
 }
 
-// BeforeWait implements score.Request.
+// BeforeWait implements score.Borrower.
 func (c *call) BeforeWait() {
 	if c.route.query && !c.req.InBody {
 		c.releaseBody()

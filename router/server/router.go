@@ -83,10 +83,10 @@ func New(cfg Config, cluster Cluster, logger *slog.Logger) *Router {
 		listings:  newSurveyor(true),
 		process:   rand.Uint64(),
 	}
-	r.pool = score.NewPool(score.Config{
+	r.pool = score.NewPool(score.PoolConfig{
 		Node:        r.cluster,
 		Names:       &r.names,
-		NewReader:   func() score.Reader { return indexReader{cluster.NewSearcher()} },
+		NewSearcher: cluster.NewSearcher,
 		Concurrency: cmp.Or(cfg.MaxConcurrentQueries, gate.SlotsPerCore*threads()),
 	})
 	r.memory.init(cfg.Memory)

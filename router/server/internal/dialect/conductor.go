@@ -11,21 +11,21 @@ import (
 // appendConductor appends a response of Mooncake's msgpack conductor.
 func appendConductor(b []byte, l *request.Limits, found *score.Result) []byte {
 	workers := 0
-	for range listed(l, found) {
+	for range listedWorkers(l, found) {
 		workers++
 	}
 	b = AppendConductorHead(b, &found.Completeness, found.Doubts, workers)
 	entries := repeater{found: found, format: func(b []byte, found *score.Result, w *score.Worker) []byte {
 		return conductorWorker{found, w, listsMisses(l)}.pack(b)
 	}}
-	for w := range listed(l, found) {
+	for w := range listedWorkers(l, found) {
 		b = entries.append(packString(b, w.Instance), w)
 	}
 	return b
 }
 
 // AppendConductorHead appends a msgpack response up to its workers. With 0 workers, the response is complete.
-func AppendConductorHead(b []byte, m *score.Marks, doubts *score.Doubts, workers int) []byte {
+func AppendConductorHead(b []byte, m *score.Completeness, doubts *score.Doubts, workers int) []byte {
 	head := len(b)
 	b = packMapHead(b, 1) // of fewer than 16 entries, so its one byte counts them
 	if m.Partial {

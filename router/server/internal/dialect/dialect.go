@@ -12,8 +12,8 @@ import (
 	"github.com/kvcluster/kvcluster/router/server/internal/score"
 )
 
-// Details returns the tables that the response to a query needs beside the scores.
-func Details(d request.Dialect, q *request.Query) indexer.Details {
+// DetailsFor returns the tables that the response to a query needs beside the scores.
+func DetailsFor(d request.Dialect, q *request.Query) indexer.Details {
 	switch {
 	case d.Mooncake():
 		return indexer.MixedPrefixes
@@ -40,14 +40,14 @@ func (w *Writer) Append(b []byte, header http.Header, req *request.Request, l *r
 	case request.MooncakeMsgpack:
 		return appendConductor(b, l, found), "application/msgpack"
 	}
-	if Compact(req.Dialect, header) {
+	if WantsCompact(req.Dialect, header) {
 		return w.appendCompact(b, header, found), api.CompactScores
 	}
 	return appendDynamo(b, found), "application/json"
 }
 
-// Compact reports whether a request gets api.CompactScores, which have no text.
-func Compact(d request.Dialect, header http.Header) bool {
+// WantsCompact reports whether a request gets api.CompactScores, which have no text.
+func WantsCompact(d request.Dialect, header http.Header) bool {
 	return d == request.Dynamo && strings.Contains(header.Get("Accept"), api.CompactScores)
 }
 

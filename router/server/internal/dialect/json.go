@@ -30,7 +30,7 @@ func appendRank(b []byte, found *score.Result, p score.Place, blocks uint32) []b
 }
 
 // appendCompleteness appends the fields that mark a partial or stale response.
-func appendCompleteness(b []byte, m *score.Marks) []byte {
+func appendCompleteness(b []byte, m *score.Completeness) []byte {
 	if m.Partial {
 		b = append(wire.AppendKey(b, "partial"), "true"...)
 		b = appendStrings(wire.AppendKey(b, "missing"), m.Missing)

@@ -33,7 +33,7 @@ func appendMooncakeJSON(b []byte, tenant string, l *request.Limits, found *score
 	b = append(wire.AppendKey(append(b, '{'), tenant), '{')
 	entries := repeater{found: found, format: appendHits}
 	var reasons reasonLists
-	for w := range listed(l, found) {
+	for w := range listedWorkers(l, found) {
 		if repeats == 0 {
 			marks.Missing = nil
 			end = endOfWorker(&marks)
@@ -50,15 +50,15 @@ func appendMooncakeJSON(b []byte, tenant string, l *request.Limits, found *score
 }
 
 // endOfWorker returns what follows a worker's last number.
-func endOfWorker(m *score.Marks) []byte {
+func endOfWorker(m *score.Completeness) []byte {
 	return append(appendCompleteness([]byte{'0'}, m)[1:], '}')
 }
 
 // listsMisses reports whether the conductors also list the candidates that have no hit.
 func listsMisses(l *request.Limits) bool { return l.TopK == 0 }
 
-// listed yields the workers of a conductor's response.
-func listed(l *request.Limits, found *score.Result) iter.Seq[*score.Worker] {
+// listedWorkers yields the workers of a conductor's response.
+func listedWorkers(l *request.Limits, found *score.Result) iter.Seq[*score.Worker] {
 	return func(yield func(*score.Worker) bool) {
 		if !listsMisses(l) {
 			found.Holders(yield)

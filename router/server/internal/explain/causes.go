@@ -102,7 +102,7 @@ func (e explainer) otherNamespace() string {
 		}
 		tried[seed] = true
 		first := blockhash.AppendTokens(nil, e.Prompt.Tokens[:e.Group.BlockSize], int(e.Group.BlockSize), seed)
-		state := e.readStates(e.searcher.Query(e.Group, first))
+		state := e.readStates(e.scorer.Query(e.Group, first))
 		return state[0].Tiers != 0
 	}
 	if try("", "") {

@@ -9,14 +9,14 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// Node gives the state that an explanation reads beside the index.
-type Node struct {
+// NodeState gives the state that an explanation reads beside the index.
+type NodeState struct {
 	View   func() *catalog.View
-	Stream func() Stream // of the explained rank
+	Stream func() StreamFacts // of the explained rank
 }
 
-// Stream is what a rank's stream may have missed. See server.StreamStatus.
-type Stream struct {
+// StreamFacts is what a rank's stream may have missed. See server.StreamStatus.
+type StreamFacts struct {
 	State     string
 	Stopped   bool // paused or failed
 	Fetching  bool // older events
@@ -39,15 +39,15 @@ type Subject struct {
 	Prompt   request.Prompt
 }
 
-// Explanation is the result of Explain. It is valid until the searcher's next request.
+// Explanation is the result of Explain. It is valid until the scorer's next request.
 type Explanation struct {
 	Subject
-	// Completeness is left to the caller, who gets it from Searcher.End.
-	Completeness score.Marks
+	// Completeness is left to the caller, who gets it from Scorer.End.
+	Completeness score.Completeness
 	// Doubts is left to the caller too.
 	Doubts []api.Doubt
 
-	path
+	explainedPath
 	stops []stop
 }
 
@@ -64,17 +64,17 @@ type cause struct{ reason, text string }
 // explainer performs the reads of one explanation.
 type explainer struct {
 	*Explanation
-	searcher *score.Searcher
-	node     Node
+	scorer *score.Scorer
+	node     NodeState
 }
 
-// Explain reads the rank's blocks with a searcher whose request has begun.
-func Explain(s *score.Searcher, node Node, subject Subject) *Explanation {
+// Explain reads the rank's blocks with a scorer whose request has begun.
+func Explain(s *score.Scorer, node NodeState, subject Subject) *Explanation {
 	e := explainer{&Explanation{Subject: subject}, s, node}
 	if e.Prompt.Kind == request.SequenceHashes {
-		e.path = e.readSequence(e.Prompt.Hashes)
+		e.explainedPath = e.readSequence(e.Prompt.Hashes)
 	} else {
-		e.path = e.readBestPath()
+		e.explainedPath = e.readBestPath()
 	}
 	e.findStops()
 	if e.Rank.Condition != catalog.Current && e.walk.Longest() > 0 {

@@ -7,8 +7,8 @@ import (
 	"github.com/kvcluster/kvcluster/router/server/internal/score"
 )
 
-// path is one hashing of the prompt, as the rank holds it.
-type path struct {
+// explainedPath is one hashing of the prompt, as the rank holds it.
+type explainedPath struct {
 	locals []uint64             // local hash of each block
 	states []indexer.BlockState // of each block
 	walk   score.Depths         // the score that /query gives it
@@ -21,8 +21,8 @@ var (
 )
 
 // readBestPath returns the hashing of the prompt with the longest score.
-func (e explainer) readBestPath() (best path) {
-	for _, locals := range e.searcher.Paths(e.Group, &e.Prompt) {
+func (e explainer) readBestPath() (best explainedPath) {
+	for _, locals := range e.scorer.Paths(e.Group, &e.Prompt) {
 		if p := e.readPath(locals); best.states == nil || p.walk.Longest() > best.walk.Longest() {
 			best = p
 		}
@@ -32,16 +32,16 @@ func (e explainer) readBestPath() (best path) {
 
 // readSequence follows sequence hashes as far as one of the group's trees has them. No rank has stored the blocks
 // after that, and their local hashes are unknown.
-func (e explainer) readSequence(sequence []uint64) path {
+func (e explainer) readSequence(sequence []uint64) explainedPath {
 	if len(sequence) == 0 {
-		return path{}
+		return explainedPath{}
 	}
-	first := e.searcher.Query(e.Group, sequence)
+	first := e.scorer.Query(e.Group, sequence)
 	q := indexer.SequenceQuery{Group: first.Group, Partition: first.Partition, Sequence: sequence}
-	locals := e.searcher.AppendPath(nil, q)
+	locals := e.scorer.AppendPath(nil, q)
 	if e.Group.Traits.Hybrid {
 		q.Anchor = indexer.HybridAnchor
-		if hybrid := e.searcher.AppendPath(nil, q); len(hybrid) > len(locals) {
+		if hybrid := e.scorer.AppendPath(nil, q); len(hybrid) > len(locals) {
 			locals = hybrid
 		}
 	}
@@ -52,12 +52,12 @@ func (e explainer) readSequence(sequence []uint64) path {
 }
 
 // readPath reads a path in the group's hybrid tree if the rank has used that, and otherwise in the plain one.
-func (e explainer) readPath(locals []uint64) path {
+func (e explainer) readPath(locals []uint64) explainedPath {
 	if len(locals) == 0 {
-		return path{}
+		return explainedPath{}
 	}
-	traits := score.Traits(e.Group)
-	q := e.searcher.Query(e.Group, locals)
+	traits := score.GroupTraits(e.Group)
+	q := e.scorer.Query(e.Group, locals)
 	if traits.Hybrid {
 		hybrid := q
 		hybrid.Anchor = indexer.HybridAnchor
@@ -69,17 +69,17 @@ func (e explainer) readPath(locals []uint64) path {
 	return plainPath(locals, e.readStates(q), traits)
 }
 
-func plainPath(locals []uint64, states []indexer.BlockState, traits indexer.Traits) path {
+func plainPath(locals []uint64, states []indexer.BlockState, traits indexer.Traits) explainedPath {
 	held := tierWalk(states)
-	p := path{locals: locals, states: states, walk: traits.WholeChunks(held)}
+	p := explainedPath{locals: locals, states: states, walk: traits.WholeChunks(held)}
 	if p.walk != held {
 		p.limit = partialChunk
 	}
 	return p
 }
 
-func hybridPath(locals []uint64, states []indexer.BlockState, traits indexer.Traits) path {
-	p := path{locals: locals, states: states, walk: traits.Resumed(indexer.Resumable(states))}
+func hybridPath(locals []uint64, states []indexer.BlockState, traits indexer.Traits) explainedPath {
+	p := explainedPath{locals: locals, states: states, walk: traits.Resumed(indexer.Resumable(states))}
 	for i := range states { // the other tiers stand for checkpoints
 		states[i].Tiers &= indexer.Device.Mask() | indexer.Host.Mask()
 	}
@@ -93,9 +93,9 @@ func hybridPath(locals []uint64, states []indexer.BlockState, traits indexer.Tra
 // evicted unless that incarnation holds the slot both in the current view and at the read's pin.
 func (e explainer) readStates(q indexer.Query) []indexer.BlockState {
 	rank := &e.Rank
-	states := e.searcher.Explain(q, indexer.Slot(rank.Slot), nil)
+	states := e.scorer.Explain(q, indexer.Slot(rank.Slot), nil)
 	g, ok := e.node.View().GroupByID(uint32(q.Group))
-	if ok && rank.Incarnation <= e.searcher.Pin() {
+	if ok && rank.Incarnation <= e.scorer.Pin() {
 		if h, live := g.Holder(rank.Slot); live && h.Incarnation == rank.Incarnation {
 			return states
 		}

@@ -79,7 +79,7 @@ func (e *Explanation) AppendText(b []byte) []byte {
 		for n < len(e.states) && e.states[n] == e.states[i] {
 			n++
 		}
-		b = fmt.Appendf(b, "%-13s  %-17s  %s\n", span(i, n-1), span(i*size, n*size-1), describe(e.states[i]))
+		b = fmt.Appendf(b, "%-13s  %-17s  %s\n", blockRange(i, n-1), blockRange(i*size, n*size-1), describeBlock(e.states[i]))
 		i = n
 	}
 	b = append(b, '\n')
@@ -108,14 +108,14 @@ func (e *Explanation) AppendText(b []byte) []byte {
 	return b
 }
 
-func span(from, to int) string {
+func blockRange(from, to int) string {
 	if from == to {
 		return fmt.Sprint(from)
 	}
 	return fmt.Sprintf("%d-%d", from, to)
 }
 
-func describe(s indexer.BlockState) string {
+func describeBlock(s indexer.BlockState) string {
 	switch {
 	case s.Tiers != 0:
 		return "held: " + tierList(s.Tiers)

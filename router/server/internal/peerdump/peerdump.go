@@ -20,24 +20,24 @@ type RankID struct {
 	Rank     uint32
 }
 
-// Rank is what one rank held when the dump was taken.
-type Rank struct {
+// PeerRank is what one rank held when the dump was taken.
+type PeerRank struct {
 	Group     catalog.GroupKey
 	BlockSize uint32
 	Held      map[uint64]indexer.TierMask // by sequence hash
 
-	paths   map[uint64]uint64  // engine hash to sequence hash, while reading
-	waiting map[uint64][]store // by the engine hash of the missing parent, while reading
+	paths   map[uint64]uint64        // engine hash to sequence hash, while reading
+	waiting map[uint64][]dumpedStore // by the engine hash of the missing parent, while reading
 }
 
-// Dump is a parsed dump.
-type Dump struct {
-	Ranks  map[RankID]*Rank
+// PeerDump is a parsed dump.
+type PeerDump struct {
+	Ranks  map[RankID]*PeerRank
 	Blocks int      // including those without a parent, which are not in Held
 	Failed []string // groups that the peer could dump only in part
 }
 
-type store struct {
+type dumpedStore struct {
 	tier   indexer.Tier
 	Parent *uint64 `json:"parent_hash"`
 	Blocks []struct {
@@ -46,18 +46,18 @@ type store struct {
 	} `json:"blocks"`
 }
 
-type event struct {
+type dumpedEvent struct {
 	Worker api.ID `json:"worker_id"`
 	Tier   string `json:"storage_tier"`
 	Event  struct {
 		Rank uint32 `json:"dp_rank"`
 		Data struct {
-			Stored *store `json:"stored"`
+			Stored *dumpedStore `json:"stored"`
 		} `json:"data"`
 	} `json:"event"`
 }
 
-var tiers = map[string]indexer.Tier{
+var dumpedTiers = map[string]indexer.Tier{
 	"":            indexer.Device,
 	"device":      indexer.Device,
 	"host_pinned": indexer.Host,
@@ -65,26 +65,26 @@ var tiers = map[string]indexer.Tier{
 	"external":    indexer.External,
 }
 
-// Read parses a dump of at most maxBlocks blocks, one event at a time.
-func Read(in io.Reader, maxBlocks int) (*Dump, error) {
-	d := &Dump{Ranks: map[RankID]*Rank{}}
+// ReadPeerDump parses a dump of at most maxBlocks blocks, one event at a time.
+func ReadPeerDump(in io.Reader, maxBlocks int) (*PeerDump, error) {
+	d := &PeerDump{Ranks: map[RankID]*PeerRank{}}
 	dec := json.NewDecoder(in)
-	err := members(dec, func(key string) error { return d.readGroup(dec, key, maxBlocks) })
+	err := eachMember(dec, func(key string) error { return d.readGroup(dec, key, maxBlocks) })
 	if err != nil {
 		return nil, fmt.Errorf("read dump at byte %d: %w", dec.InputOffset(), err)
 	}
 	return d, nil
 }
 
-func (d *Dump) readGroup(dec *json.Decoder, key string, maxBlocks int) error {
+func (d *PeerDump) readGroup(dec *json.Decoder, key string, maxBlocks int) error {
 	// Dynamo names the group only in the key. Model names contain colons more often than groups do.
 	var group catalog.GroupKey
 	if i := strings.LastIndexByte(key, ':'); i >= 0 {
 		group = catalog.GroupKey{Model: key[:i], RoutingGroup: key[i+1:]}
 	}
 	var blockSize uint32
-	ranks := map[RankID]*Rank{}
-	err := members(dec, func(name string) error {
+	ranks := map[RankID]*PeerRank{}
+	err := eachMember(dec, func(name string) error {
 		switch name {
 		case "block_size":
 			return dec.Decode(&blockSize)
@@ -100,17 +100,17 @@ func (d *Dump) readGroup(dec *json.Decoder, key string, maxBlocks int) error {
 		return dec.Decode(new(json.RawMessage))
 	})
 	for id, r := range ranks {
-		d.Ranks[id] = &Rank{Group: group, BlockSize: blockSize, Held: r.Held}
+		d.Ranks[id] = &PeerRank{Group: group, BlockSize: blockSize, Held: r.Held}
 	}
 	return err
 }
 
-func (d *Dump) readEvent(dec *json.Decoder, ranks map[RankID]*Rank, maxBlocks int) error {
-	var e event
+func (d *PeerDump) readEvent(dec *json.Decoder, ranks map[RankID]*PeerRank, maxBlocks int) error {
+	var e dumpedEvent
 	if err := dec.Decode(&e); err != nil {
 		return err
 	}
-	tier, known := tiers[e.Tier]
+	tier, known := dumpedTiers[e.Tier]
 	s := e.Event.Data.Stored
 	if !known || s == nil || len(s.Blocks) == 0 {
 		return nil
@@ -121,7 +121,7 @@ func (d *Dump) readEvent(dec *json.Decoder, ranks map[RankID]*Rank, maxBlocks in
 	}
 	id := RankID{string(e.Worker), e.Event.Rank}
 	if ranks[id] == nil {
-		ranks[id] = &Rank{Held: map[uint64]indexer.TierMask{}, paths: map[uint64]uint64{}, waiting: map[uint64][]store{}}
+		ranks[id] = &PeerRank{Held: map[uint64]indexer.TierMask{}, paths: map[uint64]uint64{}, waiting: map[uint64][]dumpedStore{}}
 	}
 	s.tier = tier
 	ranks[id].add(*s)
@@ -129,8 +129,8 @@ func (d *Dump) readEvent(dec *json.Decoder, ranks map[RankID]*Rank, maxBlocks in
 }
 
 // add places a store, and then the stores that waited for its blocks.
-func (r *Rank) add(first store) {
-	for ready := []store{first}; len(ready) > 0; {
+func (r *PeerRank) add(first dumpedStore) {
+	for ready := []dumpedStore{first}; len(ready) > 0; {
 		s := ready[len(ready)-1]
 		ready = ready[:len(ready)-1]
 		var path uint64
@@ -152,8 +152,8 @@ func (r *Rank) add(first store) {
 	}
 }
 
-// members calls read for each key of an object, with the decoder before the value.
-func members(dec *json.Decoder, read func(key string) error) error {
+// eachMember calls read for each key of an object, with the decoder before the value.
+func eachMember(dec *json.Decoder, read func(key string) error) error {
 	return enclosed(dec, '{', func() error {
 		key, err := dec.Token()
 		if err != nil {

@@ -11,15 +11,15 @@ import (
 )
 
 // A child before its parent, an orphan, an unknown tier and a failed group.
-const sample = `{"org/m:v1:eu":{"events":[
+const sampleDump = `{"org/m:v1:eu":{"events":[
 {"worker_id":7,"storage_tier":"host_pinned","event":{"dp_rank":1,"data":{"stored":{"parent_hash":12,"blocks":[{"block_hash":13,"tokens_hash":3}]}}}},
 {"worker_id":7,"event":{"dp_rank":1,"data":{"stored":{"parent_hash":99,"blocks":[{"block_hash":99,"tokens_hash":9}]}}}},
 {"worker_id":7,"storage_tier":"tape","event":{"dp_rank":1,"data":{"stored":{"blocks":[{"block_hash":5,"tokens_hash":5}]}}}},
 {"worker_id":7,"event":{"dp_rank":1,"data":{"stored":{"parent_hash":null,"blocks":[{"block_hash":11,"tokens_hash":1},{"block_hash":12,"tokens_hash":2}]}}}}
 ],"block_size":16},"x:y":{"error":"closed"}}`
 
-func TestRead(t *testing.T) {
-	d, err := Read(strings.NewReader(sample), 4)
+func TestReadPeerDump(t *testing.T) {
+	d, err := ReadPeerDump(strings.NewReader(sampleDump), 4)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -28,20 +28,20 @@ func TestRead(t *testing.T) {
 	if !maps.Equal(r.Held, want) || r.BlockSize != 16 || r.Group != (catalog.GroupKey{Model: "org/m:v1", RoutingGroup: "eu"}) || len(d.Failed) != 1 {
 		t.Errorf("%+v of %+v", r, d)
 	}
-	if _, err := Read(strings.NewReader(sample), 3); err == nil || !strings.Contains(err.Error(), "more than 3 blocks") {
+	if _, err := ReadPeerDump(strings.NewReader(sampleDump), 3); err == nil || !strings.Contains(err.Error(), "more than 3 blocks") {
 		t.Errorf("past the limit: %v", err)
 	}
-	for n := range len(sample) {
-		if _, err := Read(strings.NewReader(sample[:n]), 4); err == nil {
+	for n := range len(sampleDump) {
+		if _, err := ReadPeerDump(strings.NewReader(sampleDump[:n]), 4); err == nil {
 			t.Fatalf("accepted a dump truncated at byte %d", n)
 		}
 	}
 }
 
-func FuzzRead(f *testing.F) {
-	f.Add(sample)
+func FuzzReadPeerDump(f *testing.F) {
+	f.Add(sampleDump)
 	f.Fuzz(func(t *testing.T, text string) {
-		d, err := Read(strings.NewReader(text), 100)
+		d, err := ReadPeerDump(strings.NewReader(text), 100)
 		if err != nil {
 			return
 		}

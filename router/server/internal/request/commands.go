@@ -7,7 +7,7 @@ import (
 
 // Unregistration validates an UnregisterBody. In Mooncake's dialects the model may be left out: see NamesModel.
 func (q *Request) Unregistration() (catalog.Unregistration, error) {
-	if !q.Dialect.Mooncake() && !q.NamesModel() && q.present&set(fType, fLora, fBlockSize) != 0 {
+	if !q.Dialect.Mooncake() && !q.NamesModel() && q.present&fieldsOf(fType, fLora, fBlockSize) != 0 {
 		q.Dialect = MooncakeJSON // fields that only Mooncake's clients send
 	}
 	u := catalog.Unregistration{Worker: q.Instance, Model: q.Model()}

@@ -78,7 +78,7 @@ var fieldByName = func() map[string]field {
 // fieldSet is a set of fields.
 type fieldSet uint64
 
-func set(fs ...field) (s fieldSet) {
+func fieldsOf(fs ...field) (s fieldSet) {
 	for _, f := range fs {
 		s |= 1 << f
 	}
@@ -100,49 +100,49 @@ type Body struct {
 }
 
 var (
-	modelFields = set(fModelName, fModelname, fModel)
-	poolFields  = set(fPool, fPoolURL, fPoolModel, fPoolParts, fPoolStandbys, fModelPath, fUnset)
-	cacheFields = set(fUntrackedGroups, fCapacity, fUnindexedReason)
+	modelFields = fieldsOf(fModelName, fModelname, fModel)
+	poolFields  = fieldsOf(fPool, fPoolURL, fPoolModel, fPoolParts, fPoolStandbys, fModelPath, fUnset)
+	cacheFields = fieldsOf(fUntrackedGroups, fCapacity, fUnindexedReason)
 	// optionFields shape the response to a query.
-	optionFields = set(fTopK, fCandidates, fPrefixes)
+	optionFields = fieldsOf(fTopK, fCandidates, fPrefixes)
 )
 
 // The bodies of the routes.
 var (
 	RegisterBody = Body{
-		accept: modelFields | set(fRoutingGroup, fTenant, fInstance, fRank, fBlockSize, fEndpoint, fReplay, fLora,
+		accept: modelFields | fieldsOf(fRoutingGroup, fTenant, fInstance, fRank, fBlockSize, fEndpoint, fReplay, fLora,
 			fCacheSalt, fAdditionalSalt, fAdditionalsalt, fType, fCacheGroup, fHashProfile, fTopic, fCountCopies, fServingURL, fNoFullReports,
 			fDynamoPublisher, fDynamoRecoveryPath, fMaintainers) | poolFields | cacheFields,
-		nullable: set(fRank, fReplay, fLora, fCacheSalt, fAdditionalSalt, fAdditionalsalt, fCacheGroup, fHashProfile,
+		nullable: fieldsOf(fRank, fReplay, fLora, fCacheSalt, fAdditionalSalt, fAdditionalsalt, fCacheGroup, fHashProfile,
 			fTopic, fCountCopies, fServingURL, fNoFullReports, fMaintainers) | poolFields | cacheFields,
-		mooncake: set(fType, fCacheGroup, fHashProfile),
+		mooncake: fieldsOf(fType, fCacheGroup, fHashProfile),
 	}
 	UnregisterBody = Body{
-		accept:   modelFields | set(fRoutingGroup, fTenant, fInstance, fRank, fType, fLora, fBlockSize),
-		nullable: set(fRoutingGroup, fTenant, fRank, fLora, fBlockSize, fType),
-		mooncake: set(fTenant, fType, fLora, fBlockSize),
+		accept:   modelFields | fieldsOf(fRoutingGroup, fTenant, fInstance, fRank, fType, fLora, fBlockSize),
+		nullable: fieldsOf(fRoutingGroup, fTenant, fRank, fLora, fBlockSize, fType),
+		mooncake: fieldsOf(fTenant, fType, fLora, fBlockSize),
 	}
 	QueryBody = Body{
-		accept:   modelFields | set(fTokens, fRoutingGroup, fTenant, fLora, fCacheSalt, fLoraID, fInstance, fBlockSize, fMultimodal) | optionFields,
-		nullable: set(fLora, fCacheSalt, fLoraID, fInstance, fMultimodal) | optionFields,
-		mooncake: set(fLoraID, fInstance, fBlockSize),
-		packed:   set(fTokens),
+		accept:   modelFields | fieldsOf(fTokens, fRoutingGroup, fTenant, fLora, fCacheSalt, fLoraID, fInstance, fBlockSize, fMultimodal) | optionFields,
+		nullable: fieldsOf(fLora, fCacheSalt, fLoraID, fInstance, fMultimodal) | optionFields,
+		mooncake: fieldsOf(fLoraID, fInstance, fBlockSize),
+		packed:   fieldsOf(fTokens),
 	}
 	QueryByHashBody = Body{
-		accept: modelFields | set(fBlockHashes, fSeqHashes, fBlockHash, fRoutingGroup, fTenant, fLora, fCacheSalt, fLoraID,
+		accept: modelFields | fieldsOf(fBlockHashes, fSeqHashes, fBlockHash, fRoutingGroup, fTenant, fLora, fCacheSalt, fLoraID,
 			fInstance, fBlockSize) | optionFields,
-		nullable: set(fLora, fCacheSalt, fLoraID, fInstance) | optionFields,
-		mooncake: set(fLoraID, fInstance, fBlockSize, fLora),
-		packed:   set(fBlockHashes),
+		nullable: fieldsOf(fLora, fCacheSalt, fLoraID, fInstance) | optionFields,
+		mooncake: fieldsOf(fLoraID, fInstance, fBlockSize, fLora),
+		packed:   fieldsOf(fBlockHashes),
 	}
 	ExplainBody = Body{
-		accept: modelFields | set(fTokens, fBlockHashes, fSeqHashes, fBlockHash, fRoutingGroup, fTenant, fLora, fCacheSalt,
+		accept: modelFields | fieldsOf(fTokens, fBlockHashes, fSeqHashes, fBlockHash, fRoutingGroup, fTenant, fLora, fCacheSalt,
 			fInstance, fRank, fMultimodal),
-		nullable: set(fLora, fCacheSalt, fRank, fMultimodal),
+		nullable: fieldsOf(fLora, fCacheSalt, fRank, fMultimodal),
 	}
-	ListenerBody = Body{accept: set(fInstance, fRank), nullable: set(fRank)}
-	PeerBody     = Body{accept: set(fURL)}
-	DrainBody    = Body{accept: set(fInstance, fBy), nullable: set(fBy)}
+	ListenerBody = Body{accept: fieldsOf(fInstance, fRank), nullable: fieldsOf(fRank)}
+	PeerBody     = Body{accept: fieldsOf(fURL)}
+	DrainBody    = Body{accept: fieldsOf(fInstance, fBy), nullable: fieldsOf(fBy)}
 )
 
 // Packable reports whether the route accepts api.PackedQuery.

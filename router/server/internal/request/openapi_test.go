@@ -14,9 +14,9 @@ func TestOpenAPIListsEveryRequestField(t *testing.T) {
 		t.Fatal(err)
 	}
 	// Accepted for compatibility with Mooncake's clients and Dynamo's earlier ones.
-	aliases := set(fModel, fModelname, fTenant, fBlockHash, fAdditionalSalt, fAdditionalsalt)
+	aliases := fieldsOf(fModel, fModelname, fTenant, fBlockHash, fAdditionalSalt, fAdditionalsalt)
 	hashQuery := QueryByHashBody
-	hashQuery.accept &^= set(fCacheSalt) // parsed only to be rejected
+	hashQuery.accept &^= fieldsOf(fCacheSalt) // parsed only to be rejected
 	for name, b := range map[string]Body{
 		"Query": QueryBody, "HashQuery": hashQuery, "ExplainRequest": ExplainBody,
 		"Registration": RegisterBody, "Unregistration": UnregisterBody, "Peer": PeerBody, "DrainRequest": DrainBody,

@@ -40,7 +40,7 @@ func (q *Request) ParseParams(b Body, params url.Values) error {
 		if err != nil {
 			return invalid(name, "query parameter %s: %v", name, err)
 		}
-		q.present |= set(f)
+		q.present |= fieldsOf(f)
 	}
 	return nil
 }

@@ -16,7 +16,7 @@ type Query struct {
 
 // Prompt is the subject of a query. Kind selects whether Tokens or Hashes holds it.
 type Prompt struct {
-	Kind   Kind
+	Kind   PromptKind
 	Hashes []uint64
 
 	Tokens     []uint32
@@ -24,12 +24,12 @@ type Prompt struct {
 	Lora, Salt string           // the namespace of the tokens
 }
 
-// Kind is the form in which a client sends a prompt.
-type Kind uint8
+// PromptKind is the form in which a client sends a prompt.
+type PromptKind uint8
 
 // The kinds of prompts.
 const (
-	Tokens Kind = iota
+	Tokens PromptKind = iota
 	LocalHashes
 	SequenceHashes
 )
@@ -98,7 +98,7 @@ func (q *Request) ExplainedPrompt() (Prompt, error) {
 	if err := q.require(fModelName, fInstance); err != nil {
 		return Prompt{}, err
 	}
-	if q.present&set(fBlockHashes, fSeqHashes, fBlockHash) == 0 {
+	if q.present&fieldsOf(fBlockHashes, fSeqHashes, fBlockHash) == 0 {
 		return q.tokenPrompt(), q.require(fTokens)
 	}
 	if q.has(fTokens) {
@@ -148,7 +148,7 @@ func (q *Request) mooncakeQuery(p Prompt) (Query, error) {
 	if err := q.checkLoraID(); err != nil {
 		return Query{}, err
 	}
-	if q.Dialect == MooncakeJSON && q.present&set(fBlockSize, fTenant, fInstance, fCacheSalt) == 0 {
+	if q.Dialect == MooncakeJSON && q.present&fieldsOf(fBlockSize, fTenant, fInstance, fCacheSalt) == 0 {
 		q.Dialect = MooncakeDraft
 	} else if err := q.require(fBlockSize); err != nil {
 		return Query{}, err

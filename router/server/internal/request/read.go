@@ -25,7 +25,7 @@ func (b Body) parse(v wire.Value, q *Request) error {
 		}
 		err := q.read(f, v)
 		if err == nil {
-			q.present |= set(f)
+			q.present |= fieldsOf(f)
 			return nil
 		}
 		err = &FieldError{fieldNames[f], err}
@@ -141,7 +141,7 @@ func (q *Request) read(f field, v wire.Value) (err error) {
 
 // unset makes a nullable field absent, and discards the value of an earlier occurrence.
 func (q *Request) unset(f field) {
-	q.present &^= set(f)
+	q.present &^= fieldsOf(f)
 	switch f {
 	case fRoutingGroup:
 		q.routingGroup = ""

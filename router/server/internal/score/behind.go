@@ -42,7 +42,7 @@ func (b *behind) add(instance string, rank uint32, condition catalog.Condition) 
 func (b *behind) reset() { *b = behind{named: b.named[:0]} }
 
 // mark makes a response partial. Lost events alone do not.
-func (b *behind) mark(m *Marks, r Reader) {
+func (b *behind) mark(m *Completeness, r Searcher) {
 	m.EventsLost = b.lost
 	b.backlogs = slices.DeleteFunc(b.backlogs, func(x api.Backlog) bool { return x.Replicas && !r.ReadFrom(x.Node) })
 	m.Partial = m.Partial || len(b.backlogs)+len(b.named) > 0

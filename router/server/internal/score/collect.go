@@ -9,7 +9,7 @@ import (
 
 // collect puts the credited slots of all paths on the board, and overwrites the results. Most slots below a system
 // prompt have equal figures, and go there together. before is a view from before the read.
-func (s *Searcher) collect(results []indexer.Sets, before *catalog.View) {
+func (s *Scorer) collect(results []indexer.Sets, before *catalog.View) {
 	found := &s.found
 	for i := range results {
 		found.Details &= results[i].Details
@@ -36,7 +36,7 @@ func (s *Searcher) collect(results []indexer.Sets, before *catalog.View) {
 
 // findCommon sets s.common to many slots that are credited at the pin and agree in all tables, and returns their
 // figures. ok is false if it finds none.
-func (s *Searcher) findCommon(results []indexer.Sets, pin uint64) (shared figures, ok bool) {
+func (s *Scorer) findCommon(results []indexer.Sets, pin uint64) (shared figures, ok bool) {
 	if !rowsAreShared(results) {
 		return shared, false
 	}
@@ -75,7 +75,7 @@ func rowsAreShared(results []indexer.Sets) bool {
 
 // narrowCommon keeps the slots of s.common that have the most common figures in a table. If more of them are not in the
 // table, it keeps those, and listed is false.
-func (s *Searcher) narrowCommon(t indexer.Table) (d Depths, listed bool) {
+func (s *Scorer) narrowCommon(t indexer.Table) (d Depths, listed bool) {
 	if len(t) == 0 {
 		return d, false
 	}
@@ -96,7 +96,7 @@ func (s *Searcher) narrowCommon(t indexer.Table) (d Depths, listed bool) {
 }
 
 // creditCommon puts s.common on the board. It looks up the places of those slots or of the others, whichever are fewer.
-func (s *Searcher) creditCommon(shared *figures) {
+func (s *Scorer) creditCommon(shared *figures) {
 	found := &s.found
 	roster := found.Roster
 	found.setCommon(shared)
@@ -122,7 +122,7 @@ func (s *Searcher) creditCommon(shared *figures) {
 }
 
 // creditEach puts the slots of one path on the board one by one.
-func (s *Searcher) creditEach(r *indexer.Sets, pin uint64, before *catalog.View) {
+func (s *Scorer) creditEach(r *indexer.Sets, pin uint64, before *catalog.View) {
 	places := s.found.Roster.places
 	s.keepCredited(&r.Scores, pin, before)
 	s.found.raiseAll(r.Scores, places)
@@ -135,7 +135,7 @@ func (s *Searcher) creditEach(r *indexer.Sets, pin uint64, before *catalog.View)
 }
 
 // keepCredited keeps the slots of a table whose ranks held them at the pin and are credited.
-func (s *Searcher) keepCredited(t *indexer.Table, pin uint64, before *catalog.View) {
+func (s *Scorer) keepCredited(t *indexer.Table, pin uint64, before *catalog.View) {
 	roster := s.found.Roster
 	s.alike.Reset()
 	t.AddSlotsTo(&s.alike)
@@ -173,7 +173,7 @@ func (r *Result) raiseMixed(mixed indexer.Table) {
 }
 
 // creditUnsettled reports whether a rank that is not settled at the pin counts, and notes it as behind if so.
-func (s *Searcher) creditUnsettled(p Place, pin uint64, before *catalog.View) bool {
+func (s *Scorer) creditUnsettled(p Place, pin uint64, before *catalog.View) bool {
 	roster := s.found.Roster
 	if roster.settled[p] == neverCredited {
 		return false
@@ -192,7 +192,7 @@ func (s *Searcher) creditUnsettled(p Place, pin uint64, before *catalog.View) bo
 	return true
 }
 
-func (s *Searcher) noteBehindAt(p Place) {
+func (s *Scorer) noteBehindAt(p Place) {
 	roster := s.found.Roster
 	s.NoteBehind(roster.workerAt(p).Instance, roster.Ranks[p].Number, roster.rankAt(p).Condition)
 }

@@ -70,24 +70,24 @@ func (d *Doubts) Encoded(e Encoding, encode func([]api.Doubt) []byte) []byte {
 	return b
 }
 
-// Describe lists the doubts of one rank, with their explanations.
-func Describe(doubts catalog.Doubts) (list []api.Doubt) {
+// DescribeDoubts lists the doubts of one rank, with their explanations.
+func DescribeDoubts(doubts catalog.Doubts) (list []api.Doubt) {
 	for one := range doubts.Each {
-		d := name(one)
+		d := describeDoubt(one)
 		d.Text = one.Reason().Text
 		list = append(list, d)
 	}
 	return list
 }
 
-func name(one catalog.Doubts) api.Doubt {
+func describeDoubt(one catalog.Doubts) api.Doubt {
 	r := one.Reason()
 	return api.Doubt{Reason: r.Name, TooLow: r.Direction&catalog.TooLow != 0, TooHigh: r.Direction&catalog.TooHigh != 0}
 }
 
 func (d *Doubts) listByRank() (list []api.RankDoubt) {
 	for one := range d.all.Each {
-		named := name(one)
+		named := describeDoubt(one)
 		out := api.RankDoubt{Reason: named.Reason, TooLow: named.TooLow, TooHigh: named.TooHigh, All: true}
 		for p, doubts := range d.byPlace {
 			if doubts&one != 0 {
@@ -106,7 +106,7 @@ func (d *Doubts) listByRank() (list []api.RankDoubt) {
 
 func (d *Doubts) listByWorker() (list []api.Doubt) {
 	for one := range d.all.Each {
-		out := name(one)
+		out := describeDoubt(one)
 		for i := range d.workers {
 			if w := &d.workers[i]; d.Of(w)&one != 0 {
 				out.Instances = append(out.Instances, w.Instance)

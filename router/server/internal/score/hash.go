@@ -13,7 +13,7 @@ const maxPaths = 2
 // Paths returns the hashes to search for a prompt. A prompt of hashes is its own path. Tokens have a second path if
 // the group's engines send EAGLE pages, because a slot's chains may be of either kind. An unused path is empty. The
 // paths are valid until the next call.
-func (s *Searcher) Paths(g *catalog.Group, p *request.Prompt) (paths [maxPaths][]uint64) {
+func (s *Scorer) Paths(g *catalog.Group, p *request.Prompt) (paths [maxPaths][]uint64) {
 	if p.Kind != request.Tokens {
 		paths[0] = p.Hashes
 		return paths
@@ -34,7 +34,7 @@ func (s *Searcher) Paths(g *catalog.Group, p *request.Prompt) (paths [maxPaths][
 
 // Query returns the index query for a path that is not empty. The first sequence hash is the first local hash, so both
 // kinds lead to the same partition.
-func (s *Searcher) Query(g *catalog.Group, path []uint64) indexer.Query {
+func (s *Scorer) Query(g *catalog.Group, path []uint64) indexer.Query {
 	return indexer.Query{
 		Group:     indexer.GroupID(g.ID),
 		Partition: indexer.PartitionID(s.node.Layout().Partition(g.ID, path[0], 0)),
@@ -42,7 +42,7 @@ func (s *Searcher) Query(g *catalog.Group, path []uint64) indexer.Query {
 	}
 }
 
-// Traits returns the traits of a group that change a score.
-func Traits(g *catalog.Group) indexer.Traits {
+// GroupTraits returns the traits of a group that change a score.
+func GroupTraits(g *catalog.Group) indexer.Traits {
 	return indexer.Traits{Hybrid: g.Traits.Hybrid, Chunk: g.Traits.Chunk, MinLoad: g.Traits.MinLoad}
 }

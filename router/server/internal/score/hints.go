@@ -9,10 +9,10 @@ import (
 )
 
 // Hints are the blocks of a peer's dump, which no stream has confirmed. They are immutable.
-type Hints map[peerdump.RankID]*peerdump.Rank
+type Hints map[peerdump.RankID]*peerdump.PeerRank
 
 // applyHints continues each rank's tier walk through its hints, and records the ranks that gained.
-func (s *Searcher) applyHints(hints Hints, kind request.Kind, path []uint64) {
+func (s *Scorer) applyHints(hints Hints, kind request.PromptKind, path []uint64) {
 	if kind != request.SequenceHashes {
 		s.keys = blockhash.AppendSequence(s.keys[:0], path)
 		path = s.keys
@@ -34,7 +34,7 @@ func (s *Searcher) applyHints(hints Hints, kind request.Kind, path []uint64) {
 	}
 }
 
-func continueWalk(d Depths, rank *peerdump.Rank, sequence []uint64) Depths {
+func continueWalk(d Depths, rank *peerdump.PeerRank, sequence []uint64) Depths {
 	depth := uint32(0)
 	for tier := range indexer.Tier(indexer.NumTiers) {
 		depth = max(depth, d[tier])

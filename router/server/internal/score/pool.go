@@ -6,33 +6,33 @@ import (
 )
 
 const (
-	// maxSpareHashes bounds the buffer of an idle searcher beyond Config.Concurrency searchers.
+	// maxSpareHashes bounds the buffer of an idle scorer beyond Config.Concurrency scorers.
 	maxSpareHashes = 16 << 10
 	// maxIdleHashes bounds the buffers of the others.
 	maxIdleHashes = 160 << 10
 )
 
-// Config is the configuration of a Pool.
-type Config struct {
+// PoolConfig is the configuration of a Pool.
+type PoolConfig struct {
 	Node        Node
 	Names       *Names
-	NewReader   func() Reader
+	NewSearcher func() Searcher
 	Concurrency int // how many queries run at the same time
 }
 
-// Pool lends searchers to admitted queries. It is safe for concurrent use.
+// Pool lends scorers to admitted queries. It is safe for concurrent use.
 type Pool struct {
-	cfg Config
+	cfg PoolConfig
 
 	mu   sync.Mutex
-	idle []*Searcher // the last is reused first, while its memory is in the CPU caches
+	idle []*Scorer // the last is reused first, while its memory is in the CPU caches
 }
 
-// NewPool returns a pool without searchers. It makes them on demand.
-func NewPool(cfg Config) *Pool { return &Pool{cfg: cfg} }
+// NewPool returns a pool without scorers. It makes them on demand.
+func NewPool(cfg PoolConfig) *Pool { return &Pool{cfg: cfg} }
 
-// Acquire returns a searcher for a request.
-func (p *Pool) Acquire(r Request) (s *Searcher) {
+// Acquire returns a scorer for a request.
+func (p *Pool) Acquire(r Borrower) (s *Scorer) {
 	p.mu.Lock()
 	if last := len(p.idle) - 1; last >= 0 {
 		s = p.idle[last]
@@ -40,20 +40,20 @@ func (p *Pool) Acquire(r Request) (s *Searcher) {
 	}
 	p.mu.Unlock()
 	if s == nil {
-		s = p.newSearcher()
+		s = p.newScorer()
 	}
 	s.request = r
 	return s
 }
 
-func (p *Pool) newSearcher() *Searcher {
-	s := &Searcher{Reader: p.cfg.NewReader(), node: p.cfg.Node, names: p.cfg.Names}
+func (p *Pool) newScorer() *Scorer {
+	s := &Scorer{Searcher: p.cfg.NewSearcher(), node: p.cfg.Node, names: p.cfg.Names}
 	s.OnWait(func() { s.request.BeforeWait() })
 	return s
 }
 
-// Release takes a searcher back. Its result becomes invalid.
-func (p *Pool) Release(s *Searcher) {
+// Release takes a scorer back. Its result becomes invalid.
+func (p *Pool) Release(s *Scorer) {
 	s.behind.reset()
 	s.request = nil
 	hashes := max(s.longest, cap(s.locals))
@@ -68,7 +68,7 @@ func (p *Pool) Release(s *Searcher) {
 	}
 }
 
-// Close closes the searchers. All must have been released.
+// Close closes the scorers. All must have been released.
 func (p *Pool) Close() {
 	for _, s := range p.idle {
 		s.Close()

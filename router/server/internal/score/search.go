@@ -18,8 +18,8 @@ type Result struct {
 	Doubts *Doubts
 	// Hinted is set if a score comes from a peer's dump.
 	Hinted bool
-	// Completeness is left to the caller, who gets it from Searcher.End.
-	Completeness Marks
+	// Completeness is left to the caller, who gets it from Scorer.End.
+	Completeness Completeness
 }
 
 // Tokens converts a number of blocks.
@@ -59,18 +59,18 @@ func (r *Result) Alike(a, b *Worker) bool {
 	return true
 }
 
-// Search scores a prompt in a group, with one read of the index. hints may be nil. The result is valid until the next
+// Score scores a prompt in a group, with one read of the index. hints may be nil. The result is valid until the next
 // search.
 //
 // A slot may be reused while the query runs, and nodes apply the Raft log at different times. Slots are
 // therefore resolved in a view taken after the read, and only incarnations that began at or before the
-// read's pin are credited (see server.Searcher.Pin).
-func (s *Searcher) Search(g *catalog.Group, q *request.Query, want indexer.Details, hints Hints) *Result {
+// read's pin are credited (see Searcher.Pin).
+func (s *Scorer) Score(g *catalog.Group, q *request.Query, want indexer.Details, hints Hints) *Result {
 	s.longest = max(s.longest, q.Blocks(g.BlockSize))
 	before := s.node.View()
 	paths := s.Paths(g, &q.Prompt)
 	s.prepareSelection(before, g, &q.Limits, paths[0])
-	read := indexer.Read{Sequence: q.Kind == request.SequenceHashes, Traits: Traits(g), Details: want}
+	read := indexer.Read{Sequence: q.Kind == request.SequenceHashes, Traits: GroupTraits(g), Details: want}
 	if hints == nil { // they change the order of the ranks
 		read.Selection = s.selection
 	}
@@ -94,7 +94,7 @@ func (s *Searcher) Search(g *catalog.Group, q *request.Query, want indexer.Detai
 }
 
 // findDoubts sets the result's doubts. before is a view from before the read.
-func (s *Searcher) findDoubts(before *catalog.View) {
+func (s *Scorer) findDoubts(before *catalog.View) {
 	roster := s.found.Roster
 	doubts := roster.doubtsWith(s.uncommitted)
 	if earlier, ok := before.GroupByID(roster.Group.ID); ok && earlier != roster.Group && len(roster.Ranks) > 0 {
@@ -107,7 +107,7 @@ func (s *Searcher) findDoubts(before *catalog.View) {
 }
 
 // read scores all paths in one call. They have the options of template.
-func (s *Searcher) read(g *catalog.Group, paths [maxPaths][]uint64, template indexer.Read) []indexer.Sets {
+func (s *Scorer) read(g *catalog.Group, paths [maxPaths][]uint64, template indexer.Read) []indexer.Sets {
 	reads := s.reads[:0]
 	for _, path := range paths {
 		if len(path) > 0 {
@@ -124,7 +124,7 @@ func (s *Searcher) read(g *catalog.Group, paths [maxPaths][]uint64, template ind
 }
 
 // resetResult returns an empty result for the ranks of the current view.
-func (s *Searcher) resetResult(g *catalog.Group, want indexer.Details) *Result {
+func (s *Scorer) resetResult(g *catalog.Group, want indexer.Details) *Result {
 	found := &s.found
 	view := s.node.View()
 	if now, ok := view.GroupByID(g.ID); ok {

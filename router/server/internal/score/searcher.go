@@ -22,44 +22,61 @@ type Node interface {
 	Bigram(group uint32) bool
 }
 
-// Reader is the part of server.SetSearcher that searches and explanations use.
-type Reader interface {
+// Searcher performs the index reads of one request at a time. It is not safe for concurrent use.
+type Searcher interface {
+	// Begin starts a request. Its reads share one deadline and are canceled with ctx.
 	Begin(ctx context.Context)
+	// ScoreSets replaces out[i] by the final scores of reads[i], in one round. Pin then covers all of them.
 	ScoreSets(reads []indexer.Read, out []indexer.Sets)
-	Pin() uint64
-	ReadFrom(node string) bool
-	Marks() (Marks, error) // Completeness
-	OnWait(func())
-	Close()
-
-	// Only explanations read block by block.
+	// Only explanations read block by block. See indexer.Reader.
 	AppendPath(dst []uint64, q indexer.SequenceQuery) []uint64
 	Explain(q indexer.Query, slot indexer.Slot, dst []indexer.BlockState) []indexer.BlockState
+	// OnWait sets a function that the querying goroutine calls before each wait for other nodes.
+	OnWait(func())
+	// ReadFrom reports whether the request may have used the replicas of a node.
+	ReadFrom(node string) bool
+	// Pin returns the shard map index at which the latest read was served. Node.View has reached that index.
+	// A slot in the result belongs to the incarnation that holds it in a view taken after the read, provided
+	// that the incarnation began at or before the pin. Otherwise the slot must not be credited.
+	Pin() uint64
+	// Completeness ends the request and reports what its results may lack. A standalone node returns the zero
+	// value. An error wraps server.ErrUnavailable and means that the results must not be used: they are stale, and
+	// the node is configured to refuse stale reads.
+	Completeness() (Completeness, error)
+	// Close releases the index reader.
+	Close()
 }
 
-// Marks describe what a response may lack. The type converts to and from server.Completeness, which documents it.
-type Marks struct {
-	Partial    bool
-	Missing    []string
-	Stale      bool
-	MapAge     time.Duration
+// Completeness describes what a response may lack (guarantee 3: incomplete responses are marked).
+type Completeness struct {
+	// Partial is set if part of the cluster did not respond, or a credited stream is behind. Missing lists the
+	// causes.
+	Partial bool
+	Missing []string
+	// Stale is set if this node, or an owner that it read from, cannot confirm that its shard map is current.
+	// MapAge is an upper bound on the age of that map; 0 = unknown.
+	Stale  bool
+	MapAge time.Duration
+	// EventsLost is set by End. A Searcher leaves it empty.
 	EventsLost api.EventsLost
 
+	// AppendMissing, if a Searcher sets it, supplies further entries of Missing. End calls it before the next
+	// request, and only for a client that reads text.
 	AppendMissing func([]string) []string
 }
 
-// Request is the borrower of a Searcher.
-type Request interface {
+// Borrower is the request that has borrowed a Scorer.
+type Borrower interface {
 	// BeforeWait frees what the request does not need while it waits for other nodes. Its prompt is hashed by then.
 	BeforeWait()
 }
 
-// Searcher is a Reader with the scratch memory of one query. Between Pool.Acquire and Release it belongs to that
+// Scorer is a Searcher with the scratch memory of one query. Between Pool.Acquire and Release it belongs to that
 // query's goroutine.
-type Searcher struct {
-	Reader
+type Scorer struct {
+	Searcher
 
-	request Request
+	request Borrower
 	node    Node
 	names   *Names
 
@@ -83,27 +100,27 @@ type Searcher struct {
 
 // Begin starts a request. The backlogs that can affect it make its response partial. lost and uncommitted are
 // the doubts that the catalog lacks during an upgrade.
-func (s *Searcher) Begin(ctx context.Context, backlogs []api.Backlog, lost api.EventsLost, uncommitted *catalog.Uncommitted) {
+func (s *Scorer) Begin(ctx context.Context, backlogs []api.Backlog, lost api.EventsLost, uncommitted *catalog.Uncommitted) {
 	s.uncommitted = uncommitted
 	s.counted = !indexer.Uncounted(ctx)
 	s.behind.backlogs = backlogs
 	s.behind.lost = lost
-	s.Reader.Begin(ctx)
+	s.Searcher.Begin(ctx)
 }
 
 // NoteBehind makes the response partial, because it credits a rank whose stream is behind.
-func (s *Searcher) NoteBehind(instance string, rank uint32, condition catalog.Condition) {
+func (s *Scorer) NoteBehind(instance string, rank uint32, condition catalog.Condition) {
 	s.behind.add(instance, rank, condition)
 }
 
 // End ends the request, and reports what its results may lack. After an error they must not be used.
-// Marks.Missing stays empty unless withText is set.
-func (s *Searcher) End(withText bool) (Marks, error) {
-	m, err := s.Marks()
+// Completeness.Missing stays empty unless withText is set.
+func (s *Scorer) End(withText bool) (Completeness, error) {
+	m, err := s.Completeness()
 	if err != nil {
 		return m, err
 	}
-	s.behind.mark(&m, s.Reader)
+	s.behind.mark(&m, s.Searcher)
 	if !withText {
 		m.Missing = nil
 		return m, nil

@@ -8,7 +8,7 @@ import (
 
 // prepareSelection translates the limits into the slots of a view. The tie-break follows the prompt, so that a shared
 // prefix does not always select the same workers.
-func (s *Searcher) prepareSelection(view *catalog.View, g *catalog.Group, l *request.Limits, path []uint64) {
+func (s *Scorer) prepareSelection(view *catalog.View, g *catalog.Group, l *request.Limits, path []uint64) {
 	s.selection = indexer.Selection{TopK: min(l.TopK, catalog.MaxSlots), Slots: s.selection.Slots[:0]}
 	if len(path) > 0 {
 		s.selection.Seed = uint16(path[len(path)-1])
@@ -30,7 +30,7 @@ func (s *Searcher) prepareSelection(view *catalog.View, g *catalog.Group, l *req
 
 // applyLimits limits the merged scores. It matches candidates by name, because a slot may have been reused since
 // prepareSelection.
-func (s *Searcher) applyLimits(l *request.Limits) {
+func (s *Scorer) applyLimits(l *request.Limits) {
 	found := &s.found
 	if l.Restricted {
 		for p := range found.All {
