@@ -13,7 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/server/internal/connlimit"
 	"github.com/kvcluster/kvcluster/router/server/internal/connqueue"
 	"github.com/kvcluster/kvcluster/router/server/internal/gate"
-	"github.com/kvcluster/kvcluster/router/server/internal/request"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 )
 
 func newGate(cfg Config) *gate.Gate {
@@ -54,7 +54,7 @@ var overloaded = []string{"true"}
 func (c *call) admitQuery(format int) error {
 	err := c.enterGate(c.clientTimeout())
 	if err != nil && format == formatJSON && !bytes.Contains(c.body.raw, []byte(`"model_name"`)) {
-		c.req.Dialect = request.MooncakeJSON // its errors have a further field
+		c.req.Dialect = query.MooncakeJSON // its errors have a further field
 	}
 	return err
 }

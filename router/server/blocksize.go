@@ -6,18 +6,18 @@ import (
 	"strconv"
 
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/router/server/internal/request"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // negotiateHashes implements api.BlockSizeHeader. g must be the group that the query is then scored in.
-func (c *call) negotiateHashes(g *catalog.Group, q *request.Query) error {
+func (c *call) negotiateHashes(g *catalog.Group, q *query.Query) error {
 	offer := ""
 	if !c.router.needsTokens(g) {
 		offer = strconv.FormatUint(uint64(g.BlockSize), 10)
 		c.w.Header()[api.BlockSizeHeader] = []string{offer}
 	}
-	if sent := c.r.Header.Get(api.BlockSizeHeader); sent != "" && sent != offer && q.Kind != request.Tokens {
+	if sent := c.r.Header.Get(api.BlockSizeHeader); sent != "" && sent != offer && q.Kind != query.Tokens {
 		return &apiError{
 			status: http.StatusPreconditionFailed,
 			text:   fmt.Sprintf("hashes of the block size in %s cannot replace this prompt's tokens now; send token_ids to /query", api.BlockSizeHeader),

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/router/server/internal/request"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 )
 
 const (
@@ -47,7 +47,7 @@ func bodyFormat(contentType string) int {
 	return formatOther
 }
 
-func acceptsFormat(b request.Body, format int, msgpack bool) bool {
+func acceptsFormat(b query.Body, format int, msgpack bool) bool {
 	switch format {
 	case formatMsgpack:
 		return msgpack
@@ -61,7 +61,7 @@ var errNotJSON = &plainError{http.StatusUnsupportedMediaType, "expected a reques
 
 // parse reads the request body into c.req, using the fields that b accepts, and determines the dialect.
 // msgpack is true for the routes on which the Mooncake conductor accepts msgpack.
-func (c *call) parse(b request.Body, msgpack bool) (*request.Request, error) {
+func (c *call) parse(b query.Body, msgpack bool) (*query.Request, error) {
 	format := bodyFormat(c.r.Header.Get("Content-Type"))
 	if b.Packable() {
 		c.w.Header()["Accept-Post"] = acceptPost
@@ -96,7 +96,7 @@ func (c *call) parse(b request.Body, msgpack bool) (*request.Request, error) {
 
 // warnIgnoredFields reports the fields of a parsed body that b does not accept. Dynamo's
 // contract fixes the response body, so the warning goes to a header and the log.
-func (c *call) warnIgnoredFields(b request.Body) {
+func (c *call) warnIgnoredFields(b query.Body) {
 	names := c.req.IgnoredFields(b, c.body.raw)
 	if list := strings.Join(names, ", "); list != "" {
 		c.w.Header().Set("X-Kvcluster-Warning", "unknown fields ignored: "+list)

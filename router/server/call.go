@@ -8,10 +8,8 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/quota"
-	"github.com/kvcluster/kvcluster/router/server/internal/dialect"
 	"github.com/kvcluster/kvcluster/router/server/internal/gate"
-	"github.com/kvcluster/kvcluster/router/server/internal/request"
-	"github.com/kvcluster/kvcluster/router/server/internal/score"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/router/server/internal/ui"
 )
 
@@ -23,16 +21,16 @@ type call struct {
 	w      http.ResponseWriter
 	r      *http.Request
 	caller caller
-	req    *request.Request // parsed body; nil before parsing and on routes without a body
-	body   *bodyMemory      // nil before the body is read and after releaseBody
-	tokens *tokenMemory     // backs req.Tokens; nil before parsing and after releaseBody
-	out    []byte           // response under construction
-	code   int              // status of the response; 0 = nothing written yet
-	model  string           // for the access log
-	member string           // member name from the URL path
-	search *score.Scorer    // borrowed from Router.pool; nil = none
+	req    *query.Request // parsed body; nil before parsing and on routes without a body
+	body   *bodyMemory    // nil before the body is read and after releaseBody
+	tokens *tokenMemory   // backs req.Tokens; nil before parsing and after releaseBody
+	out    []byte         // response under construction
+	code   int            // status of the response; 0 = nothing written yet
+	model  string         // for the access log
+	member string         // member name from the URL path
+	search *query.Scorer  // borrowed from Router.pool; nil = none
 	ticket gate.Ticket
-	writer dialect.Writer
+	writer query.Writer
 
 	class         sizeClass    // of body and req
 	input, output *quota.Grant // for the request and for its response

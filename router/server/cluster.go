@@ -6,7 +6,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/router/server/internal/score"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -100,8 +100,8 @@ var ErrUnavailable = errors.New("unavailable")
 
 // A Cluster supplies the searchers of queries, and those report their completeness.
 type (
-	Searcher     = score.Searcher
-	Completeness = score.Completeness
+	Searcher     = query.Searcher
+	Completeness = query.Completeness
 )
 
 // Backlog reports that a node has not applied engine events within the staleness bound.

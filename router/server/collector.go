@@ -3,8 +3,8 @@ package server
 import (
 	"strconv"
 
-	"github.com/kvcluster/kvcluster/router/server/internal/dialect"
 	"github.com/kvcluster/kvcluster/router/server/internal/metrics"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 )
 
 var (
@@ -86,7 +86,7 @@ func collectEvents(e metrics.Emitter, n EventCounts) {
 func collectIndex(e metrics.Emitter, node *NodeStatus) {
 	x := node.Stats
 	for t, n := range x.Held {
-		e.Gauge(descHeld, float64(n), dialect.TierNames[t])
+		e.Gauge(descHeld, float64(n), query.TierNames[t])
 	}
 	e.Gauge(descDistinct, float64(x.Distinct))
 	e.Gauge(descStored, float64(x.Stored))

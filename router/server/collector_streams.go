@@ -4,8 +4,8 @@ import (
 	"context"
 	"slices"
 
-	"github.com/kvcluster/kvcluster/router/server/internal/dialect"
 	"github.com/kvcluster/kvcluster/router/server/internal/metrics"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -109,7 +109,7 @@ func collectStream(e metrics.Emitter, w catalog.Worker, rank catalog.Rank, s *St
 	e.Counter(descOrphLost, s.OrphansLost, id...)
 	e.Counter(descMismatch, s.BlockSizeMismatches, id...)
 	for t, n := range s.Held {
-		e.Gauge(descStreamHeld, float64(n), with(dialect.TierNames[t])...)
+		e.Gauge(descStreamHeld, float64(n), with(query.TierNames[t])...)
 	}
 	e.Gauge(descStreamDeg, metrics.Bool(s.Degraded != ""), id...)
 	if s.Lag > 0 {

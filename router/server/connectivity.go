@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/router/server/internal/score"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 )
 
 // Reasons of Cluster.Isolation. With both, this node's responses are partial or stale.
@@ -65,7 +65,7 @@ func (c *call) checkReady() (api.Readiness, error) {
 }
 
 // announceStaleness marks a response that is read from the catalog alone.
-func (c *call) announceStaleness() (score.Completeness, error) {
+func (c *call) announceStaleness() (query.Completeness, error) {
 	m, refusal := c.router.cluster.Staleness()
 	c.announce(m)
 	return m, refusal

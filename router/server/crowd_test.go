@@ -12,7 +12,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/tree"
-	"github.com/kvcluster/kvcluster/router/server/internal/request"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -205,7 +205,7 @@ func TestStepsOfAQueryFollowItsDistinctScores(t *testing.T) {
 
 		pool := f.router(t).pool
 		s := pool.Acquire(nil)
-		q := request.Query{Prompt: request.Prompt{Kind: request.LocalHashes, Hashes: f.locals}}
+		q := query.Query{Prompt: query.Prompt{Kind: query.LocalHashes, Hashes: f.locals}}
 		found := s.Score(f.view.Groups()[0], &q, indexer.OwnPrefixes, nil)
 		steps, ranks := 0, 0
 		for first, end := range found.Extents {
@@ -237,7 +237,7 @@ func TestAMinorityOfEqualHoldersIsCreditedTogether(t *testing.T) {
 		}
 		pool := f.router(t).pool
 		s := pool.Acquire(nil)
-		q := request.Query{Prompt: request.Prompt{Kind: request.LocalHashes, Hashes: f.locals}}
+		q := query.Query{Prompt: query.Prompt{Kind: query.LocalHashes, Hashes: f.locals}}
 		found := s.Score(f.view.Groups()[0], &q, indexer.AllDetails, nil)
 		together := 0
 		for w := range found.Holders {

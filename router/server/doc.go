@@ -11,14 +11,11 @@
 // # Packages
 //
 // A request is routed in call.go, by the table in router.go, and its token is checked in guard.go.
-// query.go shows a query's way through three stages. Once the pools are warm, none allocates in proportion to the
-// prompt or to the number of workers.
+// query.go shows a query's way through the stages of internal/query: its body, which body.go has admitted and read, is
+// parsed, its prompt is scored, and the response is written. Once the pools are warm, no stage allocates in proportion
+// to the prompt or to the number of workers.
 //
-//  1. internal/request parses and validates the body, which body.go has admitted and read.
-//  2. internal/score hashes the prompt, reads the index once, and maps the result's slots to ranks.
-//  3. internal/dialect writes the response.
-//
-// internal/explain serves /explain, and internal/metrics serves /metrics. The other files here are split by route.
+// internal/metrics serves /metrics. The other files here are split by route.
 //
 // # Concurrency
 //

@@ -4,7 +4,7 @@ import (
 	"net/http"
 
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/router/server/internal/request"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -15,7 +15,7 @@ func (c *call) drain() error { return c.changeDrain(false) }
 func (c *call) undrain() error { return c.changeDrain(true) }
 
 func (c *call) changeDrain(undo bool) error {
-	q, err := c.parse(request.DrainBody, false)
+	q, err := c.parse(query.DrainBody, false)
 	if err != nil {
 		return err
 	}

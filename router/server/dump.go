@@ -10,7 +10,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/internal/wire"
-	"github.com/kvcluster/kvcluster/router/server/internal/dialect"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -188,7 +188,7 @@ func (d *dumper) stored(t indexer.Tier, instance string, rank uint32, s indexer.
 	}
 	b := append(d.buf, `{"worker_id":`...)
 	b = wire.AppendID(b, instance)
-	b = wire.AppendStringField(b, "storage_tier", dialect.TierNames[t])
+	b = wire.AppendStringField(b, "storage_tier", query.TierNames[t])
 	b = wire.AppendUint(append(b, `,"event":{"event_id":`...), d.event)
 	b = wire.AppendUint(append(b, `,"dp_rank":`...), uint64(rank))
 	b = append(b, `,"data":{"stored":{"parent_hash":`...)

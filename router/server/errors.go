@@ -8,7 +8,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/internal/wire"
-	"github.com/kvcluster/kvcluster/router/server/internal/request"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -53,9 +53,9 @@ func (c *call) writeError(err error) {
 	var (
 		refusal *apiError
 		plain   *plainError
-		invalid *request.InvalidError
-		packing *request.PackingError
-		shape   *request.ShapeError
+		invalid *query.InvalidError
+		packing *query.PackingError
+		shape   *query.ShapeError
 		body    *wire.Error
 	)
 	switch {
@@ -121,10 +121,10 @@ func (c *call) writeMsgpackFault(err error, body *wire.Error) {
 		return
 	}
 	e := &apiError{status: http.StatusBadRequest, text: err.Error()}
-	if f, ok := errors.AsType[*request.FieldError](err); ok {
+	if f, ok := errors.AsType[*query.FieldError](err); ok {
 		e.field = f.Field
 	}
-	if m, ok := errors.AsType[*request.MissingError](err); ok {
+	if m, ok := errors.AsType[*query.MissingError](err); ok {
 		e.field = m.Field
 		e.reason = "missing"
 	}

@@ -6,15 +6,13 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/kvcluster/kvcluster/router/server/internal/explain"
-	"github.com/kvcluster/kvcluster/router/server/internal/request"
-	"github.com/kvcluster/kvcluster/router/server/internal/score"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // explainPost serves POST /explain.
 func (c *call) explainPost() error {
-	if _, err := c.parse(request.ExplainBody, false); err != nil {
+	if _, err := c.parse(query.ExplainBody, false); err != nil {
 		return err
 	}
 	return c.explain()
@@ -27,7 +25,7 @@ func (c *call) explainGet() error {
 	if err != nil {
 		return err
 	}
-	if err := q.ParseParams(request.ExplainBody, params); err != nil {
+	if err := q.ParseParams(query.ExplainBody, params); err != nil {
 		return err
 	}
 	if err := q.Resolve(); err != nil {
@@ -68,7 +66,7 @@ func (c *call) explain() error {
 }
 
 // explainRank explains a worker's rank, or its first one if number is nil. The call must not have a searcher yet.
-func (c *call) explainRank(view *catalog.View, g *catalog.Group, prompt request.Prompt, instance string, number *uint32) (*explain.Explanation, error) {
+func (c *call) explainRank(view *catalog.View, g *catalog.Group, prompt query.Prompt, instance string, number *uint32) (*query.Explanation, error) {
 	r := c.router
 	rank, err := findRank(view, g, instance, number)
 	if err != nil {
@@ -81,28 +79,28 @@ func (c *call) explainRank(view *catalog.View, g *catalog.Group, prompt request.
 	if refusal := c.admit(&c.output, dumps, int64(n)*explainedBlockBytes, r.cfg.QueueTimeout); refusal != nil {
 		return nil, refusal
 	}
-	if err := c.beginSearch(g, &request.Limits{Restricted: true, Candidates: []string{instance}}); err != nil {
+	if err := c.beginSearch(g, &query.Limits{Restricted: true, Candidates: []string{instance}}); err != nil {
 		return nil, err
 	}
-	node := explain.NodeState{View: r.cluster.View, Stream: func() explain.StreamFacts { return r.explainStream(instance, rank.Rank) }}
-	e := explain.Explain(c.search, node, explain.Subject{Group: g, Instance: instance, Rank: rank, Prompt: prompt})
+	node := query.NodeState{View: r.cluster.View, Stream: func() query.StreamFacts { return r.explainStream(instance, rank.Rank) }}
+	e := query.Explain(c.search, node, query.Subject{Group: g, Instance: instance, Rank: rank, Prompt: prompt})
 	e.Doubts = r.doubtsOf(g, &rank)
 	e.Completeness, err = c.endSearch(false, true)
 	if err != nil {
 		return nil, err
 	}
 	if m := &e.Completeness; m.Partial && g.Joining(rank.Slot) {
-		m.Missing = append(m.Missing, fmt.Sprintf("instance %s rank %d: %s", instance, rank.Rank, score.JoiningText))
+		m.Missing = append(m.Missing, fmt.Sprintf("instance %s rank %d: %s", instance, rank.Rank, query.JoiningText))
 	}
 	return e, nil
 }
 
-func (r *Router) explainStream(instance string, rank uint32) explain.StreamFacts {
+func (r *Router) explainStream(instance string, rank uint32) query.StreamFacts {
 	s := r.streamsByRank().of(instance, rank)
 	if s == nil {
-		return explain.StreamFacts{State: string(StreamPending), Silent: true}
+		return query.StreamFacts{State: string(StreamPending), Silent: true}
 	}
-	return explain.StreamFacts{
+	return query.StreamFacts{
 		State:               string(s.State),
 		Stopped:             s.State == StreamPaused || s.State == StreamFailed,
 		Fetching:            s.State == StreamBuffering || s.State == StreamCatchingUp,

@@ -13,8 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/internal/wire"
 	"github.com/kvcluster/kvcluster/router/server/internal/prompttext"
-	"github.com/kvcluster/kvcluster/router/server/internal/request"
-	"github.com/kvcluster/kvcluster/router/server/internal/score"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -124,7 +123,7 @@ func (c *call) readExploreRequest() (*api.ExploreRequest, error) {
 
 // textQuery is the query in a prompt's text.
 type textQuery struct {
-	request.Query
+	query.Query
 	key     catalog.GroupKey // its parts are empty unless they are named
 	ignored []string         // the quoted names of fields that a query does not have
 }
@@ -138,10 +137,10 @@ func (c *call) parsePromptText(asked *api.ExploreRequest) (q textQuery, err erro
 	p.Set("model_name", asked.Model)
 	p.Set("routing_group", asked.Group)
 	p.Set("lora_name", asked.Lora)
-	fields, validate := request.QueryByHashBody, (*request.Request).HashQuery
+	fields, validate := query.QueryByHashBody, (*query.Request).HashQuery
 	if !p.Hashes { // hashes already include the salt
 		p.Set("cache_salt", asked.Salt)
-		fields, validate = request.QueryBody, (*request.Request).TokenQuery
+		fields, validate = query.QueryBody, (*query.Request).TokenQuery
 	}
 	if p.Fields["model_name"] == nil {
 		p.Fields["model_name"] = json.RawMessage(`""`)
@@ -230,7 +229,7 @@ func registeredModels(groups []*catalog.Group) string {
 }
 
 // rank scores a query in one group, and finds the best rank of the named worker, or of all if instance is empty.
-func (c *call) rank(g *catalog.Group, q *request.Query, instance string) (*ranking, error) {
+func (c *call) rank(g *catalog.Group, q *query.Query, instance string) (*ranking, error) {
 	defer c.releaseLimits() // each read is admitted on its own
 	found, err := c.score(g, q)
 	if err != nil {
@@ -247,7 +246,7 @@ func (c *call) rank(g *catalog.Group, q *request.Query, instance string) (*ranki
 	return r, nil
 }
 
-func (r *ranking) takeBetterRank(found *score.Result, w *score.Worker) {
+func (r *ranking) takeBetterRank(found *query.Result, w *query.Worker) {
 	for p := w.First; p < w.End; p++ {
 		if tokens := found.Tokens(found.Score(p).Longest()); tokens > r.tokens {
 			r.instance = w.Instance

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/router/server/internal/request"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 )
 
 // slowWriter simulates a client that does not read its response.
@@ -71,7 +71,7 @@ func TestIgnoredTypeErrorsTakeLinearTime(t *testing.T) {
 func TestPeersAreBounded(t *testing.T) {
 	s := setup(t, Config{})
 	post := func(url string) int { return s.post("/register_peer", `{"url":"`+url+`"}`).status }
-	if code := post(strings.Repeat("x", request.MaxName+1)); code != http.StatusBadRequest {
+	if code := post(strings.Repeat("x", query.MaxName+1)); code != http.StatusBadRequest {
 		t.Errorf("a long address: %d", code)
 	}
 	for i := range maxPeers {

@@ -6,7 +6,7 @@ import (
 	"net/http"
 	"slices"
 
-	"github.com/kvcluster/kvcluster/router/server/internal/request"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 )
 
 // pauseListener serves POST /test/pause_listener.
@@ -22,7 +22,7 @@ func (c *call) resumeListener() error {
 // control applies do to the requested stream if it is in one of the states from. done is the action's past
 // participle, for the error text.
 func (c *call) control(done string, do func(context.Context, string, uint32) error, from ...StreamState) error {
-	q, err := c.parse(request.ListenerBody, false)
+	q, err := c.parse(query.ListenerBody, false)
 	if err != nil {
 		return err
 	}

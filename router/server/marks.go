@@ -7,13 +7,12 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/router/server/internal/request"
-	"github.com/kvcluster/kvcluster/router/server/internal/score"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // beginSearch borrows a searcher as c.search, and starts a request on an index group.
-func (c *call) beginSearch(g *catalog.Group, l *request.Limits) error {
+func (c *call) beginSearch(g *catalog.Group, l *query.Limits) error {
 	if err := c.enterGate(c.clientTimeout()); err != nil {
 		return err
 	}
@@ -58,12 +57,12 @@ func (r *Router) uncommittedDoubts() *catalog.Uncommitted {
 
 // doubtsOf describes the doubts of one rank, as a query would.
 func (r *Router) doubtsOf(g *catalog.Group, rank *catalog.Rank) []api.Doubt {
-	return score.DescribeDoubts(r.uncommittedDoubts().Doubts(g, rank))
+	return query.DescribeDoubts(r.uncommittedDoubts().Doubts(g, rank))
 }
 
 // delays reports whether a backlog can hold events of a query's candidates. It then marks the response whichever
 // ranks that credits, because the unapplied events include stores.
-func delays(b *Backlog, group uint32, l *request.Limits) bool {
+func delays(b *Backlog, group uint32, l *query.Limits) bool {
 	if b.Streams > 0 && b.Group != group {
 		return false
 	}
@@ -75,7 +74,7 @@ func delays(b *Backlog, group uint32, l *request.Limits) bool {
 
 // endSearch ends the searcher's request, counts the response, and sets the headers for a partial or stale one.
 // hinted means that the response uses unconfirmed blocks of a peer's dump, and withText that it names what it lacks.
-func (c *call) endSearch(hinted, withText bool) (score.Completeness, error) {
+func (c *call) endSearch(hinted, withText bool) (query.Completeness, error) {
 	m, err := c.search.End(withText)
 	switch {
 	case c.route.explains:
@@ -117,7 +116,7 @@ func headerText(parts []string) string {
 
 // announce sets the headers that mark a response. They serve proxies, and dialects whose bodies have no field
 // for the marks. On an impaired node it may also close the connection (see shedder).
-func (c *call) announce(m score.Completeness) {
+func (c *call) announce(m query.Completeness) {
 	if (m.Partial || m.Stale) && c.router.shed.due() {
 		c.w.Header().Set("Connection", "close")
 	}

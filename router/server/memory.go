@@ -10,7 +10,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/router/quota"
-	"github.com/kvcluster/kvcluster/router/server/internal/request"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 )
 
 // MemoryBudget is the memory that a process has for requests. It must be safe for concurrent use.
@@ -83,7 +83,7 @@ type requestMemory struct {
 	large    quota.Quota            // counts large bodies instead of bytes
 	bodies   [sizeClasses]sync.Pool // *bodyMemory
 	tokens   [sizeClasses]sync.Pool // *tokenMemory
-	requests [sizeClasses]sync.Pool // *request.Request
+	requests [sizeClasses]sync.Pool // *query.Request
 }
 
 func (m *requestMemory) init(budget MemoryBudget) {
@@ -98,7 +98,7 @@ func (m *requestMemory) init(budget MemoryBudget) {
 		// The spare byte lets a read find the end of a body that fills its class.
 		m.bodies[class].New = func() any { return &bodyMemory{make([]byte, class.bytes()+1)} }
 		m.tokens[class].New = func() any { return &tokenMemory{} }
-		m.requests[class].New = func() any { return &request.Request{} }
+		m.requests[class].New = func() any { return &query.Request{} }
 	}
 }
 
@@ -171,7 +171,7 @@ func (c *call) admit(grant **quota.Grant, kind int, bytes int64, timeout time.Du
 }
 
 // chargePrompt corrects the estimate for a parsed request.
-func (c *call) chargePrompt(p *request.Prompt, blockSize uint32) {
+func (c *call) chargePrompt(p *query.Prompt, blockSize uint32) {
 	bytes := c.bodyBytes() + int64(p.Blocks(blockSize))*queriedBlockBytes
 	c.input.Resize(bytes + c.req.HashBytes())
 }
@@ -198,8 +198,8 @@ func (c *call) admitDump() *apiError {
 }
 
 // newRequest sets c.req to an empty request.
-func (c *call) newRequest() *request.Request {
-	c.req = c.router.memory.requests[c.class].Get().(*request.Request)
+func (c *call) newRequest() *query.Request {
+	c.req = c.router.memory.requests[c.class].Get().(*query.Request)
 	c.req.Reset()
 	return c.req
 }

@@ -7,7 +7,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
-	"github.com/kvcluster/kvcluster/router/server/internal/request"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 )
 
 func TestQueryMultimodal(t *testing.T) {
@@ -45,7 +45,7 @@ func TestQueryMultimodal(t *testing.T) {
 		}
 	}
 	var many []string
-	for i := range request.MaxMultimodal + 1 {
+	for i := range query.MaxMultimodal + 1 {
 		many = append(many, item("x", i, 1))
 	}
 	f.mustPost("/query", `{"model_name":"m","token_ids":[],"multimodal":[`+strings.Join(many, ",")+`]}`, 422)

@@ -10,8 +10,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer/bounded"
-	"github.com/kvcluster/kvcluster/router/server/internal/peerdump"
-	"github.com/kvcluster/kvcluster/router/server/internal/score"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 )
 
 // A peer's dump has no stream position, so it cannot be continued by events and never enters
@@ -34,7 +33,7 @@ func (r *Router) recoverFromPeers(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, r.cfg.PeerHintTTL)
 	defer cancel()
-	incarnations := map[peerdump.RankID]uint64{}
+	incarnations := map[query.RankID]uint64{}
 	for len(hints) > 0 && ctx.Err() == nil {
 		hints = usefulHints(hints, r.cluster.Streams(), incarnations)
 		r.hints.Store(new(hints))
@@ -47,7 +46,7 @@ func (r *Router) recoverFromPeers(ctx context.Context) {
 	r.log.Info("dropped the peer's dump; scores now come only from the event streams")
 }
 
-func (r *Router) loadHints(ctx context.Context) score.Hints {
+func (r *Router) loadHints(ctx context.Context) query.Hints {
 	for _, peer := range r.cfg.Peers {
 		dump, err := fetchDump(ctx, peer, &r.cfg.Access)
 		if err == nil {
@@ -63,7 +62,7 @@ func (r *Router) loadHints(ctx context.Context) score.Hints {
 	return nil
 }
 
-func fetchDump(ctx context.Context, peer string, access *Access) (*peerdump.PeerDump, error) {
+func fetchDump(ctx context.Context, peer string, access *Access) (*query.PeerDump, error) {
 	ctx, cancel := context.WithTimeout(ctx, dumpTimeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, strings.TrimRight(strings.TrimSpace(peer), "/")+"/dump", nil)
@@ -85,15 +84,15 @@ func fetchDump(ctx context.Context, peer string, access *Access) (*peerdump.Peer
 	if res.StatusCode != http.StatusOK {
 		return nil, fmt.Errorf("GET /dump: HTTP %d", res.StatusCode)
 	}
-	return peerdump.ReadPeerDump(bounded.NewReader(res.Body, maxDumpBytes), maxHintBlocks)
+	return query.ReadPeerDump(bounded.NewReader(res.Body, maxDumpBytes), maxHintBlocks)
 }
 
 // usefulHints drops the ranks that the index knows from their first batch, and those that
 // restarted or were cleared. incarnations records each rank's first incarnation.
-func usefulHints(h score.Hints, streams []StreamStatus, incarnations map[peerdump.RankID]uint64) score.Hints {
+func usefulHints(h query.Hints, streams []StreamStatus, incarnations map[query.RankID]uint64) query.Hints {
 	h = maps.Clone(h)
 	for _, s := range streams {
-		id := peerdump.RankID{Instance: s.Instance, Rank: s.Rank}
+		id := query.RankID{Instance: s.Instance, Rank: s.Rank}
 		if incarnations[id] == 0 {
 			incarnations[id] = s.Incarnation
 		}

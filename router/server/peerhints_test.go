@@ -10,8 +10,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
-	"github.com/kvcluster/kvcluster/router/server/internal/peerdump"
-	"github.com/kvcluster/kvcluster/router/server/internal/score"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 )
 
 func TestPeerDumpIsCreditedAsStaleUntilConfirmed(t *testing.T) {
@@ -59,9 +58,9 @@ func TestHintsEndWithACompleteHistoryOrARestart(t *testing.T) {
 		{Rank: 2, Incarnation: 7, Incarnations: 2, Sequence: 900, Batches: 100},
 		{Rank: 3, Incarnation: 8, Incarnations: 1, Sequence: -1},
 	}
-	hints, incarnations := score.Hints{}, map[peerdump.RankID]uint64{}
+	hints, incarnations := query.Hints{}, map[query.RankID]uint64{}
 	for rank := range uint32(5) {
-		hints[peerdump.RankID{Rank: rank}] = &peerdump.PeerRank{}
+		hints[query.RankID{Rank: rank}] = &query.PeerRank{}
 	}
 	for _, want := range [][]uint32{{0, 3, 4}, {0, 4}} {
 		hints = usefulHints(hints, streams, incarnations)

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/kvcluster/kvcluster/router/server/internal/request"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 )
 
 // peerSet is the list that /peers shows. As in Dynamo, a peer added at run time is only listed.
@@ -24,8 +24,8 @@ func (p *peerSet) add(url string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
-	case len(url) > request.MaxName:
-		return &apiError{status: http.StatusBadRequest, text: fmt.Sprintf("url has %d bytes, at most %d", len(url), request.MaxName), field: "url"}
+	case len(url) > query.MaxName:
+		return &apiError{status: http.StatusBadRequest, text: fmt.Sprintf("url has %d bytes, at most %d", len(url), query.MaxName), field: "url"}
 	case slices.Contains(p.mu.urls, url):
 	case len(p.mu.urls) == maxPeers:
 		return &apiError{status: http.StatusConflict, text: fmt.Sprintf("there are %d peers already: deregister one", maxPeers)}
@@ -77,7 +77,7 @@ func (c *call) deregisterPeer() error {
 }
 
 func (c *call) peerURL() (string, error) {
-	q, err := c.parse(request.PeerBody, false)
+	q, err := c.parse(query.PeerBody, false)
 	if err != nil {
 		return "", err
 	}

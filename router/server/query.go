@@ -4,22 +4,20 @@ import (
 	"fmt"
 	"net/http"
 
-	"github.com/kvcluster/kvcluster/router/server/internal/dialect"
-	"github.com/kvcluster/kvcluster/router/server/internal/request"
-	"github.com/kvcluster/kvcluster/router/server/internal/score"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // query serves POST /query: scores of a prompt given as tokens.
-func (c *call) query() error { return c.serveQuery(request.QueryBody, (*request.Request).TokenQuery) }
+func (c *call) query() error { return c.serveQuery(query.QueryBody, (*query.Request).TokenQuery) }
 
 // queryByHash serves POST /query_by_hash: scores of a prompt given as hashes.
 func (c *call) queryByHash() error {
-	return c.serveQuery(request.QueryByHashBody, (*request.Request).HashQuery)
+	return c.serveQuery(query.QueryByHashBody, (*query.Request).HashQuery)
 }
 
-// serveQuery takes a query through its stages, which are the packages request, score and dialect.
-func (c *call) serveQuery(body request.Body, validate func(*request.Request) (request.Query, error)) error {
+// serveQuery takes a query through the stages of package query.
+func (c *call) serveQuery(body query.Body, validate func(*query.Request) (query.Query, error)) error {
 	req, err := c.parse(body, true)
 	if err != nil {
 		return err
@@ -50,24 +48,24 @@ func (c *call) serveQuery(body request.Body, validate func(*request.Request) (re
 }
 
 // score reads the index. The result is valid until the response is sent.
-func (c *call) score(g *catalog.Group, q *request.Query) (found *score.Result, err error) {
+func (c *call) score(g *catalog.Group, q *query.Query) (found *query.Result, err error) {
 	r := c.router
-	if q.Kind == request.Tokens && r.cfg.OnPrompt != nil {
+	if q.Kind == query.Tokens && r.cfg.OnPrompt != nil {
 		r.cfg.OnPrompt(g.ID, q.LeadingText(), q.Lora, q.Salt)
 	}
-	var hints score.Hints
-	if h := r.hints.Load(); h != nil && c.req.Dialect == request.Dynamo {
+	var hints query.Hints
+	if h := r.hints.Load(); h != nil && c.req.Dialect == query.Dynamo {
 		hints = *h
 	}
 	c.chargePrompt(&q.Prompt, g.BlockSize)
 	if err := c.beginSearch(g, &q.Limits); err != nil {
 		return nil, err
 	}
-	found = c.search.Score(g, q, dialect.DetailsFor(c.req.Dialect, q), hints)
+	found = c.search.Score(g, q, query.DetailsFor(c.req.Dialect, q), hints)
 	if !c.route.explains {
 		c.countMatch(uint64(q.Blocks(g.BlockSize)), uint64(found.Best()))
 	}
-	asText := !dialect.WantsCompact(c.req.Dialect, c.r.Header)
+	asText := !query.WantsCompact(c.req.Dialect, c.r.Header)
 	found.Completeness, err = c.endSearch(found.Hinted, asText)
 	// Text for all workers of a large fleet costs several times their scores.
 	if err == nil && asText && q.Limits.TopK == 0 && c.ticket.Return(c.r.Context()) != nil {
@@ -76,7 +74,7 @@ func (c *call) score(g *catalog.Group, q *request.Query) (found *score.Result, e
 	return found, err
 }
 
-// BeforeWait implements score.Borrower.
+// BeforeWait implements query.Borrower.
 func (c *call) BeforeWait() {
 	if c.route.query && !c.req.InBody {
 		c.releaseBody()
@@ -91,10 +89,10 @@ func (c *call) respondWithoutGroup(g *catalog.Group, blockSize uint32) error {
 	switch k := c.req.Group(); {
 	case err != nil:
 		return err
-	case c.req.Dialect == request.Dynamo:
+	case c.req.Dialect == query.Dynamo:
 		return noIndexer(k)
-	case c.req.Dialect == request.MooncakeMsgpack:
-		c.out = dialect.AppendConductorHead(c.out[:0], &marks, nil, 0)
+	case c.req.Dialect == query.MooncakeMsgpack:
+		c.out = query.AppendConductorHead(c.out[:0], &marks, nil, 0)
 		c.send(http.StatusOK, "application/msgpack", c.out)
 		return nil
 	case g == nil:

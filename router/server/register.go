@@ -8,18 +8,18 @@ import (
 	"slices"
 
 	"github.com/kvcluster/kvcluster/router/auth"
-	"github.com/kvcluster/kvcluster/router/server/internal/request"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // register serves POST /register in all dialects. It validates in the same order as Dynamo: the body's shape,
 // the endpoints, then conflicts with existing registrations.
 func (c *call) register() error {
-	q, err := c.parse(request.RegisterBody, true)
+	q, err := c.parse(query.RegisterBody, true)
 	if err != nil {
 		return err
 	}
-	c.warnIgnoredFields(request.RegisterBody)
+	c.warnIgnoredFields(query.RegisterBody)
 	reg, err := q.Registration()
 	if err != nil {
 		return err
@@ -32,7 +32,7 @@ func (c *call) register() error {
 	if err != nil {
 		return err
 	}
-	if q.Dialect == request.MooncakeMsgpack {
+	if q.Dialect == query.MooncakeMsgpack {
 		if err := c.router.checkService(&reg); err != nil {
 			return err
 		}
@@ -58,8 +58,8 @@ func (c *call) register() error {
 // ParseRegistration reads a JSON body of POST /register. It applies every check that does not
 // depend on a cluster's state or configuration.
 func ParseRegistration(body []byte) (catalog.Registration, error) {
-	var q request.Request
-	if err := q.Parse(request.RegisterBody, body); err != nil {
+	var q query.Request
+	if err := q.Parse(query.RegisterBody, body); err != nil {
 		return catalog.Registration{}, err
 	}
 	if err := q.Resolve(); err != nil {
@@ -98,11 +98,11 @@ func (r *Router) checkService(reg *catalog.Registration) error {
 
 // unregister serves POST /unregister in all dialects.
 func (c *call) unregister() error {
-	q, err := c.parse(request.UnregisterBody, true)
+	q, err := c.parse(query.UnregisterBody, true)
 	if err != nil {
 		return err
 	}
-	c.warnIgnoredFields(request.UnregisterBody)
+	c.warnIgnoredFields(query.UnregisterBody)
 	u, err := q.Unregistration()
 	if err != nil {
 		return err

@@ -8,7 +8,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/router/server/internal/dialect"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 )
 
 // respond sends a value of package api as JSON.
@@ -66,7 +66,7 @@ func fourDigits(v float64) float64 {
 func blocksByTier(held [indexer.NumTiers]uint64) api.Blocks {
 	out := make(api.Blocks, len(held))
 	for tier, n := range held {
-		out[dialect.TierNames[tier]] = n
+		out[query.TierNames[tier]] = n
 	}
 	return out
 }

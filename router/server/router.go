@@ -14,8 +14,8 @@ import (
 	"github.com/kvcluster/kvcluster/router/server/internal/activity"
 	"github.com/kvcluster/kvcluster/router/server/internal/gate"
 	"github.com/kvcluster/kvcluster/router/server/internal/metrics"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/router/server/internal/reports"
-	"github.com/kvcluster/kvcluster/router/server/internal/score"
 	"github.com/kvcluster/kvcluster/router/server/internal/ui"
 )
 
@@ -30,13 +30,13 @@ type Router struct {
 	metrics *metrics.Metrics
 	access  *accessLog  // nil if disabled
 	guard   *guard      // checks tokens and origins
-	names   score.Names // maps slots to ranks
-	pool    *score.Pool // searchers
+	names   query.Names // maps slots to ranks
+	pool    *query.Pool // searchers
 	gate    *gate.Gate  // admits queries
 	calls   sync.Pool   // *call
 	memory  requestMemory
 	peers   peerSet                     // listed by /peers
-	hints   atomic.Pointer[score.Hints] // from a peer's dump; nil = none
+	hints   atomic.Pointer[query.Hints] // from a peer's dump; nil = none
 	shed    shedder                     // closes client connections while the node is impaired
 	reports *reports.Table              // of proxies and pickers
 	// doubtUnion caches a result of uncommittedDoubts.
@@ -83,7 +83,7 @@ func New(cfg Config, cluster Cluster, logger *slog.Logger) *Router {
 		listings:  newSurveyor(true),
 		process:   rand.Uint64(),
 	}
-	r.pool = score.NewPool(score.PoolConfig{
+	r.pool = query.NewPool(query.PoolConfig{
 		Node:        r.cluster,
 		Names:       &r.names,
 		NewSearcher: cluster.NewSearcher,

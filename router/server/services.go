@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/kvcluster/kvcluster/router/server/internal/request"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 )
 
 // services serves GET /services: Mooncake's list of accepted subscriptions.
@@ -24,7 +24,7 @@ func (c *call) services() error {
 				"ReplayEndpoint": r.ReplayEndpoint,
 				"Type":           r.EngineType,
 			}
-			if h := request.ProfileOf(r.Registration); h != nil {
+			if h := query.ProfileOf(r.Registration); h != nil {
 				one["HashProfile"] = h.Fields()
 			}
 			list = append(list, one)
@@ -61,7 +61,7 @@ func (c *call) globalView() error {
 			ranks := []any{}
 			for _, r := range w.Ranks {
 				ranks = append(ranks, r.Rank)
-				if h := request.ProfileOf(r.Registration); h != nil {
+				if h := query.ProfileOf(r.Registration); h != nil {
 					one["python_hash_seed"] = h.Describe().Seed
 					one["root_digest"] = h.RootDigest()
 					one["hash_profile"] = h.Fields()

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/kvcluster/kvcluster/router/server/internal/score"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -62,7 +62,7 @@ func (s *StreamStatus) showJoining() {
 	}
 	s.joining = s.State == StreamBuffering || s.State == StreamCatchingUp
 	if s.joining {
-		s.Notes = append(slices.Clip(s.Notes), score.JoiningText)
+		s.Notes = append(slices.Clip(s.Notes), query.JoiningText)
 	}
 }
 

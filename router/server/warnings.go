@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/router/server/internal/score"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -62,7 +62,7 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 	}
 	if s.joining {
 		if took := time.Since(r.names.FirstSeen(w.Group.ID, &rank)); took > slowJoin {
-			add("slow_replay", "%s, which has taken %s so far: check the replay endpoint %s", score.JoiningText, round(took), rank.ReplayEndpoint)
+			add("slow_replay", "%s, which has taken %s so far: check the replay endpoint %s", query.JoiningText, round(took), rank.ReplayEndpoint)
 		}
 	}
 	if s.BlockSizeMismatches > 0 {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/auth"
-	"github.com/kvcluster/kvcluster/router/server/internal/request"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -152,7 +152,7 @@ func (r *Router) describeListener(w catalog.Worker, rank catalog.Rank, s *Stream
 	l := api.Listener{
 		Status:      string(StreamPending),
 		Type:        rank.EngineType,
-		HashProfile: request.ProfileOf(rank.Registration).Describe(),
+		HashProfile: query.ProfileOf(rank.Registration).Describe(),
 		Discovered:  rank.Discovered,
 		Doubts:      r.doubtsOf(w.Group, &rank),
 		Registration: api.Registration{

@@ -13,8 +13,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/kvcluster/kvcluster/router/tokenjson"
 )
 
 const (
@@ -47,7 +45,7 @@ func (c *completion) tokens() (tokens []uint32, err error) {
 			fmt.Fprintf(&b, "<%s> %s ", m.Role, m.Content)
 		}
 		text = b.String() + "<assistant>"
-	} else if tokens, err = tokenjson.Parse(c.Prompt); err != nil {
+	} else if err = json.Unmarshal(c.Prompt, &tokens); err != nil {
 		tokens, err = nil, json.Unmarshal(c.Prompt, &text)
 	}
 	for word := range bytes.FieldsSeq([]byte(text)) {

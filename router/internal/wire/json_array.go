@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"bytes"
 	"encoding/binary"
 	"fmt"
 	"math"
@@ -268,4 +269,33 @@ func (j *JSON) literal(word string) error {
 	}
 	j.pos += len(word)
 	return nil
+}
+
+// ParseTokens decodes a text that is one JSON array of token IDs. On long prompts it is several times faster
+// than encoding/json.
+func ParseTokens(text []byte) ([]uint32, error) {
+	var tokens []uint32
+	if commas := bytes.Count(text, []byte{','}); commas > 0 {
+		tokens = make([]uint32, 0, min(commas, len(text)/2)+1)
+	}
+	v := NewJSON(text)
+	tokens, err := v.Tokens(tokens)
+	if err != nil {
+		return nil, err
+	}
+	return tokens, v.End()
+}
+
+// Array implements Value.
+func (j *JSON) Array(element func() error) error {
+	if j.peek() != '[' {
+		return j.expect('[', "an array")
+	}
+	done, err := j.beginArray()
+	for more := !done; more && err == nil; {
+		if err = element(); err == nil {
+			more, err = j.nextElement()
+		}
+	}
+	return err
 }

@@ -88,6 +88,28 @@ func (m *Msgpack) Object(field func(key []byte) error) error {
 	return nil
 }
 
+// Array implements Value.
+func (m *Msgpack) Array(element func() error) error {
+	start := m.pos
+	h, err := m.head()
+	if err != nil {
+		return err
+	}
+	if h.kind != kindArray {
+		return m.mistyped(start, h, "an array")
+	}
+	if err := m.enter(); err != nil {
+		return err
+	}
+	for range h.length {
+		if err := element(); err != nil {
+			return err
+		}
+	}
+	m.depth--
+	return nil
+}
+
 // Null implements Value.
 func (m *Msgpack) Null() bool {
 	if m.pos < len(m.data) && m.data[m.pos] == 0xc0 {

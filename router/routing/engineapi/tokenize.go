@@ -16,8 +16,8 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer/bounded"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/router/internal/wire"
 	"github.com/kvcluster/kvcluster/router/routing/request"
-	"github.com/kvcluster/kvcluster/router/tokenjson"
 )
 
 var (
@@ -77,7 +77,7 @@ func readTokens(response io.Reader, key string, reserve func(int) bool) (Tokens,
 		if !isMember || !bytes.HasSuffix(bytes.TrimSpace(name), []byte(key)) {
 			continue
 		}
-		tokens, err := tokenjson.Parse(segment[open:])
+		tokens, err := wire.ParseTokens(segment[open:])
 		if err != nil || len(tokens) == 0 {
 			return Tokens{}, errNoTokens
 		}

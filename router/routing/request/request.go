@@ -15,7 +15,7 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	"github.com/kvcluster/kvcluster/router/tokenjson"
+	"github.com/kvcluster/kvcluster/router/internal/wire"
 )
 
 // The paths whose requests have a prompt.
@@ -158,7 +158,7 @@ func tokenIDs(array string, reserve func(bytes int) bool) ([]uint32, error) {
 	if n := strings.Count(array, ",") + 1; n > maxTokens || !reserve(n*tokenBytes) {
 		return nil, ErrNoPrompt
 	}
-	tokens, err := tokenjson.Parse(bytesOf(array))
+	tokens, err := wire.ParseTokens(bytesOf(array))
 	if err != nil {
 		return nil, ErrNoPrompt
 	}
