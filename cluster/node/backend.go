@@ -28,7 +28,7 @@ type backend struct {
 	node *local.Node
 	cfg  Config
 
-	meter  nodeload.Meter                // synchronizes itself
+	meter  nodeload.LoadMeter            // synchronizes itself
 	router atomic.Pointer[server.Router] // nil until the node serves
 
 	refusals atomic.Pointer[[]refusal] // of --workers; nil until those have been tried

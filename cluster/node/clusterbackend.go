@@ -40,7 +40,7 @@ type clusterBackend struct {
 	traffic    lastReading[send.Stats]
 	links      lastReading[map[string]link.PeerStats]
 
-	peerLoads nodeload.Peers
+	peerLoads nodeload.PeerLoads
 	deficits  deficitCache
 }
 

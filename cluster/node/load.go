@@ -19,9 +19,9 @@ import (
 // measureLoad feeds the meter until ctx ends. resyncWaits is nil on a standalone node.
 func (b *backend) measureLoad(ctx context.Context, resyncWaits func() map[string]time.Duration) {
 	cards := nodeload.FindCards(os.DirFS("/sys/class/net"))
-	b.meter.Run(ctx, func() nodeload.Counters {
+	b.meter.Run(ctx, func() nodeload.LoadCounters {
 		lanes := b.node.Index().Stats().Lanes // first, because it waits for every lane
-		c := nodeload.Counters{CPU: resources.CPUTime(), Cores: resources.Cores(), Cards: cards()}
+		c := nodeload.LoadCounters{CPU: resources.CPUTime(), Cores: resources.Cores(), Cards: cards()}
 		for _, l := range lanes {
 			c.Lanes = append(c.Lanes, l.Busy)
 		}
@@ -45,7 +45,7 @@ func (b *backend) adaptThreads(ctx context.Context, log *slog.Logger) {
 	if !b.cfg.AdaptThreads || pinned {
 		return
 	}
-	threads.Adapt(ctx, log, func() time.Duration {
+	threads.AdaptThreads(ctx, log, func() time.Duration {
 		if r := b.router.Load(); r != nil {
 			return r.QueryTime()
 		}

@@ -167,7 +167,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	}
 	m, err := member.New(member.Config{
 		Self: self, ClusterID: id, Bootstrap: bootstrap, Partitions: cfg.Partitions, Replicas: c.Replicas, MaxProtocol: c.MaxProtocol,
-		Ingest: cfg.Ingest, StaleReads: staleReads, Deadline: c.QueryDeadline, TServe: c.TServe, LinkTimeout: c.LinkTimeout, Heartbeat: c.Heartbeat, Grace: c.Grace, Logger: logflood.Limit(logger),
+		Ingest: cfg.Ingest, StaleReads: staleReads, Deadline: c.QueryDeadline, TServe: c.TServe, LinkTimeout: c.LinkTimeout, Heartbeat: c.Heartbeat, Grace: c.Grace, Logger: logflood.LimitFloods(logger),
 		DrainTimeout: c.DrainTimeout, DrainDelay: c.DrainDelay, RemoveAfter: c.RemoveAfter,
 		SnapshotEvery: c.SnapshotEvery, ResyncRate: c.ResyncRate, StripeFrom: c.StripeFrom,
 	}, member.Deps{

@@ -37,7 +37,7 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 		}
 	}
 	applyBudget(&cfg, logger)
-	cfg.ZMQ.Logger = logflood.Limit(logger)
+	cfg.ZMQ.Logger = logflood.LimitFloods(logger)
 	sockets, err := zmq.New(cfg.ZMQ)
 	if err != nil {
 		return err
@@ -67,7 +67,7 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	if err != nil {
 		return err
 	}
-	n, err := local.New(local.Config{Name: cfg.Name, Ingest: cfg.Ingest}, local.Deps{Log: solo, Index: idx, Network: network, Logger: logflood.Limit(logger)})
+	n, err := local.New(local.Config{Name: cfg.Name, Ingest: cfg.Ingest}, local.Deps{Log: solo, Index: idx, Network: network, Logger: logflood.LimitFloods(logger)})
 	if err != nil {
 		return err
 	}

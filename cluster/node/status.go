@@ -69,7 +69,7 @@ func (b *backend) describeProcess(lanes []indexer.LaneStats) *api.Process {
 	out := &api.Process{
 		Resident:    resources.Resident(),
 		MemoryLimit: resources.MemoryLimit(),
-		CPUs:        threads.Configured(),
+		CPUs:        threads.ConfiguredThreads(),
 		Placement:   b.cfg.placement(),
 	}
 	if current := runtime.GOMAXPROCS(0); current < out.CPUs {

@@ -8,45 +8,45 @@ import (
 	"time"
 )
 
-// A message is written at most maxLines times in a period, which begins with its first line.
+// A message is written at most maxLogLines times in a period, which begins with its first line.
 const (
-	maxLines = 100
-	period   = 10 * time.Second
+	maxLogLines = 100
+	floodPeriod = 10 * time.Second
 )
 
-// Limit returns a logger that omits the excess of each message, and counts it in one line at the end of the period.
+// LimitFloods returns a logger that omits the excess of each message, and counts it in one line at the end of the period.
 // A log at debug level stays complete.
-func Limit(log *slog.Logger) *slog.Logger {
+func LimitFloods(log *slog.Logger) *slog.Logger {
 	if log.Enabled(context.Background(), slog.LevelDebug) {
 		return log
 	}
-	return slog.New(handler{log.Handler(), &limiter{log: log, lines: map[kind]int{}}})
+	return slog.New(floodHandler{log.Handler(), &floodLimiter{log: log, lines: map[logKind]int{}}})
 }
 
-type kind struct {
+type logKind struct {
 	level   slog.Level
 	message string
 }
 
-type limiter struct {
+type floodLimiter struct {
 	log   *slog.Logger
 	mu    sync.Mutex
-	lines map[kind]int // in the current period, including those omitted
+	lines map[logKind]int // in the current period, including those omitted
 }
 
-func (l *limiter) admit(k kind) bool {
+func (l *floodLimiter) admit(k logKind) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.lines[k]++
 	if l.lines[k] == 1 {
-		time.AfterFunc(period, func() { l.endPeriod(k) })
+		time.AfterFunc(floodPeriod, func() { l.endPeriod(k) })
 	}
-	return l.lines[k] <= maxLines
+	return l.lines[k] <= maxLogLines
 }
 
-func (l *limiter) endPeriod(k kind) {
+func (l *floodLimiter) endPeriod(k logKind) {
 	l.mu.Lock()
-	omitted := l.lines[k] - maxLines
+	omitted := l.lines[k] - maxLogLines
 	delete(l.lines, k)
 	l.mu.Unlock()
 	if omitted > 0 {
@@ -54,22 +54,22 @@ func (l *limiter) endPeriod(k kind) {
 	}
 }
 
-type handler struct {
+type floodHandler struct {
 	slog.Handler
-	limiter *limiter
+	limiter *floodLimiter
 }
 
-func (h handler) Handle(ctx context.Context, r slog.Record) error {
-	if !h.limiter.admit(kind{r.Level, r.Message}) {
+func (h floodHandler) Handle(ctx context.Context, r slog.Record) error {
+	if !h.limiter.admit(logKind{r.Level, r.Message}) {
 		return nil
 	}
 	return h.Handler.Handle(ctx, r)
 }
 
-func (h handler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return handler{h.Handler.WithAttrs(attrs), h.limiter}
+func (h floodHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return floodHandler{h.Handler.WithAttrs(attrs), h.limiter}
 }
 
-func (h handler) WithGroup(name string) slog.Handler {
-	return handler{h.Handler.WithGroup(name), h.limiter}
+func (h floodHandler) WithGroup(name string) slog.Handler {
+	return floodHandler{h.Handler.WithGroup(name), h.limiter}
 }

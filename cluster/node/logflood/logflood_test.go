@@ -9,20 +9,20 @@ import (
 	"time"
 )
 
-// output has a lock, because the limiter's timer also writes to it.
-type output struct {
+// logOutput has a lock, because the limiter's timer also writes to it.
+type logOutput struct {
 	mu   sync.Mutex
 	text strings.Builder
 }
 
-func (o *output) Write(p []byte) (int, error) {
+func (o *logOutput) Write(p []byte) (int, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.text.Write(p)
 }
 
 // take returns what has been written since its last call.
-func (o *output) take() string {
+func (o *logOutput) take() string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	defer o.text.Reset()
@@ -30,10 +30,10 @@ func (o *output) take() string {
 }
 
 func TestFloodIsCountedAndOtherMessagesPass(t *testing.T) {
-	for level, want := range map[slog.Level]int{slog.LevelInfo: maxLines, slog.LevelDebug: 10_000} {
+	for level, want := range map[slog.Level]int{slog.LevelInfo: maxLogLines, slog.LevelDebug: 10_000} {
 		synctest.Test(t, func(t *testing.T) {
-			var out output
-			log := Limit(slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: level})))
+			var out logOutput
+			log := LimitFloods(slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: level})))
 			for i := range 10_000 {
 				log.With("instance", i).Warn("flood")
 			}
@@ -42,7 +42,7 @@ func TestFloodIsCountedAndOtherMessagesPass(t *testing.T) {
 			if got := strings.Count(text, "msg=flood"); got != want || !strings.Contains(text, "msg=rare") {
 				t.Fatalf("%v: %d lines of the flood, want %d and the rare one", level, got, want)
 			}
-			time.Sleep(period)
+			time.Sleep(floodPeriod)
 			synctest.Wait()
 			text = out.take()
 			if counted := strings.Contains(text, "message=flood lines=9900"); counted != (level == slog.LevelInfo) {

@@ -7,15 +7,15 @@ import (
 	"strings"
 )
 
-// Card is a network card's speed in bits per second, and its totals in bytes.
-type Card struct{ Speed, Received, Sent uint64 }
+// NetworkCard is a network card's speed in bits per second, and its totals in bytes.
+type NetworkCard struct{ Speed, Received, Sent uint64 }
 
 // FindCards returns a function that reads the cards in net, which is /sys/class/net. It omits cards that report
 // no speed, and virtual interfaces, whose speed is nominal.
-func FindCards(net fs.FS) (read func() map[string]Card) {
+func FindCards(net fs.FS) (read func() map[string]NetworkCard) {
 	devices, _ := fs.Glob(net, "*/device") // fails only for an invalid pattern
-	return func() map[string]Card {
-		cards := map[string]Card{}
+	return func() map[string]NetworkCard {
+		cards := map[string]NetworkCard{}
 		for _, device := range devices {
 			name := path.Dir(device)
 			number := func(file string) uint64 {
@@ -24,7 +24,7 @@ func FindCards(net fs.FS) (read func() map[string]Card) {
 				return n
 			}
 			if mbit := number("speed"); mbit > 0 {
-				cards[name] = Card{mbit * 1e6, number("statistics/rx_bytes"), number("statistics/tx_bytes")}
+				cards[name] = NetworkCard{mbit * 1e6, number("statistics/rx_bytes"), number("statistics/tx_bytes")}
 			}
 		}
 		return cards

@@ -14,57 +14,57 @@ import (
 )
 
 const (
-	interval = 2 * time.Second
-	// Window is the time over which a load is averaged.
-	Window = 10 * time.Second
+	loadInterval = 2 * time.Second
+	// LoadWindow is the time over which a load is averaged.
+	LoadWindow = 10 * time.Second
 )
 
-// Counters are a node's totals since its start.
-type Counters struct {
+// LoadCounters are a node's totals since its start.
+type LoadCounters struct {
 	EventBytes              uint64
 	Queries, RefusedQueries uint64
 	Loops, Lanes            []time.Duration // busy time of each
 	CPU                     time.Duration
 	Cores                   float64                  // that the process may use
-	Cards                   map[string]Card          // by name
+	Cards                   map[string]NetworkCard   // by name
 	ResyncWaits             map[string]time.Duration // by cause
 }
 
-type reading struct {
-	Counters
+type loadReading struct {
+	LoadCounters
 	at time.Time
 }
 
-// Meter averages counters over the last Window. The zero value is ready, and safe for concurrent use.
-type Meter struct {
+// LoadMeter averages counters over the last Window. The zero value is ready, and safe for concurrent use.
+type LoadMeter struct {
 	mu       sync.Mutex
-	readings []reading // oldest first
+	readings []loadReading // oldest first
 }
 
 // Run reads the counters until ctx ends. read may block.
-func (m *Meter) Run(ctx context.Context, read func() Counters) {
+func (m *LoadMeter) Run(ctx context.Context, read func() LoadCounters) {
 	for ctx.Err() == nil {
-		r := reading{read(), time.Now()}
+		r := loadReading{read(), time.Now()}
 		m.mu.Lock()
-		m.readings = append(m.readings[max(0, len(m.readings)-int(Window/interval)):], r)
+		m.readings = append(m.readings[max(0, len(m.readings)-int(LoadWindow/loadInterval)):], r)
 		m.mu.Unlock()
 		select {
 		case <-ctx.Done():
-		case <-time.After(transport.UntilNextRound(time.Now(), interval)):
+		case <-time.After(transport.UntilNextRound(time.Now(), loadInterval)):
 		}
 	}
 }
 
 // Load returns the load, or false if the counters could not be read during the last Window.
 // The time before the first reading counts as idle, so a busy start alone causes no warning.
-func (m *Meter) Load() (load api.NodeLoad, ok bool) {
+func (m *LoadMeter) Load() (load api.NodeLoad, ok bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if len(m.readings) == 0 {
 		return load, true
 	}
 	a, b := m.readings[0], m.readings[len(m.readings)-1]
-	seconds := max(b.at.Sub(a.at), Window).Seconds()
+	seconds := max(b.at.Sub(a.at), LoadWindow).Seconds()
 	utilization := func(busySeconds float64) float64 { return math.Round(1000*min(max(busySeconds/seconds, 0), 1)) / 1000 }
 	perSecond := func(before, now uint64) float64 { return math.Round(growth(before, now) / seconds) }
 	load = api.NodeLoad{
@@ -90,7 +90,7 @@ func (m *Meter) Load() (load api.NodeLoad, ok bool) {
 			load.ResyncWait = share
 		}
 	}
-	return load, time.Since(b.at) < Window
+	return load, time.Since(b.at) < LoadWindow
 }
 
 // growth returns 0 for a counter that was reset.

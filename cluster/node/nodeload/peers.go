@@ -9,27 +9,27 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// peerWait bounds the delay that a slow node adds to a status page. Its response still serves later requests.
-const peerWait = 100 * time.Millisecond
+// peerLoadWait bounds the delay that a slow node adds to a status page. Its response still serves later requests.
+const peerLoadWait = 100 * time.Millisecond
 
-// Peers fetches the loads of other nodes on demand, and caches them. It is safe for concurrent use.
-type Peers struct {
+// PeerLoads fetches the loads of other nodes on demand, and caches them. It is safe for concurrent use.
+type PeerLoads struct {
 	// Fetch asks one node. It must return when ctx ends.
 	Fetch func(ctx context.Context, name string) (api.NodeLoad, error)
 
 	mu    sync.Mutex
-	peers map[string]*peer
+	peers map[string]*peerLoad
 }
 
-type peer struct {
+type peerLoad struct {
 	load            api.NodeLoad
 	asked, received time.Time
 	done            chan struct{} // closed when the latest request has ended
 }
 
 // Loads returns the loads of those nodes that have responded during the last Window.
-func (p *Peers) Loads(names []string) map[string]api.NodeLoad {
-	ctx, cancel := context.WithTimeout(context.Background(), peerWait)
+func (p *PeerLoads) Loads(names []string) map[string]api.NodeLoad {
+	ctx, cancel := context.WithTimeout(context.Background(), peerLoadWait)
 	defer cancel()
 	for _, done := range p.refresh(names) {
 		select {
@@ -41,7 +41,7 @@ func (p *Peers) Loads(names []string) map[string]api.NodeLoad {
 	defer p.mu.Unlock()
 	loads := map[string]api.NodeLoad{}
 	for _, name := range names {
-		if x := p.peers[name]; x != nil && time.Since(x.received) < Window {
+		if x := p.peers[name]; x != nil && time.Since(x.received) < LoadWindow {
 			loads[name] = x.load
 		}
 	}
@@ -49,32 +49,32 @@ func (p *Peers) Loads(names []string) map[string]api.NodeLoad {
 }
 
 // refresh starts the requests that are due, and returns those that are worth waiting for.
-func (p *Peers) refresh(names []string) (pending []chan struct{}) {
+func (p *PeerLoads) refresh(names []string) (pending []chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.peers == nil {
-		p.peers = map[string]*peer{}
+		p.peers = map[string]*peerLoad{}
 	}
-	maps.DeleteFunc(p.peers, func(_ string, x *peer) bool { return time.Since(x.asked) > Window })
+	maps.DeleteFunc(p.peers, func(_ string, x *peerLoad) bool { return time.Since(x.asked) > LoadWindow })
 	for _, name := range names {
 		if p.peers[name] == nil {
-			p.peers[name] = &peer{}
+			p.peers[name] = &peerLoad{}
 		}
 		x := p.peers[name]
-		if time.Since(x.asked) >= interval {
+		if time.Since(x.asked) >= loadInterval {
 			x.asked, x.done = time.Now(), make(chan struct{})
 			go p.ask(name, x, x.done)
 		}
-		if time.Since(x.asked) < peerWait {
+		if time.Since(x.asked) < peerLoadWait {
 			pending = append(pending, x.done)
 		}
 	}
 	return pending
 }
 
-func (p *Peers) ask(name string, x *peer, done chan struct{}) {
+func (p *PeerLoads) ask(name string, x *peerLoad, done chan struct{}) {
 	defer close(done)
-	ctx, cancel := context.WithTimeout(context.Background(), interval)
+	ctx, cancel := context.WithTimeout(context.Background(), loadInterval)
 	defer cancel()
 	if load, err := p.Fetch(ctx, name); err == nil {
 		p.mu.Lock()

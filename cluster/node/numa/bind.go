@@ -23,43 +23,43 @@ import (
 // announce such a change.
 const rebindInterval = time.Second
 
-// Binding is the outcome of Bind. The zero value describes a process that did not ask for one.
-type Binding struct {
+// NUMABinding is the outcome of Bind. The zero value describes a process that did not ask for one.
+type NUMABinding struct {
 	Node   *int   // nil while the threads are not bound
 	Memory uint64 // bytes of the node; 0 if unknown
 	Fault  string // why the process is not placed as asked, with the remedy
 }
 
-// current is global, like the affinity of the process.
-var current atomic.Value
+// binding is global, like the affinity of the process.
+var binding atomic.Value
 
-// Current returns the binding of this process.
-func Current() Binding {
-	b, _ := current.Load().(Binding)
+// CurrentBinding returns the binding of this process.
+func CurrentBinding() NUMABinding {
+	b, _ := binding.Load().(NUMABinding)
 	return b
 }
 
-// Usable returns the nodes on which this process may run.
-func Usable() []int { return machine().nodesOf(affinity(0)) }
+// UsableNUMANodes returns the nodes on which this process may run.
+func UsableNUMANodes() []int { return machineTopology().nodesOf(affinity(0)) }
 
-// Bind moves all threads and pages to a node, sets GOMAXPROCS for it, and keeps the threads there until ctx ends.
+// BindToNUMANode moves all threads and pages to a node, sets GOMAXPROCS for it, and keeps the threads there until ctx ends.
 // Call it before anything is sized by GOMAXPROCS. laneCPUs on another node take precedence, and are reported as a fault.
-func Bind(ctx context.Context, node int, laneCPUs []int, log *slog.Logger) error {
-	if len(machine()) == 0 && node == 0 {
+func BindToNUMANode(ctx context.Context, node int, laneCPUs []int, log *slog.Logger) error {
+	if len(machineTopology()) == 0 && node == 0 {
 		return nil
 	}
-	report := func(b Binding) {
-		if b.Fault != "" && b.Fault != Current().Fault {
+	report := func(b NUMABinding) {
+		if b.Fault != "" && b.Fault != CurrentBinding().Fault {
 			log.Warn(b.Fault)
 		}
-		current.Store(b)
+		binding.Store(b)
 	}
-	conflict, err := machine().check(node, affinity(0), laneCPUs)
+	conflict, err := machineTopology().check(node, affinity(0), laneCPUs)
 	if conflict != "" || err != nil {
-		report(Binding{Fault: conflict})
+		report(NUMABinding{Fault: conflict})
 		return err
 	}
-	report(bind(node, log))
+	report(bindOnce(node, log))
 	if os.Getenv("GOMAXPROCS") == "" {
 		runtime.SetDefaultGOMAXPROCS()
 	}
@@ -69,16 +69,16 @@ func Bind(ctx context.Context, node int, laneCPUs []int, log *slog.Logger) error
 			case <-ctx.Done():
 				return
 			case <-tick:
-				report(bind(node, log))
+				report(bindOnce(node, log))
 			}
 		}
 	}()
 	return nil
 }
 
-func bind(node int, log *slog.Logger) Binding {
-	b := Binding{Memory: readMemory(os.DirFS("/"), node)}
-	moved, err := confineThreads(machine()[node])
+func bindOnce(node int, log *slog.Logger) NUMABinding {
+	b := NUMABinding{Memory: readNUMAMemory(os.DirFS("/"), node)}
+	moved, err := confineThreads(machineTopology()[node])
 	if err != nil {
 		b.Fault = fmt.Sprintf("this node cannot run on --numa-node %d (%v): give its cpuset a CPU of that NUMA node", node, err)
 		return b
@@ -147,7 +147,7 @@ func allocatesOn(node int) bool {
 
 func migratePages(node int) error {
 	var from, to unix.CPUSet
-	for other := range machine() {
+	for other := range machineTopology() {
 		from.Set(other)
 	}
 	from.Clear(node)

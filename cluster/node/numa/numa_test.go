@@ -20,13 +20,13 @@ func setOf(cpus ...int) (set unix.CPUSet) {
 }
 
 func TestTwoSocketsAndPlainMemory(t *testing.T) {
-	root := fstest.MapFS{nodesDir + "/node1/meminfo": {Data: []byte("Node 1 MemTotal:   2048 kB\nNode 1 MemFree: 1 kB\n")}}
+	root := fstest.MapFS{numaNodesDir + "/node1/meminfo": {Data: []byte("Node 1 MemTotal:   2048 kB\nNode 1 MemFree: 1 kB\n")}}
 	for _, name := range []string{"node0/cpu0", "node0/cpu2", "node1/cpu1", "node1/cpu130", "node2/cpulist"} {
-		root[nodesDir+"/"+name] = &fstest.MapFile{}
+		root[numaNodesDir+"/"+name] = &fstest.MapFile{}
 	}
 	top, all := readTopology(root), setOf(0, 1, 2, 130)
-	if nodes := top.nodesOf(all); !slices.Equal(nodes, []int{0, 1}) || readMemory(root, 1) != 2<<20 || readMemory(root, 0) != 0 {
-		t.Errorf("nodes %v with %d and %d bytes", nodes, readMemory(root, 0), readMemory(root, 1))
+	if nodes := top.nodesOf(all); !slices.Equal(nodes, []int{0, 1}) || readNUMAMemory(root, 1) != 2<<20 || readNUMAMemory(root, 0) != 0 {
+		t.Errorf("nodes %v with %d and %d bytes", nodes, readNUMAMemory(root, 0), readNUMAMemory(root, 1))
 	}
 	for _, c := range []struct {
 		node          int

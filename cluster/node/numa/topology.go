@@ -12,19 +12,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const nodesDir = "sys/devices/system/node"
+const numaNodesDir = "sys/devices/system/node"
 
 // topology has the CPUs of each NUMA node that has any. It is empty on a kernel without NUMA support.
 type topology map[int]unix.CPUSet
 
-var machine = sync.OnceValue(func() topology { return readTopology(os.DirFS("/")) })
+var machineTopology = sync.OnceValue(func() topology { return readTopology(os.DirFS("/")) })
 
 func readTopology(root fs.FS) topology {
 	t := topology{}
-	links, _ := fs.Glob(root, nodesDir+"/node[0-9]*/cpu[0-9]*") // the pattern is valid
+	links, _ := fs.Glob(root, numaNodesDir+"/node[0-9]*/cpu[0-9]*") // the pattern is valid
 	for _, link := range links {
 		var node, cpu int
-		if _, err := fmt.Sscanf(link, nodesDir+"/node%d/cpu%d", &node, &cpu); err == nil {
+		if _, err := fmt.Sscanf(link, numaNodesDir+"/node%d/cpu%d", &node, &cpu); err == nil {
 			set := t[node]
 			set.Set(cpu)
 			t[node] = set
@@ -51,9 +51,9 @@ func intersect(a, b unix.CPUSet) unix.CPUSet {
 	return a
 }
 
-// readMemory returns a node's memory in bytes, or 0 if it is unknown.
-func readMemory(root fs.FS, node int) uint64 {
-	text, _ := fs.ReadFile(root, path.Join(nodesDir, fmt.Sprint("node", node), "meminfo"))
+// readNUMAMemory returns a node's memory in bytes, or 0 if it is unknown.
+func readNUMAMemory(root fs.FS, node int) uint64 {
+	text, _ := fs.ReadFile(root, path.Join(numaNodesDir, fmt.Sprint("node", node), "meminfo"))
 	_, total, _ := strings.Cut(string(text), "MemTotal:")
 	var kib uint64
 	_, _ = fmt.Sscan(total, &kib)

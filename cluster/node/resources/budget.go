@@ -73,7 +73,7 @@ func ShareWithFiles(dir string) (inMemory bool) {
 
 // machineMemory counts only the socket of a process that is bound to one.
 func machineMemory() uint64 {
-	if socket := numa.Current().Memory; socket > 0 {
+	if socket := numa.CurrentBinding().Memory; socket > 0 {
 		return socket
 	}
 	var info unix.Sysinfo_t

@@ -29,20 +29,20 @@ const (
 	notable = 0.25
 )
 
-// sample has the mean numbers of threads and queries in one interval.
-type sample struct {
+// threadSample has the mean numbers of threads and queries in one interval.
+type threadSample struct {
 	running float64
 	waiting float64 // for a core
 	queries float64 // in progress
 }
 
-// limiter is the pure rule.
-type limiter struct {
+// threadLimiter is the pure rule.
+type threadLimiter struct {
 	hold int // the samples until the next trial
 }
 
 // next returns the number of threads for the next interval. The caller bounds it by the configured number.
-func (l *limiter) next(threads int, s sample) int {
+func (l *threadLimiter) next(threads int, s threadSample) int {
 	enough := max(1, int(math.Round(2*s.running)))
 	switch {
 	case l.hold > 1: // fewer threads may get less CPU, which must not lower the limit again
@@ -57,26 +57,26 @@ func (l *limiter) next(threads int, s sample) int {
 	}
 }
 
-// configured is GOMAXPROCS before the current limit, or 0 without one.
-var configured atomic.Int64
+// configuredThreads is GOMAXPROCS before the current limit, or 0 without one.
+var configuredThreads atomic.Int64
 
-// Configured returns GOMAXPROCS as the environment or the container's limit sets it.
-func Configured() int {
-	return max(int(configured.Load()), runtime.GOMAXPROCS(0))
+// ConfiguredThreads returns GOMAXPROCS as the environment or the container's limit sets it.
+func ConfiguredThreads() int {
+	return max(int(configuredThreads.Load()), runtime.GOMAXPROCS(0))
 }
 
 // adapting keeps several nodes in one process from undoing each other's limits.
 var adapting sync.Mutex
 
-// Adapt runs until ctx ends. queryTime returns the total duration of all queries so far.
-func Adapt(ctx context.Context, log *slog.Logger, queryTime func() time.Duration) {
+// AdaptThreads runs until ctx ends. queryTime returns the total duration of all queries so far.
+func AdaptThreads(ctx context.Context, log *slog.Logger, queryTime func() time.Duration) {
 	if !adapting.TryLock() {
 		return
 	}
 	defer adapting.Unlock()
-	defer lift()
-	var rule limiter
-	var before usage
+	defer liftThreadLimit()
+	var rule threadLimiter
+	var before threadTimes
 	var report sync.Once
 	for tick := time.Tick(sampleInterval); ; {
 		select {
@@ -85,42 +85,42 @@ func Adapt(ctx context.Context, log *slog.Logger, queryTime func() time.Duration
 		case <-tick:
 		}
 		queried := queryTime()
-		idle := queried == before.queried && configured.Load() == 0
-		if idle || Configured() == 1 { // reading all threads' times would double an idle node's CPU
-			rule = limiter{}
-			before = usage{queried: queried}
+		idle := queried == before.queried && configuredThreads.Load() == 0
+		if idle || ConfiguredThreads() == 1 { // reading all threads' times would double an idle node's CPU
+			rule = threadLimiter{}
+			before = threadTimes{queried: queried}
 			continue
 		}
-		now, err := readUsage()
+		now, err := readThreadTimes()
 		now.queried = queried
 		if err != nil {
-			lift()
+			liftThreadLimit()
 			report.Do(func() {
 				log.Info("the number of threads cannot follow the CPU that this node gets", "error", err)
 			})
-			before = usage{queried: queried}
+			before = threadTimes{queried: queried}
 			continue // it may only lack file descriptors
 		}
 		if s, ok := now.since(before); ok {
-			set(rule.next(runtime.GOMAXPROCS(0), s))
+			setThreads(rule.next(runtime.GOMAXPROCS(0), s))
 		}
 		before = now
 	}
 }
 
-func set(threads int) {
-	most := Configured()
+func setThreads(threads int) {
+	most := ConfiguredThreads()
 	if threads >= most {
-		lift()
+		liftThreadLimit()
 		return
 	}
-	configured.Store(int64(most))
+	configuredThreads.Store(int64(most))
 	runtime.GOMAXPROCS(threads)
 }
 
-// lift ends a limit. Unless the environment has set their number, the threads then follow the container's limit again.
-func lift() {
-	most := int(configured.Load())
+// liftThreadLimit ends a limit. Unless the environment has set their number, the threads then follow the container's limit again.
+func liftThreadLimit() {
+	most := int(configuredThreads.Load())
 	switch {
 	case most == 0:
 	case os.Getenv("GOMAXPROCS") == "":
@@ -128,5 +128,5 @@ func lift() {
 	default:
 		runtime.GOMAXPROCS(most)
 	}
-	configured.Store(0)
+	configuredThreads.Store(0)
 }

@@ -18,17 +18,19 @@ func quota(cores float64) kernel { return func(n float64) float64 { return min(n
 // perThread has no cgroups, so a process gets more CPU with more threads.
 func perThread(share float64) kernel { return func(n float64) float64 { return n * share } }
 
-// process has a number of threads, and work for some cores.
-type process struct {
-	limiter
+// threadedProcess has a number of threads, and work for some cores.
+type threadedProcess struct {
+	threadLimiter
 	threads, most int
 	queries       float64
 }
 
-func newProcess(most int) *process { return &process{threads: most, most: most, queries: 50} }
+func newThreadedProcess(most int) *threadedProcess {
+	return &threadedProcess{threads: most, most: most, queries: 50}
+}
 
 // run returns the numbers of threads in each interval, and the mean of the cores that the process got.
-func (p *process) run(d time.Duration, demand float64, gets kernel) (threads []int, cores float64) {
+func (p *threadedProcess) run(d time.Duration, demand float64, gets kernel) (threads []int, cores float64) {
 	for range d / sampleInterval {
 		runnable := float64(p.threads)
 		running := gets(runnable)
@@ -40,7 +42,7 @@ func (p *process) run(d time.Duration, demand float64, gets kernel) (threads []i
 			runnable = running
 		}
 		cores += running
-		p.threads = min(p.next(p.threads, sample{running: running, waiting: runnable - running, queries: p.queries}), p.most)
+		p.threads = min(p.next(p.threads, threadSample{running: running, waiting: runnable - running, queries: p.queries}), p.most)
 		threads = append(threads, p.threads)
 	}
 	return threads, cores / float64(len(threads))
@@ -64,7 +66,7 @@ func TestThreadsFollowTheCPUThatTheProcessGets(t *testing.T) {
 		{"twice a large request", 32, 32, 100, quota(16)},
 		{"no limit on a full host", 192, 8, 100, quota(4)},
 	} {
-		threads, cores := newProcess(c.most).run(time.Minute, c.demand, c.gets)
+		threads, cores := newThreadedProcess(c.most).run(time.Minute, c.demand, c.gets)
 		if median(threads) != c.want || slices.Min(threads) != c.want {
 			t.Errorf("%s: %v, want %d threads", c.name, threads, c.want)
 		}
@@ -80,7 +82,7 @@ func TestLimitEndsWithItsCause(t *testing.T) {
 		within time.Duration
 	}{{100, 2 * time.Second}, {0.01, 12 * time.Second}} {
 		for offset := range time.Duration(2 * holdSamples) {
-			p := newProcess(64)
+			p := newThreadedProcess(64)
 			p.run(time.Minute+offset*sampleInterval, 100, quota(0.25))
 			if threads, _ := p.run(c.within, c.demand, quota(64)); p.threads != 64 {
 				t.Errorf("demand %v: %v", c.demand, threads)
@@ -91,7 +93,7 @@ func TestLimitEndsWithItsCause(t *testing.T) {
 
 func TestLimitDoesNotFeedOnItself(t *testing.T) {
 	for _, share := range []float64{0.3, 0.4, 0.5, 0.9} {
-		threads, _ := newProcess(64).run(10*time.Minute, 100, perThread(share))
+		threads, _ := newThreadedProcess(64).run(10*time.Minute, 100, perThread(share))
 		if want := min(int(2*share*64), 64); slices.Min(threads) < want {
 			t.Errorf("each thread gets %v cores: down to %d threads, want %d", share, slices.Min(threads), want)
 		}
@@ -99,7 +101,7 @@ func TestLimitDoesNotFeedOnItself(t *testing.T) {
 }
 
 func TestOtherWorkKeepsItsThreads(t *testing.T) {
-	p := newProcess(4)
+	p := newThreadedProcess(4)
 	p.run(time.Minute, 100, perThread(0.1))
 	p.queries = 0.1
 	p.run(12*time.Second, 100, perThread(0.1))
@@ -109,8 +111,8 @@ func TestOtherWorkKeepsItsThreads(t *testing.T) {
 }
 
 func TestExitedThreadGivesNoSample(t *testing.T) {
-	before := usage{at: time.Now(), ran: time.Hour, waited: time.Hour}
-	if s, ok := (usage{at: before.at.Add(time.Second), ran: time.Minute, waited: 2 * time.Hour}).since(before); ok {
+	before := threadTimes{at: time.Now(), ran: time.Hour, waited: time.Hour}
+	if s, ok := (threadTimes{at: before.at.Add(time.Second), ran: time.Minute, waited: 2 * time.Hour}).since(before); ok {
 		t.Errorf("%+v", s)
 	}
 }
@@ -133,7 +135,7 @@ func TestRealThreadsWaitAndAreLimited(t *testing.T) {
 	defer stop()
 	began := time.Now()
 	queryTime := func() time.Duration { return 50 * time.Since(began) }
-	all.Go(func() { Adapt(ctx, slog.New(slog.DiscardHandler), queryTime) })
+	all.Go(func() { AdaptThreads(ctx, slog.New(slog.DiscardHandler), queryTime) })
 	for range most - 1 {
 		all.Go(func() {
 			for ctx.Err() == nil {
@@ -141,7 +143,7 @@ func TestRealThreadsWaitAndAreLimited(t *testing.T) {
 		})
 	}
 	await("under load", func(threads int) bool { return threads < most/2 })
-	if got := Configured(); got != most {
+	if got := ConfiguredThreads(); got != most {
 		t.Errorf("%d threads are configured, want %d", got, most)
 	}
 	stop()

@@ -12,17 +12,17 @@ import (
 
 const taskDirectory = "/proc/self/task"
 
-// usage sums the times of the process's threads. The kernel counts throttling by a quota as waiting.
-type usage struct {
+// threadTimes sums the times of the process's threads. The kernel counts throttling by a quota as waiting.
+type threadTimes struct {
 	at          time.Time
 	ran, waited time.Duration
 	queried     time.Duration
 }
 
 // since fails for the first reading, and if a thread has exited and taken its times along.
-func (u usage) since(before usage) (_ sample, ok bool) {
+func (u threadTimes) since(before threadTimes) (_ threadSample, ok bool) {
 	elapsed := float64(u.at.Sub(before.at))
-	s := sample{
+	s := threadSample{
 		running: float64(u.ran-before.ran) / elapsed,
 		waiting: float64(u.waited-before.waited) / elapsed,
 		queries: float64(u.queried-before.queried) / elapsed,
@@ -30,8 +30,8 @@ func (u usage) since(before usage) (_ sample, ok bool) {
 	return s, !before.at.IsZero() && s.running >= 0 && s.waiting >= 0
 }
 
-func readUsage() (usage, error) {
-	u := usage{at: time.Now()}
+func readThreadTimes() (threadTimes, error) {
+	u := threadTimes{at: time.Now()}
 	tasks, err := os.ReadDir(taskDirectory)
 	if err != nil {
 		return u, err
@@ -46,7 +46,7 @@ func readUsage() (usage, error) {
 }
 
 // add reads one thread's file, with half the system calls of os.ReadFile.
-func (u *usage) add(path string) error {
+func (u *threadTimes) add(path string) error {
 	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return &os.PathError{Op: "open", Path: path, Err: err}
