@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/local"
-	"github.com/kvcluster/kvcluster/cluster/node/nodeload"
 	"github.com/kvcluster/kvcluster/cluster/stream"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event"
@@ -28,7 +27,7 @@ type backend struct {
 	node *local.Node
 	cfg  Config
 
-	meter  nodeload.LoadMeter            // synchronizes itself
+	meter  loadMeter                     // synchronizes itself
 	router atomic.Pointer[server.Router] // nil until the node serves
 
 	refusals atomic.Pointer[[]refusal] // of --workers; nil until those have been tried

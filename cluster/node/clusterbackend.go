@@ -10,7 +10,6 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/disk"
 	"github.com/kvcluster/kvcluster/cluster/gossip"
 	"github.com/kvcluster/kvcluster/cluster/member"
-	"github.com/kvcluster/kvcluster/cluster/node/nodeload"
 	"github.com/kvcluster/kvcluster/cluster/replication/send"
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -40,7 +39,7 @@ type clusterBackend struct {
 	traffic    lastReading[send.Stats]
 	links      lastReading[map[string]link.PeerStats]
 
-	peerLoads nodeload.PeerLoads
+	peerLoads peerLoads
 	deficits  deficitCache
 }
 

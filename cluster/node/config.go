@@ -54,7 +54,7 @@ type Config struct {
 	Workers []catalog.Registration
 	// MinWorkers is the number of workers that must be registered before the node is ready.
 	MinWorkers int
-	// AdaptThreads lets the node lower the GOMAXPROCS of its process; see package threads.
+	// AdaptThreads lets the node lower the GOMAXPROCS of its process; see resources.AdaptThreads.
 	AdaptThreads bool
 	// DynamoRecoveryPort is where Dynamo's workers send recovered events; 0 = chosen automatically.
 	DynamoRecoveryPort uint16

@@ -9,19 +9,17 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/member"
-	"github.com/kvcluster/kvcluster/cluster/node/nodeload"
 	"github.com/kvcluster/kvcluster/cluster/node/resources"
-	"github.com/kvcluster/kvcluster/cluster/node/threads"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // measureLoad feeds the meter until ctx ends. resyncWaits is nil on a standalone node.
 func (b *backend) measureLoad(ctx context.Context, resyncWaits func() map[string]time.Duration) {
-	cards := nodeload.FindCards(os.DirFS("/sys/class/net"))
-	b.meter.Run(ctx, func() nodeload.LoadCounters {
+	cards := findCards(os.DirFS("/sys/class/net"))
+	b.meter.Run(ctx, func() loadCounters {
 		lanes := b.node.Index().Stats().Lanes // first, because it waits for every lane
-		c := nodeload.LoadCounters{CPU: resources.CPUTime(), Cores: resources.Cores(), Cards: cards()}
+		c := loadCounters{CPU: resources.CPUTime(), Cores: resources.Cores(), Cards: cards()}
 		for _, l := range lanes {
 			c.Lanes = append(c.Lanes, l.Busy)
 		}
@@ -45,7 +43,7 @@ func (b *backend) adaptThreads(ctx context.Context, log *slog.Logger) {
 	if !b.cfg.AdaptThreads || pinned {
 		return
 	}
-	threads.AdaptThreads(ctx, log, func() time.Duration {
+	resources.AdaptThreads(ctx, log, func() time.Duration {
 		if r := b.router.Load(); r != nil {
 			return r.QueryTime()
 		}

@@ -18,7 +18,6 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/disk"
 	"github.com/kvcluster/kvcluster/cluster/gossip"
 	"github.com/kvcluster/kvcluster/cluster/member"
-	"github.com/kvcluster/kvcluster/cluster/node/logflood"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/snapshot"
@@ -167,7 +166,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	}
 	m, err := member.New(member.Config{
 		Self: self, ClusterID: id, Bootstrap: bootstrap, Partitions: cfg.Partitions, Replicas: c.Replicas, MaxProtocol: c.MaxProtocol,
-		Ingest: cfg.Ingest, StaleReads: staleReads, Deadline: c.QueryDeadline, TServe: c.TServe, LinkTimeout: c.LinkTimeout, Heartbeat: c.Heartbeat, Grace: c.Grace, Logger: logflood.LimitFloods(logger),
+		Ingest: cfg.Ingest, StaleReads: staleReads, Deadline: c.QueryDeadline, TServe: c.TServe, LinkTimeout: c.LinkTimeout, Heartbeat: c.Heartbeat, Grace: c.Grace, Logger: limitFloods(logger),
 		DrainTimeout: c.DrainTimeout, DrainDelay: c.DrainDelay, RemoveAfter: c.RemoveAfter,
 		SnapshotEvery: c.SnapshotEvery, ResyncRate: c.ResyncRate, StripeFrom: c.StripeFrom,
 	}, member.Deps{

@@ -9,7 +9,6 @@ import (
 	"net"
 
 	"github.com/kvcluster/kvcluster/cluster/local"
-	"github.com/kvcluster/kvcluster/cluster/node/logflood"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/cluster/stream"
 	"github.com/kvcluster/kvcluster/indexer/metric"
@@ -37,7 +36,7 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 		}
 	}
 	applyBudget(&cfg, logger)
-	cfg.ZMQ.Logger = logflood.LimitFloods(logger)
+	cfg.ZMQ.Logger = limitFloods(logger)
 	sockets, err := zmq.New(cfg.ZMQ)
 	if err != nil {
 		return err
@@ -67,7 +66,7 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	if err != nil {
 		return err
 	}
-	n, err := local.New(local.Config{Name: cfg.Name, Ingest: cfg.Ingest}, local.Deps{Log: solo, Index: idx, Network: network, Logger: logflood.LimitFloods(logger)})
+	n, err := local.New(local.Config{Name: cfg.Name, Ingest: cfg.Ingest}, local.Deps{Log: solo, Index: idx, Network: network, Logger: limitFloods(logger)})
 	if err != nil {
 		return err
 	}

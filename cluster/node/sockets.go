@@ -12,7 +12,7 @@ import (
 	"runtime"
 	"strconv"
 
-	"github.com/kvcluster/kvcluster/cluster/node/numa"
+	"github.com/kvcluster/kvcluster/cluster/node/resources"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
@@ -26,7 +26,7 @@ func (c *Config) Place(ctx context.Context, log *slog.Logger) error {
 		return err
 	}
 	if c.Index.NUMANode >= 0 {
-		err = numa.BindToNUMANode(ctx, c.Index.NUMANode, cpus, log)
+		err = resources.BindToNUMANode(ctx, c.Index.NUMANode, cpus, log)
 	} else if advice := c.placement().Advice(); advice != "" {
 		log.Info(advice)
 	}
@@ -41,8 +41,8 @@ func (c *Config) Place(ctx context.Context, log *slog.Logger) error {
 func defaultLoops(cpus int) int { return max(1, min(cpus, 64)*5/8) }
 
 func (c *Config) placement() api.Placement {
-	b := numa.CurrentBinding()
-	return api.Placement{Loops: max(1, c.Ingest.Loops), NUMANode: b.Node, UsableNUMANodes: numa.UsableNUMANodes(), PlacementFault: b.Fault}
+	b := resources.CurrentBinding()
+	return api.Placement{Loops: max(1, c.Ingest.Loops), NUMANode: b.Node, UsableNUMANodes: resources.UsableNUMANodes(), PlacementFault: b.Fault}
 }
 
 // SocketName returns a name or a file for this node's socket. An empty one stays empty.

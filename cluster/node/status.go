@@ -9,7 +9,6 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/control"
 	"github.com/kvcluster/kvcluster/cluster/node/resources"
-	"github.com/kvcluster/kvcluster/cluster/node/threads"
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/cluster/stream"
@@ -69,7 +68,7 @@ func (b *backend) describeProcess(lanes []indexer.LaneStats) *api.Process {
 	out := &api.Process{
 		Resident:    resources.Resident(),
 		MemoryLimit: resources.MemoryLimit(),
-		CPUs:        threads.ConfiguredThreads(),
+		CPUs:        resources.ConfiguredThreads(),
 		Placement:   b.cfg.placement(),
 	}
 	if current := runtime.GOMAXPROCS(0); current < out.CPUs {

@@ -10,7 +10,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/kvcluster/kvcluster/cluster/node/numa"
 	"github.com/kvcluster/kvcluster/router/quota"
 )
 
@@ -73,7 +72,7 @@ func ShareWithFiles(dir string) (inMemory bool) {
 
 // machineMemory counts only the socket of a process that is bound to one.
 func machineMemory() uint64 {
-	if socket := numa.CurrentBinding().Memory; socket > 0 {
+	if socket := CurrentBinding().Memory; socket > 0 {
 		return socket
 	}
 	var info unix.Sysinfo_t

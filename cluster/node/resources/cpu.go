@@ -10,8 +10,6 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/kvcluster/kvcluster/cluster/node/threads"
 )
 
 // CPUTime returns the CPU time that this process has used.
@@ -23,7 +21,7 @@ func CPUTime() time.Duration {
 
 // Cores returns the cores that this process may use. A CPU quota can be below GOMAXPROCS, which is rounded up.
 func Cores() float64 {
-	return min(float64(min(threads.ConfiguredThreads(), runtime.NumCPU())), cpuQuota(os.DirFS("/")))
+	return min(float64(min(ConfiguredThreads(), runtime.NumCPU())), cpuQuota(os.DirFS("/")))
 }
 
 // cpuQuota returns the lowest quota of this process's cgroup and its ancestors in cores, or infinity.

@@ -1,5 +1,5 @@
-// Package resources reads the memory and CPU limits and use of this process, and keeps the Go heap within
-// the memory limit. The Go runtime itself derives GOMAXPROCS from the CPU limit.
+// Package resources fits this process to its machine. It reads the limits and the use of memory and CPU, keeps the Go
+// heap within the memory limit, binds the threads to a NUMA node, and lowers GOMAXPROCS while they wait for cores.
 package resources
 
 import (

@@ -1,4 +1,4 @@
-package threads
+package resources
 
 import (
 	"context"
@@ -13,7 +13,7 @@ import (
 // kernel returns the cores that a process gets with some runnable threads.
 type kernel func(runnable float64) float64
 
-func quota(cores float64) kernel { return func(n float64) float64 { return min(n, cores) } }
+func underQuota(cores float64) kernel { return func(n float64) float64 { return min(n, cores) } }
 
 // perThread has no cgroups, so a process gets more CPU with more threads.
 func perThread(share float64) kernel { return func(n float64) float64 { return n * share } }
@@ -57,14 +57,14 @@ func TestThreadsFollowTheCPUThatTheProcessGets(t *testing.T) {
 		demand     float64
 		gets       kernel
 	}{
-		{"idle", 64, 64, 0.01, quota(64)},
-		{"saturated, with a core for each thread", 64, 64, 100, quota(64)},
+		{"idle", 64, 64, 0.01, underQuota(64)},
+		{"saturated, with a core for each thread", 64, 64, 100, underQuota(64)},
 		{"a little work on a busy host", 4, 4, 0.05, perThread(0.3)},
-		{"a third of a core", 4, 1, 100, quota(0.33)},
-		{"a quota of a quarter", 2, 1, 100, quota(0.25)},
-		{"the chart's request on a full host", 4, 2, 100, quota(1)},
-		{"twice a large request", 32, 32, 100, quota(16)},
-		{"no limit on a full host", 192, 8, 100, quota(4)},
+		{"a third of a core", 4, 1, 100, underQuota(0.33)},
+		{"a quota of a quarter", 2, 1, 100, underQuota(0.25)},
+		{"the chart's request on a full host", 4, 2, 100, underQuota(1)},
+		{"twice a large request", 32, 32, 100, underQuota(16)},
+		{"no limit on a full host", 192, 8, 100, underQuota(4)},
 	} {
 		threads, cores := newThreadedProcess(c.most).run(time.Minute, c.demand, c.gets)
 		if median(threads) != c.want || slices.Min(threads) != c.want {
@@ -83,8 +83,8 @@ func TestLimitEndsWithItsCause(t *testing.T) {
 	}{{100, 2 * time.Second}, {0.01, 12 * time.Second}} {
 		for offset := range time.Duration(2 * holdSamples) {
 			p := newThreadedProcess(64)
-			p.run(time.Minute+offset*sampleInterval, 100, quota(0.25))
-			if threads, _ := p.run(c.within, c.demand, quota(64)); p.threads != 64 {
+			p.run(time.Minute+offset*sampleInterval, 100, underQuota(0.25))
+			if threads, _ := p.run(c.within, c.demand, underQuota(64)); p.threads != 64 {
 				t.Errorf("demand %v: %v", c.demand, threads)
 			}
 		}

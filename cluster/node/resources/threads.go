@@ -1,13 +1,4 @@
-// Package threads fits GOMAXPROCS to the CPU that the process gets.
-//
-// Under a quota or beside busy neighbors, surplus threads wait in the kernel. It knows no priorities among them, so
-// events and heartbeats wait as long as queries do, and the query gate sees idle threads and admits everything.
-// Threads that look for work also use up the little CPU. With fewer threads, the work waits in Go's scheduler again.
-//
-// The evidence is that the kernel counts long waits of the threads for a core, while the node serves queries. One that is
-// busy with other work alone keeps its threads, because it may get more CPU with them. A limit leaves about twice the
-// CPU that the process used. It lapses by itself, and only a measurement with more threads renews it.
-package threads
+package resources
 
 import (
 	"context"
@@ -68,7 +59,16 @@ func ConfiguredThreads() int {
 // adapting keeps several nodes in one process from undoing each other's limits.
 var adapting sync.Mutex
 
-// AdaptThreads runs until ctx ends. queryTime returns the total duration of all queries so far.
+// AdaptThreads fits GOMAXPROCS to the CPU that the process gets, until ctx ends. queryTime returns the total duration of
+// all queries so far.
+//
+// Under a quota or beside busy neighbors, surplus threads wait in the kernel. It knows no priorities among them, so
+// events and heartbeats wait as long as queries do, and the query gate sees idle threads and admits everything.
+// Threads that look for work also use up the little CPU. With fewer threads, the work waits in Go's scheduler again.
+//
+// The evidence is that the kernel counts long waits of the threads for a core, while the node serves queries. One that is
+// busy with other work alone keeps its threads, because it may get more CPU with them. A limit leaves about twice the
+// CPU that the process used. It lapses by itself, and only a measurement with more threads renews it.
 func AdaptThreads(ctx context.Context, log *slog.Logger, queryTime func() time.Duration) {
 	if !adapting.TryLock() {
 		return

@@ -1,8 +1,4 @@
-// Package numa binds this process to one NUMA node, which is usually a socket, and reports where it runs.
-//
-// Linux takes a page from the node of the thread that first touches it, so binding every thread also binds new
-// memory. A strict memory policy would add only that a full node kills the process instead of lending it remote pages.
-package numa
+package resources
 
 import (
 	"context"
@@ -23,7 +19,7 @@ import (
 // announce such a change.
 const rebindInterval = time.Second
 
-// NUMABinding is the outcome of Bind. The zero value describes a process that did not ask for one.
+// NUMABinding is the outcome of BindToNUMANode. The zero value describes a process that did not ask for one.
 type NUMABinding struct {
 	Node   *int   // nil while the threads are not bound
 	Memory uint64 // bytes of the node; 0 if unknown
@@ -44,6 +40,9 @@ func UsableNUMANodes() []int { return machineTopology().nodesOf(affinity(0)) }
 
 // BindToNUMANode moves all threads and pages to a node, sets GOMAXPROCS for it, and keeps the threads there until ctx ends.
 // Call it before anything is sized by GOMAXPROCS. laneCPUs on another node take precedence, and are reported as a fault.
+//
+// Linux takes a page from the node of the thread that first touches it, so binding every thread also binds new
+// memory. A strict memory policy would add only that a full node kills the process instead of lending it remote pages.
 func BindToNUMANode(ctx context.Context, node int, laneCPUs []int, log *slog.Logger) error {
 	if len(machineTopology()) == 0 && node == 0 {
 		return nil

@@ -1,4 +1,4 @@
-package nodeload
+package node
 
 import (
 	"context"
@@ -13,26 +13,26 @@ import (
 
 func TestMeterAveragesTheLastWindow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var m LoadMeter
+		var m loadMeter
 		began := time.Now()
-		go m.Run(t.Context(), func() LoadCounters {
-			if time.Since(began) > 5*LoadWindow { // a lane stalls
+		go m.Run(t.Context(), func() loadCounters {
+			if time.Since(began) > 5*loadWindow { // a lane stalls
 				<-t.Context().Done()
 			}
-			d := min(time.Since(began), 3*LoadWindow)
+			d := min(time.Since(began), 3*loadWindow)
 			n := uint64(d.Seconds())
-			return LoadCounters{EventBytes: 700 * n, Loops: []time.Duration{d / 10, d / 2}, Lanes: []time.Duration{d / 4}, CPU: d / 10, Cores: 0.5,
-				Cards:       map[string]NetworkCard{"a": {8000, 100 * n, 900 * n}, "b": {80_000, 1000 * n, 0}},
+			return loadCounters{EventBytes: 700 * n, Loops: []time.Duration{d / 10, d / 2}, Lanes: []time.Duration{d / 4}, CPU: d / 10, Cores: 0.5,
+				Cards:       map[string]networkCard{"a": {8000, 100 * n, 900 * n}, "b": {80_000, 1000 * n, 0}},
 				ResyncWaits: map[string]time.Duration{"cpu": time.Hour + d/10, "network": d / 2}}
 		})
 		time.Sleep(time.Second)
 		for _, want := range []api.NodeLoad{{EventBytes: 700, Loop: 0.5, Lane: 0.25, CPU: 0.2, Cores: 0.5, Card: 0.9, CardSpeed: 8000, ResyncWaitCause: "network", ResyncWait: 0.5}, {Cores: 0.5, CardSpeed: 80_000}} {
-			time.Sleep(2 * LoadWindow)
+			time.Sleep(2 * loadWindow)
 			if got, ok := m.Load(); got != want || !ok {
 				t.Errorf("got %+v, %v; want %+v", got, ok, want)
 			}
 		}
-		time.Sleep(2 * LoadWindow)
+		time.Sleep(2 * loadWindow)
 		if _, ok := m.Load(); ok {
 			t.Error("an outdated load is reported")
 		}
@@ -47,14 +47,14 @@ func TestOnlyDevicesWithASpeedAreCards(t *testing.T) {
 	} {
 		net[name] = &fstest.MapFile{Data: []byte(text)}
 	}
-	if got := FindCards(net)(); !maps.Equal(got, map[string]NetworkCard{"eth0": {25e9, 7, 9}}) {
+	if got := findCards(net)(); !maps.Equal(got, map[string]networkCard{"eth0": {25e9, 7, 9}}) {
 		t.Errorf("got %v", got)
 	}
 }
 
 func TestASlowPeerIsShownOnTheNextRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := PeerLoads{Fetch: func(_ context.Context, name string) (api.NodeLoad, error) {
+		p := peerLoads{Fetch: func(_ context.Context, name string) (api.NodeLoad, error) {
 			if name == "slow" {
 				time.Sleep(time.Second)
 			}

@@ -1,4 +1,4 @@
-package logflood
+package node
 
 import (
 	"log/slog"
@@ -33,7 +33,7 @@ func TestFloodIsCountedAndOtherMessagesPass(t *testing.T) {
 	for level, want := range map[slog.Level]int{slog.LevelInfo: maxLogLines, slog.LevelDebug: 10_000} {
 		synctest.Test(t, func(t *testing.T) {
 			var out logOutput
-			log := LimitFloods(slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: level})))
+			log := limitFloods(slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: level})))
 			for i := range 10_000 {
 				log.With("instance", i).Warn("flood")
 			}

@@ -1,5 +1,4 @@
-// Package logflood keeps one fault of a large fleet from writing a line for each of its streams.
-package logflood
+package node
 
 import (
 	"context"
@@ -14,9 +13,9 @@ const (
 	floodPeriod = 10 * time.Second
 )
 
-// LimitFloods returns a logger that omits the excess of each message, and counts it in one line at the end of the period.
-// A log at debug level stays complete.
-func LimitFloods(log *slog.Logger) *slog.Logger {
+// limitFloods returns a logger that omits the excess of each message, and counts it in one line at the end of the period.
+// One fault of a large fleet would otherwise write a line for each stream. A log at debug level stays complete.
+func limitFloods(log *slog.Logger) *slog.Logger {
 	if log.Enabled(context.Background(), slog.LevelDebug) {
 		return log
 	}

@@ -1,4 +1,4 @@
-package nodeload
+package node
 
 import (
 	"io/fs"
@@ -7,15 +7,15 @@ import (
 	"strings"
 )
 
-// NetworkCard is a network card's speed in bits per second, and its totals in bytes.
-type NetworkCard struct{ Speed, Received, Sent uint64 }
+// networkCard is a network card's speed in bits per second, and its totals in bytes.
+type networkCard struct{ Speed, Received, Sent uint64 }
 
-// FindCards returns a function that reads the cards in net, which is /sys/class/net. It omits cards that report
+// findCards returns a function that reads the cards in net, which is /sys/class/net. It omits cards that report
 // no speed, and virtual interfaces, whose speed is nominal.
-func FindCards(net fs.FS) (read func() map[string]NetworkCard) {
+func findCards(net fs.FS) (read func() map[string]networkCard) {
 	devices, _ := fs.Glob(net, "*/device") // fails only for an invalid pattern
-	return func() map[string]NetworkCard {
-		cards := map[string]NetworkCard{}
+	return func() map[string]networkCard {
+		cards := map[string]networkCard{}
 		for _, device := range devices {
 			name := path.Dir(device)
 			number := func(file string) uint64 {
@@ -24,7 +24,7 @@ func FindCards(net fs.FS) (read func() map[string]NetworkCard) {
 				return n
 			}
 			if mbit := number("speed"); mbit > 0 {
-				cards[name] = NetworkCard{mbit * 1e6, number("statistics/rx_bytes"), number("statistics/tx_bytes")}
+				cards[name] = networkCard{mbit * 1e6, number("statistics/rx_bytes"), number("statistics/tx_bytes")}
 			}
 		}
 		return cards

@@ -1,4 +1,4 @@
-package nodeload
+package node
 
 import (
 	"context"
@@ -12,8 +12,8 @@ import (
 // peerLoadWait bounds the delay that a slow node adds to a status page. Its response still serves later requests.
 const peerLoadWait = 100 * time.Millisecond
 
-// PeerLoads fetches the loads of other nodes on demand, and caches them. It is safe for concurrent use.
-type PeerLoads struct {
+// peerLoads fetches the loads of other nodes on demand, and caches them. It is safe for concurrent use.
+type peerLoads struct {
 	// Fetch asks one node. It must return when ctx ends.
 	Fetch func(ctx context.Context, name string) (api.NodeLoad, error)
 
@@ -27,8 +27,8 @@ type peerLoad struct {
 	done            chan struct{} // closed when the latest request has ended
 }
 
-// Loads returns the loads of those nodes that have responded during the last Window.
-func (p *PeerLoads) Loads(names []string) map[string]api.NodeLoad {
+// Loads returns the loads of those nodes that have responded during the last loadWindow.
+func (p *peerLoads) Loads(names []string) map[string]api.NodeLoad {
 	ctx, cancel := context.WithTimeout(context.Background(), peerLoadWait)
 	defer cancel()
 	for _, done := range p.refresh(names) {
@@ -41,7 +41,7 @@ func (p *PeerLoads) Loads(names []string) map[string]api.NodeLoad {
 	defer p.mu.Unlock()
 	loads := map[string]api.NodeLoad{}
 	for _, name := range names {
-		if x := p.peers[name]; x != nil && time.Since(x.received) < LoadWindow {
+		if x := p.peers[name]; x != nil && time.Since(x.received) < loadWindow {
 			loads[name] = x.load
 		}
 	}
@@ -49,13 +49,13 @@ func (p *PeerLoads) Loads(names []string) map[string]api.NodeLoad {
 }
 
 // refresh starts the requests that are due, and returns those that are worth waiting for.
-func (p *PeerLoads) refresh(names []string) (pending []chan struct{}) {
+func (p *peerLoads) refresh(names []string) (pending []chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.peers == nil {
 		p.peers = map[string]*peerLoad{}
 	}
-	maps.DeleteFunc(p.peers, func(_ string, x *peerLoad) bool { return time.Since(x.asked) > LoadWindow })
+	maps.DeleteFunc(p.peers, func(_ string, x *peerLoad) bool { return time.Since(x.asked) > loadWindow })
 	for _, name := range names {
 		if p.peers[name] == nil {
 			p.peers[name] = &peerLoad{}
@@ -72,7 +72,7 @@ func (p *PeerLoads) refresh(names []string) (pending []chan struct{}) {
 	return pending
 }
 
-func (p *PeerLoads) ask(name string, x *peerLoad, done chan struct{}) {
+func (p *peerLoads) ask(name string, x *peerLoad, done chan struct{}) {
 	defer close(done)
 	ctx, cancel := context.WithTimeout(context.Background(), loadInterval)
 	defer cancel()

@@ -1,5 +1,4 @@
-// Package nodeload turns a node's counters into its recent load, for status pages and metrics.
-package nodeload
+package node
 
 import (
 	"context"
@@ -15,38 +14,38 @@ import (
 
 const (
 	loadInterval = 2 * time.Second
-	// LoadWindow is the time over which a load is averaged.
-	LoadWindow = 10 * time.Second
+	// loadWindow is the time over which a load is averaged.
+	loadWindow = 10 * time.Second
 )
 
-// LoadCounters are a node's totals since its start.
-type LoadCounters struct {
+// loadCounters are a node's totals since its start.
+type loadCounters struct {
 	EventBytes              uint64
 	Queries, RefusedQueries uint64
 	Loops, Lanes            []time.Duration // busy time of each
 	CPU                     time.Duration
 	Cores                   float64                  // that the process may use
-	Cards                   map[string]NetworkCard   // by name
+	Cards                   map[string]networkCard   // by name
 	ResyncWaits             map[string]time.Duration // by cause
 }
 
 type loadReading struct {
-	LoadCounters
+	loadCounters
 	at time.Time
 }
 
-// LoadMeter averages counters over the last Window. The zero value is ready, and safe for concurrent use.
-type LoadMeter struct {
+// loadMeter averages counters over the last loadWindow. The zero value is ready, and safe for concurrent use.
+type loadMeter struct {
 	mu       sync.Mutex
 	readings []loadReading // oldest first
 }
 
 // Run reads the counters until ctx ends. read may block.
-func (m *LoadMeter) Run(ctx context.Context, read func() LoadCounters) {
+func (m *loadMeter) Run(ctx context.Context, read func() loadCounters) {
 	for ctx.Err() == nil {
 		r := loadReading{read(), time.Now()}
 		m.mu.Lock()
-		m.readings = append(m.readings[max(0, len(m.readings)-int(LoadWindow/loadInterval)):], r)
+		m.readings = append(m.readings[max(0, len(m.readings)-int(loadWindow/loadInterval)):], r)
 		m.mu.Unlock()
 		select {
 		case <-ctx.Done():
@@ -55,16 +54,16 @@ func (m *LoadMeter) Run(ctx context.Context, read func() LoadCounters) {
 	}
 }
 
-// Load returns the load, or false if the counters could not be read during the last Window.
+// Load returns the load, or false if the counters could not be read during the last loadWindow.
 // The time before the first reading counts as idle, so a busy start alone causes no warning.
-func (m *LoadMeter) Load() (load api.NodeLoad, ok bool) {
+func (m *loadMeter) Load() (load api.NodeLoad, ok bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if len(m.readings) == 0 {
 		return load, true
 	}
 	a, b := m.readings[0], m.readings[len(m.readings)-1]
-	seconds := max(b.at.Sub(a.at), LoadWindow).Seconds()
+	seconds := max(b.at.Sub(a.at), loadWindow).Seconds()
 	utilization := func(busySeconds float64) float64 { return math.Round(1000*min(max(busySeconds/seconds, 0), 1)) / 1000 }
 	perSecond := func(before, now uint64) float64 { return math.Round(growth(before, now) / seconds) }
 	load = api.NodeLoad{
@@ -90,7 +89,7 @@ func (m *LoadMeter) Load() (load api.NodeLoad, ok bool) {
 			load.ResyncWait = share
 		}
 	}
-	return load, time.Since(b.at) < LoadWindow
+	return load, time.Since(b.at) < loadWindow
 }
 
 // growth returns 0 for a counter that was reset.
