@@ -4,15 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
-	"strings"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/local"
-	"github.com/kvcluster/kvcluster/cluster/stream"
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
-	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/server"
 	"github.com/kvcluster/kvcluster/shard"
@@ -61,8 +59,8 @@ func (b *backend) ResumeStream(ctx context.Context, worker string, rank uint32) 
 }
 
 func (b *backend) DumpSlot(ctx context.Context, g indexer.GroupID, s indexer.Slot, incarnation uint64, visit func(indexer.Extent) error) error {
-	// The index copies a stretch before the callback runs. If the incarnation still holds the slot at that
-	// point, the stretch belongs to it and not to a later user of the slot ID.
+	// The index copies an extent before the callback runs. If the incarnation still holds the slot at that
+	// point, the extent belongs to it and not to a later user of the slot ID.
 	own := func(x indexer.Extent) error {
 		if group, ok := b.View().GroupByID(uint32(g)); ok {
 			if h, _ := group.Holder(uint32(s)); h.Incarnation == incarnation {
@@ -123,84 +121,43 @@ func (b *backend) Snapshot(context.Context) (api.Snapshot, error) {
 	return api.Snapshot{}, fmt.Errorf("%w: this node has no data directory; start it with --data", catalog.ErrConflict)
 }
 
-// Streams implements server.Cluster.
-func (b *backend) Streams() []server.StreamStatus {
-	now := time.Now()
-	sources := b.node.Ingest().Status()
-	out := make([]server.StreamStatus, 0, len(sources))
-	for _, s := range sources {
-		for i := range s.Ranks {
-			out = append(out, streamStatus(now, s, &s.Ranks[i]))
-		}
+// DrainWorker implements server.Cluster.
+func (b *backend) DrainWorker(ctx context.Context, d catalog.Drain) error {
+	err := b.node.DrainWorker(ctx, d)
+	if errors.Is(err, state.ErrRefused) {
+		return kindError{catalog.ErrConflict, err}
 	}
-	return out
+	return err
 }
 
-func streamStatus(now time.Time, s *stream.SourceStatus, r *stream.RankStatus) server.StreamStatus {
-	out := server.StreamStatus{
-		Instance: s.Worker, Rank: r.Rank, Group: uint32(s.Group), State: server.StreamState(r.State.String()), LastError: r.LastError,
-		Registered: now.Sub(s.Opened), LastEvent: -1, Incarnation: r.Incarnation, Sequence: -1, Acknowledged: -1, Batches: r.Counters.Batches, Gaps: s.Counters.Gaps, Replays: s.Counters.Replays,
-		Incarnations: 1 + r.Counters.Incarnations, Inherited: r.Counters.Inherited, Loose: r.Counters.InheritedLoose, Orphans: r.Translator.Orphans, OrphanBytes: r.Translator.OrphanBytes, OrphansLost: r.Counters.OrphansLost, Held: r.Translator.Held,
-		Degraded: r.Degraded, Refused: r.Translator.Refused, Lag: r.Lag, Warnings: r.Warnings, Notes: r.Notes, Losses: s.Counters.Losses,
-		Rejected: map[string]uint64{}, RejectedBlocks: map[string]uint64{},
-		Healed: r.Counters.Healed, Unresolved: r.Unresolved, Unhealed: r.Unhealed, CanReplay: r.CanReplay, ReplayDepth: r.ReplayDepth,
-		SinceCleared: age(now, r.LastCleared), SinceShed: age(now, r.LastShed), ReplaySilent: r.ReplaySilent, Oversized: r.Oversized,
-		UnknownEvents: r.UnknownEvents, Gapped: r.Gapped, Unusable: r.Unusable, Lacking: r.Lacking, ErrorKind: r.ErrorKind,
+// AppendBacklogs implements server.Cluster.
+func (b *backend) AppendBacklogs(dst []server.Backlog) []server.Backlog {
+	for _, x := range b.node.AppendBacklogs(nil, time.Now()) {
+		dst = append(dst, describeBacklog(x, func(workers []string) bool { return slices.ContainsFunc(workers, x.Workers.MayHold) }))
 	}
-	if r.Recovered { // the warning ends with the doubt
-		out.SinceCleared = 0
-	}
-	if out.LastError == "" {
-		out.LastError = s.LastError
-	}
-	if strings.HasPrefix(s.Endpoint, api.UnindexedEndpoint) { // a stand-in has no socket, which is no fault
-		out.State = server.StreamPending
-		out.LastError = ""
-		out.ErrorKind = ""
-	}
-	if r.HasSequence {
-		out.Sequence = int64(min(r.Sequence, math.MaxInt64))
-	}
-	if r.HasAcknowledged {
-		out.Acknowledged = int64(min(r.Acknowledged, math.MaxInt64))
-	}
-	if !r.LastEvent.IsZero() {
-		out.LastEvent = now.Sub(r.LastEvent)
-	}
-	for kind := range r.Counters.Events {
-		for result, n := range r.Counters.Events[kind] {
-			out.Events += n
-			if res := stream.Result(result); n > 0 && (res == stream.Rejected || res == stream.Refused || res == stream.OtherGroup || res == stream.WrongBlockSize) {
-				out.Rejected[res.String()] += n
-			}
-		}
-	}
-	for reason, n := range r.Counters.Skipped {
-		if n > 0 {
-			out.Rejected[event.SkipReason(reason).String()] += uint64(n)
-		}
-	}
-	for reason, n := range map[string]uint64{"unplaced_chunk": r.Counters.UnplacedChunks, "partial_chunk": r.Counters.PartialChunks} {
-		if n > 0 {
-			out.Rejected[reason] = n
-		}
-	}
-	for reason, n := range map[string]uint64{
-		stream.OtherGroup.String(): r.Counters.OtherGroupBlocks, stream.WrongBlockSize.String(): r.Counters.WrongSizeBlocks,
-		"uncredited": r.Counters.Uncredited, "expired": r.Counters.Expired, server.RejectedShed: r.Counters.Shed,
-	} {
-		if n > 0 {
-			out.RejectedBlocks[reason] = n
-		}
-	}
-	out.BlockSizeMismatches, out.SeenBlockSize = r.Counters.Events[event.Stored][stream.WrongBlockSize], r.WrongBlockSize
-	return out
+	return dst
 }
 
-// age returns the time since t. It is 0 only for the zero time.
-func age(now, t time.Time) time.Duration {
-	if t.IsZero() {
-		return 0
+// AppendBacklogs implements server.Cluster.
+func (b *clusterBackend) AppendBacklogs(dst []server.Backlog) []server.Backlog {
+	for _, x := range b.m.AppendBacklogs(nil) {
+		dst = append(dst, describeBacklog(x, func(workers []string) bool { return b.m.Delays(x, workers) }))
 	}
-	return max(1, now.Sub(t))
+	return dst
+}
+
+func describeBacklog(b local.Backlog, delays func(workers []string) bool) server.Backlog {
+	return server.Backlog{
+		Backlog: api.Backlog{
+			Node:     b.Node,
+			AgeMs:    uint64(max(0, b.Age.Milliseconds())),
+			Replicas: b.Replicas,
+			Streams:  b.Streams,
+			Instance: b.Worker,
+			Cause:    string(b.Cause),
+			Paused:   b.Paused,
+		},
+		Group:  b.Group,
+		Delays: delays,
+	}
 }

@@ -2,12 +2,18 @@ package node
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
 	"log/slog"
 	"math"
+	"os"
+	"path/filepath"
 
 	"github.com/vmihailenco/msgpack/v5"
 
 	"github.com/kvcluster/kvcluster/cluster/closing"
+	"github.com/kvcluster/kvcluster/cluster/disk"
 	"github.com/kvcluster/kvcluster/cluster/gossip"
 	"github.com/kvcluster/kvcluster/cluster/member"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -58,4 +64,38 @@ func describeAccess(cfg Config, m *member.Member, g *gossip.Gossip) {
 		}
 		return open
 	}
+}
+
+// accessFile holds a closing.Record. Release 1.1 ignores it, and its directories have none.
+const accessFile = "access.json"
+
+// readAccessRecord returns the zero value for a directory without the file.
+func readAccessRecord(dir string) (record closing.Record, err error) {
+	path := filepath.Join(dir, accessFile)
+	raw, err := os.ReadFile(path)
+	if errors.Is(err, os.ErrNotExist) {
+		return closing.Record{}, nil
+	}
+	if err == nil {
+		err = json.Unmarshal(raw, &record)
+	}
+	if err == nil && record.Format != closing.RecordFormat {
+		err = fmt.Errorf("unknown format %d", record.Format)
+	}
+	if err != nil {
+		return closing.Record{}, fmt.Errorf("read %s: %w; delete the file, and the node learns its content from the other members", path, err)
+	}
+	return record, nil
+}
+
+// saveAccessRecord removes the file for the zero value.
+func saveAccessRecord(dir string, r closing.Record) error {
+	if r == (closing.Record{}) {
+		return os.RemoveAll(filepath.Join(dir, accessFile))
+	}
+	raw, err := json.Marshal(r)
+	if err != nil {
+		return err
+	}
+	return disk.ReplaceFile(filepath.Join(dir, accessFile), append(raw, '\n'))
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/control"
@@ -13,6 +14,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/replication/send"
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/cluster/stream"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/server"
@@ -126,7 +128,7 @@ func (b *clusterBackend) Snapshot(ctx context.Context) (api.Snapshot, error) {
 	return api.Snapshot{Path: r.Path, Bytes: r.Bytes, Slots: r.Slots, Copies: r.Replicas, Blocks: r.Blocks, Seconds: r.Took.Seconds()}, err
 }
 
-// kindError adds a sentinel that the router recognizes to an error, without changing the error's text.
+// kindError adds a sentinel that the HTTP server recognizes to an error, without changing the error's text.
 type kindError struct{ kind, error error }
 
 func (k kindError) Error() string   { return k.error.Error() }
@@ -142,4 +144,102 @@ func memberError(err error) error {
 		return kindError{catalog.ErrConflict, err}
 	}
 	return fmt.Errorf("%w: %w", server.ErrUnavailable, err)
+}
+
+// DrainWorker implements server.Cluster.
+func (b *clusterBackend) DrainWorker(ctx context.Context, d catalog.Drain) error {
+	return awaitCommit(ctx, b.m.Control().Quorum, func(ctx context.Context) error { return unavailable(b.backend.DrainWorker(ctx, d)) })
+}
+
+// Replicas implements server.Cluster.
+func (b *clusterBackend) Replicas() int { return b.node.View().Cluster.Replicas }
+
+// SetReplicas implements server.Cluster.
+func (b *clusterBackend) SetReplicas(ctx context.Context, n int) error {
+	return awaitCommit(ctx, b.m.Control().Quorum, func(ctx context.Context) error { return memberError(b.m.Control().SetReplicas(ctx, n)) })
+}
+
+const (
+	// commitTimeout bounds an operation that needs a Raft commit. It is longer than an election and shorter
+	// than client timeouts.
+	commitTimeout = 15 * time.Second
+	// noQuorumTimeout replaces commitTimeout while a quorum of voters is dead. Unlike an election, that
+	// condition does not end by itself.
+	noQuorumTimeout = 2 * time.Second
+	// quorumPoll is how often the quorum is checked once noQuorumTimeout has passed.
+	quorumPoll = 200 * time.Millisecond
+)
+
+// awaitCommit runs do, which needs a Raft commit, under the timeouts above. If one expires, the error names
+// what the cluster lacks: a quorum or a leader.
+func awaitCommit(ctx context.Context, quorum func() control.Quorum, do func(context.Context) error) error {
+	dctx, cancel := context.WithTimeout(ctx, commitTimeout)
+	defer cancel()
+	go func() {
+		for wait := noQuorumTimeout; ; wait = quorumPoll {
+			select {
+			case <-dctx.Done():
+				return
+			case <-time.After(wait):
+			}
+			if q := quorum(); q.Alive < q.Needed {
+				cancel()
+			}
+		}
+	}()
+	err := do(dctx)
+	if err == nil || dctx.Err() == nil || ctx.Err() != nil {
+		return err
+	}
+	if lack := quorum().Lack(); lack != "" {
+		return fmt.Errorf("%w: cannot confirm Raft commit: %s; once the cluster recovers, check whether the change was applied before retrying", server.ErrUnavailable, lack)
+	}
+	return err
+}
+
+// Staleness implements server.Cluster.
+func (b *clusterBackend) Staleness() (server.Completeness, error) {
+	held, age := b.m.Search().Lease()
+	if held {
+		return server.Completeness{}, nil
+	}
+	marks := server.Completeness{Stale: true, MapAge: age}
+	if b.cfg.Cluster.RefuseStale {
+		return marks, fmt.Errorf("%w: %w: node %s cannot confirm that its shard map is current; it may be %v old",
+			server.ErrUnavailable, search.ErrStale, b.cfg.Name, age.Round(time.Millisecond))
+	}
+	return marks, nil
+}
+
+// Isolation implements server.Cluster.
+func (b *clusterBackend) Isolation() (reason, cause string) { return b.m.Isolation() }
+
+// CutLinks implements server.Cluster.
+func (b *clusterBackend) CutLinks() (out []api.CutLink) {
+	for _, c := range b.m.CutLinks() {
+		out = append(out, api.CutLink(c))
+	}
+	return out
+}
+
+// EventsLost implements server.Cluster.
+func (b *clusterBackend) EventsLost(group uint32) api.EventsLost {
+	return eventsLost(b.m.AppendCleared(nil), group)
+}
+
+// eventsLost sums the reports of all ingest loops for one index group.
+func eventsLost(all []stream.Cleared, group uint32) (lost api.EventsLost) {
+	for _, c := range all {
+		if uint32(c.Group) != group {
+			continue
+		}
+		lost.Ranks += c.Ranks
+		for _, worker := range c.Workers {
+			if len(lost.Instances) < stream.MaxClearedNames && !slices.Contains(lost.Instances, worker) {
+				lost.Instances = append(lost.Instances, worker)
+			}
+		}
+	}
+	slices.Sort(lost.Instances)
+	return lost
 }

@@ -1,16 +1,16 @@
 // Package node assembles a kvcluster process from its parts: engine sockets, index, Raft log, gossip, links
-// between nodes and the HTTP router. It is the only package that knows all of them.
+// between nodes and the HTTP server. It is the only package that knows all of them.
 //
 // Run starts a standalone node or, with Config.Cluster, a cluster member. A member opens its data directory
 // and HTTP port, chooses its addresses, starts gossip, joins or bootstraps a cluster, and then runs
 // member.Member. Until the member serves, startup supplies the status that the HTTP port reports.
 //
-// An HTTP request goes from the router to backend (standalone) or clusterBackend (member). They translate it
+// An HTTP request goes from router/server to backend (standalone) or clusterBackend (member). They translate it
 // into calls on the cluster packages: reads go to the index or to cluster/search, changes to the Raft log, and
 // requests about another node's streams to that node by RPC.
 //
-// The router calls the backends concurrently. They have no lock of their own: the stream cache (streams) and
-// the prompt sampler (sampler) each have a mutex, and all other shared state is atomic or immutable.
+// The server calls the backends concurrently. They have no lock of their own: each cache and the prompt sampler
+// has a mutex, and all other shared state is atomic or immutable.
 package node
 
 import (

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -11,6 +12,8 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/disk"
 	"github.com/kvcluster/kvcluster/cluster/gossip"
+	"github.com/kvcluster/kvcluster/cluster/plan"
+	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
 // findCluster returns the ID of this node's cluster, and whether the node should bootstrap that cluster
@@ -138,5 +141,147 @@ func rememberPeers(ctx context.Context, dataDir *disk.Dir, g *gossip.Gossip) {
 			return
 		case <-changed:
 		}
+	}
+}
+
+// ErrOnlySelf is a configuration error: every seed turned out to be this node itself.
+var ErrOnlySelf = errors.New("--seeds lists only this node")
+
+// surveyInterval is how often a node that waits for bootstrap polls the seeds if gossip reports no change.
+const surveyInterval = time.Second
+
+// joinOrBootstrap chooses the cluster of a node without data whose seeds are the cluster's initial members.
+// It returns the cluster ID, and whether this node must bootstrap the cluster.
+//
+// If any seed belongs to a cluster, the node joins it. A cluster is bootstrapped only after all seeds have
+// responded and none has one, and only by the node with the lowest name. All nodes see the same names, and a
+// node keeps its name when it loses its disk. The bootstrap node therefore cannot create a second cluster
+// after returning with an empty disk: it joins the first one, or waits for the seeds that know it.
+func joinOrBootstrap(ctx context.Context, seeds []string, g *gossip.Gossip, reportWait func(string), logger *slog.Logger) (id string, bootstrap bool, err error) {
+	changed, t := g.Watch(), time.NewTicker(surveyInterval)
+	defer t.Stop()
+	for {
+		others, err := g.Survey(ctx, seeds)
+		if ctx.Err() != nil {
+			return "", false, ctx.Err()
+		}
+		clustered := slices.ContainsFunc(others, func(m gossip.Meta) bool { return m.ClusterID != "" })
+		if clustered {
+			if id, err = join(ctx, seeds, g, logger); err == nil {
+				return id, false, nil
+			}
+		}
+		switch {
+		case errors.Is(err, gossip.ErrNameInUse), errors.Is(err, gossip.ErrIdentityInUse):
+			return "", false, err
+		case clustered:
+			reportWait(fmt.Sprintf("admission to the existing cluster: %v", err))
+		case err != nil:
+			reportWait(fmt.Sprintf("all of --seeds to respond before bootstrap, because an unreachable seed may already have a cluster: %v", err))
+		case len(others) == 0:
+			return "", false, fmt.Errorf("%w: add the other nodes, or omit --seeds to bootstrap a one-node cluster", ErrOnlySelf)
+		default:
+			first := slices.MinFunc(others, func(a, b gossip.Meta) int { return cmp.Compare(a.Name, b.Name) })
+			if g.Meta().Name < first.Name {
+				logger.Info("bootstrapping a cluster: all seeds responded, and none belongs to one", "others", len(others))
+				return rand.Text(), true, nil
+			}
+			reportWait(first.Name + " to bootstrap the cluster")
+		}
+		select {
+		case <-ctx.Done():
+			return "", false, ctx.Err()
+		case <-changed:
+		case <-t.C:
+		}
+	}
+}
+
+const (
+	joinPoll = 2 * time.Second
+	// joinQuiet without a move ends the reports. A move that takes as long is reported again.
+	joinQuiet = 10 * time.Second
+)
+
+// joinProgress is what a new member has received so far.
+type joinProgress struct {
+	streams, allStreams           int
+	partitions                    int // with an in-sync replica on this node
+	movingStreams, movingReplicas int // in the whole cluster
+	deficit                       plan.Deficit
+	departing                     bool // it leaves or shuts down, so it has no share
+}
+
+func (b *clusterBackend) joinProgress(ctx context.Context) joinProgress {
+	v := b.node.View()
+	p := joinProgress{allStreams: v.NumAssignments(), deficit: b.ownDeficit(ctx)}
+	for _, m := range b.m.Control().Members() {
+		if m.Self {
+			p.streams, p.partitions = m.Sources, m.Ready
+			p.departing = m.Draining || m.Phase == state.Leaving
+		}
+	}
+	p.movingStreams = len(v.Handovers())
+	for _, j := range v.Jobs {
+		p.movingReplicas += len(j.Moves)
+	}
+	return p
+}
+
+// ownDeficit asks the leader whether this node has its share.
+func (b *clusterBackend) ownDeficit(ctx context.Context) plan.Deficit {
+	ctx, cancel := context.WithTimeout(ctx, joinPoll)
+	defer cancel()
+	deficits, err := b.m.Control().Deficits(ctx)
+	if err != nil {
+		return plan.Deficit{Cause: "unknown", Reason: "the leader does not respond: " + err.Error(), Passing: true}
+	}
+	if d, listed := deficits[b.cfg.Name]; listed {
+		return d
+	}
+	return plan.Deficit{Cause: "unknown", Reason: "the leader does not count it as a working member: see kvcluster members", Passing: true}
+}
+
+// movedSince ignores a change of the streams that comes with a registration, because those never end.
+func (p joinProgress) movedSince(last joinProgress) bool {
+	if p.allStreams != last.allStreams {
+		last.streams, last.allStreams = p.streams, p.allStreams
+	}
+	last.deficit = p.deficit
+	return p != last
+}
+
+// reportJoin logs a new member's progress until nothing moves, and it has its share or something lasting prevents that.
+func reportJoin(ctx context.Context, read func(context.Context) joinProgress, logger *slog.Logger) {
+	var last joinProgress
+	began := time.Now()
+	for reported, tick := began, time.Tick(joinPoll); ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick:
+		}
+		p := read(ctx)
+		if p.departing {
+			return
+		}
+		quiet := time.Since(reported) >= joinQuiet
+		expectsMore := p.movingStreams+p.movingReplicas > 0 || p.deficit.Passing
+		log := logger.With("streams", fmt.Sprint(p.streams, "/", p.allStreams), "partitions", p.partitions)
+		if p.deficit.Cause != "" {
+			log = log.With("reason", p.deficit.Reason)
+		}
+		switch {
+		case p.movedSince(last) || quiet && expectsMore:
+			log.Info("join in progress", "moving_streams", p.movingStreams, "moving_replicas", p.movingReplicas)
+			reported = time.Now()
+		case quiet && p.deficit.Cause != "":
+			log.Warn("join complete, but this node has less than its share", "share", p.deficit.Streams)
+			return
+		case quiet:
+			log.Info("join complete", "took", reported.Sub(began).Round(time.Second), "then_quiet_for", joinQuiet)
+			return
+		}
+		last = p
 	}
 }

@@ -51,7 +51,7 @@ func (b *backend) adaptThreads(ctx context.Context, log *slog.Logger) {
 	})
 }
 
-// IngestTotals feeds the router's history.
+// IngestTotals implements server.Cluster.
 func (b *backend) IngestTotals() (events uint64, lag indexer.Histogram) {
 	_, c := b.node.Ingest().Totals()
 	for _, results := range c.Events {

@@ -9,10 +9,14 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"os"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/zeebo/xxh3"
 
 	"github.com/kvcluster/kvcluster/cluster/control"
 	"github.com/kvcluster/kvcluster/cluster/disk"
@@ -290,3 +294,43 @@ func newBoot() uint64 {
 	_, _ = rand.Read(b[:]) // crypto/rand.Read never fails (it aborts the process)
 	return binary.LittleEndian.Uint64(b[:]) | 1
 }
+
+// maxMachine leaves space for the rest of a node's gossip metadata.
+const maxMachine = 63
+
+// machineName returns the name of this machine as a failure domain, or "". The default is from the kernel's boot ID,
+// which containers share with their host, and which copies of one disk image do not share.
+func machineName(configured string) string {
+	configured = state.CanonicalMachine(configured)
+	if configured == "" {
+		id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // without it, the address stands in
+		return string(id[:min(len(id), 13)])
+	}
+	if len(configured) > maxMachine { // the name of a Kubernetes node may be
+		configured = fmt.Sprintf("%s-%08x", configured[:maxMachine-9], uint32(xxh3.HashString(configured)))
+	}
+	return strings.ToValidUTF8(configured, "?")
+}
+
+// translatedNetwork creates a mesh that listens at bind but reports the configured endpoint to its peers.
+type translatedNetwork struct {
+	transport.MeshNetwork
+	bind string
+}
+
+func (n translatedNetwork) NewMesh(cfg transport.MeshConfig) (transport.Mesh, error) {
+	advertised := cfg.Bind
+	cfg.Bind = n.bind
+	mesh, err := n.MeshNetwork.NewMesh(cfg)
+	if err != nil || advertised == n.bind {
+		return mesh, err
+	}
+	return translatedMesh{mesh, advertised}, nil
+}
+
+type translatedMesh struct {
+	transport.Mesh
+	endpoint string
+}
+
+func (m translatedMesh) Endpoint() string { return m.endpoint }

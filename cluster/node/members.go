@@ -5,10 +5,12 @@ import (
 	"math"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/control"
 	"github.com/kvcluster/kvcluster/cluster/member"
+	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/replication/send"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -205,4 +207,24 @@ func stripesExcept(except shard.StripeSet) (out []int) {
 		out = append(out, int(s))
 	}
 	return out
+}
+
+// deficitCache limits a node's requests for control.Deficits, however many clients list the members.
+type deficitCache struct {
+	mu       sync.Mutex
+	fetched  time.Time
+	byMember map[string]plan.Deficit
+}
+
+// recent returns the deficits by member, or nil if the leader does not respond in time.
+func (d *deficitCache) recent(c *control.Control) map[string]plan.Deficit {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if time.Since(d.fetched) >= sizesAge {
+		ctx, cancel := context.WithTimeout(context.Background(), balanceTimeout)
+		defer cancel()
+		d.byMember, _ = c.Deficits(ctx) // the status reports a missing leader by itself
+		d.fetched = time.Now()
+	}
+	return d.byMember
 }

@@ -7,11 +7,15 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"net"
+	"net/http"
+	"net/url"
+	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/cluster/local"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/cluster/stream"
 	"github.com/kvcluster/kvcluster/indexer/metric"
+	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/server"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
@@ -121,5 +125,51 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	case err = <-ended:
 		stopRouter()
 		return errors.Join(err, <-served)
+	}
+}
+
+// maxInspections limits the responses in memory when a failover connects many streams at once.
+const maxInspections = 8
+
+// inspector implements stream.Inspector. It sends no API key.
+type inspector struct {
+	ctx       context.Context
+	stop      context.CancelFunc
+	turns     chan struct{}
+	transport http.RoundTripper
+}
+
+func newInspector() *inspector {
+	ctx, stop := context.WithCancel(context.Background())
+	return &inspector{ctx: ctx, stop: stop, turns: make(chan struct{}, maxInspections), transport: &http.Transport{DisableKeepAlives: true}}
+}
+
+func (in *inspector) Inspect(server *url.URL, rank uint32) (stream.EngineFacts, error) {
+	ctx, cancel := context.WithTimeout(in.ctx, engineapi.DescribeTimeout)
+	defer cancel()
+	select {
+	case in.turns <- struct{}{}:
+		defer func() { <-in.turns }()
+	case <-ctx.Done():
+		return stream.EngineFacts{}, ctx.Err()
+	}
+	facts, err := engineapi.Engine{URL: server, Transport: in.transport}.Inspect(ctx, rank)
+	return stream.EngineFacts(facts), err
+}
+
+// Local is the API of a node in this process, for client.Options.Handler.
+type Local struct {
+	handler atomic.Pointer[http.Handler]
+}
+
+// Attach is the node's server.Config.OnHandler.
+func (l *Local) Attach(h http.Handler) { l.handler.Store(&h) }
+
+// ServeHTTP implements http.Handler.
+func (l *Local) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if h := l.handler.Load(); h != nil {
+		(*h).ServeHTTP(w, r)
+	} else {
+		http.Error(w, "the node is starting", http.StatusServiceUnavailable)
 	}
 }

@@ -9,7 +9,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/disk"
 	"github.com/kvcluster/kvcluster/cluster/member"
+	"github.com/kvcluster/kvcluster/cluster/snapshot"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -115,4 +117,31 @@ func (b *clusterBackend) paceSnapshots(ctx context.Context, logger *slog.Logger)
 		}
 		delay = max(delay, (snapshotDuty-1)*time.Since(began))
 	}
+}
+
+// snapshotDir stores index snapshots in the data directory, without using the disk space that Raft needs.
+type snapshotDir struct {
+	snapshot.OSDir
+	data *disk.Dir
+}
+
+// Create implements snapshot.Dir.
+func (d snapshotDir) Create(name string) (snapshot.File, error) {
+	f, err := d.OSDir.Create(name)
+	if err != nil {
+		return nil, err
+	}
+	return snapshotFile{f, d.data}, nil
+}
+
+type snapshotFile struct {
+	snapshot.File
+	data *disk.Dir
+}
+
+func (f snapshotFile) Write(p []byte) (int, error) {
+	if err := f.data.CheckSpace(len(p)); err != nil {
+		return 0, err
+	}
+	return f.File.Write(p)
 }

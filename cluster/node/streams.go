@@ -5,7 +5,9 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -13,8 +15,127 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/member"
 	"github.com/kvcluster/kvcluster/cluster/stream"
+	"github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/server"
 )
+
+// Streams implements server.Cluster.
+func (b *backend) Streams() []server.StreamStatus {
+	now := time.Now()
+	sources := b.node.Ingest().Status()
+	out := make([]server.StreamStatus, 0, len(sources))
+	for _, s := range sources {
+		for i := range s.Ranks {
+			out = append(out, streamStatus(now, s, &s.Ranks[i]))
+		}
+	}
+	return out
+}
+
+func streamStatus(now time.Time, s *stream.SourceStatus, r *stream.RankStatus) server.StreamStatus {
+	out := server.StreamStatus{
+		Instance:       s.Worker,
+		Rank:           r.Rank,
+		Group:          uint32(s.Group),
+		State:          server.StreamState(r.State.String()),
+		LastError:      r.LastError,
+		Registered:     now.Sub(s.Opened),
+		LastEvent:      -1,
+		Incarnation:    r.Incarnation,
+		Sequence:       -1,
+		Acknowledged:   -1,
+		Batches:        r.Counters.Batches,
+		Gaps:           s.Counters.Gaps,
+		Replays:        s.Counters.Replays,
+		Incarnations:   1 + r.Counters.Incarnations,
+		Inherited:      r.Counters.Inherited,
+		Loose:          r.Counters.InheritedLoose,
+		Orphans:        r.Translator.Orphans,
+		OrphanBytes:    r.Translator.OrphanBytes,
+		OrphansLost:    r.Counters.OrphansLost,
+		Held:           r.Translator.Held,
+		Degraded:       r.Degraded,
+		Refused:        r.Translator.Refused,
+		Lag:            r.Lag,
+		Warnings:       r.Warnings,
+		Notes:          r.Notes,
+		Losses:         s.Counters.Losses,
+		Rejected:       map[string]uint64{},
+		RejectedBlocks: map[string]uint64{},
+		Healed:         r.Counters.Healed,
+		Unresolved:     r.Unresolved,
+		Unhealed:       r.Unhealed,
+		CanReplay:      r.CanReplay,
+		ReplayDepth:    r.ReplayDepth,
+		SinceCleared:   age(now, r.LastCleared),
+		SinceShed:      age(now, r.LastShed),
+		ReplaySilent:   r.ReplaySilent,
+		Oversized:      r.Oversized,
+		UnknownEvents:  r.UnknownEvents,
+		Gapped:         r.Gapped,
+		Unusable:       r.Unusable,
+		Lacking:        r.Lacking,
+		ErrorKind:      r.ErrorKind,
+	}
+	if r.Recovered { // the warning ends with the doubt
+		out.SinceCleared = 0
+	}
+	if out.LastError == "" {
+		out.LastError = s.LastError
+	}
+	if strings.HasPrefix(s.Endpoint, api.UnindexedEndpoint) { // a stand-in has no socket, which is no fault
+		out.State = server.StreamPending
+		out.LastError = ""
+		out.ErrorKind = ""
+	}
+	if r.HasSequence {
+		out.Sequence = int64(min(r.Sequence, math.MaxInt64))
+	}
+	if r.HasAcknowledged {
+		out.Acknowledged = int64(min(r.Acknowledged, math.MaxInt64))
+	}
+	if !r.LastEvent.IsZero() {
+		out.LastEvent = now.Sub(r.LastEvent)
+	}
+	for kind := range r.Counters.Events {
+		for result, n := range r.Counters.Events[kind] {
+			out.Events += n
+			if res := stream.Result(result); n > 0 && (res == stream.Rejected || res == stream.Refused || res == stream.OtherGroup || res == stream.WrongBlockSize) {
+				out.Rejected[res.String()] += n
+			}
+		}
+	}
+	for reason, n := range r.Counters.Skipped {
+		if n > 0 {
+			out.Rejected[event.SkipReason(reason).String()] += uint64(n)
+		}
+	}
+	for reason, n := range map[string]uint64{"unplaced_chunk": r.Counters.UnplacedChunks, "partial_chunk": r.Counters.PartialChunks} {
+		if n > 0 {
+			out.Rejected[reason] = n
+		}
+	}
+	for reason, n := range map[string]uint64{
+		stream.OtherGroup.String(): r.Counters.OtherGroupBlocks, stream.WrongBlockSize.String(): r.Counters.WrongSizeBlocks,
+		"uncredited": r.Counters.Uncredited, "expired": r.Counters.Expired, server.RejectedShed: r.Counters.Shed,
+	} {
+		if n > 0 {
+			out.RejectedBlocks[reason] = n
+		}
+	}
+	out.BlockSizeMismatches = r.Counters.Events[event.Stored][stream.WrongBlockSize]
+	out.SeenBlockSize = r.WrongBlockSize
+	return out
+}
+
+// age returns the time since t. It is 0 only for the zero time.
+func age(now, t time.Time) time.Duration {
+	if t.IsZero() {
+		return 0
+	}
+	return max(1, now.Sub(t))
+}
 
 // streams reports and controls the streams of the whole cluster. Each stream has one ingest node, but any
 // node may receive a request about it. The fields outside mu are immutable after construction.
