@@ -67,17 +67,26 @@ func (c meteredTLSConn) HandshakeContext(ctx context.Context) error {
 	return c.tls.HandshakeContext(ctx)
 }
 
-// meter lets the server's hooks and handlers mark the phases of a connection.
-type meter interface{ setInHeaders(bool) }
+// meterOf returns the meteredConn behind a connection, or nil.
+func meterOf(c net.Conn) *meteredConn {
+	switch c := c.(type) {
+	case *meteredConn:
+		return c
+	case meteredTLSConn:
+		return c.meteredConn
+	}
+	return nil
+}
 
+// meterKey holds a request's *meteredConn in its context.
 type meterKey struct{}
 
 func withMeter(ctx context.Context, c net.Conn) context.Context {
-	return context.WithValue(ctx, meterKey{}, c)
+	return context.WithValue(ctx, meterKey{}, meterOf(c))
 }
 
 func meterNextRequest(c net.Conn, state http.ConnState) {
-	if m, ok := c.(meter); ok && state == http.StateIdle {
+	if m := meterOf(c); m != nil && state == http.StateIdle {
 		m.setInHeaders(true)
 	}
 }
@@ -159,6 +168,7 @@ func (c *meteredConn) refused(e *request.Error) {
 // CloseWrite lets a client read a refusal although its request was not read to the end.
 func (c *meteredConn) CloseWrite() error { return closeWrite(c.Conn) }
 
+// closeWrite finds the method as net/http does, which exports neither an interface for it nor the type of an upgraded body.
 func closeWrite(conn io.Closer) error {
 	if half, ok := conn.(interface{ CloseWrite() error }); ok {
 		return half.CloseWrite()

@@ -111,7 +111,7 @@ func (p *Proxy) serveOwn(own http.Handler, w http.ResponseWriter, r *http.Reques
 func (p *Proxy) handler() http.Handler {
 	own := p.core.Monitoring(!p.cfg.HideMetrics)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if m, ok := r.Context().Value(meterKey{}).(meter); ok {
+		if m, _ := r.Context().Value(meterKey{}).(*meteredConn); m != nil {
 			m.setInHeaders(false)
 		}
 		if r.ContentLength != 0 { // net/http waits for a short body even if the handler ignores it
