@@ -12,15 +12,15 @@ import (
 )
 
 func TestNoFullReportsBeforeAndAfterAnUpgrade(t *testing.T) {
-	testOptionAcrossAnUpgrade(t, "no-full-reports", "true", `"no_full_reports": true`, "0.3")
+	testOptionAcrossAnUpgrade(t, "no-full-reports", "true", `"no_full_reports": true`)
 }
 
 func TestPoolBeforeAndAfterAnUpgrade(t *testing.T) {
-	testOptionAcrossAnUpgrade(t, "pool", "shared", `"pool": "shared"`, "1.1")
+	testOptionAcrossAnUpgrade(t, "pool", "shared", `"pool": "shared"`)
 }
 
-// An older node would ignore the option. Commands refuse it, and discovery adds it after the upgrade.
-func testOptionAcrossAnUpgrade(t *testing.T, option, value, field, since string) {
+// A node before release 1.1 could ignore the option. Commands and discovery register nothing until the upgrade.
+func testOptionAcrossAnUpgrade(t *testing.T, option, value, field string) {
 	cleanEnvironment(t)
 	node, kube := serve(t), newFakeAPIServer(t)
 	target, err := url.Parse(node)
@@ -46,7 +46,7 @@ func testOptionAcrossAnUpgrade(t *testing.T, option, value, field, since string)
 		{"import", file, "-s", old.URL},
 	}
 	for _, args := range commands {
-		if code, _, errs := kvcluster(t, args...); code != exitFailed || !strings.Contains(errs, "requires version "+since) {
+		if code, _, errs := kvcluster(t, args...); code != exitFailed || !strings.Contains(errs, "requires version 1.1") {
 			t.Errorf("%s: exit code %d: %s", args[0], code, errs)
 		}
 	}
@@ -60,9 +60,10 @@ func testOptionAcrossAnUpgrade(t *testing.T, option, value, field, since string)
 		})
 	}
 	kube.apply("ADDED", fakePod{namespace: "a", name: "e", uid: "1", ip: "127.0.0.11", annotations: map[string]string{"kvcluster/" + option: value}})
-	awaitLog(t, kube.discover(t, old.URL, append(staticEngines, "--resync", "1h")...), "requires version "+since)
-	awaitRanks(t, node, "k8s/a/e/1 0 m 16 tcp://127.0.0.11:1")
-	awaitOptions(0)
+	awaitLog(t, kube.discover(t, old.URL, append(staticEngines, "--resync", "1h")...), "requires version 1.1")
+	if text := ok(t, "export", "-s", node); strings.Contains(text, "instance_id") {
+		t.Errorf("registered before the upgrade: %s", text)
+	}
 
 	upgraded.Store(true)
 	for _, args := range commands {

@@ -38,7 +38,7 @@ func TestCommandsShowRouters(t *testing.T) {
 	old.Handle("/workers", relayTo(target))
 	oldNode := httptest.NewServer(old)
 	defer oldNode.Close()
-	c, err := client.NewWithOptions(oldNode.URL+","+node, client.Options{Timeout: time.Minute})
+	c, err := client.NewWithOptions(node, client.Options{Timeout: time.Minute})
 	if err == nil {
 		err = c.Report(t.Context(), &api.RouterReport{Name: "front", Kind: "picker", Group: "default", Number: 1, Ranks: 2, RanksOut: 1, Engines: []api.EngineReport{
 			{Instance: "a", Out: "stalled", OutDetail: "no output", Doubt: api.DoubtPoolUnused}, {Instance: "plain", Unindexed: true}, {Instance: "gone", Counts: api.Counts{Requests: 1}},

@@ -17,6 +17,8 @@
 // Query, QueryRanks, Workers, RoutingWorkers, Register, Unregister, Drain, Undrain, Routing and Report are typed.
 // Get, Post and Delete reach every other route.
 // NewWithOptions adds a bearer token and TLS settings.
+//
+// The nodes must run version 1.1 or later.
 package client
 
 import (

@@ -10,8 +10,7 @@ import (
 )
 
 // Drain makes a worker unroutable on behalf of api.ByOperator or api.ByDiscovery. The worker keeps
-// its blocks and streams. Drain is idempotent. It returns ErrNotFound for an unknown worker, and
-// ErrRefused until all nodes run version 0.3 or later.
+// its blocks and streams. Drain is idempotent. It returns ErrNotFound for an unknown worker.
 func (c *Client) Drain(ctx context.Context, instance api.ID, by string) (api.Drain, error) {
 	return c.changeDrain(ctx, "/drain", instance, by)
 }
@@ -23,13 +22,9 @@ func (c *Client) Undrain(ctx context.Context, instance api.ID, by string) (api.D
 
 func (c *Client) changeDrain(ctx context.Context, path string, instance api.ID, by string) (state api.Drain, err error) {
 	err = c.Post(ctx, path, map[string]any{"instance_id": instance, "by": by}, &state)
-	// An older node responds with 404 to the route itself.
+	// A caller must not take a missing route for a missing worker.
 	if e, ok := errors.AsType[*Error](err); ok && e.Status == http.StatusNotFound && !strings.HasPrefix(e.Text, "instance ") {
-		err = &Error{
-			Status: e.Status,
-			Text:   c.Base() + " has no route " + path + "; draining a worker requires version 0.3 or later on all nodes",
-			kind:   ErrRefused,
-		}
+		err = c.missingRoute(path, ErrRefused)
 	}
 	return state, err
 }

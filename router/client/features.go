@@ -13,6 +13,15 @@ import (
 // ErrUnsupported means that a node is too old for a request field.
 var ErrUnsupported = errors.New("not supported by the cluster")
 
+// oldestVersion is the oldest release of the nodes that the client supports.
+const oldestVersion = "1.1"
+
+// missingRoute returns the error for status 404 from a route that every supported node has.
+func (c *Client) missingRoute(path string, kind error) error {
+	text := fmt.Sprintf("%s has no route %s; this client requires version %s or later on all nodes", c.Base(), path, oldestVersion)
+	return &Error{Status: http.StatusNotFound, Text: text, kind: kind}
+}
+
 // RequireFeature returns ErrUnsupported unless all nodes have a feature of api.Status.Features.
 // Call it before sending such a field, because older nodes ignore unknown fields. Success is
 // cached: a cluster's protocol version never falls.
@@ -27,12 +36,10 @@ func (c *Client) RequireFeature(ctx context.Context, feature string) error {
 		return err
 	}
 	if !slices.Contains(status.Features, feature) {
-		since := "0.3"
+		since := oldestVersion
 		switch feature {
-		case api.FeatureDynamo:
-			since = "0.6"
 		case api.FeaturePools:
-			feature, since = "a registration with pool, pool_url, pool_model or pool_parts", "1.1"
+			feature = "a registration with pool, pool_url, pool_model or pool_parts"
 		case api.FeaturePoolStandbys, api.FeatureModelPath:
 			since = "1.2"
 		}

@@ -14,7 +14,7 @@ import (
 const surveyEvery = 5 * time.Second
 
 // undecided is the api.ClusterHeader of a client that has not chosen its cluster. Every member refuses it, so no
-// request reaches the wrong one. Standalone and older nodes ignore it.
+// request reaches the wrong one. A standalone node ignores it.
 var undecided = []string{"undecided"}
 
 // identity chooses a client's cluster: the one that most addresses named last. An unreachable address keeps its

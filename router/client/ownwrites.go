@@ -10,7 +10,7 @@ import (
 const (
 	// catalogLag is how far a node's catalog can be behind before it marks its responses stale (docs/guarantees.md).
 	catalogLag = 5 * time.Second
-	// unknownIndex stands for a change at a node before version 0.8, which no other node can confirm.
+	// unknownIndex stands for a change whose api.CatalogHeader a gateway has removed. No other node can confirm it.
 	unknownIndex = math.MaxUint64
 )
 

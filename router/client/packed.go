@@ -13,7 +13,7 @@ import (
 )
 
 // packedPause is how long an address gets JSON after it has refused a packed body, or tokens after it has refused
-// hashes. Behind a load balancer, old and new nodes share an address during an upgrade.
+// hashes. A gateway may pass on a node's offer, and still refuse the request.
 const packedPause = 30 * time.Second
 
 // packing records whether an address accepts api.PackedQuery. The address gets JSON until it offers that type.

@@ -26,7 +26,7 @@ type Query struct {
 	TopK int `json:"top_k,omitempty"`
 	// Candidates limits the result to these workers; nil = all.
 	Candidates []api.ID `json:"candidates,omitzero"`
-	// Prefixes asks for api.Score.Prefixes or api.RankScores.Prefixes. Nodes before version 0.9 leave them nil.
+	// Prefixes asks for api.Score.Prefixes or api.RankScores.Prefixes.
 	Prefixes bool `json:"prefixes,omitempty"`
 	// ExternalApart makes QueryRanks fill RankScores.External.
 	ExternalApart bool `json:"-"`
@@ -113,7 +113,7 @@ func (c *Client) sendQuery(ctx context.Context, at uint32, r call, out any) (err
 			return err
 		}
 		err = c.once(ctx, at, packed, out)
-		// An old node may reset the connection instead of reading the body. A slow one must not get the costlier JSON.
+		// A gateway may reset the connection instead of reading the body. A slow node must not get the costlier JSON.
 		if errors.Is(err, ErrNoServer) && ctx.Err() == nil && !errors.Is(err, errSilent) {
 			p.accepted.Store(false)
 		}

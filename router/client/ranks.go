@@ -10,8 +10,8 @@ import (
 )
 
 // QueryRanks is Query for callers that need the score of every rank in a large fleet. It asks for
-// api.CompactScores, and converts the JSON of an older node. While the registered ranks stay the
-// same, results share one Table.
+// api.CompactScores, and converts JSON, which arrives if a gateway replaces the Accept header. While the registered
+// ranks stay the same, results share one Table.
 func (c *Client) QueryRanks(ctx context.Context, q Query) (*api.RankScores, error) {
 	r, err := q.call()
 	if err != nil {

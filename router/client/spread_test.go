@@ -36,7 +36,7 @@ type fakeNode struct {
 
 	phase   string
 	delay   time.Duration
-	catalog int // 0 = it is older than api.CatalogHeader
+	catalog int // 0 = a gateway removes api.CatalogHeader
 }
 
 // fakeCluster is a transport to nodes by host name. The host "service" is not listed as a member.

@@ -25,8 +25,8 @@ func (c *Client) Workers(ctx context.Context) ([]api.Worker, error) {
 // workers.
 type WorkerList struct {
 	Workers []api.Worker
-	tag     string             // "" from an older node
-	digests *api.WorkerDigests // nil from an older node
+	tag     string             // "" if a gateway removes the ETag
+	digests *api.WorkerDigests // nil if a gateway removes api.KnownWorkersHeader
 	own     []api.Worker       // the basis of the next version, because a caller may sort or filter Workers
 }
 
@@ -42,7 +42,7 @@ func (c *Client) AllRoutingWorkers(ctx context.Context, last *WorkerList) (*Work
 }
 
 // AllRoutingWorkersUnless is AllRoutingWorkers for a caller that needs only the registrations. It also returns last if
-// they have the given catalog.View.Digest, which a node checks in constant time. Nodes before version 0.7 ignore it.
+// they have the given catalog.View.Digest, which a node checks in constant time.
 func (c *Client) AllRoutingWorkersUnless(ctx context.Context, last *WorkerList, digest uint64) (*WorkerList, error) {
 	return c.pollWorkers(ctx, url.Values{"view": {api.RoutingView}, "unless_digest": {strconv.FormatUint(digest, 16)}}, last)
 }
@@ -152,14 +152,7 @@ func (c *Client) register(ctx context.Context, r Registration, engineType string
 // isRegistered reports whether a node confirms an identical registration.
 func (c *Client) isRegistered(ctx context.Context, r Registration, asPool bool) bool {
 	r.Group = cmp.Or(r.Group, "default")
-	// Nodes up to version 1.0 ignore instance_id and streams. The other parameters get their cheapest list.
-	params := url.Values{
-		"instance_id":   {string(r.Instance)},
-		"streams":       {"false"},
-		"view":          {api.RoutingView},
-		"model_name":    {r.Model},
-		"routing_group": {r.Group},
-	}
+	params := url.Values{"instance_id": {string(r.Instance)}, "streams": {"false"}}
 	var workers []api.Worker
 	if c.do(ctx, call{method: http.MethodGet, path: "/workers?" + params.Encode(), readOnly: true}, &workers) != nil {
 		return false

@@ -34,64 +34,36 @@ func (d *Discoverer) reconcile(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("list workers: %w", err)
 	}
-	// Drains go first, because a terminating pod has little time. A cluster that refuses them
-	// during an upgrade must still get its registrations.
+	// Drains go first, because a terminating pod has little time. A failed drain holds up no registration.
 	drains := d.updateDrains(ctx, workers)
 	return errors.Join(drains, d.updateRegistrations(ctx, workers))
 }
 
 func (d *Discoverer) updateRegistrations(ctx context.Context, workers []api.Worker) error {
-	// An older cluster gets the workers without the options that it lacks. The error makes reconcile retry, so
-	// they are registered again after the upgrade.
-	var lacking []string
-	var unsupported error
-	for _, feature := range d.wantedFeatures() {
-		switch err := d.index.RequireFeature(ctx, feature); {
-		case errors.Is(err, client.ErrUnsupported):
-			lacking = append(lacking, feature)
-			unsupported = errors.Join(unsupported, err)
-		case err != nil:
-			return fmt.Errorf("check for %s: %w", feature, err)
-		}
+	withReports := storesReports(ctx, d.index)
+	// Such a cluster would let a changed worker be unregistered, and then refuse its new settings.
+	if !withReports && errors.Is(d.index.RequireFeature(ctx, api.FeaturePools), client.ErrUnsupported) {
+		return errors.New("discovery requires version 1.1 or later on all nodes; upgrade them")
 	}
-	if errors.Is(d.index.RequireFeature(ctx, api.FeatureModelPath), client.ErrUnsupported) { // no setting asks for it, so a later round may add it
-		lacking = append(lacking, api.FeatureModelPath)
-	}
-	removals, additions := d.plan(workers, lacking)
-	err := errors.Join(unsupported, d.applyPlan(ctx, removals, additions))
-	if slices.Contains(lacking, api.FeatureModelPath) { // the cluster would drop a notice's reason
+	removals, additions := d.plan(workers, withReports)
+	err := d.applyPlan(ctx, removals, additions)
+	if !withReports { // the cluster would drop a notice's reason
 		return err
 	}
 	return errors.Join(err, d.addNotices(ctx, workers))
 }
 
-// wantedFeatures returns the features of the cluster that the pods' settings need.
-func (d *Discoverer) wantedFeatures() []string {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	wanted := map[string]bool{}
-	for _, e := range d.engines {
-		if e.settings.noFullReports {
-			wanted[api.FeatureNoFullReports] = true
-		}
-		if e.settings.pool != "" {
-			wanted[api.FeaturePools] = true
-		}
-	}
-	return slices.Sorted(maps.Keys(wanted))
+// storesReports returns false for a cluster of release 1.1, which ignores the fields of api.Registration.WithReportOf.
+// A round after its upgrade adds them in place.
+func storesReports(ctx context.Context, index *client.Client) bool {
+	return !errors.Is(index.RequireFeature(ctx, api.FeatureModelPath), client.ErrUnsupported)
 }
 
-// wanted returns the ranks to register, without the fields of the features that the cluster lacks.
-func (s server) wanted(lacking []string) []client.Registration {
+// wanted returns the ranks to register, with or without what their engine reports.
+func (s server) wanted(withReports bool) []client.Registration {
 	ranks := slices.Clone(s.ranks)
-	for i := range ranks {
-		if slices.Contains(lacking, api.FeatureNoFullReports) {
-			ranks[i].NoFullReports = false
-		}
-		if slices.Contains(lacking, api.FeaturePools) {
-			ranks[i].Pool = ""
-		}
-		if slices.Contains(lacking, api.FeatureModelPath) {
+	if !withReports {
+		for i := range ranks {
 			ranks[i].Registration = ranks[i].WithReportOf(api.Registration{})
 		}
 	}
@@ -167,7 +139,7 @@ func (d *Discoverer) register(ctx context.Context, r client.Registration, role s
 	return nil
 }
 
-func (d *Discoverer) plan(workers []api.Worker, lacking []string) (removals []removal, additions []addition) {
+func (d *Discoverer) plan(workers []api.Worker, withReports bool) (removals []removal, additions []addition) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	type group struct{ model, name string }
@@ -177,7 +149,7 @@ func (d *Discoverer) plan(workers []api.Worker, lacking []string) (removals []re
 			if w.IsStandIn() != standIns {
 				continue
 			}
-			if reason := d.obsoleteLocked(w, kept, lacking); reason != "" {
+			if reason := d.obsoleteLocked(w, kept, withReports); reason != "" {
 				removals = append(removals, removal{w, reason})
 			} else {
 				kept[w.Instance], blockSizes[group{w.Model, w.Group}] = w, w.BlockSize
@@ -188,7 +160,7 @@ func (d *Discoverer) plan(workers []api.Worker, lacking []string) (removals []re
 		for _, s := range d.engines[id].servers {
 			w, registered := kept[s.base.Instance]
 			standIn, hasStandIn := kept[s.base.Instance+standInSuffix]
-			s.ranks = missing(w, s.wanted(lacking))
+			s.ranks = missing(w, s.wanted(withReports))
 			g := group{s.base.Model, s.base.Group}
 			switch size := cmp.Or(blockSizes[g], s.base.BlockSize); {
 			case registered && len(s.ranks) == 0:
@@ -205,7 +177,7 @@ func (d *Discoverer) plan(workers []api.Worker, lacking []string) (removals []re
 				role:         d.engines[id].role,
 				registered:   registered,
 				hasStandIn:   hasStandIn,
-				storesReason: !slices.Contains(lacking, api.FeatureModelPath),
+				storesReason: withReports,
 				storedReason: standIn.Listeners["0"].UnindexedReason,
 			})
 		}
@@ -214,7 +186,7 @@ func (d *Discoverer) plan(workers []api.Worker, lacking []string) (removals []re
 }
 
 // obsoleteLocked returns the reason to unregister a worker, or "" to keep it.
-func (d *Discoverer) obsoleteLocked(w api.Worker, kept map[api.ID]api.Worker, lacking []string) string {
+func (d *Discoverer) obsoleteLocked(w api.Worker, kept map[api.ID]api.Worker, withReports bool) string {
 	namespace, owned := d.namespaceOf(w.Instance)
 	if d.cfg.Namespaces[0] == AllNamespaces {
 		namespace = AllNamespaces
@@ -237,7 +209,7 @@ func (d *Discoverer) obsoleteLocked(w api.Worker, kept map[api.ID]api.Worker, la
 		return "its pod has a new IP"
 	case w.IsStandIn():
 		return e.obsoleteStandIn(w, kept)
-	case e.servers != nil && !slices.ContainsFunc(e.servers, func(s server) bool { return s.keeps(w, lacking) }):
+	case e.servers != nil && !slices.ContainsFunc(e.servers, func(s server) bool { return s.keeps(w, withReports) }):
 		return "its settings changed"
 	case e.servers != nil && e.prefill() != (w.Role() == api.RolePrefill): // a decode label is not worth the worker's blocks
 		return "its role changed"
@@ -246,11 +218,11 @@ func (d *Discoverer) obsoleteLocked(w api.Worker, kept map[api.ID]api.Worker, la
 }
 
 // keeps reports whether w is the server's worker. Events that seem unusable may be a failed request.
-func (s server) keeps(w api.Worker, lacking []string) bool {
+func (s server) keeps(w api.Worker, withReports bool) bool {
 	if s.unindexable != "" {
 		return w.Instance == s.base.Instance && w.Model == s.base.Model && w.Group == s.base.Group
 	}
-	return matches(w, s.wanted(lacking))
+	return matches(w, s.wanted(withReports))
 }
 
 func registeredAt(w api.Worker, ip string) bool {

@@ -56,7 +56,7 @@ func (q *QueryServer) replyToPing(topic string) string {
 	return string(reply)
 }
 
-// inquire pings a query server. Release 1.0 replies with no totals.
+// inquire pings a query server.
 func inquire(ctx context.Context, address, topic string) (counts totals, err error) {
 	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
 	defer cancel()

@@ -136,8 +136,9 @@ func (a *announcer) weighQueries(fleet *fleet, group string, now time.Time) {
 	a.decideLockOut(s, fleet.indexers[group], now)
 }
 
-// followDroughts compares each other query server with this one. Dynamo's indexer and release 1.0 do not tell their
-// counts, so until this one is confirmed, it compares itself with the seconds in which a worker has finished a request.
+// followDroughts compares each other query server with this one. Dynamo's indexer does not tell its counts, nor does a
+// query server that gets no pings. So until this one is confirmed, it compares itself with the seconds in which a worker
+// has finished a request.
 func (a *announcer) followDroughts(fleet *fleet, group string, now time.Time) {
 	s := a.groups[group]
 	x := fleet.indexers[group]

@@ -164,7 +164,7 @@ func (x indexers) keepsAddress(e entry) bool {
 // unrestored returns the fallbacks whose record is missing, or was redirected to another indexer.
 func (x indexers) unrestored() []entry {
 	return filter(x.fallbacks, func(e entry) bool {
-		key, _ := e.Restored(e.key, registry.Note{})
+		key, _ := e.Restored(e.key)
 		inPlace := filter(x.records, func(r entry) bool { return r.original() || r.process() == e.process() })
 		return named(inPlace, key) == nil && x.keepsAddress(e)
 	})

@@ -111,7 +111,7 @@ func (w *world) clone() *world {
 func describeRecords(records discovery) string {
 	var lines []string
 	for key, r := range records {
-		lines = append(lines, fmt.Sprintln(key.Name, r.Transport.TCP, r.Note.State, r.Note.Reach, r.Note.Side, r.Note.Spare))
+		lines = append(lines, fmt.Sprintln(key.Name, r.Transport.TCP, r.Note.State, r.Note.Reach, r.Note.Side))
 	}
 	slices.Sort(lines)
 	return strings.Join(lines, "")
@@ -256,8 +256,6 @@ func (b *modelBackend) Replace(_ context.Context, key registry.Key, old, next *r
 		return errInterrupted
 	case b.moves && b.records[key] != old:
 		return registry.ErrChanged
-	case !b.moves && next != nil && next.Note.Spare: // Kubernetes stores no such note
-		next = next.LeadingTo(next.Target(), registry.Note{})
 	}
 	b.budget--
 	if b.server != nil && b.server.shadow && !b.switched {

@@ -19,9 +19,9 @@ type change struct {
 }
 
 // apply stops at the first failure, because each change relies on the earlier ones.
-func apply(ctx context.Context, writer registry.Writer, changes []change) error {
+func apply(ctx context.Context, backend registry.Backend, changes []change) error {
 	for _, c := range changes {
-		if err := writer.Replace(ctx, c.key, c.old, c.next); err != nil {
+		if err := backend.Replace(ctx, c.key, c.old, c.next); err != nil {
 			return err
 		}
 	}
@@ -109,7 +109,6 @@ func (p *planner) storeFallbacks() (changes []change) {
 			continue
 		}
 		key, fallback := registry.NewFallback(e.key, e.Record)
-		fallback.Note.Shared = p.choice == ""
 		// The place of a redirected record belongs to the indexer that created it.
 		if old := named(filter(p.fallbacks, func(f entry) bool { return !p.isGone(f) }), key); old == nil || e.original() || !p.moves {
 			changes = append(changes, change{key, old, fallback})
@@ -121,7 +120,7 @@ func (p *planner) storeFallbacks() (changes []change) {
 // restore gives each elected indexer of Dynamo its own record back.
 func (p *planner) restore() (changes []change) {
 	for _, e := range filter(p.unrestored(), p.isElected) {
-		key, record := e.Restored(e.key, registry.Note{Spare: p.choice != ""})
+		key, record := e.Restored(e.key)
 		changes = append(changes, change{key, named(p.records, key), record})
 		p.held[e.process()]++
 	}
@@ -153,7 +152,7 @@ func (p *planner) dismiss(e entry) []change {
 	}
 	p.held[heir.process()]++
 	if heir.theirs() {
-		return []change{{e.key, e.Record, e.LeadingTo(heir.Target(), registry.Note{Spare: true})}}
+		return []change{{e.key, e.Record, e.LeadingTo(heir.Target(), registry.Note{})}}
 	}
 	return []change{{e.key, e.Record, e.handedTo(heir, p.forced)}}
 }

@@ -150,7 +150,7 @@ func (r *registrar) reconcile(ctx context.Context, fleet *fleet, listed time.Tim
 	}
 	if !r.takesDoubts && fleet.inexact != "" && r.cfg.Control.RequireFeature(ctx, api.FeatureModelPath) == nil {
 		r.takesDoubts = true
-		r.list = nil // older nodes have dropped the field
+		r.list = nil // nodes of release 1.1 have dropped the field
 	}
 	if err := r.refresh(ctx); err != nil {
 		return true, err

@@ -124,8 +124,8 @@ func awaitIndexed(t *testing.T, index *client.Client, prompt []uint32) {
 func TestConversationsStayWhereTheIndexCannotSeeTheirHits(t *testing.T) {
 	table := api.NewRankTable([]api.RankID{{Instance: "e0"}, {Instance: "e1"}, {Instance: "e2"}, {Instance: "e3"}})
 	for name, scores := range map[string]api.RankScores{
-		"older nodes show only a system prompt": {Table: table, Runs: []api.Run{{End: 4, Tiers: api.Tiers{GPU: 16, CPU: 16, Disk: 16}}}},
-		"the publishers omit all blocks":        {Table: table, Prefixes: []api.Prefixes{}},
+		"the nodes show only a system prompt": {Table: table, Runs: []api.Run{{End: 4, Tiers: api.Tiers{GPU: 16, CPU: 16, Disk: 16}}}},
+		"the publishers omit all blocks":      {Table: table, Prefixes: []api.Prefixes{}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			runChats(t, func(s *chatSite) {

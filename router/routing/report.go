@@ -122,15 +122,11 @@ func (r *reporter) failed(err error) {
 	message := "cannot report to the index; routing is unaffected"
 	refused := false
 	if e, ok := errors.AsType[*client.Error](err); ok {
-		switch e.Status {
-		case http.StatusNotFound:
-			message = "the index is older than 0.4 and cannot show this router; routing is unaffected"
-		case http.StatusUnauthorized, http.StatusForbidden:
+		if e.Status == http.StatusUnauthorized || e.Status == http.StatusForbidden {
 			message = "the index refuses this router's reports, so status and the dashboard lack it; " +
 				"put a token with the report role, or a higher one, in --token-file"
 		}
-		// During an upgrade, a load balancer alternates between old nodes and those that expect the next report.
-		refused = e.Status < http.StatusInternalServerError && (e.Status != http.StatusNotFound || !r.known)
+		refused = e.Status < http.StatusInternalServerError
 	}
 	if refused {
 		r.pause = min(max(2*r.pause, api.ReportInterval), maxReportPause)

@@ -206,7 +206,7 @@ func TestLowerTiersCountForTheirOwnRank(t *testing.T) {
 				w.Header().Set("Content-Type", api.CompactScores)
 				_, _ = w.Write(compact.AppendCompact(nil, 0))
 			},
-			func(w http.ResponseWriter, _ *http.Request) { // an older node
+			func(w http.ResponseWriter, _ *http.Request) { // behind a gateway that replaces the Accept header
 				fmt.Fprint(w, `{"instances":{"e1":{"gpu":64,"cpu":2048,"disk":2048,"dp":{"0":64,"1":0}}}}`)
 			},
 		} {

@@ -16,22 +16,14 @@ import (
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
-// releaseTransport calls a handler in place of an older release, which ignores some query parameters.
-type releaseTransport struct {
-	handler http.Handler
-	ignored []string
-}
+// handlerTransport calls a handler, and fails if the request's deadline has passed meanwhile.
+type handlerTransport struct{ handler http.Handler }
 
-func (h releaseTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+func (h handlerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	r = r.Clone(r.Context())
 	if r.Body == nil {
 		r.Body = http.NoBody
 	}
-	params := r.URL.Query()
-	for _, name := range h.ignored {
-		params.Del(name)
-	}
-	r.URL.RawQuery = params.Encode()
 	response := httptest.NewRecorder()
 	h.handler.ServeHTTP(response, r)
 	if err := r.Context().Err(); err != nil {
@@ -42,53 +34,43 @@ func (h releaseTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 
 // A controller restarts, and registers the workers of a large fleet again.
 func TestRegisteringAgainWaitsForNoSurvey(t *testing.T) {
-	for release, c := range map[string]struct {
-		ignored     []string
-		collections int64
-	}{
-		"current": {nil, 0},
-		"1.0":     {[]string{"instance_id", "streams"}, 1},
-	} {
-		t.Run(release, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				fleet := &surveyedCluster{quietCluster: newQuietCluster(t, 3000)}
-				r := New(Config{}, fleet, slog.New(slog.DiscardHandler))
-				defer r.Close()
-				options := client.Options{Timeout: 100 * time.Millisecond, Transport: releaseTransport{r.Handler(), c.ignored}}
-				controller, err := client.NewWithOptions("node", options)
-				if err != nil {
-					t.Fatal(err)
-				}
-				register := func(instance int, endpoint string) (bool, error) {
-					time.Sleep(time.Millisecond)
-					return controller.Register(t.Context(), client.Registration{
-						Instance:     api.ID(strconv.Itoa(instance)),
-						Model:        "m",
-						BlockSize:    16,
-						Registration: api.Registration{Endpoint: endpoint},
-					})
-				}
-				for i := range 5 {
-					if created, err := register(i, "tcp://h:"+strconv.Itoa(i)); created || err != nil {
-						t.Errorf("worker %d: created %t, error %v", i, created, err)
-					}
-				}
-				_, err = register(7, "tcp://other:1")
-				if refusal, ok := errors.AsType[*client.Error](err); !ok || refusal.Status != http.StatusConflict {
-					t.Errorf("a different registration: %v, want status 409", err)
-				}
-				if got := fleet.surveys.Load(); got != c.collections {
-					t.Errorf("the streams' states were collected %d times, want %d", got, c.collections)
-				}
+	synctest.Test(t, func(t *testing.T) {
+		fleet := &surveyedCluster{quietCluster: newQuietCluster(t, 3000)}
+		r := New(Config{}, fleet, slog.New(slog.DiscardHandler))
+		defer r.Close()
+		options := client.Options{Timeout: 100 * time.Millisecond, Transport: handlerTransport{r.Handler()}}
+		controller, err := client.NewWithOptions("node", options)
+		if err != nil {
+			t.Fatal(err)
+		}
+		register := func(instance int, endpoint string) (bool, error) {
+			time.Sleep(time.Millisecond)
+			return controller.Register(t.Context(), client.Registration{
+				Instance:     api.ID(strconv.Itoa(instance)),
+				Model:        "m",
+				BlockSize:    16,
+				Registration: api.Registration{Endpoint: endpoint},
 			})
-		})
-	}
+		}
+		for i := range 5 {
+			if created, err := register(i, "tcp://h:"+strconv.Itoa(i)); created || err != nil {
+				t.Errorf("worker %d: created %t, error %v", i, created, err)
+			}
+		}
+		_, err = register(7, "tcp://other:1")
+		if refusal, ok := errors.AsType[*client.Error](err); !ok || refusal.Status != http.StatusConflict {
+			t.Errorf("a different registration: %v, want status 409", err)
+		}
+		if got := fleet.surveys.Load(); got != 0 {
+			t.Errorf("the streams' states were collected %d times", got)
+		}
+	})
 }
 
 func TestWorkersOfOneInstance(t *testing.T) {
 	r := New(Config{}, &surveyedCluster{quietCluster: newQuietCluster(t, 20)}, slog.New(slog.DiscardHandler))
 	defer r.Close()
-	c, err := client.NewWithOptions("node", client.Options{Transport: releaseTransport{handler: r.Handler()}})
+	c, err := client.NewWithOptions("node", client.Options{Transport: handlerTransport{handler: r.Handler()}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -11,7 +11,7 @@ const (
 	Loading  State = "loading"  // its nodes lack some of the workers' caches
 	Loaded   State = "loaded"   // it can take records
 	Stopping State = "stopping" // it gives up its records
-	// LockedOut has got no queries while other indexers did. Release 1.0 does not know this state, so it hands it no record.
+	// LockedOut has got no queries while other indexers did.
 	LockedOut State = "locked_out"
 
 	// A shadow gets records only after a switch.
@@ -37,16 +37,14 @@ type Note struct {
 
 	// In a record that leads to a query server:
 	Holder  uint64 `json:"holder,omitempty"`  // the instance ID of its presence record
-	Interim bool   `json:"interim,omitempty"` // that query server yields to the fallback while it loads; no forced switch and no release 1.0 writes it
+	Interim bool   `json:"interim,omitempty"` // that query server yields to the fallback while it loads; a forced switch leaves it unset
 	Origin  Target `json:"origin,omitzero"`   // the indexer of Dynamo that it led to; written until release 1.0
 
 	// In a record that leads to Dynamo's indexer:
-	Spare  bool `json:"spare,omitempty"`  // a query server left it there, and one of release 1.0 may take it back
 	Chosen bool `json:"chosen,omitempty"` // a switch chose this indexer; written until release 1.0
 
 	// In a Fallback:
-	Owner  Owner `json:"owner,omitempty"`  // of the file that it was copied from
-	Shared bool  `json:"shared,omitempty"` // it was copied before any switch, so release 1.0 owes its indexer a share
+	Owner Owner `json:"owner,omitempty"` // of the file that it was copied from
 
 	Side Side `json:"side,omitempty"` // of a Choice
 }

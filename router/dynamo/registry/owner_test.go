@@ -23,7 +23,7 @@ func TestRestoredFileBelongsToDynamosUser(t *testing.T) {
 		t.Fatal(err)
 	}
 	mayGive := os.Lchown(f.path(fallbackKey), dynamosUser, -1) == nil
-	key, restored := read(fallbackKey).Restored(fallbackKey, Note{Spare: true})
+	key, restored := read(fallbackKey).Restored(fallbackKey)
 	err := f.Replace(t.Context(), key, nil, restored)
 	switch {
 	case !mayGive:

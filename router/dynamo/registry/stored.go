@@ -34,8 +34,8 @@ func NewFallback(key Key, endpoint *Record) (Key, *Record) {
 }
 
 // Restored returns the Endpoint of the Fallback at key, and the place where its indexer had announced it.
-func (r *Record) Restored(key Key, note Note) (Key, *Record) {
-	endpoint := r.LeadingTo(r.Target(), note)
+func (r *Record) Restored(key Key) (Key, *Record) {
+	endpoint := r.LeadingTo(r.Target(), Note{})
 	endpoint.Type = Endpoint
 	return Key{Resource: key.Resource, Bucket: endpointBucket, Name: r.Key()}, endpoint
 }

@@ -17,14 +17,6 @@ type Key struct {
 // ErrChanged means that another process has changed a record first. The table will show how.
 var ErrChanged = errors.New("the record has changed meanwhile")
 
-// Writer can change the records of other processes.
-type Writer interface {
-	// Replace changes any process's record from old to next, where nil means none. It returns ErrChanged if the record
-	// is no longer old. Unless records move, it makes no such check, and an Endpoint can only be removed,
-	// or restored from its Fallback.
-	Replace(ctx context.Context, key Key, old, next *Record) error
-}
-
 // Backend is one kind of discovery.
 type Backend interface {
 	// Follow lists all records into t, and then applies changes until ctx ends or it fails.
@@ -32,7 +24,10 @@ type Backend interface {
 	// Announce makes endpoints the only records that this process has announced. It restores those that were removed.
 	// If it is called at least every second, it keeps them from expiring, and also the held ones, which have moved.
 	Announce(ctx context.Context, t *Table, endpoints []*Record, held []Key) error
-	Writer
+	// Replace changes any process's record from old to next, where nil means none. It returns ErrChanged if the record
+	// is no longer old. Unless records move, it makes no such check, and an Endpoint can only be removed,
+	// or restored from its Fallback.
+	Replace(ctx context.Context, key Key, old, next *Record) error
 	// Moves reports whether a record can pass from one process to another.
 	Moves() bool
 	Close()

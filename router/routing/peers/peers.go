@@ -12,7 +12,6 @@
 //	{}                                                                                 heartbeat
 //
 // Requests never wait for a peer. A peer's work counts only while its stream is alive.
-// Versions up to 0.9 read a turn as a heartbeat, and those up to 1.0 an adapter.
 package peers
 
 import (

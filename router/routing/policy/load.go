@@ -18,7 +18,7 @@ type Work struct {
 	Requests int `json:"requests"` // each sample counts as one
 	Tokens   int `json:"tokens"`   // prompt tokens that they were charged for
 	Queued   int `json:"queued"`   // the part of Tokens whose prefill is known to be unfinished
-	Context  int `json:"context"`  // all their prompt tokens; routers before 0.4 leave it out
+	Context  int `json:"context"`  // all their prompt tokens
 	// Further is the part of Requests that are not the first sample of their request.
 	Further int `json:"further,omitempty"`
 }

@@ -38,11 +38,7 @@ func (p *pass) recallFromPeers() {
 	if previous.Bytes <= p.known.bytes {
 		return
 	}
-	served, ok := p.memory.turn(p.sharedKey(opening + uint64(previous.Bytes)))
-	if !ok && session != 0 { // release 1.0 leaves the opening out of such a key
-		served, ok = p.memory.turn(p.sharedKey(session + uint64(previous.Bytes)))
-	}
-	if ok {
+	if served, ok := p.memory.turn(p.sharedKey(opening + uint64(previous.Bytes))); ok {
 		p.known.turn = served
 		p.known.bytes = previous.Bytes
 		p.known.unseen = false

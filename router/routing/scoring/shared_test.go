@@ -36,12 +36,3 @@ func TestPeersTellEquallyLongChatsOfOneSessionApart(t *testing.T) {
 		}
 	}
 }
-
-func TestChatIsFoundByTheKeyOfARelease10Peer(t *testing.T) {
-	const announced = 0xcbdeea087b60cf80 // by release 1.0, for the first turn
-	s := New(t.Context(), Config{HasPeers: true})
-	s.Learn(peers.Turn{Key: announced, Rank: 7})
-	if got := recallChat(t, s, 1, secondTurn).known.rank; got != 7 {
-		t.Errorf("it is found on rank %d", got)
-	}
-}
