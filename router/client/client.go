@@ -57,11 +57,11 @@ var (
 
 // A call passes through these functions:
 //
-//	spreader.query        spread.go     with Options.Spread, a query tries ready members first
+//	spreader.query        spread.go     with Options.Spread, a query tries ready members first (members.go, balance.go)
 //	do                    client.go     tries each given address at most once
 //	attemptInCluster      identity.go   names the chosen cluster
-//	attemptUnlessFrozen   frozen.go     ends the attempt if the node is frozen
-//	attempt               query.go      chooses a query's encoding: hashes or tokens, packed or JSON
+//	attemptUnlessFrozen   health.go     ends the attempt if the node is frozen
+//	attempt               query.go      chooses a query's encoding: hashes or tokens, packed or JSON (encoding.go)
 //	once                  client.go     records what the response says about the node, and decodes it
 //	send                  send.go       uses Options.Handler, a direct connection or net/http
 

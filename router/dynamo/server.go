@@ -1,8 +1,8 @@
 // Package dynamo is the query server that takes the place of Dynamo's served indexer. It holds no state of its own,
 // and events never pass through it.
 //
-//	registry.Table --survey--> fleet --register.go--> the nodes, which then read the workers
-//	                             |--elect.go--plan.go--> the endpoint records of each component
+//	registry.Table --fleet.go--> fleet --register.go--> the nodes, which then read the workers
+//	                               |--elect.go--plan.go--> the endpoint records of each component
 //	Dynamo's frontends --query.go--> the nodes
 //
 // Dynamo's frontends fail a user's request if a query fails, and never skip a broken instance. A query therefore
@@ -10,10 +10,10 @@
 //
 // Who should serve a component is a pure function of the stored choice, the query servers' states and the indexers'
 // health (elect.go). Another lists the changes that lead there (plan.go). Every query server makes them whenever
-// discovery or a ping (ping.go, peers.go) brings news (announce.go). A ping does not test the frontends' path, so only
-// their queries (arrivals.go) let a query server take a record, or show that it is locked out (condition.go).
-// A stop is only a change of state (leave.go), and a switch only one of the choice (switch.go). A frontend's query
-// confirms a switch (confirm.go), if the workers have traffic (activity.go).
+// discovery or a ping (ping.go) brings news (announce.go). A ping does not test the frontends' path, so only
+// their queries (traffic.go) let a query server take a record, or show that it is locked out (condition.go).
+// A stop is only a change of state, and a switch only one of the choice (switch.go). Checks precede a switch (check.go,
+// compare.go), and a frontend's query confirms it if the workers have traffic.
 // Whatever lowers scores is a fault, which is logged and shown by status (report.go).
 //
 // Registering, announcing, pinging, watching the traffic and reporting each have one goroutine. They share the immutable

@@ -7,7 +7,12 @@ package picker
 
 import (
 	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
 	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -200,4 +205,25 @@ func (h healthService) Check(_ context.Context, req *healthv1.HealthCheckRequest
 		return nil, status.Error(codes.NotFound, "unknown service; use liveness or readiness")
 	}
 	return &healthv1.HealthCheckResponse{Status: serving}, nil
+}
+
+// SelfSigned returns a TLS configuration with a new certificate. Several gateways always
+// speak TLS to a picker without verifying it. Envoy does not accept Ed25519 by default.
+func SelfSigned() (*tls.Config, error) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return nil, err
+	}
+	template := &x509.Certificate{
+		Subject:     pkix.Name{CommonName: "kvcluster picker"},
+		NotBefore:   time.Now().Add(-time.Hour),
+		NotAfter:    time.Now().AddDate(10, 0, 0),
+		KeyUsage:    x509.KeyUsageDigitalSignature,
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	if err != nil {
+		return nil, err
+	}
+	return &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}}, nil
 }

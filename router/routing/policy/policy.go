@@ -6,7 +6,7 @@
 //
 //	waitWeight × (the prefills ahead of it + its wait for a slot, an adapter slot or a load from its pool)
 //	+ (its prefill + the loading of its adapter) × (prefillWeight + stallWeight × n)
-//	- the prefill up to a checkpoint that it creates × prefillWeight × junctionShare (junction.go)
+//	- the prefill up to a checkpoint that it creates × prefillWeight × junctionShare
 //	+ output tokens × (a pass for each sample + n × their addition to a pass)
 //	+ a weight that grows with the fleet's load × the rank's recent work
 //
@@ -213,4 +213,22 @@ func (l *Ledger) Discount(now time.Duration, p *Prompt, candidates []Candidate) 
 	longest := l.credits.apply(p, candidates)
 	l.popularity.apply(p, candidates)
 	return p.hashBeyond(longest)
+}
+
+// A hybrid model can resume only at a checkpoint. vLLM keeps one where a prompt leaves the cached
+// full-attention blocks, which is its junction. So the second prompt with a shared prefix gains
+// nothing itself, but must reach the first one's engine for the third to gain.
+
+// junctionShare values a checkpoint that a request creates, as a share of the prefill that a hit
+// there saves. Goodput rises with it, but a hit now must be worth more, even one in host memory.
+const junctionShare = 0.75
+
+// junctionWork returns the prefill that the candidate's new checkpoint would save a later request.
+func (c *Candidate) junctionWork() float64 { return prefillWork(c.Cached, int(c.Junction)) }
+
+// hitUnknown reports whether the candidate may reuse more or less than its score and its credit.
+// A hybrid engine need not have a checkpoint where a credit ends.
+func (c *Candidate) hitUnknown() bool {
+	awaitsCheckpoint := c.Load.hybrid && c.Awaited > 0
+	return awaitsCheckpoint || c.assumed > c.pooled+Stride || c.poolHitUnknown()
 }
