@@ -25,8 +25,8 @@ const (
 
 // nodeLoad is the record of one node's queries and probes.
 type nodeLoad struct {
-	Weight    float64 // above 0
-	OtherZone bool    // it is known to be outside the client's zone
+	listedWeight float64 // above 0
+	otherZone    bool    // it is known to be outside the client's zone
 
 	credit    float64          // of the smooth weighted round robin
 	latencies [3]time.Duration // of the latest responses; their minimum ignores a long prompt or a short pause
@@ -41,7 +41,7 @@ type nodeLoad struct {
 	restraint  int                        // 0 to maxRestraint; it lowers the weight while the node is far
 }
 
-// pickNode returns the index of the node for a query, or -1 if all are backing off. Call Done on it when the query ends.
+// pickNode returns the index of the node for a query, or -1 if all are backing off. Call done on it when the query ends.
 func pickNode(nodes []*nodeLoad, now time.Time) int {
 	limit := slowFactor*medianDelay(nodes, now, func(*nodeLoad) bool { return true }) + slowMargin
 	for _, n := range nodes {
@@ -128,8 +128,8 @@ const (
 	outcomeFailed
 )
 
-// Done ends a query that Pick began.
-func (n *nodeLoad) Done(outcome queryOutcome, began, now time.Time) {
+// done ends a query that pickNode began.
+func (n *nodeLoad) done(outcome queryOutcome, began, now time.Time) {
 	n.inFlight--
 	n.progress = now
 	switch {
@@ -159,7 +159,7 @@ const (
 )
 
 func (n *nodeLoad) detour() time.Duration {
-	if n.OtherZone {
+	if n.otherZone {
 		return zoneDetour
 	}
 	return 0
@@ -180,20 +180,20 @@ func nearLimit(nodes []*nodeLoad, counts func(*nodeLoad) bool) time.Duration {
 // sudden load. Otherwise it squares the node's part, so that a few late probes move almost no queries.
 func (n *nodeLoad) weight(near, nearDelay time.Duration, now time.Time) float64 {
 	if n.distance <= near || n.delay(now)+slowMargin < nearDelay {
-		return n.Weight
+		return n.listedWeight
 	}
 	part := float64(maxRestraint-n.restraint) / maxRestraint
-	return n.Weight * part * part
+	return n.listedWeight * part * part
 }
 
-// Probed records the round trip of a request that costs the node nothing. n is one of nodes.
+// probed records the round trip of a request that costs the node nothing. n is one of nodes.
 //
 // A far node gains weight if it was quicker than the near nodes, and otherwise loses some.
 // It thus takes queries until the wait at the near nodes is about as long as the way to it.
-func (n *nodeLoad) Probed(roundTrip time.Duration, nodes []*nodeLoad) {
+func (n *nodeLoad) probed(roundTrip time.Duration, nodes []*nodeLoad) {
 	roundTrip += n.detour()
 	if n.distance == 0 {
-		if n.OtherZone { // that is no measurement, so it needs no small steps
+		if n.otherZone { // that is no measurement, so it needs no small steps
 			n.restraint = maxRestraint
 		}
 		n.roundTrips = [probeWindow]time.Duration(slices.Repeat([]time.Duration{roundTrip}, probeWindow))

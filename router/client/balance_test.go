@@ -15,7 +15,7 @@ func play(nodes []*nodeLoad, now *time.Time, seconds int, respond func(node int)
 		i := pickNode(nodes, *now)
 		counts[i]++
 		outcome, latency := respond(i)
-		nodes[i].Done(outcome, *now, now.Add(latency))
+		nodes[i].done(outcome, *now, now.Add(latency))
 	}
 	return counts
 }
@@ -28,8 +28,8 @@ func TestSharesFollowWeightsDespiteDistanceAndLongPrompts(t *testing.T) {
 		var nodes []*nodeLoad
 		total := 0.0
 		for i := range size {
-			nodes = append(nodes, &nodeLoad{Weight: 0.5 + 3*random.Float64()})
-			total += nodes[i].Weight
+			nodes = append(nodes, &nodeLoad{listedWeight: 0.5 + 3*random.Float64()})
+			total += nodes[i].listedWeight
 		}
 		counts := play(nodes, new(time.Now()), 100, func(node int) (queryOutcome, time.Duration) {
 			if random.IntN(200) == 0 {
@@ -38,7 +38,7 @@ func TestSharesFollowWeightsDespiteDistanceAndLongPrompts(t *testing.T) {
 			return outcomeResponded, time.Duration(1+node%4) * time.Millisecond
 		})
 		for i, n := range nodes {
-			if want := 10_000 * n.Weight / total; math.Abs(float64(counts[i])/want-1) > 0.1 {
+			if want := 10_000 * n.listedWeight / total; math.Abs(float64(counts[i])/want-1) > 0.1 {
 				t.Errorf("node %d of %d got %d queries, want %.0f", i, size, counts[i], want)
 			}
 		}
@@ -47,7 +47,7 @@ func TestSharesFollowWeightsDespiteDistanceAndLongPrompts(t *testing.T) {
 
 func TestABadNodeGetsOnlyTrialsAndReturnsEachTime(t *testing.T) {
 	for outcome, most := range map[queryOutcome]int{outcomeResponded: 65, outcomeFailed: 8} {
-		nodes := []*nodeLoad{{Weight: 1}, {Weight: 1}}
+		nodes := []*nodeLoad{{listedWeight: 1}, {listedWeight: 1}}
 		now := time.Now()
 		for range 2 {
 			counts := play(nodes, &now, 60, func(node int) (queryOutcome, time.Duration) {
@@ -68,7 +68,7 @@ func TestABadNodeGetsOnlyTrialsAndReturnsEachTime(t *testing.T) {
 }
 
 func TestASilentNodeIsLeftBeforeItsQueryEnds(t *testing.T) {
-	nodes := []*nodeLoad{{Weight: 1}, {Weight: 1}, {Weight: 1}}
+	nodes := []*nodeLoad{{listedWeight: 1}, {listedWeight: 1}, {listedWeight: 1}}
 	now := time.Now()
 	silent := pickNode(nodes, now)
 	if counts := play(nodes, &now, 5, healthy); counts[silent] > 0 {

@@ -52,7 +52,7 @@ func newWorld(nodes, routers string, noise float64) *world {
 	for _, zone := range []byte(routers) {
 		r := &router{zone: zone}
 		for i := range nodes {
-			r.nodes = append(r.nodes, &nodeLoad{Weight: 1})
+			r.nodes = append(r.nodes, &nodeLoad{listedWeight: 1})
 			w.after(w.exponential(time.Second/4), func() { w.probe(r, i) })
 		}
 		w.routers = append(w.routers, r)
@@ -98,7 +98,7 @@ func (w *world) request(r *router, node int, cost time.Duration) time.Duration {
 
 func (w *world) probe(r *router, node int) {
 	roundTrip := w.request(r, node, 0)
-	w.after(roundTrip, func() { r.nodes[node].Probed(roundTrip, r.nodes) })
+	w.after(roundTrip, func() { r.nodes[node].probed(roundTrip, r.nodes) })
 	w.after(time.Second+w.exponential(time.Second/20), func() { w.probe(r, node) })
 }
 
@@ -149,7 +149,7 @@ func (w *world) query(r *router, c *tally) {
 		outcome = outcomeFailed
 		c.late++
 	}
-	w.after(min(latency, queryTimeout), func() { r.nodes[i].Done(outcome, began, w.now) })
+	w.after(min(latency, queryTimeout), func() { r.nodes[i].done(outcome, began, w.now) })
 }
 
 func TestLightLoadStaysInItsZone(t *testing.T) {
@@ -251,8 +251,8 @@ func TestToldZoneIsPreferredUntilItIsBusyOrFails(t *testing.T) {
 		for _, noise := range []float64{0, 0.25} {
 			w := newWorld("abc", "c", noise)
 			w.gap = func(byte, byte) time.Duration { return gap }
-			w.routers[0].nodes[0].OtherZone = true
-			w.routers[0].nodes[1].OtherZone = true
+			w.routers[0].nodes[0].otherZone = true
+			w.routers[0].nodes[1].otherZone = true
 			light := w.run(60, 100)
 			busy := w.run(20, 1.5*nodeCapacity)
 			w.servers[2].down = true

@@ -176,10 +176,10 @@ func (s *spreader) adopt(cluster string, listed []api.Member) {
 	for _, m := range next {
 		m.alive = wanted[m.address].Alive
 		zone := canonicalZone(wanted[m.address].Zone)
-		m.load.OtherZone = own != "" && zone != "" && zone != own
-		m.load.Weight = wanted[m.address].Weight
-		if m.load.Weight <= 0 {
-			m.load.Weight = 1
+		m.load.otherZone = own != "" && zone != "" && zone != own
+		m.load.listedWeight = wanted[m.address].Weight
+		if m.load.listedWeight <= 0 {
+			m.load.listedWeight = 1
 		}
 	}
 	s.members = next
@@ -276,7 +276,7 @@ func (s *spreader) probe(m *member, last *Client) {
 	m.verified = time.Now()
 	if route != nil {
 		_, loads := s.readyExcept(m, m.verified)
-		m.load.Probed(roundTrip, append(loads, &m.load))
+		m.load.probed(roundTrip, append(loads, &m.load))
 	}
 	if err == nil || !m.alive {
 		m.failedProbes = streak{}

@@ -109,7 +109,7 @@ func (s *spreader) pick(except *member) (_ *member, route *Client, overloaded bo
 	return ready[i], ready[i].route, false
 }
 
-// readyExcept returns the ready members that have room for a query, and their records. They are valid while the caller holds mu.
+// readyExcept returns the ready members that can take a query, and their records. They are valid while the caller holds mu.
 func (s *spreader) readyExcept(except *member, now time.Time) ([]*member, []*nodeLoad) {
 	s.ready = s.ready[:0]
 	s.loads = s.loads[:0]
@@ -137,7 +137,7 @@ func (s *spreader) queryMember(ctx context.Context, m *member, route *Client, r 
 	defer s.mu.Unlock()
 	now := time.Now()
 	outcome := m.outcomeOf(ctx, err)
-	m.load.Done(outcome, began, now)
+	m.load.done(outcome, began, now)
 	if outcome == outcomeResponded {
 		m.failedQueries = streak{}
 	} else if outcome == outcomeFailed && m.failedQueries.fail(now) {

@@ -1,7 +1,11 @@
 // Package discovery keeps a cluster's workers equal to the Kubernetes pods that match a label
 // selector (Discoverer), or to a list of URLs (Static).
 //
-// It stores nothing. A pod's worker has the ID PREFIX/NAMESPACE/NAME/UID, so the worker list shows which
+// A Discoverer follows the pods (pods.go), reads their settings (settings.go), asks their engines (engine.go), and
+// applies the difference to the worker list (reconcile.go). An engine that cannot be indexed gets a stand-in
+// (standin.go). A Static asks its engines (static.go), and registers them for a router (staticregister.go).
+//
+// Discovery stores nothing. A pod's worker has the ID PREFIX/NAMESPACE/NAME/UID, so the worker list shows which
 // workers belong to discovery and to which pod. A worker is unregistered only on evidence from
 // the API server or the engine, never because a request failed: its blocks may be beyond the
 // engine's replay buffer.

@@ -27,13 +27,13 @@ const (
 // announcer brings discovery to the state that elect.go calls for. It belongs to one goroutine.
 type announcer struct {
 	*QueryServer
-	groups   map[string]*condition
+	groups   map[string]*groupState
 	stopping bool
 }
 
 // announce keeps the fleet and the records current until ctx ends, and then leaves.
 func (q *QueryServer) announce(ctx context.Context) error {
-	a := &announcer{QueryServer: q, groups: map[string]*condition{}}
+	a := &announcer{QueryServer: q, groups: map[string]*groupState{}}
 	writing := context.WithoutCancel(ctx) // so that no announcement takes effect after the withdrawal
 	for ctx.Err() == nil {
 		began := time.Now()
@@ -62,7 +62,7 @@ func (a *announcer) resurvey() {
 	}
 }
 
-// situation returns what this query server knows about a group in which it has a condition.
+// situation returns what this query server knows about a group for which it has a groupState.
 func (a *announcer) situation(fleet *fleet, group string) situation {
 	s := a.groups[group]
 	x := fleet.indexers[group]
@@ -87,10 +87,10 @@ func (a *announcer) situation(fleet *fleet, group string) situation {
 	}
 }
 
-// observe updates the conditions.
+// observe updates the state of each group.
 func (a *announcer) observe(fleet *fleet, now time.Time) {
 	for group := range fleet.groups {
-		a.groups[group] = cmp.Or(a.groups[group], &condition{reach: registry.Unconfirmed, evictions: map[process]*registry.Record{}})
+		a.groups[group] = cmp.Or(a.groups[group], &groupState{reach: registry.Unconfirmed, evictions: map[process]*registry.Record{}})
 		a.groups[group].seen = now
 	}
 	for group, s := range a.groups {
@@ -144,7 +144,7 @@ func (a *announcer) adoptChoice(group string, stored registry.Side, now time.Tim
 		s.choice = stored
 		s.recalled = stored == registry.Dynamo
 		s.lockOut = lockOut{}
-		if s.state != "" { // otherwise the choice is older than this condition
+		if s.state != "" { // otherwise the choice is older than this groupState
 			s.switchedAt = now
 		}
 	}
@@ -210,7 +210,7 @@ func (a *announcer) isPredecessor(server entry) bool {
 }
 
 // noteEvictions skips the record with which this server announces itself, because the others of its holder remain.
-func (a *announcer) noteEvictions(s *condition, now situation, changes []change) {
+func (a *announcer) noteEvictions(s *groupState, now situation, changes []change) {
 	for _, c := range changes {
 		if e := (entry{c.key, c.old}); s.announced && c.old != nil && c.old.Type == registry.Endpoint && now.fails(e) {
 			a.faults.note(faultPeer, "requests may have failed until this query server took the records of the indexer at %.80q, which failed its test or got no queries; see that indexer's log", e.address())
@@ -312,7 +312,7 @@ func (a *announcer) leave(ctx context.Context) error {
 // awaitSuccessors delays a stop while this query server is queried, and another is not yet known to be queried or
 // locked out. Afterwards it could no longer take that one's record. Half of the time is left for the hand-over.
 func (a *announcer) awaitSuccessors(ctx context.Context) {
-	undecided := func(s *condition) bool { return s.undecided && time.Since(s.lastServed) < starveAfter }
+	undecided := func(s *groupState) bool { return s.undecided && time.Since(s.lastServed) < starveAfter }
 	for began := time.Now(); len(a.groups) > 0 && time.Since(began) < a.cfg.HandOverTimeout/2; time.Sleep(surveyEvery) {
 		a.resurvey()
 		if _, err := a.step(ctx, time.Now()); err != nil || !slices.ContainsFunc(slices.Collect(maps.Values(a.groups)), undecided) {

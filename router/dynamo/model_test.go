@@ -55,7 +55,7 @@ type modelProcess struct {
 	shadow, loaded, stopping bool
 	ready                    bool // its pod is; only where records do not move
 	blind                    bool // its nodes do not reach the workers
-	conditions               map[string]*condition
+	groups               map[string]*groupState
 	peers                    peers
 	connected                map[string]bool // the addresses to which it has an idle connection
 	served                   totals
@@ -99,10 +99,10 @@ func (w *world) clone() *world {
 		s := &next.servers[i]
 		s.served = maps.Clone(s.served)
 		s.queriedAt = maps.Clone(s.queriedAt)
-		s.conditions = maps.Clone(s.conditions)
-		for group, old := range s.conditions {
-			s.conditions[group] = new(*old)
-			s.conditions[group].evictions = maps.Clone(old.evictions)
+		s.groups = maps.Clone(s.groups)
+		for group, old := range s.groups {
+			s.groups[group] = new(*old)
+			s.groups[group].evictions = maps.Clone(old.evictions)
 		}
 	}
 	return &next
@@ -289,7 +289,7 @@ func (b *modelBackend) write(key registry.Key, next *registry.Record) {
 	fails := slices.ContainsFunc(succeeded, func(name string) bool { return !slices.Contains(stillSucceeding, name) })
 	lagged := !slices.EqualFunc(before.records, seen.indexers[r.group()].records, func(a, b entry) bool { return a.Record == b.Record })
 	switch {
-	case announces && standsBy && (b.moves || !s.conditions[r.group()].recalled):
+	case announces && standsBy && (b.moves || !s.groups[r.group()].recalled):
 		b.harm = errors.New("a standby announces itself beside Dynamo's indexer")
 	case announces && takes && len(seen.indexers[r.group()].leadingTo(old)) == 1:
 		b.harm = errors.New("a query server announces itself with the only record of another")
@@ -298,7 +298,7 @@ func (b *modelBackend) write(key registry.Key, next *registry.Record) {
 		b.harm = errors.New("a query server takes a record although no frontend of that deployment queries it")
 	case b.moves && takes && next == nil && b.query(s.host, old) == nil:
 		b.harm = errors.New("a query server cancels the open queries of an indexer that responds to it")
-	case s.stopping, s.conditions[r.group()].shadow, s.conditions[r.group()].recalled:
+	case s.stopping, s.groups[r.group()].shadow, s.groups[r.group()].recalled:
 	case fails && !lagged:
 		b.harm = errors.New("a query server makes requests fail")
 	case len(b.indexersOf(r.group()).records) == 0 && len(before.records) > 0 && !lagged:
@@ -348,10 +348,10 @@ func (w *world) tick(s *modelProcess, seen discovery, budget int) {
 		q.arrivals.of(group).Store(s.served[group])
 		q.finished.of(group).Store(traffic[group])
 	}
-	a := announcer{QueryServer: q, groups: s.conditions, stopping: s.stopping}
+	a := announcer{QueryServer: q, groups: s.groups, stopping: s.stopping}
 	settled, _ := a.step(context.Background(), w.now)
-	for _, condition := range s.conditions {
-		holds = holds || condition.announced
+	for _, state := range s.groups {
+		holds = holds || state.announced
 	}
 	s.ready = s.ready || holds
 	// A real stop also waits for the drain time, in which its table catches up.
@@ -382,7 +382,7 @@ func (w *world) startServer(shadow bool) {
 		address:    fmt.Sprint("10.0.0.1:", n+1),
 		running:    true,
 		shadow:     shadow,
-		conditions: map[string]*condition{},
+		groups: map[string]*groupState{},
 		served:     totals{},
 		queriedAt:  map[string]time.Time{},
 	})

@@ -198,7 +198,7 @@ func (w *world) rests() bool {
 		}
 		waits := slices.ContainsFunc(w.servers, func(s modelProcess) bool {
 			return s.running && !s.frozen && slices.ContainsFunc(modelGroups, func(group string) bool {
-				d, watches := s.conditions[group].droughts[process{}]
+				d, watches := s.groups[group].droughts[process{}]
 				return watches && !d.starved && w.traffic[group] > traffic[group]
 			})
 		})
@@ -222,8 +222,8 @@ func (w *world) checkBound(group string) error {
 		fresh := x.reach(e) == registry.Unconfirmed
 		for _, other := range x.records {
 			witness := w.behind(other)
-			tells := queried(other) && !witness.stopping && witness.conditions[group].elected && (fresh || witness.peers[e.process()].responds())
-			traffic := other.theirs() && reached(other) && fresh && p.running && !p.frozen && p.conditions[group].state != registry.Stopping
+			tells := queried(other) && !witness.stopping && witness.groups[group].elected && (fresh || witness.peers[e.process()].responds())
+			traffic := other.theirs() && reached(other) && fresh && p.running && !p.frozen && p.groups[group].state != registry.Stopping
 			if !queried(e) && (tells || traffic) {
 				return fmt.Errorf("%s keeps a record in %s beside %s, although it gets no queries", p.host, group, witness.host)
 			}
@@ -266,7 +266,7 @@ func (w *world) checkOutcome(group string) error {
 	ours := len(filter(x.records, entry.ours))
 	fails := func(e entry) bool { return w.query("f0", e) != nil }
 	owed := func(e entry) bool { return e.theirs() && !fails(e) && !x.hasRecord(e) }
-	heldByShadow := func(e entry) bool { return e.ours() && w.behind(e).conditions[group].shadow }
+	heldByShadow := func(e entry) bool { return e.ours() && w.behind(e).groups[group].shadow }
 	switch {
 	case slices.ContainsFunc(w.servers, func(s modelProcess) bool { return s.running && s.stopping }):
 		return errors.New("a stop does not end")
@@ -469,7 +469,7 @@ func TestTrafficWithoutQueriesLocksNoServerOut(t *testing.T) {
 			w.traffic[shop]++
 			w.round()
 		}
-		if state := w.at("s1").conditions[shop].state; state != registry.Loaded {
+		if state := w.at("s1").groups[shop].state; state != registry.Loaded {
 			t.Errorf("records move: %t; the new query server is %s", moves, state)
 		}
 	}

@@ -11,7 +11,7 @@
 // Who should serve a component is a pure function of the stored choice, the query servers' states and the indexers'
 // health (elect.go). Another lists the changes that lead there (plan.go). Every query server makes them whenever
 // discovery or a ping (ping.go) brings news (announce.go). A ping does not test the frontends' path, so only
-// their queries (traffic.go) let a query server take a record, or show that it is locked out (condition.go).
+// their queries (traffic.go) let a query server take a record, or show that it is locked out (groupstate.go).
 // A stop is only a change of state, and a switch only one of the choice (switch.go). Checks precede a switch (check.go,
 // compare.go), and a frontend's query confirms it if the workers have traffic.
 // Whatever lowers scores is a fault, which is logged and shown by status (report.go).

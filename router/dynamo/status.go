@@ -33,7 +33,7 @@ type status struct {
 	lastServed  map[string]time.Time // by deployment; a change causes no report
 }
 
-func (s *condition) role(now situation) role {
+func (s *groupState) role(now situation) role {
 	besideTheirs := slices.ContainsFunc(now.records, entry.theirs) // else a rollout could replace the last indexer
 	switch {
 	case s.announced:
@@ -118,7 +118,7 @@ func (a *announcer) describe(fleet *fleet, group string) api.DeploymentReport {
 }
 
 // unconfirmed says why the frontends may be unable to reach this query server, or returns "".
-func (a *announcer) unconfirmed(s *condition) string {
+func (a *announcer) unconfirmed(s *groupState) string {
 	switch {
 	case s.state == registry.LockedOut:
 		return fmt.Sprintf("the query server at %s has lost its queries to other indexers; open that address to the frontends and "+

@@ -1,8 +1,9 @@
 // Package picker is the endpoint picker of the Gateway API Inference Extension: an Envoy
 // external processor that tells a gateway which engine package routing chose.
+// That package's comment has the stages of the choice, which package proxy shares.
 //
-// A gateway opens one gRPC stream per HTTP request (exchange.go). The picker never ends a
-// stream before the gateway does, because Envoy then drops response chunks.
+// A gateway opens one gRPC stream per HTTP request (exchange.go), and may show the response on it (response.go).
+// The picker never ends a stream before the gateway does, because Envoy then drops response chunks.
 package picker
 
 import (

@@ -1,5 +1,14 @@
 // Package proxy is a reverse proxy for the client routes of vLLM and SGLang. It forwards each
-// request to the engine that package routing chooses.
+// request to the engine that package routing chooses. That package's comment has the stages of the choice, which
+// package picker shares. A request passes through these functions:
+//
+//	meteredConn.Read    conn.go      counts its headers against the memory budget
+//	Proxy.serve         proxy.go     refuses unlisted routes, and calls routing.Call.Route
+//	Proxy.readBody      upload.go    holds its body within that budget, for scores and for retries
+//	delivery.run        forward.go   takes one routing.Attempt after another, until an engine accepts it
+//	response.Read       response.go  shows the engine's response to the attempt on its way to the client
+//
+// Requests in flight may finish after a stop (drain.go).
 package proxy
 
 import (

@@ -113,7 +113,7 @@ func (c *Call) Route(ctx context.Context, req Request) (*Route, *request.Error) 
 	}
 	req.HasKey = c.hasKey
 	route, refusal := f.core.Route(ctx, req)
-	confirmsModel := refusal == ErrNoEngine || refusal == errDisaggregated
+	confirmsModel := refusal == errNoEngine || refusal == errDisaggregated
 	if confirmsModel && req.Lenient && !f.cfg.Gateway {
 		refusal = cmp.Or(f.Authenticate(ctx, c.authorization), refusal)
 	}

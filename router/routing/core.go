@@ -272,7 +272,7 @@ func noEngineAmong(targets []*scheduler.Target) *request.Error {
 	if fleet.Disaggregated(targets) {
 		return errDisaggregated
 	}
-	return ErrNoEngine
+	return errNoEngine
 }
 
 func (c *Core) routable() (*fleet.Fleet, *request.Error) {

@@ -26,8 +26,8 @@ const (
 	codeUnknownModel = "model_not_found"
 )
 
-// ErrNoEngine means that every worker for a request has left, is draining or is excluded by the gateway.
-var ErrNoEngine = request.NewError(http.StatusServiceUnavailable, "no_workers",
+// errNoEngine means that every worker for a request has left, is draining or is excluded by the gateway.
+var errNoEngine = request.NewError(http.StatusServiceUnavailable, "no_workers",
 	"no worker is available for this request; check for missing or draining workers with: kvcluster workers")
 
 // errDisaggregated means that the engines for a request run only prefill or only decode. A router pairs no engines.
@@ -186,7 +186,7 @@ func (r *Route) selectModel(ctx context.Context, req Request, p *parsed) *reques
 	needsModel := name != "" || p.Path != "" && p.responseID == ""
 	switch {
 	case p.Fleet.Catalog.Miss(name):
-		return ErrNoEngine
+		return errNoEngine
 	case known:
 	case !req.Lenient && p.Fields != nil && needsModel:
 		return request.NewError(http.StatusNotFound, codeUnknownModel,

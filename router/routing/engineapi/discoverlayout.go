@@ -15,8 +15,8 @@ import (
 	"time"
 )
 
-// ErrLayout is wrapped when an engine's publishers are not where it reports them.
-var ErrLayout = errors.New("unusable KV event endpoint")
+// errLayout is wrapped when an engine's publishers are not where it reports them.
+var errLayout = errors.New("unusable KV event endpoint")
 
 const probeTimeout = 3 * time.Second
 
@@ -73,7 +73,7 @@ func (e Engine) checkLayout(ctx context.Context, sources []Source, origins map[u
 	probes.Wait()
 	for i, s := range sources {
 		if why := layoutFault(origins[s.Rank], peers[i], peers, ipv6); why != "" {
-			return fmt.Errorf("%w %.200q for rank %d of %s: %s", ErrLayout, s.Endpoint, s.Rank, e.URL, why)
+			return fmt.Errorf("%w %.200q for rank %d of %s: %s", errLayout, s.Endpoint, s.Rank, e.URL, why)
 		}
 	}
 	return nil

@@ -93,7 +93,7 @@ func TestDescribeChecksTheLayout(t *testing.T) {
 		}
 		_, err := Engine{URL: &url.URL{Scheme: "http", Host: host}, Transport: server.Client().Transport}.Describe(t.Context())
 		server.Close()
-		if c.want == "" && err != nil || c.want != "" && (!errors.Is(err, ErrLayout) || !strings.Contains(err.Error(), c.want)) {
+		if c.want == "" && err != nil || c.want != "" && (!errors.Is(err, errLayout) || !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%s: %v, want %q", name, err, c.want)
 		}
 	}

@@ -54,7 +54,7 @@ const (
 const (
 	OutErrors   = "errors"
 	OutStalled  = "stalled"
-	OutRefusing = "refusing"
+	outRefusing = "refusing"
 )
 
 var reasons = map[Event]string{
@@ -80,10 +80,10 @@ const (
 	resetAfter = 5 * time.Minute
 )
 
-type condition uint8
+type guard uint8
 
 const (
-	always condition = iota
+	always guard = iota
 	holdOver
 	onTrial
 	manyErrors
@@ -93,7 +93,7 @@ const (
 var transitions = []struct {
 	events []Event
 	from   []State
-	when   condition
+	when   guard
 	to     State
 }{
 	{[]Event{Refused}, []State{Serving}, always, Refusing},
@@ -195,7 +195,7 @@ func (h *Rank) Out(now time.Duration) (reason string, hold time.Duration) {
 	case h.state >= Failing:
 		reason = reasons[h.entered]
 	case h.state == Refusing && now < h.until:
-		reason = OutRefusing
+		reason = outRefusing
 	}
 	return reason, h.until - now
 }

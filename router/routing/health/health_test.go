@@ -20,7 +20,7 @@ var (
 		Unreachable: "no connection", Booked: "trial request", ProbeLate: "probe late", ProbePassed: "probe passed", ProbeFailed: "probe failed",
 		TestLate: "test late", TestPassed: "test passed", TestUnclear: "test unclear", TestFailed: "test failed", TestTimedOut: "test timed out",
 	}
-	conditionNames = map[condition]string{holdOver: " (once the hold has ended)", onTrial: " (during a trial)", manyErrors: " (after server errors for three different requests)"}
+	guardNames = map[guard]string{holdOver: " (once the hold has ended)", onTrial: " (during a trial)", manyErrors: " (after server errors for three different requests)"}
 )
 
 func TestDocsListEveryTransition(t *testing.T) {
@@ -37,7 +37,7 @@ func TestDocsListEveryTransition(t *testing.T) {
 		for _, s := range row.from {
 			from = append(from, stateNames[s])
 		}
-		want = append(want, fmt.Sprintf("| %s | %s%s | **%s** |", strings.Join(from, ", "), strings.Join(events, ", "), conditionNames[row.when], stateNames[row.to]))
+		want = append(want, fmt.Sprintf("| %s | %s%s | **%s** |", strings.Join(from, ", "), strings.Join(events, ", "), guardNames[row.when], stateNames[row.to]))
 	}
 	if got := regexp.MustCompile(`(?m)^\|[^|]+\|[^|]+\| \*\*\w+\*\* \|`).FindAllString(string(page), -1); !slices.Equal(got, want) {
 		t.Errorf("docs/design/engine-health.md must have these rows:\n%s", strings.Join(want, "\n"))

@@ -11,10 +11,10 @@ import (
 )
 
 const (
-	// MaxValue is the length of the longest value that is reported in full.
-	MaxValue = 128
-	// OtherMember in a path stands for the members that no other path names.
-	OtherMember = "*"
+	// maxValue is the length of the longest value that is reported in full.
+	maxValue = 128
+	// otherMember in a path stands for the members that no other path names.
+	otherMember = "*"
 	maxDepth    = 7
 	element     = "[]"
 )
@@ -56,7 +56,7 @@ func (p *Paths) add(step string) *Paths {
 	if p.members[step] == nil {
 		p.members[step] = new(Paths)
 	}
-	p.other = p.members[OtherMember]
+	p.other = p.members[otherMember]
 	return p.members[step]
 }
 
@@ -76,7 +76,7 @@ const (
 // Visitor receives what JSON.Write finds.
 type Visitor interface {
 	// Value reports a value at a labeled path. Text is valid during the call. It is cut to
-	// MaxValue + 1 bytes.
+	// maxValue + 1 bytes.
 	Value(label int, kind Kind, text []byte)
 	// End reports the end of a top-level object or array.
 	End()
@@ -97,7 +97,7 @@ type JSON struct {
 	wantKey bool
 
 	inString, escaped bool
-	text              [MaxValue + 1]byte // of the current string or literal
+	text              [maxValue + 1]byte // of the current string or literal
 	length            int                // of the whole value
 }
 

@@ -46,7 +46,7 @@ func (r *record) walk(path string, value any) {
 		text, _ = json.Marshal(value)
 	}
 	if label := labels[strings.TrimPrefix(path, ".")]; label != 0 {
-		r.Value(label, kind, text[:min(len(text), MaxValue+1)])
+		r.Value(label, kind, text[:min(len(text), maxValue+1)])
 	}
 	switch value := value.(type) {
 	case map[string]any:

@@ -71,7 +71,7 @@ func compileRules() (*Paths, []rule) {
 			for _, field := range connectorFields {
 				path := request + options + field
 				add(path, connectorObject, field)
-				add(path+"."+OtherMember, namesPeer, field)
+				add(path+"."+otherMember, namesPeer, field)
 				for _, option := range localOptions {
 					add(path+"."+option, harmless, "")
 				}

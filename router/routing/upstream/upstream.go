@@ -380,7 +380,7 @@ type adapterFacts struct {
 	lastUse  atomic.Pointer[map[string]float64] // at that read
 }
 
-// AdapterSlots returns the room of each rank for adapters.
+// AdapterSlots returns the capacity of each rank for adapters.
 func (e *Engine) AdapterSlots() policy.AdapterSlots {
 	return policy.AdapterSlots{Total: int(e.adapters.slots.Load()), Base: e.adapters.baseSlot.Load()}
 }

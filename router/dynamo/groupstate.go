@@ -18,8 +18,8 @@ const (
 	retryEvery = 15 * time.Minute
 )
 
-// condition is this query server's part in one routing group.
-type condition struct {
+// groupState is this query server's part in one routing group.
+type groupState struct {
 	seen         time.Time // when the group last had workers
 	conflict     string
 	conflictSeen time.Time
@@ -65,7 +65,7 @@ type drought struct {
 }
 
 // runningState returns the state of a query server that does not stop.
-func (s *condition) runningState() registry.State {
+func (s *groupState) runningState() registry.State {
 	switch {
 	case s.shadow && s.loaded:
 		return registry.ShadowLoaded
@@ -82,7 +82,7 @@ func (s *condition) runningState() registry.State {
 // health returns that of another indexer. If a record that this server took has returned, another process reaches
 // that indexer and knows better, unless it has not yet noticed a death. A stop cannot wait for proof of a lock-out,
 // so it prefers any working indexer to one that the frontends have passed over.
-func (s *condition) health(x indexers, e entry, p peer) health {
+func (s *groupState) health(x indexers, e entry, p peer) health {
 	taken := s.evictions[e.process()]
 	lagging := slices.ContainsFunc(x.leadingTo(e), func(r entry) bool { return r.Record == taken })
 	justDied := p.last == dead && p.missed <= noticePings
@@ -98,7 +98,7 @@ func (s *condition) health(x indexers, e entry, p peer) health {
 
 // plan takes a record only after a query that has come since there is reason to. An older query would not show that
 // this server is still on the frontends' side of a network partition.
-func (s *condition) plan(now situation) []change {
+func (s *groupState) plan(now situation) []change {
 	self, _ := now.server(now.self)
 	elected := now.elect()
 	s.elected = includes(elected, self)
@@ -180,7 +180,7 @@ func (a *announcer) followDroughts(fleet *fleet, group string, now time.Time) {
 
 // decideLockOut keeps this server away if it is starved, or if another has taken its records. That one is queried, and
 // has found this one starved or unreachable.
-func (a *announcer) decideLockOut(s *condition, x indexers, now time.Time) {
+func (a *announcer) decideLockOut(s *groupState, x indexers, now time.Time) {
 	others := filter(x.records, func(e entry) bool { return e.Note.Holder != a.id })
 	holds := len(others) < len(x.records)
 	lost := s.elected && !s.heldSince.IsZero() && !holds
