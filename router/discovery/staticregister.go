@@ -12,7 +12,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
-	"github.com/kvcluster/kvcluster/router/routing"
+	"github.com/kvcluster/kvcluster/router/routing/fleet"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
 )
@@ -290,7 +290,7 @@ func (s *Static) replace(ctx context.Context, e *staticEngine, w api.Worker, ran
 func (s *Static) checkStreams(e *staticEngine, r *report, w api.Worker) {
 	endpoint := ""
 	for _, l := range w.Listeners {
-		if routing.StreamFault(l) != "" && (endpoint == "" || l.Endpoint < endpoint) {
+		if fleet.StreamFault(l) != "" && (endpoint == "" || l.Endpoint < endpoint) {
 			endpoint = l.Endpoint
 		}
 	}

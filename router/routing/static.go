@@ -102,6 +102,3 @@ func withStatic(workers []api.Worker, static []StaticEngine, group string) (merg
 	}
 	return merged
 }
-
-// StreamFault is fleet.StreamFault, for implementations of StaticEngines.
-func StreamFault(l api.Listener) string { return fleet.StreamFault(l) }
