@@ -13,10 +13,10 @@ import (
 
 // wallClockAllowlist lists the files that may read the wall clock. No protocol decision depends on their use.
 var wallClockAllowlist = []string{
-	"cluster/gossip/config.go",                  // the node's start time, announced to peers
-	"cluster/gossip/greeting.go",                // the current time, sent to detect clock skew
-	"cluster/stream/slot.go",                    // an engine's publication time, for the reported lag
-	"cluster/member/internal/snapshots/save.go", // the time of writing, for operators
+	"cluster/gossip/config.go",    // the node's start time, announced to peers
+	"cluster/gossip/greeting.go",  // the current time, sent to detect clock skew
+	"cluster/stream/slot.go",      // an engine's publication time, for the reported lag
+	"cluster/member/snapshots.go", // the time of writing, for operators
 }
 
 // Leases, failure detection and timeouts must use elapsed time, not the time of day. A time.Time carries a

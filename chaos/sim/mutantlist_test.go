@@ -175,7 +175,7 @@ var mutants = []mutant{
 	{name: "plan.everythingFits", in: drainBesideSmallNodes, wantFailure: "rule R4", edits: []edit{
 		{"cluster/plan/headroom.go", "t.excess(member, w, limit) == 0", "OLD || MUTANT"}}},
 	{name: "sizes.shrinksUnconfirmed", in: outOfSyncOwnerReportsAlone, wantFailure: "rule R4", edits: []edit{
-		{"cluster/member/internal/sizes/measurement.go", "if r.inSync {", "if r.inSync || MUTANT {"}}},
+		{"cluster/member/sizes.go", "if r.inSync {", "if r.inSync || MUTANT {"}}},
 	{name: "plan.trustsOutOfSync", scenario: leaveUnderANewLeader, wantFailure: "rule R4", edits: []edit{
 		{"cluster/plan/headroom.go", "case !next.OutOfSync:", "case !next.OutOfSync || MUTANT:"}}},
 	{name: "plan.forgetsFormer", scenario: leaveAfterAShortAbsence, wantFailure: "dropped a replica", edits: []edit{
@@ -189,7 +189,7 @@ var mutants = []mutant{
 	{name: "translate.replayRepeats", scenario: evictAReplayedPrompt, wantFailure: "uncertain_copies", edits: []edit{
 		{"indexer/translate/repeats.go", "t.rootIsApplied(root)", "OLD && !MUTANT"}}},
 	{name: "sizes.trustsOldMeasurement", scenario: leaveUnderAFormerLeader, wantFailure: "rule R4", edits: []edit{
-		{"cluster/member/internal/sizes/collector.go", "previous != nil && previous.isRecent()", "previous != nil && (MUTANT || previous.isRecent())"}}},
+		{"cluster/member/sizes.go", "previous != nil && previous.isRecent()", "previous != nil && (MUTANT || previous.isRecent())"}}},
 	{name: "closing.needsNoProofs", scenario: raiseBeforeTheDecision, wantFailure: "too early", edits: []edit{
 		{closingFile, "len(MembersWithoutKey(view, g)) == 0", "(OLD || MUTANT)"}}},
 	{name: "closing.forgetsItsRecord", in: upgrades, wantFailure: "open again", edits: []edit{

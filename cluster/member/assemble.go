@@ -9,18 +9,10 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/control"
-	"github.com/kvcluster/kvcluster/cluster/internal/reach"
 	"github.com/kvcluster/kvcluster/cluster/local"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/adoption"
-	"github.com/kvcluster/kvcluster/cluster/member/internal/health"
-	"github.com/kvcluster/kvcluster/cluster/member/internal/memory"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/pressure"
-	"github.com/kvcluster/kvcluster/cluster/member/internal/report"
-	"github.com/kvcluster/kvcluster/cluster/member/internal/sizes"
-	"github.com/kvcluster/kvcluster/cluster/member/internal/snapshots"
-	"github.com/kvcluster/kvcluster/cluster/member/internal/tasks"
-	"github.com/kvcluster/kvcluster/cluster/member/internal/upkeep"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"github.com/kvcluster/kvcluster/cluster/replication/receive"
 	"github.com/kvcluster/kvcluster/cluster/replication/send"
@@ -36,7 +28,7 @@ import (
 // This file has the steps of Run that create components, in their order.
 
 // openIndex returns the caller's own index, which Node().Index() exposes.
-func (m *Member) openIndex(g *tasks.Group) (indexer.Index, error) {
+func (m *Member) openIndex(g *componentGroup) (indexer.Index, error) {
 	index, err := m.deps.OpenIndex(func(h indexer.Header, err error) { m.snapshots.OnFault(h, err) })
 	if err != nil {
 		return nil, err
@@ -45,7 +37,7 @@ func (m *Member) openIndex(g *tasks.Group) (indexer.Index, error) {
 	m.index = index
 
 	// Background work uses the index, so it ends just before that is closed.
-	m.background = tasks.NewBackground()
+	m.background = newBackgroundWork()
 	g.Defer(m.background.Stop)
 	return index, nil
 }
@@ -158,8 +150,8 @@ func (m *Member) renew(group indexer.GroupID, slot indexer.Slot, incarnation uin
 	})
 }
 
-func (m *Member) loadSnapshot(g *tasks.Group) error {
-	m.snapshots = snapshots.New(snapshots.Deps{
+func (m *Member) loadSnapshot(g *componentGroup) error {
+	m.snapshots = newSnapshotStore(snapshotStoreDeps{
 		Dir:      m.deps.Snapshots,
 		Every:    m.cfg.SnapshotEvery,
 		Identity: snapshot.Header{ClusterID: m.cfg.ClusterID, ServerID: m.cfg.Self.ServerID},
@@ -176,7 +168,7 @@ func (m *Member) loadSnapshot(g *tasks.Group) error {
 	return m.snapshots.Load(g.Context())
 }
 
-func (m *Member) startLinks(g *tasks.Group) error {
+func (m *Member) startLinks(g *componentGroup) error {
 	for method, handler := range m.owner.Methods() {
 		m.peers.Handle(method, m.snapshots.AfterRestore(handler))
 	}
@@ -192,7 +184,7 @@ func (m *Member) startLinks(g *tasks.Group) error {
 	return nil
 }
 
-func (m *Member) openLog(g *tasks.Group) (err error) {
+func (m *Member) openLog(g *componentGroup) (err error) {
 	cfg := raftlog.Config{ServerID: m.cfg.Self.ServerID, Heartbeat: m.cfg.Heartbeat, Logger: m.peerLog.Logger()}
 	forwarder := control.NewForwarder(m.hub, m.gossip)
 	m.raft, err = raftlog.Open(cfg, m.deps.Stores, m.deps.Raft, forwarder)
@@ -221,29 +213,29 @@ func (m *Member) makeControl() (err error) {
 		Peers:       m.peers,
 		Hub:         m.hub,
 		Raft:        m.raft,
-		Watchdog:    &m.watchdog,
+		Stalled:     m.watchdog.Stalled,
 		Utilization: m.utilization.read,
 	})
 	m.pressure.ServeLatestNotice()
 	m.gossip.Vouch(m.pressure.Vouch)
 	m.adopter = adoption.New(adoption.Deps{
-		Peers:      m.peers,
-		Fences:     m.fences,
-		Fanout:     m.fanout,
-		Admission:  &m.admission,
-		Pressure:   m.pressure,
-		Background: m.background,
-		Grace:      cmp.Or(m.cfg.Grace, control.DefaultGrace),
-		Log:        m.log,
+		Peers:     m.peers,
+		Fences:    m.fences,
+		Fanout:    m.fanout,
+		Admission: &m.admission,
+		Pressure:  m.pressure,
+		Go:        m.background.Go,
+		Grace:     cmp.Or(m.cfg.Grace, control.DefaultGrace),
+		Log:       m.log,
 	})
-	m.reporter = report.New(report.Deps{
+	m.reporter = newReporter(reporterDeps{
 		Peers:  m.peers,
 		Index:  m.index,
 		Fanout: m.fanout,
 		Memory: m.memory.Latest,
 		Load:   m.load.read,
 	})
-	m.sizes = sizes.New(sizes.Deps{
+	m.sizes = newSizeCollector(sizeCollectorDeps{
 		WeighEvery: m.cfg.WeighEvery,
 		StripeFrom: m.cfg.StripeFrom,
 		Peers:      m.peers,
@@ -282,7 +274,7 @@ func (n controlNode) Stalled() string            { return n.m.watchdog.Stalled()
 func (n controlNode) Unreached() []string        { return n.m.adopter.Unreached() }
 func (n controlNode) Relay(member string) string { return n.m.hub.Relay(member) }
 
-func (m *Member) startSearch(g *tasks.Group) (err error) {
+func (m *Member) startSearch(g *componentGroup) (err error) {
 	cfg := search.Config{
 		Name:       m.cfg.Self.Name,
 		Boot:       m.cfg.Self.Boot,
@@ -313,7 +305,7 @@ func (m *Member) startSearch(g *tasks.Group) (err error) {
 		return err
 	}
 	m.control.Subscribe(m.search.NoteView)
-	m.health = health.NewChecker(health.Deps{
+	m.health = newReadiness(readinessDeps{
 		ServerID:   m.cfg.Self.ServerID,
 		Peers:      m.peers,
 		Hub:        m.hub,
@@ -328,8 +320,8 @@ func (m *Member) startSearch(g *tasks.Group) (err error) {
 }
 
 // startIngest starts the local.Node, which also runs the owner and the fanout, and keeps it within its memory.
-func (m *Member) startIngest(g *tasks.Group, index indexer.Index) (err error) {
-	owners := memory.NewOwners(m.peers, m.reporter)
+func (m *Member) startIngest(g *componentGroup, index indexer.Index) (err error) {
+	owners := newOwnersMemory(m.peers, m.reporter)
 	cfg := local.Config{Name: m.cfg.Self.Name, Boot: m.cfg.Self.Boot, Ingest: m.cfg.Ingest}
 	m.node, err = local.New(cfg, local.Deps{
 		Log:     m.control,
@@ -340,7 +332,7 @@ func (m *Member) startIngest(g *tasks.Group, index indexer.Index) (err error) {
 			Fanout:       m.fanout,
 			Owner:        m.owner,
 			Failover:     m.adopter,
-			Succession:   memory.NewSuccession(m.peers, &m.orders),
+			Succession:   newSuccession(m.peers, &m.orders),
 			Ready:        m.adopter.Ready,
 			AwaitsOwners: m.adopter.AwaitsOwners,
 			Urgent:       m.pressure.Struggles,
@@ -356,8 +348,8 @@ func (m *Member) startIngest(g *tasks.Group, index indexer.Index) (err error) {
 	}
 	m.memory.Attach(m.node.Ingest())
 	m.reporter.Serve(m.search)
-	limiter := memory.NewLimiter(m.peers, m.node.Ingest(), m.index, m.log)
-	uses := memory.NewUses(m.peers, m.node.Ingest(), m.index)
+	limiter := newMemoryLimiter(m.peers, m.node.Ingest(), m.index, m.log)
+	uses := newUseSampler(m.peers, m.node.Ingest(), m.index)
 
 	g.Run("node", m.node.Run)
 	g.Run("owners' memory", owners.Run)
@@ -376,8 +368,8 @@ func wireCursor(c stream.Cursor) wire.Cursor {
 }
 
 // startMonitors starts the periodic work that watches and maintains a running node.
-func (m *Member) startMonitors(g *tasks.Group) {
-	engines := reach.New(reach.Deps{
+func (m *Member) startMonitors(g *componentGroup) {
+	engines := newReachMonitor(reachDeps{
 		Self:       m.cfg.Self.Name,
 		Ingest:     m.node.Ingest(),
 		Log:        m.control,
@@ -386,8 +378,8 @@ func (m *Member) startMonitors(g *tasks.Group) {
 		Overloaded: m.pressure.Overloaded,
 		Logger:     m.cfg.Logger,
 	})
-	m.pressure.Attach(m.node, engines)
-	watched := health.Watched{
+	m.pressure.Attach(m.node, engines.Unreachable)
+	watched := watchedParts{
 		Lanes: m.index,
 		Loops: m.node.Ingest(),
 		Owner: m.owner,
@@ -395,12 +387,12 @@ func (m *Member) startMonitors(g *tasks.Group) {
 		Raft:  m.raft,
 		Log:   m.log,
 	}
-	sweeper := upkeep.Sweeper{Peers: m.peers, Owner: m.owner, Raft: m.raft, Sync: m.syncLog, Log: m.log}
+	sweeper := sweeper{Peers: m.peers, Owner: m.owner, Raft: m.raft, Sync: m.syncLog, Log: m.log}
 
 	g.Run("reach", engines.Run)
 	g.Run("watchdog", func(ctx context.Context) error { return m.watchdog.Run(ctx, watched) })
 	g.Run("pressure", m.pressure.Run)
-	g.Run("losses", upkeep.LossSharer{Peers: m.peers, Ingest: m.node.Ingest()}.Run)
+	g.Run("losses", lossSharer{Peers: m.peers, Ingest: m.node.Ingest()}.Run)
 	g.Run("warm-up", m.health.Run)
 	g.Run("leftovers", sweeper.Run)
 	g.Run("snapshots", m.snapshots.Run)

@@ -8,19 +8,26 @@
 //	         ---- RPCs -------> control (log), owner (dumps), fanout (resync), search (reads), node (streams)
 //
 // Member.Run gives the order of startup, and assemble.go has its steps. The other methods of Member forward to a
-// component. The components in the directory internal own their state, and import only those above them:
+// component. Each component owns its state, and has one file:
 //
-//	tasks       the goroutines, and their order at shutdown
-//	peers       which nodes are alive, and RPCs to them
-//	health      stalls, readiness and broken links
-//	pressure    which nodes are overloaded, and the marks on responses
-//	adoption    continuing a slot that another process wrote
-//	report      the message in which a node describes itself
-//	sizes       the members' reports, summed for the planner
-//	memory      free memory, and dropping blocks
-//	snapshots   loading and writing the index snapshot
-//	peerlog     keeps planned shutdowns out of the warnings
-//	upkeep      leftover replicas, and sharing of event losses
+//	tasks.go       the goroutines, and their order at shutdown
+//	health.go      readiness and broken links
+//	watchdog.go    takes a stalled node out of service
+//	reach.go       the engines that this node cannot reach, and the rerouting of their streams
+//	report.go      the message in which a node describes itself
+//	sizes.go       the members' reports, summed for the planner
+//	memory.go      free memory, and dropping blocks
+//	recency.go     tells ingest nodes which blocks were used
+//	snapshots.go   writes the index snapshot, which restore.go loads
+//	losses.go      shares event losses
+//	sweep.go       frees leftover replicas
+//	peerlog.go     keeps planned shutdowns out of the warnings
+//
+// Three components are packages in the directory internal:
+//
+//	peers      which nodes are alive, and RPCs to them
+//	pressure   which nodes are overloaded, and the marks on responses
+//	adoption   continuing a slot that another process wrote
 //
 // # Shutdown
 //

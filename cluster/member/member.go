@@ -14,15 +14,8 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/internal/recency"
 	"github.com/kvcluster/kvcluster/cluster/local"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/adoption"
-	"github.com/kvcluster/kvcluster/cluster/member/internal/health"
-	"github.com/kvcluster/kvcluster/cluster/member/internal/memory"
-	"github.com/kvcluster/kvcluster/cluster/member/internal/peerlog"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/pressure"
-	"github.com/kvcluster/kvcluster/cluster/member/internal/report"
-	"github.com/kvcluster/kvcluster/cluster/member/internal/sizes"
-	"github.com/kvcluster/kvcluster/cluster/member/internal/snapshots"
-	"github.com/kvcluster/kvcluster/cluster/member/internal/tasks"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"github.com/kvcluster/kvcluster/cluster/replication/receive"
 	"github.com/kvcluster/kvcluster/cluster/replication/send"
@@ -42,10 +35,10 @@ type Member struct {
 	gossip        Gossip
 	admission     admission.Node
 	pressureState *pressure.State
-	memory        *memory.Gauge
+	memory        *memoryGauge
 	orders        recency.Orders
-	peerLog       *peerlog.Filter
-	watchdog      health.Watchdog
+	peerLog       *peerLogFilter
+	watchdog      watchdog
 	phase         joinPhase
 	waiting       atomic.Pointer[Waiting]
 	utilization   measurement[float64] // see SetUtilization
@@ -53,21 +46,21 @@ type Member struct {
 
 	// Run sets each of these once, in this order.
 	index      indexer.Index
-	background *tasks.Background
+	background *backgroundWork
 	hub        *link.Hub
 	peers      *peers.Directory
 	owner      *receive.Owner
 	fanout     *send.Fanout
 	fences     *adoption.Fences
-	snapshots  *snapshots.Store
+	snapshots  *snapshotStore
 	raft       *raftlog.Log
 	pressure   *pressure.Monitor
 	adopter    *adoption.Adopter
-	reporter   *report.Reporter
-	sizes      *sizes.Collector
+	reporter   *reporter
+	sizes      *sizeCollector
 	control    *control.Control
 	search     *search.Search
-	health     *health.Checker
+	health     *readiness
 	node       *local.Node
 }
 
@@ -87,12 +80,12 @@ func New(cfg Config, deps Deps) (*Member, error) {
 		deps:   deps,
 		log:    cfg.Logger.With("component", "member", "node", cfg.Self.Name),
 		gossip: deps.Gossip,
-		memory: memory.NewGauge(cfg.Ingest.Process),
+		memory: newMemoryGauge(cfg.Ingest.Process),
 	}
 	m.admission.Buffers.Free = m.memory.FreeForBuffers
 	m.cfg.Ingest.Admission = &m.admission
 	m.pressureState = pressure.NewState(cfg.Self.Name, &m.admission)
-	m.peerLog = peerlog.New(cfg.Self, cfg.Logger)
+	m.peerLog = newPeerLogFilter(cfg.Self, cfg.Logger)
 	m.waiting.Store(&Waiting{Reason: "starting", For: "its components to start"})
 	return m, nil
 }
@@ -100,7 +93,7 @@ func New(cfg Config, deps Deps) (*Member, error) {
 // Run joins the cluster and calls serve once this process is a member. It shuts everything down when
 // serve returns, ctx is done or a component fails. If ctx is the cause, it drains the node first.
 func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error) (err error) {
-	g := tasks.NewGroup(ctx) // stops the components in reverse order
+	g := newComponentGroup(ctx) // stops the components in reverse order
 	defer func() { err = errors.Join(err, g.Stop()) }()
 
 	// Load the replicas of the previous process, before any peer can write to the index.

@@ -44,7 +44,7 @@ test-race: race-virtual race-packages ## the concurrent packages under the race 
 
 # CI runs these two: the lock-free read path with the links, and whole simulated nodes.
 race-core: setup
-	$(RACE) ./indexer/tree ./cluster/replication/receive ./cluster/search ./cluster/member/internal/... ./transport/link ./transport/zmtp
+	$(RACE) ./indexer/tree ./cluster/replication/receive ./cluster/search ./cluster/member/... ./transport/link ./transport/zmtp
 
 race-nodes: setup
 	$(RACE) -run '^Test(Failovers|Handovers|Striping)$$' ./chaos/sim

@@ -22,7 +22,6 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/local"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/pressure"
-	"github.com/kvcluster/kvcluster/cluster/member/internal/tasks"
 	"github.com/kvcluster/kvcluster/cluster/replication/receive"
 	"github.com/kvcluster/kvcluster/cluster/replication/send"
 	"github.com/kvcluster/kvcluster/cluster/replication/wire"
@@ -61,14 +60,14 @@ var errChanged = errors.New("it has changed since the fence")
 
 // Deps holds the dependencies of an Adopter. All are required.
 type Deps struct {
-	Peers      *peers.Directory
-	Fences     *Fences
-	Fanout     *send.Fanout
-	Admission  *admission.Node
-	Pressure   *pressure.Monitor
-	Background *tasks.Background
-	Grace      time.Duration // see member.Config
-	Log        *slog.Logger
+	Peers     *peers.Directory
+	Fences    *Fences
+	Fanout    *send.Fanout
+	Admission *admission.Node
+	Pressure  *pressure.Monitor
+	Go        func(func(context.Context)) // runs background work, which the member ends before it closes the index
+	Grace     time.Duration               // see member.Config
+	Log       *slog.Logger
 }
 
 // Adopter implements stream.Failover. It is safe for concurrent use.
@@ -127,7 +126,7 @@ func (a *Adopter) Adopt(group indexer.GroupID, slot indexer.Slot, incarnation, e
 		live: a.deps.Peers.Available,
 		done: done,
 	}
-	a.deps.Background.Go(func(ctx context.Context) {
+	a.deps.Go(func(ctx context.Context) {
 		if err := a.retry(ctx, j); err != nil {
 			done(stream.Inheritance{}, err)
 		}
@@ -291,7 +290,7 @@ func (a *Adopter) dumpAt(ctx context.Context, name string, req wire.PeekRequest,
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	if name != a.self {
-		a.deps.Background.Go(func(context.Context) {
+		a.deps.Go(func(context.Context) {
 			for transport.Sleep(ctx, pollInterval) == nil {
 				if !a.reachable(name) && !a.deps.Pressure.Slow(name) {
 					cancel(errAbsent)

@@ -114,7 +114,7 @@ func (a *Adopter) fenceAt(ctx context.Context, name string, j *job, handover boo
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	live := j.live // the next attempt changes the field
-	a.deps.Background.Go(func(context.Context) {
+	a.deps.Go(func(context.Context) {
 		a.awaitFailure(ctx, name, live)
 		cancel()
 	})

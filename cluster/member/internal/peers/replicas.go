@@ -33,8 +33,8 @@ func (d *Directory) Peek(
 	received := map[indexer.PartitionID]bool{}
 	for _, replica := range replicas {
 		received[replica.Partition] = true
-		for _, stretch := range replica.Extents {
-			if err := visit(replica.Partition, stretch); err != nil {
+		for _, extent := range replica.Extents {
+			if err := visit(replica.Partition, extent); err != nil {
 				return err
 			}
 		}

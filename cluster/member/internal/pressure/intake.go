@@ -20,7 +20,7 @@ func (m *Monitor) Intake() control.Intake {
 	if streams == nil {
 		return in
 	}
-	in.Unreachable = streams.reach.Unreachable()
+	in.Unreachable = streams.unreachable()
 	in.Loading = streams.node.Ingest().Loading()
 
 	sources := streams.node.Ingest().Status()

@@ -76,7 +76,7 @@ func (m *Monitor) sampleDoubts() {
 func (m *Monitor) appendOwnBacklogs(dst []local.Backlog, now time.Time) []local.Backlog {
 	// A stalled node's replicas are out of service. Its streams stay announced: the replicas that they feed are read
 	// again as soon as the stall ends, sooner than a new notice could arrive.
-	if m.deps.Watchdog.Stalled() == "" {
+	if m.deps.Stalled() == "" {
 		dst = m.appendReplicaBacklogs(dst)
 	}
 	return m.node().AppendBacklogs(dst, now)

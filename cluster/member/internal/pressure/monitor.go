@@ -9,9 +9,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
-	"github.com/kvcluster/kvcluster/cluster/internal/reach"
 	"github.com/kvcluster/kvcluster/cluster/local"
-	"github.com/kvcluster/kvcluster/cluster/member/internal/health"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -32,11 +30,12 @@ const noticeRepeats = 3
 
 // Deps holds the dependencies of a Monitor. All are required.
 type Deps struct {
-	Boot     uint64 // this process's boot ID
-	Peers    *peers.Directory
-	Hub      *link.Hub
-	Raft     *raftlog.Log
-	Watchdog *health.Watchdog
+	Boot  uint64 // this process's boot ID
+	Peers *peers.Directory
+	Hub   *link.Hub
+	Raft  *raftlog.Log
+	// Stalled names the lane or event loop that makes no progress, or returns "".
+	Stalled func() string
 	// Utilization returns how busy this node's NIC or CPU is, from 0 to 1.
 	Utilization func() float64
 }
@@ -56,8 +55,8 @@ type Monitor struct {
 
 // streams holds the components that exist only once this process is a member.
 type streams struct {
-	node  *local.Node
-	reach *reach.Monitor
+	node        *local.Node
+	unreachable func() []uint64 // the sources whose engines this node cannot connect to
 }
 
 // NewMonitor returns a Monitor of a node that has no streams yet.
@@ -66,8 +65,8 @@ func NewMonitor(s *State, deps Deps) *Monitor {
 }
 
 // Attach adds the node's streams, and begins to accept notices. It must precede Run and the Append methods.
-func (m *Monitor) Attach(node *local.Node, engines *reach.Monitor) {
-	m.streams.Store(&streams{node: node, reach: engines})
+func (m *Monitor) Attach(node *local.Node, unreachable func() []uint64) {
+	m.streams.Store(&streams{node: node, unreachable: unreachable})
 	m.deps.Peers.Handle(methodBehind, m.serveNotice)
 }
 

@@ -1,10 +1,9 @@
-package sizes
+package member
 
 import (
 	"slices"
 	"testing"
 
-	"github.com/kvcluster/kvcluster/cluster/member/internal/report"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard"
 )
@@ -13,12 +12,12 @@ func FuzzUsage(f *testing.F) {
 	f.Add([]byte{65, 200, 1, 7})
 	f.Add([]byte{0xff, 0x7f, 1, 1})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		usage, err := report.DecodeStripes(b, 2)
+		usage, err := decodeStripes(b, 2)
 		if err != nil {
 			return
 		}
 		v := &state.View{Owners: [][]state.Owner{{{Name: "a"}}, {{Name: "a"}}}}
-		if s := combine(v, map[string]holdings{"a": {stripes: usage}}, nil, 0); len(s.loads.Weights()) != 2 {
+		if s := combineReports(v, map[string]holdings{"a": {stripes: usage}}, nil, 0); len(s.loads.Weights()) != 2 {
 			t.Errorf("weights %v", s.loads.Weights())
 		}
 	})
@@ -27,13 +26,13 @@ func FuzzUsage(f *testing.F) {
 func TestUsageCountsEachStripeOnce(t *testing.T) {
 	v := &state.View{Owners: [][]state.Owner{{{Name: "a", Except: 2}, {Name: "b", Except: 2}, {Name: "c", Except: shard.AllStripes &^ 2}}}}
 	reports := map[string]holdings{
-		"a": {stripes: []report.Stripe{{Key: 0, Held: 10}, {Key: 1, Held: 500}}}, // stripe 1 is left over from before a move
-		"b": {stripes: []report.Stripe{{Key: 0, Held: 9}}},
-		"c": {stripes: []report.Stripe{{Key: 1, Held: 30}}},
+		"a": {stripes: []stripeUsage{{Key: 0, Held: 10}, {Key: 1, Held: 500}}}, // stripe 1 is left over from before a move
+		"b": {stripes: []stripeUsage{{Key: 0, Held: 9}}},
+		"c": {stripes: []stripeUsage{{Key: 1, Held: 30}}},
 	}
-	first := combine(v, reports, nil, 0)
+	first := combineReports(v, reports, nil, 0)
 	delete(reports, "c")
-	for _, s := range []*Measurement{first, combine(v, reports, first, 0)} {
+	for _, s := range []*Sizes{first, combineReports(v, reports, first, 0)} {
 		if !slices.Equal(s.Partitions, []uint64{40}) || s.Members["a"][0] != 510 {
 			t.Errorf("%+v", s)
 		}
@@ -43,9 +42,9 @@ func TestUsageCountsEachStripeOnce(t *testing.T) {
 func TestOnlyConfirmedSizesShrink(t *testing.T) {
 	v := &state.View{Owners: [][]state.Owner{{{Name: "a"}, {Name: "b"}}}}
 	holds := func(blocks uint64, inSync bool) holdings {
-		return holdings{[]report.Stripe{{Key: 0, Held: blocks}}, inSync}
+		return holdings{[]stripeUsage{{Key: 0, Held: blocks}}, inSync}
 	}
-	before := combine(v, map[string]holdings{"a": holds(1000, true)}, nil, 0)
+	before := combineReports(v, map[string]holdings{"a": holds(1000, true)}, nil, 0)
 	for name, c := range map[string]struct {
 		reports map[string]holdings
 		want    uint64
@@ -56,7 +55,7 @@ func TestOnlyConfirmedSizesShrink(t *testing.T) {
 		"the only reporter is in sync":        {map[string]holdings{"b": holds(500, true)}, 500},
 		"both report, and neither is in sync": {map[string]holdings{"a": holds(700, false), "b": holds(500, false)}, 700},
 	} {
-		if got := combine(v, c.reports, before, 0).Partitions[0]; got != c.want {
+		if got := combineReports(v, c.reports, before, 0).Partitions[0]; got != c.want {
 			t.Errorf("%s: %d blocks, want %d", name, got, c.want)
 		}
 	}

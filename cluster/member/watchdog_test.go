@@ -1,10 +1,9 @@
-package health
+package member
 
 import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/member/internal/tasks"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -43,14 +42,14 @@ func TestWatchdog(t *testing.T) {
 		{"hung lane", func(*fakeParts, int) {}, nil, "lane 0", stallPolls},
 		{"hung loop", func(f *fakeParts, _ int) { f.lane.Idle, f.loopHangs = true, true }, nil, "event loop 0", stallPolls},
 		{"loop blocked by a hung lane", func(f *fakeParts, _ int) { f.loopHangs = true }, nil, "lane 0", stallPolls},
-		{"paused process", func(f *fakeParts, poll int) { f.lane.Steps = uint64(max(poll, 2)) }, []time.Duration{tasks.PollEvery, tasks.PollEvery, time.Minute, tasks.PollEvery}, "", never},
+		{"paused process", func(f *fakeParts, poll int) { f.lane.Steps = uint64(max(poll, 2)) }, []time.Duration{pollEvery, pollEvery, time.Minute, pollEvery}, "", never},
 		{"hung lane and a watchdog that is always late", func(*fakeParts, int) {}, []time.Duration{time.Minute}, "lane 0", stallPolls},
 	} {
 		f := &fakeParts{}
 		w, got, at := newStallDetector(f, f), "", 0
 		for ; at < never; at++ {
 			c.before(f, at)
-			elapsed := tasks.PollEvery
+			elapsed := pollEvery
 			if n := len(c.elapsed); n > 0 {
 				elapsed = c.elapsed[min(at, n-1)]
 			}
@@ -63,7 +62,7 @@ func TestWatchdog(t *testing.T) {
 		}
 		f.lane.Steps++
 		f.loopSteps++
-		if got := w.poll(tasks.PollEvery); got != "" {
+		if got := w.poll(pollEvery); got != "" {
 			t.Errorf("%s: %q is still stalled after a step", c.name, got)
 		}
 	}

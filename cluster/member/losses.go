@@ -1,4 +1,4 @@
-package upkeep
+package member
 
 import (
 	"context"
@@ -9,7 +9,6 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
-	"github.com/kvcluster/kvcluster/cluster/member/internal/tasks"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/cluster/stream"
 	"github.com/kvcluster/kvcluster/indexer/losses"
@@ -21,14 +20,14 @@ const (
 	lossesTimeout = time.Second
 )
 
-// LossSharer sends each member's process the losses that it has not acknowledged, so that events_lost and
+// lossSharer sends each member's process the losses that it has not acknowledged, so that events_lost and
 // memory_limit survive a failover. Like the backlog notices, it bypasses Raft.
-type LossSharer struct {
+type lossSharer struct {
 	Peers  *peers.Directory
 	Ingest *stream.Manager
 }
 
-func (s LossSharer) serve(_ context.Context, peer string, req []byte) ([]byte, error) {
+func (s lossSharer) serve(_ context.Context, peer string, req []byte) ([]byte, error) {
 	var list []losses.Loss
 	if err := state.Unmarshal(req, &list); err != nil {
 		return nil, fmt.Errorf("losses from %s: %w", peer, err)
@@ -38,10 +37,10 @@ func (s LossSharer) serve(_ context.Context, peer string, req []byte) ([]byte, e
 }
 
 // Run sends the losses until ctx is done.
-func (s LossSharer) Run(ctx context.Context) error {
+func (s lossSharer) Run(ctx context.Context) error {
 	s.Peers.Handle(methodLosses, s.serve)
 	acknowledged := map[uint64]uint64{} // versions of this node's table, by boot ID
-	for tasks.NextPoll(ctx) {
+	for nextPoll(ctx) {
 		members := s.Peers.Others()
 		versions := make([]uint64, len(members))
 		var calls sync.WaitGroup
@@ -68,7 +67,7 @@ func (s LossSharer) Run(ctx context.Context) error {
 	return nil
 }
 
-func (s LossSharer) send(ctx context.Context, peer string, list []losses.Loss) error {
+func (s lossSharer) send(ctx context.Context, peer string, list []losses.Loss) error {
 	req, err := msgpack.Marshal(list)
 	if err != nil {
 		return err

@@ -1,6 +1,4 @@
-// Package peerlog keeps a planned shutdown out of the warnings. Raft and the links report every lost connection,
-// because they cannot know that its member has drained. A Filter knows that from the replicated state.
-package peerlog
+package member
 
 import (
 	"context"
@@ -23,24 +21,27 @@ var lostContact = []string{
 	"failed to make requestVote RPC",
 }
 
-// Filter lowers those messages to debug level if either end of the connection has announced its shutdown.
-// It is safe for concurrent use.
-type Filter struct {
+// peerLogFilter keeps a planned shutdown out of the warnings. Raft and the links report every lost connection, because
+// they cannot know that its member has drained. The filter lowers those messages to debug level if either end of the
+// connection has announced its shutdown. It is safe for concurrent use.
+type peerLogFilter struct {
 	self state.Member
 	log  *slog.Logger
 	view atomic.Pointer[state.View]
 }
 
-// New returns a Filter that writes to log.
-func New(self state.Member, log *slog.Logger) *Filter { return &Filter{self: self, log: log} }
+// newPeerLogFilter returns a peerLogFilter that writes to log.
+func newPeerLogFilter(self state.Member, log *slog.Logger) *peerLogFilter {
+	return &peerLogFilter{self: self, log: log}
+}
 
 // NoteView takes the latest replicated state.
-func (f *Filter) NoteView(v *state.View) { f.view.Store(v) }
+func (f *peerLogFilter) NoteView(v *state.View) { f.view.Store(v) }
 
 // Logger returns the filtered logger.
-func (f *Filter) Logger() *slog.Logger { return slog.New(handler{f.log.Handler(), f}) }
+func (f *peerLogFilter) Logger() *slog.Logger { return slog.New(peerLogHandler{f.log.Handler(), f}) }
 
-func (f *Filter) expects(r slog.Record) bool {
+func (f *peerLogFilter) expects(r slog.Record) bool {
 	v := f.view.Load()
 	if v == nil || !slices.Contains(lostContact, r.Message) {
 		return false
@@ -67,12 +68,12 @@ func mentions(r slog.Record, m state.Member) bool {
 	return false
 }
 
-type handler struct {
+type peerLogHandler struct {
 	slog.Handler
-	filter *Filter
+	filter *peerLogFilter
 }
 
-func (h handler) Handle(ctx context.Context, r slog.Record) error {
+func (h peerLogHandler) Handle(ctx context.Context, r slog.Record) error {
 	if r.Level >= slog.LevelWarn && h.filter.expects(r) {
 		r.Level = slog.LevelDebug
 	}
@@ -82,10 +83,10 @@ func (h handler) Handle(ctx context.Context, r slog.Record) error {
 	return h.Handler.Handle(ctx, r)
 }
 
-func (h handler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return handler{h.Handler.WithAttrs(attrs), h.filter}
+func (h peerLogHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return peerLogHandler{h.Handler.WithAttrs(attrs), h.filter}
 }
 
-func (h handler) WithGroup(name string) slog.Handler {
-	return handler{h.Handler.WithGroup(name), h.filter}
+func (h peerLogHandler) WithGroup(name string) slog.Handler {
+	return peerLogHandler{h.Handler.WithGroup(name), h.filter}
 }

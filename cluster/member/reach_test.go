@@ -1,4 +1,4 @@
-package reach
+package member
 
 import (
 	"context"
@@ -16,8 +16,8 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// engines is more than two rounds of probes. Node a ingests those with even numbers.
-const engines = 200
+// testEngines is more than two rounds of probes. Node a ingests those with even numbers.
+const testEngines = 200
 
 type fakeLog struct {
 	mu    sync.Mutex
@@ -36,12 +36,12 @@ func (l *fakeLog) Propose(_ context.Context, cmd state.Command) (state.Result, e
 	return l.state.Apply(l.state.Index()+1, cmd), nil
 }
 
-// fakeNode implements Ingest and Calls.
-type fakeNode struct {
-	*Monitor
+// reachNode implements reachIngest and reachCalls.
+type reachNode struct {
+	*reachMonitor
 	name       string
 	log        *fakeLog
-	peer       *fakeNode
+	peer       *reachNode
 	handler    link.CallHandler
 	blocked    atomic.Int64 // it cannot connect to the engines with lower numbers
 	overloaded atomic.Bool
@@ -51,9 +51,9 @@ type fakeNode struct {
 
 func endpoint(engine int64) string { return fmt.Sprintf("tcp://engine-%03d:1", engine) }
 
-func (n *fakeNode) connects(to string) bool { return to >= endpoint(n.blocked.Load()) }
+func (n *reachNode) connects(to string) bool { return to >= endpoint(n.blocked.Load()) }
 
-func (n *fakeNode) Status() (out []*stream.SourceStatus) {
+func (n *reachNode) Status() (out []*stream.SourceStatus) {
 	v := n.log.View()
 	for _, s := range v.Catalog.Sources() {
 		if v.Assignments[s.ID].Node == n.name {
@@ -63,9 +63,9 @@ func (n *fakeNode) Status() (out []*stream.SourceStatus) {
 	return out
 }
 
-func (n *fakeNode) UnconnectedVersion() uint64 { return n.version.Add(1) }
+func (n *reachNode) UnconnectedVersion() uint64 { return n.version.Add(1) }
 
-func (n *fakeNode) CanReach(ctx context.Context, endpoint string) bool {
+func (n *reachNode) CanReach(ctx context.Context, endpoint string) bool {
 	n.probes.Add(1)
 	if n.connects(endpoint) {
 		return true
@@ -74,13 +74,13 @@ func (n *fakeNode) CanReach(ctx context.Context, endpoint string) bool {
 	return false
 }
 
-func (n *fakeNode) Handle(_ string, fn link.CallHandler) { n.handler = fn }
+func (n *reachNode) Handle(_ string, fn link.CallHandler) { n.handler = fn }
 
-func (n *fakeNode) Call(ctx context.Context, _, _ string, req []byte) ([]byte, error) {
+func (n *reachNode) Call(ctx context.Context, _, _ string, req []byte) ([]byte, error) {
 	return n.peer.handler(ctx, n.name, req)
 }
 
-func (n *fakeNode) wantAfter(t *testing.T, d time.Duration, streams, unreachable int) {
+func (n *reachNode) wantAfter(t *testing.T, d time.Duration, streams, unreachable int) {
 	t.Helper()
 	time.Sleep(d)
 	if len(n.Status()) != streams || len(n.Unreachable()) != unreachable {
@@ -88,7 +88,7 @@ func (n *fakeNode) wantAfter(t *testing.T, d time.Duration, streams, unreachable
 	}
 }
 
-func withTwoNodes(t *testing.T, test func(t *testing.T, a, b *fakeNode)) {
+func withTwoNodes(t *testing.T, test func(t *testing.T, a, b *reachNode)) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &fakeLog{state: state.New()}
 		commit := func(cmd state.Command) {
@@ -97,11 +97,11 @@ func withTwoNodes(t *testing.T, test func(t *testing.T, a, b *fakeNode)) {
 			}
 		}
 		commit(state.Command{Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 1, Replicas: 1}})
-		nodes := []*fakeNode{{name: "a", log: log}, {name: "b", log: log}}
+		nodes := []*reachNode{{name: "a", log: log}, {name: "b", log: log}}
 		for i, n := range nodes {
 			commit(state.Command{Introduce: &state.Member{Name: n.name, ServerID: n.name, Boot: 1}})
 			n.peer = nodes[1-i]
-			n.Monitor = New(Deps{
+			n.reachMonitor = newReachMonitor(reachDeps{
 				Self:       n.name,
 				Ingest:     n,
 				Log:        log,
@@ -111,7 +111,7 @@ func withTwoNodes(t *testing.T, test func(t *testing.T, a, b *fakeNode)) {
 				Logger:     slog.New(slog.DiscardHandler),
 			})
 		}
-		for i := range int64(engines) {
+		for i := range int64(testEngines) {
 			worker := catalog.Registration{Worker: fmt.Sprint(i), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: endpoint(i)}
 			commit(state.Command{Register: &state.Registration{Node: nodes[i%2].name, Registration: worker}})
 		}
@@ -123,10 +123,10 @@ func withTwoNodes(t *testing.T, test func(t *testing.T, a, b *fakeNode)) {
 }
 
 func TestListEndsWithTheFault(t *testing.T) {
-	withTwoNodes(t, func(t *testing.T, a, _ *fakeNode) {
-		a.blocked.Store(engines)
-		a.wantAfter(t, 5*time.Second, 0, engines)
-		a.wantAfter(t, 10*time.Minute, 0, engines)
+	withTwoNodes(t, func(t *testing.T, a, _ *reachNode) {
+		a.blocked.Store(testEngines)
+		a.wantAfter(t, 5*time.Second, 0, testEngines)
+		a.wantAfter(t, 10*time.Minute, 0, testEngines)
 		a.blocked.Store(0)
 		a.wantAfter(t, 4*time.Second, 0, 0)
 		a.probes.Store(0)
@@ -138,27 +138,27 @@ func TestListEndsWithTheFault(t *testing.T) {
 }
 
 func TestListNarrowsToTheBlockedEngines(t *testing.T) {
-	withTwoNodes(t, func(t *testing.T, a, _ *fakeNode) {
+	withTwoNodes(t, func(t *testing.T, a, _ *reachNode) {
 		for _, blocked := range []int{2, 2 * maxProbes} { // the second fault fills whole rounds of probes
 			a.blocked.Store(int64(blocked))
-			a.wantAfter(t, 15*time.Second, (engines-blocked)/2, blocked)
+			a.wantAfter(t, 15*time.Second, (testEngines-blocked)/2, blocked)
 		}
 	})
 }
 
 func TestDeadEnginesMoveNothing(t *testing.T) {
-	withTwoNodes(t, func(t *testing.T, a, b *fakeNode) {
-		a.blocked.Store(engines)
-		b.blocked.Store(engines)
-		a.wantAfter(t, time.Minute, engines/2, 0)
+	withTwoNodes(t, func(t *testing.T, a, b *reachNode) {
+		a.blocked.Store(testEngines)
+		b.blocked.Store(testEngines)
+		a.wantAfter(t, time.Minute, testEngines/2, 0)
 	})
 }
 
 func TestOverloadPostponesRerouting(t *testing.T) {
-	withTwoNodes(t, func(t *testing.T, a, _ *fakeNode) {
+	withTwoNodes(t, func(t *testing.T, a, _ *reachNode) {
 		a.overloaded.Store(true)
-		a.blocked.Store(engines)
-		a.wantAfter(t, maxRerouteDelay, engines/2, 0)
-		a.wantAfter(t, 5*time.Second, 0, engines)
+		a.blocked.Store(testEngines)
+		a.wantAfter(t, maxRerouteDelay, testEngines/2, 0)
+		a.wantAfter(t, 5*time.Second, 0, testEngines)
 	})
 }

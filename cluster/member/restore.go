@@ -1,4 +1,4 @@
-package snapshots
+package member
 
 import (
 	"context"
@@ -16,11 +16,11 @@ import (
 
 // Load reads the previous process's snapshot into the index. It runs before any RPC is served. The
 // replicas stay invisible until Restore.
-func (s *Store) Load(ctx context.Context) error {
+func (s *snapshotStore) Load(ctx context.Context) error {
 	if s.deps.Dir == nil {
 		return nil
 	}
-	s.mu.refused = map[replica]bool{}
+	s.mu.refused = map[loadedReplica]bool{}
 	loaded, err := snapshot.Load(ctx, s.deps.Dir, s.deps.Identity, s.deps.Index, s.deps.Log, s.deps.Memory.Free)
 	if err != nil {
 		return err
@@ -31,15 +31,15 @@ func (s *Store) Load(ctx context.Context) error {
 }
 
 // Damaged returns the path of a snapshot that Load could not use, or "".
-func (s *Store) Damaged() string { return s.loaded.Rejected }
+func (s *snapshotStore) Damaged() string { return s.loaded.Rejected }
 
 // OnFault is the fault handler of the index. The owner gets the faults once it has the loaded replicas.
-func (s *Store) OnFault(h indexer.Header, err error) {
+func (s *snapshotStore) OnFault(h indexer.Header, err error) {
 	s.mu.Lock()
 	loading := s.mu.refused != nil
 	if loading {
 		slot := wire.SlotIncarnation{Group: h.Group, Slot: h.Slot, Incarnation: h.Incarnation}
-		s.mu.refused[replica{slot, h.Partition}] = true
+		s.mu.refused[loadedReplica{slot, h.Partition}] = true
 	}
 	s.mu.Unlock()
 	if !loading {
@@ -49,7 +49,7 @@ func (s *Store) OnFault(h indexer.Header, err error) {
 
 // Restore adds the loaded replicas that the log still knows to the owner's table. The log must
 // already list this process, so that every incarnation that ends later is purged on this node.
-func (s *Store) Restore(ctx context.Context) error {
+func (s *snapshotStore) Restore(ctx context.Context) error {
 	v := s.deps.Peers.View()
 	incarnations := incarnationsOf(v)
 	s.deps.Owner.Enter(v.Index, maps.Keys(incarnations))
@@ -78,7 +78,7 @@ func (s *Store) Restore(ctx context.Context) error {
 }
 
 // AfterRestore wraps an RPC handler so that it waits for Restore. The node would otherwise report having no replicas.
-func (s *Store) AfterRestore(handler link.CallHandler) link.CallHandler {
+func (s *snapshotStore) AfterRestore(handler link.CallHandler) link.CallHandler {
 	return func(ctx context.Context, peer string, req []byte) ([]byte, error) {
 		select {
 		case <-s.restored:
@@ -89,12 +89,12 @@ func (s *Store) AfterRestore(handler link.CallHandler) link.CallHandler {
 	}
 }
 
-func (s *Store) giveToOwner(k snapshot.Kept) bool {
+func (s *snapshotStore) giveToOwner(k snapshot.Kept) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	positions := k.AppliedPositions[:0]
 	for _, x := range k.AppliedPositions {
-		if !s.mu.refused[replica{k.SlotIncarnation, x.Partition}] {
+		if !s.mu.refused[loadedReplica{k.SlotIncarnation, x.Partition}] {
 			positions = append(positions, x)
 		}
 	}
@@ -102,7 +102,7 @@ func (s *Store) giveToOwner(k snapshot.Kept) bool {
 }
 
 // omitUnusable deletes the incarnations whose loaded replicas do not fit the cluster or the memory budget.
-func (s *Store) omitUnusable(v *state.View, incarnations map[wire.SlotIncarnation]bool) {
+func (s *snapshotStore) omitUnusable(v *state.View, incarnations map[wire.SlotIncarnation]bool) {
 	if partitions := s.loaded.Header.Partitions; partitions != v.Cluster.Partitions && len(s.loaded.Slots) > 0 {
 		s.deps.Log.Error("ignoring the index snapshot", "partitions", partitions, "of_cluster", v.Cluster.Partitions)
 		clear(incarnations)
@@ -120,7 +120,7 @@ func (s *Store) omitUnusable(v *state.View, incarnations map[wire.SlotIncarnatio
 
 // excessSlots returns the loaded slots that the budget cannot hold. Those start over, all at once, so if there are
 // any, more are given up to leave memory for their replays.
-func (s *Store) excessSlots(slots []snapshot.Kept, owners int) []wire.SlotIncarnation {
+func (s *snapshotStore) excessSlots(slots []snapshot.Kept, owners int) []wire.SlotIncarnation {
 	if len(withoutTranslators(slots, owners, 0, s.deps.Memory.FreeForSnapshot())) == 0 {
 		return nil
 	}

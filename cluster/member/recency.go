@@ -1,4 +1,4 @@
-package memory
+package member
 
 import (
 	"context"
@@ -17,48 +17,48 @@ const (
 	methodOrderOfUse = "ingest.order_of_use" // see recency.Encode
 )
 
-// Succession implements stream.Succession.
-type Succession struct {
+// succession implements stream.Succession.
+type succession struct {
 	*recency.Orders
 	peers *peers.Directory
 }
 
-// NewSuccession returns a Succession that adds the orders of other nodes to orders.
-func NewSuccession(directory *peers.Directory, orders *recency.Orders) Succession {
+// newSuccession returns a succession that adds the orders of other nodes to orders.
+func newSuccession(directory *peers.Directory, orders *recency.Orders) succession {
 	directory.Handle(methodOrderOfUse, func(_ context.Context, _ string, req []byte) ([]byte, error) {
 		received, err := recency.Decode(req)
 		orders.Put(received...)
 		return nil, err
 	})
-	return Succession{Orders: orders, peers: directory}
+	return succession{Orders: orders, peers: directory}
 }
 
 // Send implements stream.Succession.
-func (s Succession) Send(successor string, order recency.Order) {
+func (s succession) Send(successor string, order recency.Order) {
 	s.peers.Notify(successor, methodOrderOfUse, recency.Encode(order))
 }
 
-// Uses tells ingest nodes which of their blocks the queries at this owner match.
-type Uses struct {
+// useSampler tells ingest nodes which of their blocks the queries at this owner match.
+type useSampler struct {
 	peers  *peers.Directory
 	ingest *stream.Manager
 	index  indexer.Index
 }
 
-// NewUses returns a Uses that accepts the samples of other owners.
-func NewUses(directory *peers.Directory, manager *stream.Manager, index indexer.Index) *Uses {
-	u := &Uses{peers: directory, ingest: manager, index: index}
+// newUseSampler returns a useSampler that accepts the samples of other owners.
+func newUseSampler(directory *peers.Directory, manager *stream.Manager, index indexer.Index) *useSampler {
+	u := &useSampler{peers: directory, ingest: manager, index: index}
 	directory.Handle(methodUse, u.serve)
 	return u
 }
 
 // Run samples the queries until ctx is done.
-func (u *Uses) Run(ctx context.Context) error {
+func (u *useSampler) Run(ctx context.Context) error {
 	u.ingest.SampleUses(ctx, u.index, u.send)
 	return nil
 }
 
-func (u *Uses) send(use indexer.Use) {
+func (u *useSampler) send(use indexer.Use) {
 	v := u.peers.View()
 	source, _ := v.Catalog.SlotSource(uint32(use.Group), uint32(use.Slot))
 	switch node := v.Assignment(source.ID).Node; {
@@ -70,7 +70,7 @@ func (u *Uses) send(use indexer.Use) {
 	}
 }
 
-func (u *Uses) serve(_ context.Context, peer string, req []byte) ([]byte, error) {
+func (u *useSampler) serve(_ context.Context, peer string, req []byte) ([]byte, error) {
 	var use indexer.Use
 	if _, err := binary.Decode(req, binary.LittleEndian, &use); err != nil {
 		return nil, fmt.Errorf("use of a block at %s: %w", peer, err)

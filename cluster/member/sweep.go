@@ -1,5 +1,4 @@
-// Package upkeep has a member's periodic jobs that no other component waits for.
-package upkeep
+package member
 
 import (
 	"context"
@@ -19,9 +18,9 @@ import (
 // confirmation that precedes their removal.
 const sweepEvery = 5 * time.Second
 
-// Sweeper frees replicas that this node no longer receives (rule M7). The ingest node
+// sweeper frees replicas that this node no longer receives (rule M7). The ingest node
 // does that after a move, but its successor does not know about the former owners.
-type Sweeper struct {
+type sweeper struct {
 	Peers *peers.Directory
 	Owner *receive.Owner
 	Raft  *raftlog.Log
@@ -31,7 +30,7 @@ type Sweeper struct {
 }
 
 // Run sweeps after each change of the shard map or of the replicas, until ctx is done.
-func (s Sweeper) Run(ctx context.Context) error {
+func (s sweeper) Run(ctx context.Context) error {
 	type version struct{ mapIndex, ownerChanges uint64 }
 	var swept version
 	for transport.Sleep(ctx, transport.UntilTogether(time.Now(), sweepEvery)) == nil {
@@ -50,7 +49,7 @@ func (s Sweeper) Run(ctx context.Context) error {
 }
 
 // confirmedPlacement returns the placement under a shard map that is no older than the call.
-func (s Sweeper) confirmedPlacement(ctx context.Context) (receive.Placement, error) {
+func (s sweeper) confirmedPlacement(ctx context.Context) (receive.Placement, error) {
 	ctx, cancel := context.WithTimeout(ctx, sweepEvery)
 	defer cancel()
 	err := s.Sync(ctx)

@@ -1,4 +1,4 @@
-package snapshots
+package member
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
 	"github.com/kvcluster/kvcluster/cluster/internal/recency"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
 	"github.com/kvcluster/kvcluster/cluster/replication/receive"
@@ -54,7 +55,7 @@ func TestShutdownDoesNotWaitForAHangingDisk(t *testing.T) {
 				t.Fatal(err)
 			}
 			dir := hangingDir{snapshot.OSDir(t.TempDir()), make(chan struct{})}
-			s := New(Deps{
+			s := newSnapshotStore(snapshotStoreDeps{
 				Dir:      dir,
 				Every:    every,
 				Peers:    peers.New(peers.Deps{View: state.New().View}),
@@ -68,7 +69,7 @@ func TestShutdownDoesNotWaitForAHangingDisk(t *testing.T) {
 			defer cancel()
 			_ = s.Run(ctx)
 			s.SaveFinal()
-			if took := time.Since(stop); took < finalTimeout || took > finalTimeout+time.Second {
+			if took := time.Since(stop); took < finalSnapshotTimeout || took > finalSnapshotTimeout+time.Second {
 				t.Errorf("%s: the shutdown took %v", name, took)
 			}
 			if _, err := s.Save(t.Context()); !errors.Is(err, ErrSaving) {
@@ -80,5 +81,15 @@ func TestShutdownDoesNotWaitForAHangingDisk(t *testing.T) {
 				t.Errorf("%s: after the disk has resumed: %v", name, err)
 			}
 		})
+	}
+}
+
+func TestLoadedSlotsLeaveMemoryForTranslators(t *testing.T) {
+	slots := []snapshot.Kept{{Blocks: 100}, {Blocks: 100}, {Blocks: 100}, {Blocks: 100}, {}}
+	const all = 400 * buffers.Translated // the index takes as much
+	for _, c := range []struct{ owners, free, omitted int }{{1, all, 0}, {1, all - 1, 1}, {1, 0, 2}, {2, all / 2, 0}, {1, -all, 4}} {
+		if got := withoutTranslators(slots, c.owners, all, int64(c.free)); len(got) != c.omitted {
+			t.Errorf("%+v: %d slots are omitted", c, len(got))
+		}
 	}
 }
