@@ -124,8 +124,8 @@ func newAddressPlan(cfg *ClusterConfig, member bool, network hostNetwork) (*addr
 		cfg:    cfg,
 		rule:   &hostRule{network: network, seeds: cfg.Seeds, bootstraps: cfg.InitialMembers, member: member, known: known, resolved: map[string]resolution{}},
 		gossip: configured("gossip", cfg.Gossip, last.Gossip, last.Picked.Gossip, DefaultGossipPort),
-		raft:   configured("raft", cfg.Raft, last.Raft, last.Picked.Raft, DefaultRaftPort),
-		link:   configured("link", cfg.Link, last.Link, last.Picked.Link, DefaultLinkPort),
+		raft:   configured("raft", cfg.Raft, last.Raft, last.Picked.Raft, defaultRaftPort),
+		link:   configured("link", cfg.Link, last.Link, last.Picked.Link, defaultLinkPort),
 
 		sharesHTTPHost: !member || last.SharesHTTPHost,
 	}, nil

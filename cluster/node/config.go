@@ -70,12 +70,12 @@ type Config struct {
 // Default ports for gossip, Raft and the links between nodes.
 const (
 	DefaultGossipPort = "7946"
-	DefaultRaftPort   = "7947"
-	DefaultLinkPort   = "7948"
+	defaultRaftPort   = "7947"
+	defaultLinkPort   = "7948"
 )
 
-// DefaultReplicas is the default number of owners of a partition.
-const DefaultReplicas = 2
+// defaultReplicas is the default number of owners of a partition.
+const defaultReplicas = 2
 
 // ClusterConfig configures a cluster member. Gossip, Raft and Link are host:port addresses. For "",
 // addressPlan picks the saved address, the default port or a free port.

@@ -284,7 +284,7 @@ func warnOfIgnoredFlags(cfg Config, v *state.View, logger *slog.Logger) {
 	if cfg.Partitions != shard.DefaultPartitions && cfg.Partitions != v.Cluster.Partitions {
 		logger.Warn("--partitions is ignored: it was fixed at bootstrap", "given", cfg.Partitions, "cluster_has", v.Cluster.Partitions)
 	}
-	if r := cfg.Cluster.Replicas; r != DefaultReplicas && r != v.Cluster.Replicas {
+	if r := cfg.Cluster.Replicas; r != defaultReplicas && r != v.Cluster.Replicas {
 		logger.Warn("--replicas is ignored after bootstrap: use kvcluster replicas", "given", r, "cluster_has", v.Cluster.Replicas)
 	}
 }
