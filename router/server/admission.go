@@ -32,10 +32,10 @@ func threads() int { return runtime.GOMAXPROCS(0) }
 const connectionsPerTurn = 16
 
 func withConnectionQueue(l net.Listener) net.Listener {
-	return connqueue.New(l, connqueue.Config{
+	return connqueue.QueueConnections(l, connqueue.QueueConfig{
 		PerTurn: func() int { return connectionsPerTurn * threads() },
 		GiveWay: gate.AwaitPoll,
-		HasLeft: connlimit.HasLeft,
+		HasLeft: connlimit.ClientHasLeft,
 	})
 }
 

@@ -76,8 +76,8 @@ func (r *Router) findRoute(path string) (rt *route, member string) {
 	if rt, member := r.memberRoute(path); rt != nil {
 		return rt, member
 	}
-	if ui.Owns(path) {
-		return r.routes[ui.Path], ""
+	if ui.IsDashboardPath(path) {
+		return r.routes[ui.DashboardPath], ""
 	}
 	return &r.unknown, ""
 }

@@ -50,7 +50,7 @@ func (r *Router) collectStatus(e metrics.Emitter, node *NodeStatus) {
 	view := r.cluster.View()
 	e.Gauge(descModels, float64(len(view.Groups())))
 	e.Gauge(descWorkers, float64(view.NumWorkers()))
-	e.Gauge(descReady, metrics.Bool(r.cluster.Ready().Ready))
+	e.Gauge(descReady, metrics.OneIf(r.cluster.Ready().Ready))
 	e.Counter(descLostLog, r.access.lost())
 	e.Histogram(descLag, node.Lag)
 	collectEvents(e, node.Events)

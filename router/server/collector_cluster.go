@@ -26,9 +26,9 @@ func collectCluster(e metrics.Emitter, node *NodeStatus) {
 	s := node.Cluster
 	e.Gauge(descMembers, float64(s.Alive), "alive")
 	e.Gauge(descMembers, float64(max(0, s.Members-s.Alive)), "not_alive")
-	e.Gauge(descLeader, metrics.Bool(s.Leader != ""))
+	e.Gauge(descLeader, metrics.OneIf(s.Leader != ""))
 	e.Gauge(descMapIndex, float64(s.MapIndex))
-	e.Gauge(descLease, metrics.Bool(s.LeaseHeld))
+	e.Gauge(descLease, metrics.OneIf(s.LeaseHeld))
 	e.Gauge(descMapAge, node.MapAge.Seconds())
 	if s.Balance > 0 {
 		e.Gauge(descBalance, s.Balance)
@@ -41,11 +41,11 @@ func collectCluster(e metrics.Emitter, node *NodeStatus) {
 	e.Gauge(descChanges, float64(s.Changes))
 	e.Gauge(descForeignNodes, float64(len(s.Strangers)))
 	for _, z := range s.Zones {
-		e.Gauge(descZoneCritical, metrics.Bool(z.Critical()), z.Name)
+		e.Gauge(descZoneCritical, metrics.OneIf(z.Critical()), z.Name)
 	}
 	var machines, shortfall float64
 	for _, m := range s.Machines {
-		machines += metrics.Bool(m.Critical())
+		machines += metrics.OneIf(m.Critical())
 	}
 	for _, x := range s.Shortfalls {
 		shortfall = max(shortfall, float64(x.Bytes))
@@ -54,6 +54,6 @@ func collectCluster(e metrics.Emitter, node *NodeStatus) {
 	e.Gauge(descShortfall, shortfall)
 	if s.Disk != nil {
 		e.Gauge(descDiskFree, float64(s.Disk.Free))
-		e.Gauge(descDiskLow, metrics.Bool(s.Disk.Low))
+		e.Gauge(descDiskLow, metrics.OneIf(s.Disk.Low))
 	}
 }

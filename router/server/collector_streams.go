@@ -12,7 +12,7 @@ import (
 // streamLabels uses instance_id because Prometheus reserves the label "instance" for the scraped node.
 var streamLabels = []string{"instance_id", "dp_rank", "model", "routing_group"}
 
-func streamDesc(name, help string, more ...string) *metrics.Definition {
+func streamDesc(name, help string, more ...string) *metrics.MetricFamily {
 	return metrics.Desc("kvcluster_stream_"+name, help, append(streamLabels[:len(streamLabels):len(streamLabels)], more...)...)
 }
 
@@ -56,7 +56,7 @@ func (r *Router) collectStreams(e metrics.Emitter, self string) {
 			if s == nil {
 				continue
 			}
-			degraded += metrics.Bool(s.Degraded != "")
+			degraded += metrics.OneIf(s.Degraded != "")
 			for _, x := range r.warnings(w, rank, s) {
 				warned[x.kind]++
 			}
@@ -91,9 +91,9 @@ func collectStream(e metrics.Emitter, w catalog.Worker, rank catalog.Rank, s *St
 	e.Counter(descIncarnations, s.Incarnations, id...)
 	e.Counter(descInherited, s.Inherited-s.Loose, with("checked")...)
 	e.Counter(descInherited, s.Loose, with("loose")...)
-	e.Gauge(descCatchUp, metrics.Bool(rank.CatchingUp), id...)
-	e.Gauge(descBehind, metrics.Bool(!rank.Condition.Follows() && rank.Condition != catalog.Dead), id...)
-	e.Gauge(descDead, metrics.Bool(rank.Condition == catalog.Dead), id...)
+	e.Gauge(descCatchUp, metrics.OneIf(rank.CatchingUp), id...)
+	e.Gauge(descBehind, metrics.OneIf(!rank.Condition.Follows() && rank.Condition != catalog.Dead), id...)
+	e.Gauge(descDead, metrics.OneIf(rank.Condition == catalog.Dead), id...)
 	e.Counter(descHealed, s.Healed, id...)
 	if s.Incarnation == rank.Incarnation && s.Acknowledged >= 0 && s.Sequence >= s.Acknowledged {
 		e.Gauge(descUnacked, float64(s.Sequence-s.Acknowledged), id...)
@@ -111,7 +111,7 @@ func collectStream(e metrics.Emitter, w catalog.Worker, rank catalog.Rank, s *St
 	for t, n := range s.Held {
 		e.Gauge(descStreamHeld, float64(n), with(query.TierNames[t])...)
 	}
-	e.Gauge(descStreamDeg, metrics.Bool(s.Degraded != ""), id...)
+	e.Gauge(descStreamDeg, metrics.OneIf(s.Degraded != ""), id...)
 	if s.Lag > 0 {
 		e.Gauge(descStreamLag, s.Lag.Seconds(), id...)
 	}

@@ -7,12 +7,12 @@ import (
 
 // dashboard serves GET /ui and its assets.
 func (c *call) dashboard() error {
-	c.code = ui.Serve(c.w, c.r)
+	c.code = ui.ServeDashboard(c.w, c.r)
 	return nil
 }
 
 // activityTotals is called once per step.
-func (r *Router) activityTotals() (t activity.Totals) {
+func (r *Router) activityTotals() (t activity.ActivityTotals) {
 	t.Events, t.Lag = r.cluster.IngestTotals()
 	t.Queries = r.metrics.Latency("/query", "/query_by_hash")
 	r.stepMatches()

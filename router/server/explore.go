@@ -130,7 +130,7 @@ type textQuery struct {
 
 // parsePromptText also sets c.req to the prompt's query.
 func (c *call) parsePromptText(asked *api.ExploreRequest) (q textQuery, err error) {
-	p, err := prompttext.Parse(asked.Prompt, asked.Hashes)
+	p, err := prompttext.ParsePastedPrompt(asked.Prompt, asked.Hashes)
 	if err != nil {
 		return q, err
 	}

@@ -142,7 +142,7 @@ func (g *guard) protectStarting(now func() Starting) http.HandlerFunc {
 		d := demandOf(r.Method, r.URL.Path)
 		d.route = "(starting)"
 		d.role = min(d.role, auth.Query)
-		if r.Method == http.MethodGet && ui.Owns(r.URL.Path) {
+		if r.Method == http.MethodGet && ui.IsDashboardPath(r.URL.Path) {
 			d.role = auth.Public
 		}
 		next := whole

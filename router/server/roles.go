@@ -11,9 +11,9 @@ type operation struct{ method, path string }
 
 // roles lists every operation. docs/security.md has the same table, and a test compares them.
 var roles = map[operation]auth.Role{
-	{"GET", "/health"}: auth.Public,
-	{"GET", "/ready"}:  auth.Public,
-	{"GET", ui.Path}:   auth.Public, // static files; the page asks for a token
+	{"GET", "/health"}:        auth.Public,
+	{"GET", "/ready"}:         auth.Public,
+	{"GET", ui.DashboardPath}: auth.Public, // static files; the page asks for a token
 
 	{"POST", "/query"}:         auth.Query,
 	{"POST", "/query_by_hash"}: auth.Query,

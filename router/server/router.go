@@ -27,7 +27,7 @@ type Router struct {
 	log     *slog.Logger
 	routes  map[string]*route // by path
 	unknown route             // stands for every path that is not served
-	metrics *metrics.Metrics
+	metrics *metrics.NodeMetrics
 	access  *accessLog  // nil if disabled
 	guard   *guard      // checks tokens and origins
 	names   query.Names // maps slots to ranks
@@ -48,8 +48,8 @@ type Router struct {
 	streamHealth streamHealthCache
 	summaries    *surveyor // for /status and /metrics
 	listings     *surveyor // for /workers
-	activity     activity.History
-	matches      activity.Matches
+	activity     activity.ActivityHistory
+	matches      activity.MatchCounter
 	process      uint64 // random; tells this node's matches from those of the others
 }
 
@@ -61,7 +61,7 @@ type route struct {
 	delete    func(*call) error
 	maxBody   int64 // in bytes
 	uncounted bool  // not in the metrics
-	stats     metrics.Route
+	stats     metrics.RouteMetrics
 
 	query          bool // its requests pass the gate before they are parsed
 	explains       bool // its reads of the index are not counted as queries
@@ -92,7 +92,7 @@ func New(cfg Config, cluster Cluster, logger *slog.Logger) *Router {
 	r.memory.init(cfg.Memory)
 	r.reports = reports.New(r.cluster.CutOff)
 	r.access = newAccessLog(cfg)
-	r.metrics = metrics.New(r.collect)
+	r.metrics = metrics.NewNodeMetrics(r.collect)
 	r.guard = &guard{access: cfg.Access, log: logger}
 	r.metrics.Register(metric.Collector(r.guard, &r.memory, gateMetrics{r.gate}))
 	for _, p := range cfg.Peers {
@@ -118,7 +118,7 @@ func (r *Router) mount() {
 	add(route{path: "/ready", get: (*call).ready})
 	add(route{path: "/status", get: (*call).status})
 	add(route{path: "/metrics", get: (*call).serveMetrics, uncounted: true})
-	add(route{path: ui.Path, get: (*call).dashboard})
+	add(route{path: ui.DashboardPath, get: (*call).dashboard})
 	add(route{path: "/register", post: (*call).register, changesWorkers: true})
 	add(route{path: "/unregister", post: (*call).unregister, changesWorkers: true})
 	add(route{path: "/drain", post: (*call).drain})

@@ -56,8 +56,8 @@ func Listen(ctx context.Context, cfg Config, starting func() Starting, logger *s
 	s.handler.Store(g.protectStarting(starting))
 	s.servers = []*http.Server{s.server(requests, http.HandlerFunc(s.serve))}
 	if cfg.MaxConnections > 0 {
-		main = connlimit.New(main, cfg.MaxConnections, logger)
-		s.servers[0].ConnState = connlimit.Track
+		main = connlimit.LimitConnections(main, cfg.MaxConnections, logger)
+		s.servers[0].ConnState = connlimit.TrackIdleness
 	}
 	main = withConnectionQueue(main)
 	if cfg.Access.TLS != nil {

@@ -29,8 +29,8 @@ const startingHeader = "X-Kvcluster-Starting"
 // /metrics are also served. Every other route returns 503 with the same status.
 func startingHandler(now func() Starting) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		if r.Method == http.MethodGet && ui.Owns(r.URL.Path) {
-			ui.Serve(w, r)
+		if r.Method == http.MethodGet && ui.IsDashboardPath(r.URL.Path) {
+			ui.ServeDashboard(w, r)
 			return
 		}
 		s := now()

@@ -12,42 +12,42 @@ import (
 )
 
 const (
-	step = 5 * time.Second
-	kept = 60 // steps
+	activityStep  = 5 * time.Second
+	activitySteps = 60 // steps
 )
 
-// Totals are a node's counters since its start. They never decrease.
-type Totals struct {
+// ActivityTotals are a node's counters since its start. They never decrease.
+type ActivityTotals struct {
 	Events  uint64
 	Lag     indexer.Histogram
 	Queries api.Latency
 	Matches *api.Matches // the exception: a window, of all nodes
 }
 
-type sample struct {
+type timedSample struct {
 	api.ActivitySample
 	end time.Time
 }
 
-// History holds the latest samples. The zero value is empty, and safe for concurrent use.
-type History struct {
+// ActivityHistory holds the latest samples. The zero value is empty, and safe for concurrent use.
+type ActivityHistory struct {
 	mu      sync.Mutex
-	samples []sample // oldest first
+	samples []timedSample // oldest first
 }
 
 // Run adds a sample at every step until ctx ends.
-func (h *History) Run(ctx context.Context, read func() Totals) {
+func (h *ActivityHistory) Run(ctx context.Context, read func() ActivityTotals) {
 	before := read()
 	began := time.Now()
-	for tick := time.Tick(step); ; {
+	for tick := time.Tick(activityStep); ; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick:
 		}
 		now := read()
-		s := sample{end: time.Now()}
-		s.EventsPerSecond = float64(now.Events-before.Events) / max(s.end.Sub(began), step).Seconds()
+		s := timedSample{end: time.Now()}
+		s.EventsPerSecond = float64(now.Events-before.Events) / max(s.end.Sub(began), activityStep).Seconds()
 		s.LagP50, s.LagP99 = quantiles(cumulative(now.Lag), cumulative(before.Lag))
 		s.QueryP50, s.QueryP99 = quantiles(now.Queries, before.Queries)
 		if m := now.Matches; m != nil {
@@ -56,13 +56,13 @@ func (h *History) Run(ctx context.Context, read func() Totals) {
 		before = now
 		began = s.end
 		h.mu.Lock()
-		h.samples = append(h.samples[max(0, len(h.samples)-kept+1):], s)
+		h.samples = append(h.samples[max(0, len(h.samples)-activitySteps+1):], s)
 		h.mu.Unlock()
 	}
 }
 
 // Samples returns the history, oldest first.
-func (h *History) Samples() (out []api.ActivitySample) {
+func (h *ActivityHistory) Samples() (out []api.ActivitySample) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, s := range h.samples {

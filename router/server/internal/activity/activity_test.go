@@ -12,11 +12,11 @@ import (
 
 func TestHistoryHasTheLatestSteps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var h History
+		var h ActivityHistory
 		began := time.Now()
-		go h.Run(t.Context(), func() Totals {
+		go h.Run(t.Context(), func() ActivityTotals {
 			n := uint64(min(time.Since(began), 595*time.Second).Seconds()) // the last step is idle
-			return Totals{
+			return ActivityTotals{
 				Events:  700 * n,
 				Lag:     indexer.Histogram{Bounds: []time.Duration{time.Second, 3 * time.Second}, Counts: []uint64{n, 2 * n, n}},
 				Queries: api.Latency{Count: 10 * n, Bounds: []float64{1, 2}, Cumulative: []uint64{0, 10 * n}},
@@ -24,26 +24,26 @@ func TestHistoryHasTheLatestSteps(t *testing.T) {
 		})
 		time.Sleep(602 * time.Second)
 		got := h.Samples()
-		if len(got) != kept {
-			t.Fatalf("%d samples, want %d", len(got), kept)
+		if len(got) != activitySteps {
+			t.Fatalf("%d samples, want %d", len(got), activitySteps)
 		}
 		got[0].QueryP99 = math.Round(100*got[0].QueryP99) / 100
 		if want := (api.ActivitySample{AgeSeconds: 297, EventsPerSecond: 700, LagP50: 2, LagP99: 3, QueryP50: 1.5, QueryP99: 1.99}); got[0] != want {
 			t.Errorf("the oldest sample is %+v, want %+v", got[0], want)
 		}
-		if want := (api.ActivitySample{AgeSeconds: 2}); got[kept-1] != want {
-			t.Errorf("the idle sample is %+v, want %+v", got[kept-1], want)
+		if want := (api.ActivitySample{AgeSeconds: 2}); got[activitySteps-1] != want {
+			t.Errorf("the idle sample is %+v, want %+v", got[activitySteps-1], want)
 		}
 	})
 }
 
 func TestMatchesCoverTheLastMinuteOfAllNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var m, other Matches
+		var m, other MatchCounter
 		after := func(steps int, want api.Matches) {
 			t.Helper()
 			for range steps {
-				time.Sleep(step)
+				time.Sleep(activityStep)
 				m.Step()
 			}
 			want.WindowSeconds = 60

@@ -12,12 +12,12 @@ import (
 const (
 	windowSteps = 12
 	// remoteTTL is how long another node's window counts. It allows for one lost message.
-	remoteTTL = 5 * step / 2
+	remoteTTL = 5 * activityStep / 2
 )
 
-// Matches counts how much of this node's queries the best rank held, and has the same figures of the other nodes.
+// MatchCounter counts how much of this node's queries the best rank held, and has the same figures of the other nodes.
 // A client usually stays with one node. The zero value is empty, and safe for concurrent use.
-type Matches struct {
+type MatchCounter struct {
 	queries, queried, matched atomic.Uint64
 	lastMatch                 atomic.Uint64 // queries, as of the latest one that matched
 
@@ -32,7 +32,7 @@ type remoteWindow struct {
 }
 
 // Count adds a query.
-func (m *Matches) Count(blocks, matched uint64) {
+func (m *MatchCounter) Count(blocks, matched uint64) {
 	if blocks == 0 {
 		return
 	}
@@ -45,17 +45,17 @@ func (m *Matches) Count(blocks, matched uint64) {
 }
 
 // Totals returns this node's figures since its start.
-func (m *Matches) Totals() api.Matches {
+func (m *MatchCounter) Totals() api.Matches {
 	last := m.lastMatch.Load() // in the reverse order of Count, so that no part exceeds its whole
 	t := api.Matches{MatchedBlocks: m.matched.Load(), QueriedBlocks: m.queried.Load(), Queries: m.queries.Load()}
 	t.Unmatched = t.Queries - last
 	return t
 }
 
-func (m *Matches) windowLocked() api.Matches {
+func (m *MatchCounter) windowLocked() api.Matches {
 	now := m.Totals()
 	before := m.earlier[0]
-	w := api.Matches{WindowSeconds: uint64(windowSteps * step / time.Second), Queries: now.Queries - before.Queries}
+	w := api.Matches{WindowSeconds: uint64(windowSteps * activityStep / time.Second), Queries: now.Queries - before.Queries}
 	if w.Queries > 0 {
 		w.QueriedBlocks = now.QueriedBlocks - before.QueriedBlocks
 		w.MatchedBlocks = now.MatchedBlocks - before.MatchedBlocks
@@ -65,7 +65,7 @@ func (m *Matches) windowLocked() api.Matches {
 }
 
 // Step moves this node's window on, and returns it for the other nodes.
-func (m *Matches) Step() api.Matches {
+func (m *MatchCounter) Step() api.Matches {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	w := m.windowLocked()
@@ -76,7 +76,7 @@ func (m *Matches) Step() api.Matches {
 }
 
 // Receive stores the window of another node's process.
-func (m *Matches) Receive(process uint64, w api.Matches) {
+func (m *MatchCounter) Receive(process uint64, w api.Matches) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.others == nil {
@@ -86,7 +86,7 @@ func (m *Matches) Receive(process uint64, w api.Matches) {
 }
 
 // Sum returns the windows of all nodes, or nil without queries.
-func (m *Matches) Sum() *api.Matches {
+func (m *MatchCounter) Sum() *api.Matches {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	sum := m.windowLocked()

@@ -18,13 +18,13 @@ import (
 const (
 	// minIdle is how long a connection must be idle to be closed. It gives a new one time to send its request.
 	minIdle = 250 * time.Millisecond
-	// poll is the delay between searches for an idle connection.
-	poll      = 10 * time.Millisecond
-	warnEvery = time.Minute
+	// idlePoll is the delay between searches for an idle connection.
+	idlePoll             = 10 * time.Millisecond
+	limitWarningInterval = time.Minute
 )
 
-// listener has at most limit open connections, and one that waits in Accept.
-type listener struct {
+// limitedListener has at most limit open connections, and one that waits in Accept.
+type limitedListener struct {
 	net.Listener
 	limit  int
 	log    *slog.Logger
@@ -32,26 +32,26 @@ type listener struct {
 	warned time.Time // belongs to the caller of Accept
 	closed atomic.Bool
 	mu     sync.Mutex
-	open   map[*conn]struct{}
+	open   map[*limitedConn]struct{}
 }
 
-// New limits a TCP listener. The server's ConnState must be Track.
-func New(l net.Listener, limit int, log *slog.Logger) net.Listener {
-	return &listener{Listener: l, limit: limit, log: log, began: time.Now(), open: map[*conn]struct{}{}}
+// LimitConnections limits a TCP listener. The server's ConnState must be Track.
+func LimitConnections(l net.Listener, limit int, log *slog.Logger) net.Listener {
+	return &limitedListener{Listener: l, limit: limit, log: log, began: time.Now(), open: map[*limitedConn]struct{}{}}
 }
 
-type conn struct {
+type limitedConn struct {
 	*rawconn.Conn
-	from      *listener
+	from      *limitedListener
 	idleSince atomic.Int64 // time since from.began; 0 during a request
 }
 
-// Track records whether a connection has a request in progress.
-func Track(c net.Conn, state http.ConnState) {
+// TrackIdleness records whether a connection has a request in progress.
+func TrackIdleness(c net.Conn, state http.ConnState) {
 	if secured, ok := c.(*tls.Conn); ok {
 		c = secured.NetConn()
 	}
-	switch c := c.(*conn); state {
+	switch c := c.(*limitedConn); state {
 	case http.StateNew, http.StateIdle:
 		c.idleSince.Store(int64(time.Since(c.from.began)))
 	default:
@@ -59,30 +59,30 @@ func Track(c net.Conn, state http.ConnState) {
 	}
 }
 
-func (c *conn) Close() error {
+func (c *limitedConn) Close() error {
 	c.from.mu.Lock()
 	delete(c.from.open, c)
 	c.from.mu.Unlock()
 	return c.TCPConn.Close()
 }
 
-func (l *listener) Close() error {
+func (l *limitedListener) Close() error {
 	l.closed.Store(true)
 	return l.Listener.Close()
 }
 
-func (l *listener) Accept() (net.Conn, error) {
+func (l *limitedListener) Accept() (net.Conn, error) {
 	accepted, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
-	c := &conn{Conn: rawconn.New(accepted.(*net.TCPConn)), from: l}
+	c := &limitedConn{Conn: rawconn.New(accepted.(*net.TCPConn)), from: l}
 	for !l.closed.Load() {
 		added, idlest := l.add(c)
 		if added {
 			return c, nil
 		}
-		if time.Since(l.warned) >= warnEvery {
+		if time.Since(l.warned) >= limitWarningInterval {
 			l.warned = time.Now()
 			l.log.Warn("too many HTTP connections, so idle ones are closed; look for a client that leaks them, or raise the limit on open files",
 				"limit", l.limit)
@@ -90,7 +90,7 @@ func (l *listener) Accept() (net.Conn, error) {
 		if idlest != nil {
 			idlest.Close()
 		} else {
-			time.Sleep(poll)
+			time.Sleep(idlePoll)
 		}
 	}
 	accepted.Close()
@@ -98,7 +98,7 @@ func (l *listener) Accept() (net.Conn, error) {
 }
 
 // add records c if the limit allows. Otherwise it returns the connection to close, or nil.
-func (l *listener) add(c *conn) (added bool, idlest *conn) {
+func (l *limitedListener) add(c *limitedConn) (added bool, idlest *limitedConn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.open) < l.limit {

@@ -18,8 +18,8 @@ func TestIdleConnectionsMakeWay(t *testing.T) {
 			<-release
 		}
 	}))
-	l := New(server.Listener, limit, slog.New(slog.DiscardHandler)).(*listener)
-	server.Listener, server.Config.ConnState = l, Track
+	l := LimitConnections(server.Listener, limit, slog.New(slog.DiscardHandler)).(*limitedListener)
+	server.Listener, server.Config.ConnState = l, TrackIdleness
 	server.StartTLS()
 	defer server.Close()
 	get := func(path string) error {
@@ -60,7 +60,7 @@ func TestHasLeftSeesPastAnUnreadRequest(t *testing.T) {
 			t.Fatal(err)
 		}
 		if request != "" {
-			l = New(l, 8, slog.New(slog.DiscardHandler))
+			l = LimitConnections(l, 8, slog.New(slog.DiscardHandler))
 		}
 		defer l.Close()
 		client, err := net.Dial("tcp", l.Addr().String())
@@ -73,14 +73,14 @@ func TestHasLeftSeesPastAnUnreadRequest(t *testing.T) {
 			t.Fatal(err, writeErr)
 		}
 		defer accepted.Close()
-		if HasLeft(accepted) {
+		if ClientHasLeft(accepted) {
 			t.Error("a client that waits has left")
 		}
 		client.Close()
 		if !wantLeft {
 			time.Sleep(10 * time.Millisecond)
 		}
-		for deadline := time.Now().Add(time.Minute); HasLeft(accepted) != wantLeft; time.Sleep(time.Millisecond) {
+		for deadline := time.Now().Add(time.Minute); ClientHasLeft(accepted) != wantLeft; time.Sleep(time.Millisecond) {
 			if time.Now().After(deadline) {
 				t.Fatalf("%q: want %t after the client has closed its connection", request, wantLeft)
 			}

@@ -12,10 +12,10 @@ var (
 	handshakeStart = []byte{0x16} // of TLS
 )
 
-// HasLeft reports whether the client has closed an unread TCP connection, and can expect nothing of it. One that has
+// ClientHasLeft reports whether the client has closed an unread TCP connection, and can expect nothing of it. One that has
 // closed only its sending side looks the same, and net/http serves all its requests except queries, which it cancels.
-func HasLeft(c net.Conn) (left bool) {
-	if limited, ok := c.(*conn); ok {
+func ClientHasLeft(c net.Conn) (left bool) {
+	if limited, ok := c.(*limitedConn); ok {
 		c = limited.TCPConn
 	}
 	socket, err := c.(*net.TCPConn).SyscallConn()

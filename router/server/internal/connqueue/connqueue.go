@@ -13,8 +13,8 @@ import (
 	"net"
 )
 
-// Config is the configuration of a listener.
-type Config struct {
+// QueueConfig is the configuration of a listener.
+type QueueConfig struct {
 	PerTurn func() int          // the connections that Accept returns between two calls of GiveWay
 	GiveWay func()              // returns once the process's other work has had its turn
 	HasLeft func(net.Conn) bool // reports whether a connection's client no longer needs it
@@ -23,9 +23,9 @@ type Config struct {
 // maxArrivals is as long as the kernel's queue usually is. Accept empties the channel at each call.
 const maxArrivals = 4096
 
-type listener struct {
+type queuedListener struct {
 	net.Listener
-	cfg      Config
+	cfg      QueueConfig
 	arrivals chan net.Conn // closed with the listener
 	failed   chan error
 
@@ -34,15 +34,15 @@ type listener struct {
 	waiting []net.Conn // the oldest first
 }
 
-// New takes all connections from l as they arrive. One goroutine must call Accept until l is closed, as http.Server does.
-func New(l net.Listener, cfg Config) net.Listener {
-	in := &listener{Listener: l, cfg: cfg, arrivals: make(chan net.Conn, maxArrivals), failed: make(chan error)}
+// QueueConnections takes all connections from l as they arrive. One goroutine must call Accept until l is closed, as http.Server does.
+func QueueConnections(l net.Listener, cfg QueueConfig) net.Listener {
+	in := &queuedListener{Listener: l, cfg: cfg, arrivals: make(chan net.Conn, maxArrivals), failed: make(chan error)}
 	go in.collect()
 	return in
 }
 
 // collect empties the kernel's queue, which is first in, first out.
-func (l *listener) collect() {
+func (l *queuedListener) collect() {
 	defer close(l.arrivals)
 	for {
 		switch conn, err := l.Listener.Accept(); {
@@ -56,7 +56,7 @@ func (l *listener) collect() {
 	}
 }
 
-func (l *listener) Accept() (net.Conn, error) {
+func (l *queuedListener) Accept() (net.Conn, error) {
 	perTurn := l.cfg.PerTurn()
 	if l.inTurn >= perTurn {
 		l.cfg.GiveWay()
@@ -83,7 +83,7 @@ func (l *listener) Accept() (net.Conn, error) {
 	}
 }
 
-func (l *listener) take() (conn net.Conn) {
+func (l *queuedListener) take() (conn net.Conn) {
 	if l.inTurn == 0 {
 		conn, l.waiting = l.waiting[0], l.waiting[1:]
 		return conn

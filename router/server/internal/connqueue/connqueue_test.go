@@ -10,72 +10,72 @@ import (
 	"time"
 )
 
-// port is a listener whose connections and errors the test supplies.
-type port struct {
+// fakePort is a listener whose connections and errors the test supplies.
+type fakePort struct {
 	net.Listener
 	results chan func() (net.Conn, error)
 }
 
-type numbered struct {
+type numberedConn struct {
 	net.Conn
 	number int
 	closed bool
 	leaves time.Time // zero = never
 }
 
-func (c *numbered) Close() error {
+func (c *numberedConn) Close() error {
 	c.closed = true
 	return nil
 }
 
-func (p port) Accept() (net.Conn, error) {
+func (p fakePort) Accept() (net.Conn, error) {
 	if result, ok := <-p.results; ok {
 		return result()
 	}
 	return nil, net.ErrClosed
 }
 
-func (p port) Close() error {
+func (p fakePort) Close() error {
 	close(p.results)
 	return nil
 }
 
-func (p port) connect(number int) *numbered {
-	c := &numbered{number: number}
+func (p fakePort) connect(number int) *numberedConn {
+	c := &numberedConn{number: number}
 	p.results <- func() (net.Conn, error) { return c, nil }
 	synctest.Wait()
 	return c
 }
 
-func listen(giveWay func()) (port, net.Listener) {
-	p := port{results: make(chan func() (net.Conn, error))}
+func listenQueued(giveWay func()) (fakePort, net.Listener) {
+	p := fakePort{results: make(chan func() (net.Conn, error))}
 	hasLeft := func(c net.Conn) bool {
-		leaves := c.(*numbered).leaves
+		leaves := c.(*numberedConn).leaves
 		return !leaves.IsZero() && time.Now().After(leaves)
 	}
-	return p, New(p, Config{PerTurn: func() int { return 3 }, GiveWay: giveWay, HasLeft: hasLeft})
+	return p, QueueConnections(p, QueueConfig{PerTurn: func() int { return 3 }, GiveWay: giveWay, HasLeft: hasLeft})
 }
 
-func accept(t *testing.T, l net.Listener) int {
+func acceptQueued(t *testing.T, l net.Listener) int {
 	t.Helper()
 	c, err := l.Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
-	return c.(*numbered).number
+	return c.(*numberedConn).number
 }
 
 func TestNewestConnectionsComeFirstWithPauses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const pause = 0
 		var order []int
-		p, l := listen(func() { order = append(order, pause) })
+		p, l := listenQueued(func() { order = append(order, pause) })
 		defer l.Close()
 		for _, arrivals := range [][]int{{1, 2, 3, 4, 5, 6}, nil, {7}, nil, nil, nil, nil} {
 			for _, number := range arrivals {
 				p.connect(number)
 			}
-			number := accept(t, l)
+			number := acceptQueued(t, l)
 			order = append(order, number)
 		}
 		if want := []int{1, 6, 7, pause, 2, 5, 4, pause, 3}; !slices.Equal(order, want) {
@@ -88,9 +88,9 @@ func TestNewestConnectionsComeFirstWithPauses(t *testing.T) {
 func TestProbeOutwaitsAStorm(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const timeout, probe = 250 * time.Millisecond, -1
-		p, l := listen(func() {})
+		p, l := listenQueued(func() {})
 		defer l.Close()
-		var storm []*numbered
+		var storm []*numberedConn
 		var probed time.Time
 		for i := range 2000 {
 			time.Sleep(time.Millisecond)
@@ -103,7 +103,7 @@ func TestProbeOutwaitsAStorm(t *testing.T) {
 			if i%10 != 0 {
 				continue
 			}
-			switch number := accept(t, l); {
+			switch number := acceptQueued(t, l); {
 			case number == probe && time.Since(probed) < 2*timeout && storm[503].closed:
 				return
 			case number == probe || storm[number].closed || time.Now().After(storm[number].leaves):
@@ -116,13 +116,13 @@ func TestProbeOutwaitsAStorm(t *testing.T) {
 
 func TestServerGetsEveryConnectionThatPrecededClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, l := listen(func() {})
+		p, l := listenQueued(func() {})
 		served := p.connect(1)
 		served.leaves = time.Now().Add(-time.Second) // without a storm, it may only have finished sending
 		waiting := p.connect(2)
-		accept(t, l)
+		acceptQueued(t, l)
 		l.Close()
-		if accept(t, l) != waiting.number || waiting.closed || served.closed {
+		if acceptQueued(t, l) != waiting.number || waiting.closed || served.closed {
 			t.Errorf("closed with the listener: the one that waits %v, the server's %v", waiting.closed, served.closed)
 		}
 		if _, err := l.Accept(); !errors.Is(err, net.ErrClosed) {
@@ -133,14 +133,14 @@ func TestServerGetsEveryConnectionThatPrecededClose(t *testing.T) {
 
 func TestServerSeesAnErrorAndCanGoOn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, l := listen(func() {})
+		p, l := listenQueued(func() {})
 		defer l.Close()
 		p.results <- func() (net.Conn, error) { return nil, io.ErrNoProgress }
 		if _, err := l.Accept(); err != io.ErrNoProgress {
 			t.Errorf("Accept returned %v", err)
 		}
 		go p.connect(1)
-		if number := accept(t, l); number != 1 {
+		if number := acceptQueued(t, l); number != 1 {
 			t.Errorf("accepted connection %d", number)
 		}
 	})

@@ -11,22 +11,22 @@ import (
 type Emitter struct{ text exposition }
 
 // Gauge emits a gauge. labels are the values of those that d names.
-func (e Emitter) Gauge(d *Definition, v float64, labels ...string) {
+func (e Emitter) Gauge(d *MetricFamily, v float64, labels ...string) {
 	e.text.add(d, "gauge", "", "", v, labels)
 }
 
 // Counter emits a counter.
-func (e Emitter) Counter(d *Definition, v uint64, labels ...string) {
+func (e Emitter) Counter(d *MetricFamily, v uint64, labels ...string) {
 	e.text.add(d, "counter", "", "", float64(v), labels)
 }
 
 // Seconds emits a counter of time.
-func (e Emitter) Seconds(d *Definition, v time.Duration, labels ...string) {
+func (e Emitter) Seconds(d *MetricFamily, v time.Duration, labels ...string) {
 	e.text.add(d, "counter", "", "", v.Seconds(), labels)
 }
 
 // Histogram emits h, unless it has no buckets.
-func (e Emitter) Histogram(d *Definition, h indexer.Histogram, labels ...string) {
+func (e Emitter) Histogram(d *MetricFamily, h indexer.Histogram, labels ...string) {
 	if len(h.Bounds) == 0 {
 		return
 	}
@@ -42,8 +42,8 @@ func (e Emitter) Histogram(d *Definition, h indexer.Histogram, labels ...string)
 	e.text.add(d, "histogram", "_count", "", float64(count), labels)
 }
 
-// Bool returns 1 for true.
-func Bool(b bool) float64 {
+// OneIf returns 1 for true.
+func OneIf(b bool) float64 {
 	if b {
 		return 1
 	}

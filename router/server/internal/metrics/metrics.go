@@ -10,8 +10,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 )
 
-// Metrics holds the metrics of one router. It is safe for concurrent use, and immutable after New.
-type Metrics struct {
+// NodeMetrics holds the metrics of one router. It is safe for concurrent use, and immutable after New.
+type NodeMetrics struct {
 	registry *prometheus.Registry
 	collect  func(Emitter) // reads the state of the node at scrape time
 
@@ -22,9 +22,9 @@ type Metrics struct {
 	complete, partial, stale, partialStale, refused prometheus.Counter // query responses by completeness
 }
 
-// New returns the metrics of a node. Each scrape calls collect once.
-func New(collect func(Emitter)) *Metrics {
-	m := &Metrics{
+// NewNodeMetrics returns the metrics of a node. Each scrape calls collect once.
+func NewNodeMetrics(collect func(Emitter)) *NodeMetrics {
+	m := &NodeMetrics{
 		registry: prometheus.NewRegistry(),
 		collect:  collect,
 		duration: prometheus.NewHistogramVec(prometheus.HistogramOpts{
@@ -56,7 +56,7 @@ func New(collect func(Emitter)) *Metrics {
 }
 
 // CountResponse counts a query response by its completeness.
-func (m *Metrics) CountResponse(partial, stale bool) {
+func (m *NodeMetrics) CountResponse(partial, stale bool) {
 	switch {
 	case partial && stale:
 		m.partialStale.Inc()
@@ -70,7 +70,7 @@ func (m *Metrics) CountResponse(partial, stale bool) {
 }
 
 // CountRefusal counts a query that was refused because its result was stale.
-func (m *Metrics) CountRefusal() { m.refused.Inc() }
+func (m *NodeMetrics) CountRefusal() { m.refused.Inc() }
 
 // Register adds collectors. It panics if one is invalid.
-func (m *Metrics) Register(cs ...prometheus.Collector) { m.registry.MustRegister(cs...) }
+func (m *NodeMetrics) Register(cs ...prometheus.Collector) { m.registry.MustRegister(cs...) }

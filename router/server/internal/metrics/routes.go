@@ -10,8 +10,8 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// Route holds one route's metric children. They are resolved once, so usual requests look up no labels.
-type Route struct {
+// RouteMetrics holds one route's metric children. They are resolved once, so usual requests look up no labels.
+type RouteMetrics struct {
 	duration prometheus.Observer
 	get      prometheus.Counter
 	post     prometheus.Counter
@@ -24,8 +24,8 @@ var durationBounds = prometheus.ExponentialBuckets(0.0001, 2, 20)
 
 // Route resolves a route's metric children. It creates request counters only for the methods that the route
 // serves, to avoid series that always stay at zero.
-func (m *Metrics) Route(path string, get, post bool) Route {
-	s := Route{
+func (m *NodeMetrics) Route(path string, get, post bool) RouteMetrics {
+	s := RouteMetrics{
 		duration: m.duration.WithLabelValues(path),
 		other:    m.requests.MustCurryWith(prometheus.Labels{"endpoint": path}),
 		client:   m.errors.WithLabelValues(path, "4xx"),
@@ -40,8 +40,8 @@ func (m *Metrics) Route(path string, get, post bool) Route {
 	return s
 }
 
-// methods lists the HTTP methods with their own label value, so that a client cannot create arbitrary series.
-var methods = map[string]bool{
+// labeledMethods lists the HTTP methods with their own label value, so that a client cannot create arbitrary series.
+var labeledMethods = map[string]bool{
 	"GET":     true,
 	"HEAD":    true,
 	"POST":    true,
@@ -52,14 +52,14 @@ var methods = map[string]bool{
 }
 
 // Observe records a finished request.
-func (s *Route) Observe(method string, status int, took time.Duration) {
+func (s *RouteMetrics) Observe(method string, status int, took time.Duration) {
 	s.duration.Observe(took.Seconds())
 	switch {
 	case method == http.MethodPost && s.post != nil:
 		s.post.Inc()
 	case method == http.MethodGet && s.get != nil:
 		s.get.Inc()
-	case methods[method]:
+	case labeledMethods[method]:
 		s.other.WithLabelValues(method).Inc()
 	default:
 		s.other.WithLabelValues("other").Inc()
@@ -73,7 +73,7 @@ func (s *Route) Observe(method string, status int, took time.Duration) {
 }
 
 // Latency merges the duration histograms of some routes.
-func (m *Metrics) Latency(paths ...string) api.Latency {
+func (m *NodeMetrics) Latency(paths ...string) api.Latency {
 	out := api.Latency{Bounds: durationBounds, Cumulative: make([]uint64, len(durationBounds))}
 	for _, path := range paths {
 		var sample dto.Metric

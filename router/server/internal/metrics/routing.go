@@ -24,10 +24,10 @@ func (e Emitter) routing(s *api.RoutingSummary, deployments []api.Deployment) {
 	}
 	e.Gauge(descRouters, float64(len(s.Routers)-vanished), "reporting")
 	e.Gauge(descRouters, float64(vanished), "vanished")
-	e.Gauge(descNoQueryServer, Bool(slices.ContainsFunc(deployments, api.Deployment.Abandoned)))
+	e.Gauge(descNoQueryServer, OneIf(slices.ContainsFunc(deployments, api.Deployment.Abandoned)))
 	for _, d := range deployments {
-		e.Gauge(descFailing, Bool(d.Failure != ""), d.Name)
-		e.Gauge(descUnconfirmed, Bool(d.Unconfirmed != ""), d.Name)
+		e.Gauge(descFailing, OneIf(d.Failure != ""), d.Name)
+		e.Gauge(descUnconfirmed, OneIf(d.Unconfirmed != ""), d.Name)
 	}
 	e.Gauge(descRanksOut, float64(s.RanksOut))
 }

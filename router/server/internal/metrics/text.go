@@ -19,16 +19,16 @@ import (
 // text directly, because the registry allocates, hashes and sorts each one. BenchmarkScrape in package server
 // compares the two.
 
-// Definition describes a metric family for an Emitter.
-type Definition struct {
+// MetricFamily describes a metric family for an Emitter.
+type MetricFamily struct {
 	name, help string
 	labels     []string
 	order      []int // of the labels, by name
 }
 
 // Desc defines a metric.
-func Desc(name, help string, labels ...string) *Definition {
-	def := &Definition{name: name, help: help, labels: labels}
+func Desc(name, help string, labels ...string) *MetricFamily {
+	def := &MetricFamily{name: name, help: help, labels: labels}
 	for _, label := range slices.Sorted(slices.Values(labels)) {
 		def.order = append(def.order, slices.Index(labels, label))
 	}
@@ -36,7 +36,7 @@ func Desc(name, help string, labels ...string) *Definition {
 }
 
 // exposition collects series in Prometheus's text format, which keeps each family together.
-type exposition map[*Definition][]byte
+type exposition map[*MetricFamily][]byte
 
 var (
 	expositions = sync.Pool{New: func() any { return exposition{} }}
@@ -53,7 +53,7 @@ var (
 const usualSample = 256
 
 // add appends one sample. suffix and bound are for histograms, and otherwise empty.
-func (x exposition) add(def *Definition, kind, suffix, bound string, v float64, values []string) {
+func (x exposition) add(def *MetricFamily, kind, suffix, bound string, v float64, values []string) {
 	b := x[def]
 	if cap(b)-len(b) < usualSample {
 		b = slices.Grow(b, max(usualSample, 2*len(b))) // append grows large slices by only a quarter
@@ -96,7 +96,7 @@ func appendLabel(b []byte, name, value string) []byte {
 }
 
 // ServeHTTP responds to a scrape. A collector that fails does not hide the others.
-func (m *Metrics) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (m *NodeMetrics) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	families, _ := m.registry.Gather()
 	x := expositions.Get().(exposition)
 	for def, b := range x {
@@ -121,7 +121,7 @@ func (m *Metrics) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	for _, f := range families {
 		_, _ = expfmt.MetricFamilyToText(buffered, f)
 	}
-	for _, def := range slices.SortedFunc(maps.Keys(x), func(a, b *Definition) int { return strings.Compare(a.name, b.name) }) {
+	for _, def := range slices.SortedFunc(maps.Keys(x), func(a, b *MetricFamily) int { return strings.Compare(a.name, b.name) }) {
 		_, _ = buffered.Write(x[def])
 	}
 }

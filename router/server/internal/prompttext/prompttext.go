@@ -12,30 +12,30 @@ import (
 	"unicode"
 )
 
-// maxFields bounds the memory for an object's fields. No request or response has nearly as many.
-const maxFields = 256
+// maxPromptFields bounds the memory for an object's fields. No request or response has nearly as many.
+const maxPromptFields = 256
 
 var errSeveralPrompts = errors.New("the input contains more than one prompt; query one prompt at a time")
 
-// Prompt is a body for /query or /query_by_hash. It may lack the model.
-type Prompt struct {
+// PastedPrompt is a body for /query or /query_by_hash. It may lack the model.
+type PastedPrompt struct {
 	Fields map[string]json.RawMessage
 	Hashes bool // the body is for /query_by_hash
 }
 
 // Set replaces a field, unless the value is empty.
-func (p Prompt) Set(field, value string) {
+func (p PastedPrompt) Set(field, value string) {
 	if value != "" {
 		p.Fields[field], _ = json.Marshal(value) // strings always encode
 	}
 }
 
-// Parse reads a list of numbers or a JSON object. The hashes argument applies only to a list,
+// ParsePastedPrompt reads a list of numbers or a JSON object. The hashes argument applies only to a list,
 // because an object names the kind of its numbers.
-func Parse(text string, hashes bool) (Prompt, error) {
+func ParsePastedPrompt(text string, hashes bool) (PastedPrompt, error) {
 	text = strings.TrimSpace(strings.TrimPrefix(text, "\ufeff"))
 	if text == "" {
-		return Prompt{}, errors.New("the prompt is empty")
+		return PastedPrompt{}, errors.New("the prompt is empty")
 	}
 	fields := map[string]json.RawMessage{}
 	field := "token_ids"
@@ -45,17 +45,17 @@ func Parse(text string, hashes bool) (Prompt, error) {
 	var err error
 	if text[0] == '{' {
 		if fields, err = parseObject(text); err != nil {
-			return Prompt{}, err
+			return PastedPrompt{}, err
 		}
 		if err := useDynamoNames(fields); err != nil {
-			return Prompt{}, err
+			return PastedPrompt{}, err
 		}
 		if field, err = promptField(fields); err != nil {
-			return Prompt{}, err
+			return PastedPrompt{}, err
 		}
 		text = string(fields[field])
 	}
-	p := Prompt{Fields: fields, Hashes: field != "token_ids"}
+	p := PastedPrompt{Fields: fields, Hashes: field != "token_ids"}
 	fields[field], err = parseNumbers(text, p.Hashes)
 	return p, err
 }
@@ -84,8 +84,8 @@ func parseObject(text string) (map[string]json.RawMessage, error) {
 		if string(value) == "null" {
 			delete(fields, name)
 		}
-		if len(fields) > maxFields {
-			return nil, fmt.Errorf("the JSON object has more than %d fields; check that it is a prompt", maxFields)
+		if len(fields) > maxPromptFields {
+			return nil, fmt.Errorf("the JSON object has more than %d fields; check that it is a prompt", maxPromptFields)
 		}
 	}
 	if _, err := decoder.Token(); err != nil {

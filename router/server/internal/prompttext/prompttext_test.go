@@ -7,19 +7,19 @@ import (
 	"testing"
 )
 
-const plain = `{"token_ids":[1,20]}`
+const plainPrompt = `{"token_ids":[1,20]}`
 
-// inputs maps a text to its body, or to a part of its error.
-var inputs = map[string]string{
-	"\ufeff[1, 20]\r\n": plain,
-	"[[1.0, 2e1]]":      plain,
-	`"01";"20"`:         plain,
-	"1,\n20,\n":         plain,
+// pastedInputs maps a text to its body, or to a part of its error.
+var pastedInputs = map[string]string{
+	"\ufeff[1, 20]\r\n": plainPrompt,
+	"[[1.0, 2e1]]":      plainPrompt,
+	`"01";"20"`:         plainPrompt,
+	"1,\n20,\n":         plainPrompt,
 	"[]":                `{"token_ids":[]}`,
 	"4294967295":        `{"token_ids":[4294967295]}`,
 
-	`{"count":2,"max_model_len":9,"tokens":[1,20],"token_strs":null}`: plain,
-	`{"token_ids":[1.0,20],"lora_name":"a","lora_name":null}`:         plain,
+	`{"count":2,"max_model_len":9,"tokens":[1,20],"token_strs":null}`: plainPrompt,
+	`{"token_ids":[1.0,20],"lora_name":"a","lora_name":null}`:         plainPrompt,
 	`{"model":"x","tenant_id":"g","cache_salt":"s","token_ids":[1]}`:  `{"cache_salt":"s","model_name":"x","routing_group":"g","token_ids":[1]}`,
 	`{"token_ids":[1],"multimodal":[{"offset":0}]}`:                   `{"multimodal":[{"offset":0}],"token_ids":[1]}`,
 	`{"block_hashes":[18446744073709551615,-1]}`:                      `{"block_hashes":[18446744073709551615,-1]}`,
@@ -29,8 +29,8 @@ var inputs = map[string]string{
 	`{"token_ids":[1],"seq_hashes":[1]}`: "more than one prompt",
 	"[[1],[2]]":                          "more than one prompt",
 	"[1]\n[2]":                           "more than one prompt",
-	plain + "\n" + plain:                 "more than one prompt",
-	plain + "}":                          "unexpected text",
+	plainPrompt + "\n" + plainPrompt:     "more than one prompt",
+	plainPrompt + "}":                    "unexpected text",
 	" \n":                                "is empty",
 	"1,,2":                               "empty entry at number 2",
 	"[ ,2]":                              "empty entry at number 1",
@@ -46,9 +46,9 @@ var inputs = map[string]string{
 	`{"prompt":"hello"}`:                 "no token_ids",
 }
 
-func TestParse(t *testing.T) {
-	for text, want := range inputs {
-		p, err := Parse(text, false)
+func TestParsePastedPrompt(t *testing.T) {
+	for text, want := range pastedInputs {
+		p, err := ParsePastedPrompt(text, false)
 		got, _ := json.Marshal(p.Fields)
 		if err != nil {
 			got = []byte(err.Error())
@@ -61,22 +61,22 @@ func TestParse(t *testing.T) {
 
 func TestFieldsAreBounded(t *testing.T) {
 	text := "{"
-	for i := range maxFields {
+	for i := range maxPromptFields {
 		text += fmt.Sprintf(`"%d":0,`, i)
 	}
-	if _, err := Parse(text+`"token_ids":[1]}`, false); err == nil || !strings.Contains(err.Error(), "more than 256 fields") {
+	if _, err := ParsePastedPrompt(text+`"token_ids":[1]}`, false); err == nil || !strings.Contains(err.Error(), "more than 256 fields") {
 		t.Errorf("got %v", err)
 	}
 }
 
 // An accepted object is valid JSON, and the body of any accepted text means the same when it is pasted again.
-func FuzzParse(f *testing.F) {
-	for text := range inputs {
+func FuzzParsePastedPrompt(f *testing.F) {
+	for text := range pastedInputs {
 		f.Add(text, false)
 	}
 	f.Add("-1 18446744073709551615", true)
 	f.Fuzz(func(t *testing.T, text string, hashes bool) {
-		p, err := Parse(text, hashes)
+		p, err := ParsePastedPrompt(text, hashes)
 		if err != nil {
 			return
 		}
@@ -87,7 +87,7 @@ func FuzzParse(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		again, err := Parse(string(body), !hashes)
+		again, err := ParsePastedPrompt(string(body), !hashes)
 		second, _ := json.Marshal(again.Fields)
 		if err != nil || string(second) != string(body) || again.Hashes != p.Hashes {
 			t.Errorf("%s became %s: %v", body, second, err)

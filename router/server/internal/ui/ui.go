@@ -13,12 +13,12 @@ import (
 )
 
 //go:embed static
-var static embed.FS
+var dashboardFiles embed.FS
 
-// Path is the route of the page. Its assets are directly below it.
-const Path = "/ui"
+// DashboardPath is the route of the page. Its assets are directly below it.
+const DashboardPath = "/ui"
 
-const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'"
+const dashboardPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'"
 
 // contentTypes does not depend on the host's MIME tables, which minimal images lack.
 var contentTypes = map[string]string{
@@ -28,28 +28,30 @@ var contentTypes = map[string]string{
 	".svg":  "image/svg+xml",
 }
 
-// Owns reports whether a URL path belongs to the dashboard.
-func Owns(urlPath string) bool { return urlPath == Path || strings.HasPrefix(urlPath, Path+"/") }
+// IsDashboardPath reports whether a URL path belongs to the dashboard.
+func IsDashboardPath(urlPath string) bool {
+	return urlPath == DashboardPath || strings.HasPrefix(urlPath, DashboardPath+"/")
+}
 
-// Serve responds to a GET of a path that the dashboard owns, and returns the HTTP status.
-func Serve(w http.ResponseWriter, r *http.Request) int {
-	name := strings.TrimPrefix(r.URL.Path, Path+"/")
+// ServeDashboard responds to a GET of a path that the dashboard owns, and returns the HTTP status.
+func ServeDashboard(w http.ResponseWriter, r *http.Request) int {
+	name := strings.TrimPrefix(r.URL.Path, DashboardPath+"/")
 	switch name {
-	case Path:
+	case DashboardPath:
 		name = "index.html"
 	case "", "index.html": // the page's relative URLs resolve only from Path
-		w.Header().Set("Location", ".."+Path)
+		w.Header().Set("Location", ".."+DashboardPath)
 		w.WriteHeader(http.StatusFound)
 		return http.StatusFound
 	}
-	body, err := static.ReadFile("static/" + name)
+	body, err := dashboardFiles.ReadFile("static/" + name)
 	if err != nil {
 		w.WriteHeader(http.StatusNotFound)
 		return http.StatusNotFound
 	}
 	h := w.Header()
 	h.Set("Content-Type", contentTypes[path.Ext(name)])
-	h.Set("Content-Security-Policy", policy)
+	h.Set("Content-Security-Policy", dashboardPolicy)
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Cache-Control", "no-cache")
 	_, _ = w.Write(body) // fails only if the client is gone
