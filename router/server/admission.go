@@ -10,8 +10,6 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/router/server/internal/connlimit"
-	"github.com/kvcluster/kvcluster/router/server/internal/connqueue"
 	"github.com/kvcluster/kvcluster/router/server/internal/gate"
 	"github.com/kvcluster/kvcluster/router/server/internal/query"
 )
@@ -32,10 +30,10 @@ func threads() int { return runtime.GOMAXPROCS(0) }
 const connectionsPerTurn = 16
 
 func withConnectionQueue(l net.Listener) net.Listener {
-	return connqueue.QueueConnections(l, connqueue.QueueConfig{
+	return queueConnections(l, queueConfig{
 		PerTurn: func() int { return connectionsPerTurn * threads() },
 		GiveWay: gate.AwaitPoll,
-		HasLeft: connlimit.ClientHasLeft,
+		HasLeft: clientHasLeft,
 	})
 }
 

@@ -10,7 +10,6 @@ import (
 	"github.com/kvcluster/kvcluster/router/quota"
 	"github.com/kvcluster/kvcluster/router/server/internal/gate"
 	"github.com/kvcluster/kvcluster/router/server/internal/query"
-	"github.com/kvcluster/kvcluster/router/server/internal/ui"
 )
 
 // call is the state of one HTTP request. It belongs to the request's goroutine. Calls are pooled with their
@@ -76,8 +75,8 @@ func (r *Router) findRoute(path string) (rt *route, member string) {
 	if rt, member := r.memberRoute(path); rt != nil {
 		return rt, member
 	}
-	if ui.IsDashboardPath(path) {
-		return r.routes[ui.DashboardPath], ""
+	if isDashboardPath(path) {
+		return r.routes[dashboardPath], ""
 	}
 	return &r.unknown, ""
 }

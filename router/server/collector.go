@@ -3,54 +3,53 @@ package server
 import (
 	"strconv"
 
-	"github.com/kvcluster/kvcluster/router/server/internal/metrics"
 	"github.com/kvcluster/kvcluster/router/server/internal/query"
 )
 
 var (
-	descModels    = metrics.Desc("dynamo_kvindexer_models", "Index groups: pairs of model and routing group.")
-	descWorkers   = metrics.Desc("dynamo_kvindexer_workers", "Registered workers.")
-	descListeners = metrics.Desc("dynamo_kvindexer_listeners", "Streams by state.", "status")
-	descApplied   = metrics.Desc("dynamo_kvrouter_kv_cache_events_applied", "Engine events by type and result.", "event_type", "status")
-	descEventWarn = metrics.Desc("dynamo_kvrouter_kv_cache_event_warnings", "Valid events that changed nothing.", "warning_kind")
-	descMutation  = metrics.Desc("dynamo_kvrouter_ckf_mutation_total", "Changes of the index that could not be made.", "outcome")
-	descLower     = metrics.Desc("dynamo_kvrouter_lower_tier_removal_total", "Removals below the device tier.", "outcome")
+	descModels    = desc("dynamo_kvindexer_models", "Index groups: pairs of model and routing group.")
+	descWorkers   = desc("dynamo_kvindexer_workers", "Registered workers.")
+	descListeners = desc("dynamo_kvindexer_listeners", "Streams by state.", "status")
+	descApplied   = desc("dynamo_kvrouter_kv_cache_events_applied", "Engine events by type and result.", "event_type", "status")
+	descEventWarn = desc("dynamo_kvrouter_kv_cache_event_warnings", "Valid events that changed nothing.", "warning_kind")
+	descMutation  = desc("dynamo_kvrouter_ckf_mutation_total", "Changes of the index that could not be made.", "outcome")
+	descLower     = desc("dynamo_kvrouter_lower_tier_removal_total", "Removals below the device tier.", "outcome")
 
-	descReady    = metrics.Desc("kvcluster_ready", "1 when the node is ready to serve queries.")
-	descDegraded = metrics.Desc("kvcluster_degraded_streams", "Ranks that lost events and kept their blocks under --on-loss=keep.")
-	descWarnings = metrics.Desc("kvcluster_stream_warnings", "Ranks with a warning in /workers, by kind.", "kind")
-	descLag      = metrics.Desc("kvcluster_lag_seconds", "Time from a batch's engine timestamp until it is applied. For batches older than the connection, time since connecting.")
-	descLostLog  = metrics.Desc("kvcluster_access_log_lost_total", "Access log records that could not be written.")
+	descReady    = desc("kvcluster_ready", "1 when the node is ready to serve queries.")
+	descDegraded = desc("kvcluster_degraded_streams", "Ranks that lost events and kept their blocks under --on-loss=keep.")
+	descWarnings = desc("kvcluster_stream_warnings", "Ranks with a warning in /workers, by kind.", "kind")
+	descLag      = desc("kvcluster_lag_seconds", "Time from a batch's engine timestamp until it is applied. For batches older than the connection, time since connecting.")
+	descLostLog  = desc("kvcluster_access_log_lost_total", "Access log records that could not be written.")
 
-	descHeld        = metrics.Desc("kvcluster_index_held_blocks", "Blocks held, each counted for every rank that holds it.", "tier")
-	descDistinct    = metrics.Desc("kvcluster_index_distinct_blocks", "Blocks stored and held by at least one rank, summed over lanes.")
-	descStored      = metrics.Desc("kvcluster_index_stored_blocks", "Blocks that have storage, held or not.")
-	descChains      = metrics.Desc("kvcluster_index_chains", "Chains in the tree: sequences of blocks that are stored once for all holders.")
-	descFrames      = metrics.Desc("kvcluster_index_frames_total", "Frames applied.")
-	descFaults      = metrics.Desc("kvcluster_index_faults_total", "Frames rejected because they violate an invariant.")
-	descBytes       = metrics.Desc("kvcluster_index_bytes", "Live bytes of the index.", "purpose")
-	descReserved    = metrics.Desc("kvcluster_index_reserved_bytes", "Bytes that the index has taken from the operating system. This is what --memory-limit bounds.")
-	descTranslators = metrics.Desc("kvcluster_translators_reserved_bytes", "Bytes reserved for the engine hashes of the streams that this node ingests.")
-	descLimbo       = metrics.Desc("kvcluster_index_limbo_bytes", "Bytes that wait for readers before they can be used again.")
+	descHeld        = desc("kvcluster_index_held_blocks", "Blocks held, each counted for every rank that holds it.", "tier")
+	descDistinct    = desc("kvcluster_index_distinct_blocks", "Blocks stored and held by at least one rank, summed over lanes.")
+	descStored      = desc("kvcluster_index_stored_blocks", "Blocks that have storage, held or not.")
+	descChains      = desc("kvcluster_index_chains", "Chains in the tree: sequences of blocks that are stored once for all holders.")
+	descFrames      = desc("kvcluster_index_frames_total", "Frames applied.")
+	descFaults      = desc("kvcluster_index_faults_total", "Frames rejected because they violate an invariant.")
+	descBytes       = desc("kvcluster_index_bytes", "Live bytes of the index.", "purpose")
+	descReserved    = desc("kvcluster_index_reserved_bytes", "Bytes that the index has taken from the operating system. This is what --memory-limit bounds.")
+	descTranslators = desc("kvcluster_translators_reserved_bytes", "Bytes reserved for the engine hashes of the streams that this node ingests.")
+	descLimbo       = desc("kvcluster_index_limbo_bytes", "Bytes that wait for readers before they can be used again.")
 
-	descOldestPin = metrics.Desc("kvcluster_index_oldest_pin_seconds", "Age of the oldest running index read.")
-	descRevoked   = metrics.Desc("kvcluster_index_revoked_queries_total", "Queries that started again because their reader stalled while memory ran short.")
-	descWantShed  = metrics.Desc("kvcluster_index_want_shed_blocks", "Blocks to drop to come below the memory limit.")
+	descOldestPin = desc("kvcluster_index_oldest_pin_seconds", "Age of the oldest running index read.")
+	descRevoked   = desc("kvcluster_index_revoked_queries_total", "Queries that started again because their reader stalled while memory ran short.")
+	descWantShed  = desc("kvcluster_index_want_shed_blocks", "Blocks to drop to come below the memory limit.")
 
-	descLaneApply   = metrics.Desc("kvcluster_lane_apply_seconds", "Time that a frame takes from the queue of a lane into the tree, sampled for one frame in 64.", "lane")
-	descLaneQueued  = metrics.Desc("kvcluster_lane_queued_frames", "Frames waiting for a lane.", "lane")
-	descLaneBusy    = metrics.Desc("kvcluster_lane_busy_seconds_total", "Time in which a lane had work; its rate is the share of a core.", "lane")
-	descLaneCPU     = metrics.Desc("kvcluster_lane_cpu", "Core that a lane is pinned to; -1 = none.", "lane")
-	descLaneFrames  = metrics.Desc("kvcluster_lane_frames_total", "Frames applied by a lane.", "lane")
-	descLaneStalled = metrics.Desc("kvcluster_lane_stalled_total", "Times a writer waited for room in a lane's ring.", "lane")
+	descLaneApply   = desc("kvcluster_lane_apply_seconds", "Time that a frame takes from the queue of a lane into the tree, sampled for one frame in 64.", "lane")
+	descLaneQueued  = desc("kvcluster_lane_queued_frames", "Frames waiting for a lane.", "lane")
+	descLaneBusy    = desc("kvcluster_lane_busy_seconds_total", "Time in which a lane had work; its rate is the share of a core.", "lane")
+	descLaneCPU     = desc("kvcluster_lane_cpu", "Core that a lane is pinned to; -1 = none.", "lane")
+	descLaneFrames  = desc("kvcluster_lane_frames_total", "Frames applied by a lane.", "lane")
+	descLaneStalled = desc("kvcluster_lane_stalled_total", "Times a writer waited for room in a lane's ring.", "lane")
 )
 
 // collectStatus emits what the Cluster interface reports.
-func (r *Router) collectStatus(e metrics.Emitter, node *NodeStatus) {
+func (r *Router) collectStatus(e emitter, node *NodeStatus) {
 	view := r.cluster.View()
 	e.Gauge(descModels, float64(len(view.Groups())))
 	e.Gauge(descWorkers, float64(view.NumWorkers()))
-	e.Gauge(descReady, metrics.OneIf(r.cluster.Ready().Ready))
+	e.Gauge(descReady, oneIf(r.cluster.Ready().Ready))
 	e.Counter(descLostLog, r.access.lost())
 	e.Histogram(descLag, node.Lag)
 	collectEvents(e, node.Events)
@@ -61,7 +60,7 @@ func (r *Router) collectStatus(e metrics.Emitter, node *NodeStatus) {
 	r.collectStreams(e, node.Node)
 }
 
-func collectEvents(e metrics.Emitter, n EventCounts) {
+func collectEvents(e emitter, n EventCounts) {
 	for _, typ := range []string{"stored", "removed", "cleared"} { // exported even at 0
 		e.Counter(descApplied, n.Applied[EventResult{Type: typ, Status: "ok"}], typ, "ok")
 	}
@@ -83,7 +82,7 @@ func collectEvents(e metrics.Emitter, n EventCounts) {
 	}
 }
 
-func collectIndex(e metrics.Emitter, node *NodeStatus) {
+func collectIndex(e emitter, node *NodeStatus) {
 	x := node.Stats
 	for t, n := range x.Held {
 		e.Gauge(descHeld, float64(n), query.TierNames[t])

@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 
-	"github.com/kvcluster/kvcluster/router/server/internal/metrics"
 	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -12,8 +11,8 @@ import (
 // streamLabels uses instance_id because Prometheus reserves the label "instance" for the scraped node.
 var streamLabels = []string{"instance_id", "dp_rank", "model", "routing_group"}
 
-func streamDesc(name, help string, more ...string) *metrics.MetricFamily {
-	return metrics.Desc("kvcluster_stream_"+name, help, append(streamLabels[:len(streamLabels):len(streamLabels)], more...)...)
+func streamDesc(name, help string, more ...string) *metricFamily {
+	return desc("kvcluster_stream_"+name, help, append(streamLabels[:len(streamLabels):len(streamLabels)], more...)...)
 }
 
 var (
@@ -43,7 +42,7 @@ var (
 
 // collectStreams emits the gauges over all streams. Unless Config.NoStreamMetrics is set, it also emits the metrics of
 // each stream that this node ingests. Other streams are exported by their own ingest nodes.
-func (r *Router) collectStreams(e metrics.Emitter, self string) {
+func (r *Router) collectStreams(e emitter, self string) {
 	survey, _ := r.summaries.survey(context.Background(), r) // it waits for one survey at most
 	streams := survey.streams
 	states := map[StreamState]float64{}
@@ -56,7 +55,7 @@ func (r *Router) collectStreams(e metrics.Emitter, self string) {
 			if s == nil {
 				continue
 			}
-			degraded += metrics.OneIf(s.Degraded != "")
+			degraded += oneIf(s.Degraded != "")
 			for _, x := range r.warnings(w, rank, s) {
 				warned[x.kind]++
 			}
@@ -74,7 +73,7 @@ func (r *Router) collectStreams(e metrics.Emitter, self string) {
 	e.Gauge(descDegraded, degraded)
 }
 
-func collectStream(e metrics.Emitter, w catalog.Worker, rank catalog.Rank, s *StreamStatus) {
+func collectStream(e emitter, w catalog.Worker, rank catalog.Rank, s *StreamStatus) {
 	id := []string{w.Name, rankKey(rank.Rank), w.Group.Key.Model, w.Group.Key.RoutingGroup}
 	id = slices.Grow(id, 1)
 	with := func(more string) []string { return append(id, more) } // valid until the next call
@@ -91,9 +90,9 @@ func collectStream(e metrics.Emitter, w catalog.Worker, rank catalog.Rank, s *St
 	e.Counter(descIncarnations, s.Incarnations, id...)
 	e.Counter(descInherited, s.Inherited-s.Loose, with("checked")...)
 	e.Counter(descInherited, s.Loose, with("loose")...)
-	e.Gauge(descCatchUp, metrics.OneIf(rank.CatchingUp), id...)
-	e.Gauge(descBehind, metrics.OneIf(!rank.Condition.Follows() && rank.Condition != catalog.Dead), id...)
-	e.Gauge(descDead, metrics.OneIf(rank.Condition == catalog.Dead), id...)
+	e.Gauge(descCatchUp, oneIf(rank.CatchingUp), id...)
+	e.Gauge(descBehind, oneIf(!rank.Condition.Follows() && rank.Condition != catalog.Dead), id...)
+	e.Gauge(descDead, oneIf(rank.Condition == catalog.Dead), id...)
 	e.Counter(descHealed, s.Healed, id...)
 	if s.Incarnation == rank.Incarnation && s.Acknowledged >= 0 && s.Sequence >= s.Acknowledged {
 		e.Gauge(descUnacked, float64(s.Sequence-s.Acknowledged), id...)
@@ -111,7 +110,7 @@ func collectStream(e metrics.Emitter, w catalog.Worker, rank catalog.Rank, s *St
 	for t, n := range s.Held {
 		e.Gauge(descStreamHeld, float64(n), with(query.TierNames[t])...)
 	}
-	e.Gauge(descStreamDeg, metrics.OneIf(s.Degraded != ""), id...)
+	e.Gauge(descStreamDeg, oneIf(s.Degraded != ""), id...)
 	if s.Lag > 0 {
 		e.Gauge(descStreamLag, s.Lag.Seconds(), id...)
 	}

@@ -1,18 +1,13 @@
 package server
 
-import (
-	"github.com/kvcluster/kvcluster/router/server/internal/activity"
-	"github.com/kvcluster/kvcluster/router/server/internal/ui"
-)
-
 // dashboard serves GET /ui and its assets.
 func (c *call) dashboard() error {
-	c.code = ui.ServeDashboard(c.w, c.r)
+	c.code = serveDashboard(c.w, c.r)
 	return nil
 }
 
 // activityTotals is called once per step.
-func (r *Router) activityTotals() (t activity.ActivityTotals) {
+func (r *Router) activityTotals() (t activityTotals) {
 	t.Events, t.Lag = r.cluster.IngestTotals()
 	t.Queries = r.metrics.Latency("/query", "/query_by_hash")
 	r.stepMatches()

@@ -5,17 +5,17 @@
 // model_name selects Dynamo's, model or modelname selects Mooncake's, and a msgpack body selects that of
 // Mooncake's newest conductor. docs/api.md has the rules, including the cases that the originals leave open.
 //
-// The router holds no index state and never opens an engine's socket. It reaches its node only through the
+// The server holds no index state and never opens an engine's socket. It reaches its node only through the
 // Cluster interface, which provides the worker catalog, searchers, commands and status.
 //
-// # Packages
+// # Requests
 //
 // A request is routed in call.go, by the table in router.go, and its token is checked in guard.go.
 // query.go shows a query's way through the stages of internal/query: its body, which body.go has admitted and read, is
 // parsed, its prompt is scored, and the response is written. Once the pools are warm, no stage allocates in proportion
 // to the prompt or to the number of workers.
 //
-// internal/metrics serves /metrics. The other files here are split by route.
+// DESIGN.md lists the other files by job.
 //
 // # Concurrency
 //

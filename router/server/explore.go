@@ -12,7 +12,6 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/internal/wire"
-	"github.com/kvcluster/kvcluster/router/server/internal/prompttext"
 	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -130,7 +129,7 @@ type textQuery struct {
 
 // parsePromptText also sets c.req to the prompt's query.
 func (c *call) parsePromptText(asked *api.ExploreRequest) (q textQuery, err error) {
-	p, err := prompttext.ParsePastedPrompt(asked.Prompt, asked.Hashes)
+	p, err := parsePastedPrompt(asked.Prompt, asked.Hashes)
 	if err != nil {
 		return q, err
 	}

@@ -10,7 +10,6 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/router/auth"
-	"github.com/kvcluster/kvcluster/router/server/internal/ui"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -142,7 +141,7 @@ func (g *guard) protectStarting(now func() Starting) http.HandlerFunc {
 		d := demandOf(r.Method, r.URL.Path)
 		d.route = "(starting)"
 		d.role = min(d.role, auth.Query)
-		if r.Method == http.MethodGet && ui.IsDashboardPath(r.URL.Path) {
+		if r.Method == http.MethodGet && isDashboardPath(r.URL.Path) {
 			d.role = auth.Public
 		}
 		next := whole

@@ -4,16 +4,15 @@ import (
 	"net/http"
 
 	"github.com/kvcluster/kvcluster/router/auth"
-	"github.com/kvcluster/kvcluster/router/server/internal/ui"
 )
 
 type operation struct{ method, path string }
 
 // roles lists every operation. docs/security.md has the same table, and a test compares them.
 var roles = map[operation]auth.Role{
-	{"GET", "/health"}:        auth.Public,
-	{"GET", "/ready"}:         auth.Public,
-	{"GET", ui.DashboardPath}: auth.Public, // static files; the page asks for a token
+	{"GET", "/health"}:     auth.Public,
+	{"GET", "/ready"}:      auth.Public,
+	{"GET", dashboardPath}: auth.Public, // static files; the page asks for a token
 
 	{"POST", "/query"}:         auth.Query,
 	{"POST", "/query_by_hash"}: auth.Query,

@@ -11,12 +11,9 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/router/server/internal/activity"
 	"github.com/kvcluster/kvcluster/router/server/internal/gate"
-	"github.com/kvcluster/kvcluster/router/server/internal/metrics"
 	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/router/server/internal/reports"
-	"github.com/kvcluster/kvcluster/router/server/internal/ui"
 )
 
 // Router serves the HTTP API of one node. It is safe for concurrent use: each field is either immutable after
@@ -27,7 +24,7 @@ type Router struct {
 	log     *slog.Logger
 	routes  map[string]*route // by path
 	unknown route             // stands for every path that is not served
-	metrics *metrics.NodeMetrics
+	metrics *nodeMetrics
 	access  *accessLog  // nil if disabled
 	guard   *guard      // checks tokens and origins
 	names   query.Names // maps slots to ranks
@@ -48,8 +45,8 @@ type Router struct {
 	streamHealth streamHealthCache
 	summaries    *surveyor // for /status and /metrics
 	listings     *surveyor // for /workers
-	activity     activity.ActivityHistory
-	matches      activity.MatchCounter
+	activity     activityHistory
+	matches      matchCounter
 	process      uint64 // random; tells this node's matches from those of the others
 }
 
@@ -61,7 +58,7 @@ type route struct {
 	delete    func(*call) error
 	maxBody   int64 // in bytes
 	uncounted bool  // not in the metrics
-	stats     metrics.RouteMetrics
+	stats     routeMetrics
 
 	query          bool // its requests pass the gate before they are parsed
 	explains       bool // its reads of the index are not counted as queries
@@ -92,9 +89,9 @@ func New(cfg Config, cluster Cluster, logger *slog.Logger) *Router {
 	r.memory.init(cfg.Memory)
 	r.reports = reports.New(r.cluster.CutOff)
 	r.access = newAccessLog(cfg)
-	r.metrics = metrics.NewNodeMetrics(r.collect)
+	r.metrics = newNodeMetrics(r.collect)
 	r.guard = &guard{access: cfg.Access, log: logger}
-	r.metrics.Register(metric.Collector(r.guard, &r.memory, gateMetrics{r.gate}))
+	r.RegisterMetrics(metric.Collector(r.guard, &r.memory, gateMetrics{r.gate}))
 	for _, p := range cfg.Peers {
 		r.peers.add(p)
 	}
@@ -118,7 +115,7 @@ func (r *Router) mount() {
 	add(route{path: "/ready", get: (*call).ready})
 	add(route{path: "/status", get: (*call).status})
 	add(route{path: "/metrics", get: (*call).serveMetrics, uncounted: true})
-	add(route{path: ui.DashboardPath, get: (*call).dashboard})
+	add(route{path: dashboardPath, get: (*call).dashboard})
 	add(route{path: "/register", post: (*call).register, changesWorkers: true})
 	add(route{path: "/unregister", post: (*call).unregister, changesWorkers: true})
 	add(route{path: "/drain", post: (*call).drain})

@@ -4,8 +4,6 @@ import (
 	"net/http"
 
 	"github.com/prometheus/client_golang/prometheus"
-
-	"github.com/kvcluster/kvcluster/router/server/internal/metrics"
 )
 
 // serveMetrics serves GET /metrics.
@@ -16,19 +14,15 @@ func (c *call) serveMetrics() error {
 }
 
 // collect reads the state of the node for /metrics.
-func (r *Router) collect(e metrics.Emitter) {
+func (r *Router) collect(e emitter) {
 	r.names.Prune(r.cluster.View())
 	node := r.cluster.Status()
 	r.collectStatus(e, &node)
-	e.Node(&metrics.Node{
-		Name:        node.Node,
-		Members:     r.describeMembers(),
-		Backlogs:    r.describeBacklogs(),
-		Matches:     r.matches.Totals(),
-		Routing:     r.reports.Summary(),
-		Deployments: r.describeDeployments(),
-	})
+	e.backlogs(r.describeBacklogs(), node.Node)
+	e.loads(r.describeMembers(), node.Node)
+	e.routing(new(r.reports.Summary()), r.describeDeployments())
+	e.matches(r.matches.Totals())
 }
 
 // RegisterMetrics adds collectors to /metrics. It panics if one is invalid.
-func (r *Router) RegisterMetrics(cs ...prometheus.Collector) { r.metrics.Register(cs...) }
+func (r *Router) RegisterMetrics(cs ...prometheus.Collector) { r.metrics.registry.MustRegister(cs...) }

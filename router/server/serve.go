@@ -14,7 +14,6 @@ import (
 	"syscall"
 
 	"github.com/kvcluster/kvcluster/router/auth"
-	"github.com/kvcluster/kvcluster/router/server/internal/connlimit"
 )
 
 // ErrAddressInUse is wrapped by the error of Run and Listen when another process listens on the port.
@@ -56,8 +55,8 @@ func Listen(ctx context.Context, cfg Config, starting func() Starting, logger *s
 	s.handler.Store(g.protectStarting(starting))
 	s.servers = []*http.Server{s.server(requests, http.HandlerFunc(s.serve))}
 	if cfg.MaxConnections > 0 {
-		main = connlimit.LimitConnections(main, cfg.MaxConnections, logger)
-		s.servers[0].ConnState = connlimit.TrackIdleness
+		main = limitConnections(main, cfg.MaxConnections, logger)
+		s.servers[0].ConnState = trackIdleness
 	}
 	main = withConnectionQueue(main)
 	if cfg.Access.TLS != nil {

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/router/server/internal/ui"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -29,8 +28,8 @@ const startingHeader = "X-Kvcluster-Starting"
 // /metrics are also served. Every other route returns 503 with the same status.
 func startingHandler(now func() Starting) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		if r.Method == http.MethodGet && ui.IsDashboardPath(r.URL.Path) {
-			ui.ServeDashboard(w, r)
+		if r.Method == http.MethodGet && isDashboardPath(r.URL.Path) {
+			serveDashboard(w, r)
 			return
 		}
 		s := now()

@@ -1,4 +1,4 @@
-package connlimit
+package server
 
 import (
 	"bytes"
@@ -12,9 +12,9 @@ var (
 	handshakeStart = []byte{0x16} // of TLS
 )
 
-// ClientHasLeft reports whether the client has closed an unread TCP connection, and can expect nothing of it. One that has
+// clientHasLeft reports whether the client has closed an unread TCP connection, and can expect nothing of it. One that has
 // closed only its sending side looks the same, and net/http serves all its requests except queries, which it cancels.
-func ClientHasLeft(c net.Conn) (left bool) {
+func clientHasLeft(c net.Conn) (left bool) {
 	if limited, ok := c.(*limitedConn); ok {
 		c = limited.TCPConn
 	}

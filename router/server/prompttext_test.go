@@ -1,4 +1,4 @@
-package prompttext
+package server
 
 import (
 	"encoding/json"
@@ -48,7 +48,7 @@ var pastedInputs = map[string]string{
 
 func TestParsePastedPrompt(t *testing.T) {
 	for text, want := range pastedInputs {
-		p, err := ParsePastedPrompt(text, false)
+		p, err := parsePastedPrompt(text, false)
 		got, _ := json.Marshal(p.Fields)
 		if err != nil {
 			got = []byte(err.Error())
@@ -64,7 +64,7 @@ func TestFieldsAreBounded(t *testing.T) {
 	for i := range maxPromptFields {
 		text += fmt.Sprintf(`"%d":0,`, i)
 	}
-	if _, err := ParsePastedPrompt(text+`"token_ids":[1]}`, false); err == nil || !strings.Contains(err.Error(), "more than 256 fields") {
+	if _, err := parsePastedPrompt(text+`"token_ids":[1]}`, false); err == nil || !strings.Contains(err.Error(), "more than 256 fields") {
 		t.Errorf("got %v", err)
 	}
 }
@@ -76,7 +76,7 @@ func FuzzParsePastedPrompt(f *testing.F) {
 	}
 	f.Add("-1 18446744073709551615", true)
 	f.Fuzz(func(t *testing.T, text string, hashes bool) {
-		p, err := ParsePastedPrompt(text, hashes)
+		p, err := parsePastedPrompt(text, hashes)
 		if err != nil {
 			return
 		}
@@ -87,7 +87,7 @@ func FuzzParsePastedPrompt(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		again, err := ParsePastedPrompt(string(body), !hashes)
+		again, err := parsePastedPrompt(string(body), !hashes)
 		second, _ := json.Marshal(again.Fields)
 		if err != nil || string(second) != string(body) || again.Hashes != p.Hashes {
 			t.Errorf("%s became %s: %v", body, second, err)

@@ -1,4 +1,4 @@
-package connlimit
+package server
 
 import (
 	"log/slog"
@@ -18,8 +18,8 @@ func TestIdleConnectionsMakeWay(t *testing.T) {
 			<-release
 		}
 	}))
-	l := LimitConnections(server.Listener, limit, slog.New(slog.DiscardHandler)).(*limitedListener)
-	server.Listener, server.Config.ConnState = l, TrackIdleness
+	l := limitConnections(server.Listener, limit, slog.New(slog.DiscardHandler)).(*limitedListener)
+	server.Listener, server.Config.ConnState = l, trackIdleness
 	server.StartTLS()
 	defer server.Close()
 	get := func(path string) error {
@@ -60,7 +60,7 @@ func TestHasLeftSeesPastAnUnreadRequest(t *testing.T) {
 			t.Fatal(err)
 		}
 		if request != "" {
-			l = LimitConnections(l, 8, slog.New(slog.DiscardHandler))
+			l = limitConnections(l, 8, slog.New(slog.DiscardHandler))
 		}
 		defer l.Close()
 		client, err := net.Dial("tcp", l.Addr().String())
@@ -73,14 +73,14 @@ func TestHasLeftSeesPastAnUnreadRequest(t *testing.T) {
 			t.Fatal(err, writeErr)
 		}
 		defer accepted.Close()
-		if ClientHasLeft(accepted) {
+		if clientHasLeft(accepted) {
 			t.Error("a client that waits has left")
 		}
 		client.Close()
 		if !wantLeft {
 			time.Sleep(10 * time.Millisecond)
 		}
-		for deadline := time.Now().Add(time.Minute); ClientHasLeft(accepted) != wantLeft; time.Sleep(time.Millisecond) {
+		for deadline := time.Now().Add(time.Minute); clientHasLeft(accepted) != wantLeft; time.Sleep(time.Millisecond) {
 			if time.Now().After(deadline) {
 				t.Fatalf("%q: want %t after the client has closed its connection", request, wantLeft)
 			}

@@ -1,4 +1,4 @@
-package activity
+package server
 
 import (
 	"maps"
@@ -15,9 +15,9 @@ const (
 	remoteTTL = 5 * activityStep / 2
 )
 
-// MatchCounter counts how much of this node's queries the best rank held, and has the same figures of the other nodes.
+// matchCounter counts how much of this node's queries the best rank held, and has the same figures of the other nodes.
 // A client usually stays with one node. The zero value is empty, and safe for concurrent use.
-type MatchCounter struct {
+type matchCounter struct {
 	queries, queried, matched atomic.Uint64
 	lastMatch                 atomic.Uint64 // queries, as of the latest one that matched
 
@@ -32,7 +32,7 @@ type remoteWindow struct {
 }
 
 // Count adds a query.
-func (m *MatchCounter) Count(blocks, matched uint64) {
+func (m *matchCounter) Count(blocks, matched uint64) {
 	if blocks == 0 {
 		return
 	}
@@ -45,14 +45,14 @@ func (m *MatchCounter) Count(blocks, matched uint64) {
 }
 
 // Totals returns this node's figures since its start.
-func (m *MatchCounter) Totals() api.Matches {
+func (m *matchCounter) Totals() api.Matches {
 	last := m.lastMatch.Load() // in the reverse order of Count, so that no part exceeds its whole
 	t := api.Matches{MatchedBlocks: m.matched.Load(), QueriedBlocks: m.queried.Load(), Queries: m.queries.Load()}
 	t.Unmatched = t.Queries - last
 	return t
 }
 
-func (m *MatchCounter) windowLocked() api.Matches {
+func (m *matchCounter) windowLocked() api.Matches {
 	now := m.Totals()
 	before := m.earlier[0]
 	w := api.Matches{WindowSeconds: uint64(windowSteps * activityStep / time.Second), Queries: now.Queries - before.Queries}
@@ -65,7 +65,7 @@ func (m *MatchCounter) windowLocked() api.Matches {
 }
 
 // Step moves this node's window on, and returns it for the other nodes.
-func (m *MatchCounter) Step() api.Matches {
+func (m *matchCounter) Step() api.Matches {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	w := m.windowLocked()
@@ -76,7 +76,7 @@ func (m *MatchCounter) Step() api.Matches {
 }
 
 // Receive stores the window of another node's process.
-func (m *MatchCounter) Receive(process uint64, w api.Matches) {
+func (m *matchCounter) Receive(process uint64, w api.Matches) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.others == nil {
@@ -86,7 +86,7 @@ func (m *MatchCounter) Receive(process uint64, w api.Matches) {
 }
 
 // Sum returns the windows of all nodes, or nil without queries.
-func (m *MatchCounter) Sum() *api.Matches {
+func (m *matchCounter) Sum() *api.Matches {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	sum := m.windowLocked()

@@ -1,7 +1,4 @@
-// Package connlimit bounds the connections of an HTTP server, so that clients cannot use up the process's file
-// descriptors. At the limit, a new connection replaces the one that has been idle longest. A client that leaks
-// connections therefore does not lock out the others.
-package connlimit
+package server
 
 import (
 	"crypto/tls"
@@ -23,7 +20,9 @@ const (
 	limitWarningInterval = time.Minute
 )
 
-// limitedListener has at most limit open connections, and one that waits in Accept.
+// limitedListener keeps clients from using up the process's file descriptors. It has at most limit open connections,
+// and one that waits in Accept. At the limit, a new connection replaces the one that has been idle longest. A client
+// that leaks connections therefore does not lock out the others.
 type limitedListener struct {
 	net.Listener
 	limit  int
@@ -35,8 +34,8 @@ type limitedListener struct {
 	open   map[*limitedConn]struct{}
 }
 
-// LimitConnections limits a TCP listener. The server's ConnState must be Track.
-func LimitConnections(l net.Listener, limit int, log *slog.Logger) net.Listener {
+// limitConnections limits a TCP listener. The server's ConnState must be trackIdleness.
+func limitConnections(l net.Listener, limit int, log *slog.Logger) net.Listener {
 	return &limitedListener{Listener: l, limit: limit, log: log, began: time.Now(), open: map[*limitedConn]struct{}{}}
 }
 
@@ -46,8 +45,8 @@ type limitedConn struct {
 	idleSince atomic.Int64 // time since from.began; 0 during a request
 }
 
-// TrackIdleness records whether a connection has a request in progress.
-func TrackIdleness(c net.Conn, state http.ConnState) {
+// trackIdleness records whether a connection has a request in progress.
+func trackIdleness(c net.Conn, state http.ConnState) {
 	if secured, ok := c.(*tls.Conn); ok {
 		c = secured.NetConn()
 	}

@@ -1,19 +1,16 @@
-// Package metrics serves a node's /metrics. Metrics that Dynamo's indexer also has keep its exact names. All others
-// have the prefix kvcluster_.
-//
-// It counts requests, and encodes the state that the router reads at scrape time. A component adds a metric in its own
-// CollectMetrics method instead (package indexer/metric).
-package metrics
+package server
 
 import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 )
 
-// NodeMetrics holds the metrics of one router. It is safe for concurrent use, and immutable after New.
-type NodeMetrics struct {
+// nodeMetrics counts requests and serves /metrics. It is safe for concurrent use. Metrics that Dynamo's indexer also has
+// keep its exact names, and all others have the prefix kvcluster_. Outside this package, a component adds a metric in
+// its own CollectMetrics method (package indexer/metric).
+type nodeMetrics struct {
 	registry *prometheus.Registry
-	collect  func(Emitter) // reads the state of the node at scrape time
+	collect  func(emitter) // reads the state of the node at scrape time
 
 	duration *prometheus.HistogramVec
 	requests *prometheus.CounterVec
@@ -22,9 +19,9 @@ type NodeMetrics struct {
 	complete, partial, stale, partialStale, refused prometheus.Counter // query responses by completeness
 }
 
-// NewNodeMetrics returns the metrics of a node. Each scrape calls collect once.
-func NewNodeMetrics(collect func(Emitter)) *NodeMetrics {
-	m := &NodeMetrics{
+// newNodeMetrics returns the metrics of a node. Each scrape calls collect once.
+func newNodeMetrics(collect func(emitter)) *nodeMetrics {
+	m := &nodeMetrics{
 		registry: prometheus.NewRegistry(),
 		collect:  collect,
 		duration: prometheus.NewHistogramVec(prometheus.HistogramOpts{
@@ -56,7 +53,7 @@ func NewNodeMetrics(collect func(Emitter)) *NodeMetrics {
 }
 
 // CountResponse counts a query response by its completeness.
-func (m *NodeMetrics) CountResponse(partial, stale bool) {
+func (m *nodeMetrics) CountResponse(partial, stale bool) {
 	switch {
 	case partial && stale:
 		m.partialStale.Inc()
@@ -70,7 +67,4 @@ func (m *NodeMetrics) CountResponse(partial, stale bool) {
 }
 
 // CountRefusal counts a query that was refused because its result was stale.
-func (m *NodeMetrics) CountRefusal() { m.refused.Inc() }
-
-// Register adds collectors. It panics if one is invalid.
-func (m *NodeMetrics) Register(cs ...prometheus.Collector) { m.registry.MustRegister(cs...) }
+func (m *nodeMetrics) CountRefusal() { m.refused.Inc() }

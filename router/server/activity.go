@@ -1,6 +1,4 @@
-// Package activity keeps a node's event rate, ingest lag, query latency and match share of the last minutes,
-// so that the dashboard's plots are filled when it opens.
-package activity
+package server
 
 import (
 	"context"
@@ -16,8 +14,8 @@ const (
 	activitySteps = 60 // steps
 )
 
-// ActivityTotals are a node's counters since its start. They never decrease.
-type ActivityTotals struct {
+// activityTotals are a node's counters since its start. They never decrease.
+type activityTotals struct {
 	Events  uint64
 	Lag     indexer.Histogram
 	Queries api.Latency
@@ -29,14 +27,15 @@ type timedSample struct {
 	end time.Time
 }
 
-// ActivityHistory holds the latest samples. The zero value is empty, and safe for concurrent use.
-type ActivityHistory struct {
+// activityHistory holds a node's event rate, ingest lag, query latency and match share of the last minutes, so that
+// the dashboard's plots are filled when it opens. The zero value is empty, and safe for concurrent use.
+type activityHistory struct {
 	mu      sync.Mutex
 	samples []timedSample // oldest first
 }
 
 // Run adds a sample at every step until ctx ends.
-func (h *ActivityHistory) Run(ctx context.Context, read func() ActivityTotals) {
+func (h *activityHistory) Run(ctx context.Context, read func() activityTotals) {
 	before := read()
 	began := time.Now()
 	for tick := time.Tick(activityStep); ; {
@@ -62,7 +61,7 @@ func (h *ActivityHistory) Run(ctx context.Context, read func() ActivityTotals) {
 }
 
 // Samples returns the history, oldest first.
-func (h *ActivityHistory) Samples() (out []api.ActivitySample) {
+func (h *activityHistory) Samples() (out []api.ActivitySample) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, s := range h.samples {

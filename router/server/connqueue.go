@@ -1,20 +1,12 @@
-// Package connqueue orders the new connections of an HTTP server, so that a storm of them ends.
-//
-// Clients close a connection after a timeout, and open another. After one stall of a full node, all of them do.
-// If the server takes these connections as they come, their goroutines fill the scheduler, and each request is as late
-// as the one that it repeats. The server therefore gets a few at a time, the newest first. Those clients are served
-// in time and keep their connections, so the storm subsides.
-//
-// Each turn begins with the oldest client that is still there. A probe, which outwaits the storm's clients, is thus served.
-package connqueue
+package server
 
 import (
 	"errors"
 	"net"
 )
 
-// QueueConfig is the configuration of a listener.
-type QueueConfig struct {
+// queueConfig is the configuration of a queuedListener.
+type queueConfig struct {
 	PerTurn func() int          // the connections that Accept returns between two calls of GiveWay
 	GiveWay func()              // returns once the process's other work has had its turn
 	HasLeft func(net.Conn) bool // reports whether a connection's client no longer needs it
@@ -23,9 +15,17 @@ type QueueConfig struct {
 // maxArrivals is as long as the kernel's queue usually is. Accept empties the channel at each call.
 const maxArrivals = 4096
 
+// queuedListener orders the new connections of an HTTP server, so that a storm of them ends.
+//
+// Clients close a connection after a timeout, and open another. After one stall of a full node, all of them do.
+// If the server takes these connections as they come, their goroutines fill the scheduler, and each request is as late
+// as the one that it repeats. The server therefore gets a few at a time, the newest first. Those clients are served
+// in time and keep their connections, so the storm subsides.
+//
+// Each turn begins with the oldest client that is still there. A probe, which outwaits the storm's clients, is thus served.
 type queuedListener struct {
 	net.Listener
-	cfg      QueueConfig
+	cfg      queueConfig
 	arrivals chan net.Conn // closed with the listener
 	failed   chan error
 
@@ -34,8 +34,8 @@ type queuedListener struct {
 	waiting []net.Conn // the oldest first
 }
 
-// QueueConnections takes all connections from l as they arrive. One goroutine must call Accept until l is closed, as http.Server does.
-func QueueConnections(l net.Listener, cfg QueueConfig) net.Listener {
+// queueConnections takes all connections from l as they arrive. One goroutine must call Accept until l is closed, as http.Server does.
+func queueConnections(l net.Listener, cfg queueConfig) net.Listener {
 	in := &queuedListener{Listener: l, cfg: cfg, arrivals: make(chan net.Conn, maxArrivals), failed: make(chan error)}
 	go in.collect()
 	return in

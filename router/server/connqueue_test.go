@@ -1,4 +1,4 @@
-package connqueue
+package server
 
 import (
 	"errors"
@@ -53,7 +53,7 @@ func listenQueued(giveWay func()) (fakePort, net.Listener) {
 		leaves := c.(*numberedConn).leaves
 		return !leaves.IsZero() && time.Now().After(leaves)
 	}
-	return p, QueueConnections(p, QueueConfig{PerTurn: func() int { return 3 }, GiveWay: giveWay, HasLeft: hasLeft})
+	return p, queueConnections(p, queueConfig{PerTurn: func() int { return 3 }, GiveWay: giveWay, HasLeft: hasLeft})
 }
 
 func acceptQueued(t *testing.T, l net.Listener) int {

@@ -1,4 +1,4 @@
-package activity
+package server
 
 import (
 	"math"
@@ -12,11 +12,11 @@ import (
 
 func TestHistoryHasTheLatestSteps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var h ActivityHistory
+		var h activityHistory
 		began := time.Now()
-		go h.Run(t.Context(), func() ActivityTotals {
+		go h.Run(t.Context(), func() activityTotals {
 			n := uint64(min(time.Since(began), 595*time.Second).Seconds()) // the last step is idle
-			return ActivityTotals{
+			return activityTotals{
 				Events:  700 * n,
 				Lag:     indexer.Histogram{Bounds: []time.Duration{time.Second, 3 * time.Second}, Counts: []uint64{n, 2 * n, n}},
 				Queries: api.Latency{Count: 10 * n, Bounds: []float64{1, 2}, Cumulative: []uint64{0, 10 * n}},
@@ -39,7 +39,7 @@ func TestHistoryHasTheLatestSteps(t *testing.T) {
 
 func TestMatchesCoverTheLastMinuteOfAllNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var m, other MatchCounter
+		var m, other matchCounter
 		after := func(steps int, want api.Matches) {
 			t.Helper()
 			for range steps {

@@ -1,4 +1,4 @@
-package metrics
+package server
 
 import (
 	"net/http"
@@ -10,8 +10,8 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// RouteMetrics holds one route's metric children. They are resolved once, so usual requests look up no labels.
-type RouteMetrics struct {
+// routeMetrics holds one route's metric children. They are resolved once, so usual requests look up no labels.
+type routeMetrics struct {
 	duration prometheus.Observer
 	get      prometheus.Counter
 	post     prometheus.Counter
@@ -24,8 +24,8 @@ var durationBounds = prometheus.ExponentialBuckets(0.0001, 2, 20)
 
 // Route resolves a route's metric children. It creates request counters only for the methods that the route
 // serves, to avoid series that always stay at zero.
-func (m *NodeMetrics) Route(path string, get, post bool) RouteMetrics {
-	s := RouteMetrics{
+func (m *nodeMetrics) Route(path string, get, post bool) routeMetrics {
+	s := routeMetrics{
 		duration: m.duration.WithLabelValues(path),
 		other:    m.requests.MustCurryWith(prometheus.Labels{"endpoint": path}),
 		client:   m.errors.WithLabelValues(path, "4xx"),
@@ -52,7 +52,7 @@ var labeledMethods = map[string]bool{
 }
 
 // Observe records a finished request.
-func (s *RouteMetrics) Observe(method string, status int, took time.Duration) {
+func (s *routeMetrics) Observe(method string, status int, took time.Duration) {
 	s.duration.Observe(took.Seconds())
 	switch {
 	case method == http.MethodPost && s.post != nil:
@@ -73,7 +73,7 @@ func (s *RouteMetrics) Observe(method string, status int, took time.Duration) {
 }
 
 // Latency merges the duration histograms of some routes.
-func (m *NodeMetrics) Latency(paths ...string) api.Latency {
+func (m *nodeMetrics) Latency(paths ...string) api.Latency {
 	out := api.Latency{Bounds: durationBounds, Cumulative: make([]uint64, len(durationBounds))}
 	for _, path := range paths {
 		var sample dto.Metric

@@ -1,4 +1,4 @@
-package metrics
+package server
 
 import (
 	"bufio"
@@ -16,19 +16,18 @@ import (
 )
 
 // A node with thousands of streams has tens of thousands of series. The collector writes them as
-// text directly, because the registry allocates, hashes and sorts each one. BenchmarkScrape in package server
-// compares the two.
+// text directly, because the registry allocates, hashes and sorts each one. BenchmarkScrape compares the two.
 
-// MetricFamily describes a metric family for an Emitter.
-type MetricFamily struct {
+// metricFamily describes a metric family for an emitter.
+type metricFamily struct {
 	name, help string
 	labels     []string
 	order      []int // of the labels, by name
 }
 
-// Desc defines a metric.
-func Desc(name, help string, labels ...string) *MetricFamily {
-	def := &MetricFamily{name: name, help: help, labels: labels}
+// desc defines a metric.
+func desc(name, help string, labels ...string) *metricFamily {
+	def := &metricFamily{name: name, help: help, labels: labels}
 	for _, label := range slices.Sorted(slices.Values(labels)) {
 		def.order = append(def.order, slices.Index(labels, label))
 	}
@@ -36,7 +35,7 @@ func Desc(name, help string, labels ...string) *MetricFamily {
 }
 
 // exposition collects series in Prometheus's text format, which keeps each family together.
-type exposition map[*MetricFamily][]byte
+type exposition map[*metricFamily][]byte
 
 var (
 	expositions = sync.Pool{New: func() any { return exposition{} }}
@@ -53,7 +52,7 @@ var (
 const usualSample = 256
 
 // add appends one sample. suffix and bound are for histograms, and otherwise empty.
-func (x exposition) add(def *MetricFamily, kind, suffix, bound string, v float64, values []string) {
+func (x exposition) add(def *metricFamily, kind, suffix, bound string, v float64, values []string) {
 	b := x[def]
 	if cap(b)-len(b) < usualSample {
 		b = slices.Grow(b, max(usualSample, 2*len(b))) // append grows large slices by only a quarter
@@ -96,14 +95,14 @@ func appendLabel(b []byte, name, value string) []byte {
 }
 
 // ServeHTTP responds to a scrape. A collector that fails does not hide the others.
-func (m *NodeMetrics) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (m *nodeMetrics) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	families, _ := m.registry.Gather()
 	x := expositions.Get().(exposition)
 	for def, b := range x {
 		x[def] = b[:0]
 	}
 	defer expositions.Put(x)
-	m.collect(Emitter{text: x})
+	m.collect(emitter{text: x})
 
 	w.Header().Set("Content-Type", string(expfmt.NewFormat(expfmt.TypeTextPlain)))
 	var out io.Writer = w
@@ -121,7 +120,7 @@ func (m *NodeMetrics) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	for _, f := range families {
 		_, _ = expfmt.MetricFamilyToText(buffered, f)
 	}
-	for _, def := range slices.SortedFunc(maps.Keys(x), func(a, b *MetricFamily) int { return strings.Compare(a.name, b.name) }) {
+	for _, def := range slices.SortedFunc(maps.Keys(x), func(a, b *metricFamily) int { return strings.Compare(a.name, b.name) }) {
 		_, _ = buffered.Write(x[def])
 	}
 }

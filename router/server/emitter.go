@@ -1,4 +1,4 @@
-package metrics
+package server
 
 import (
 	"strconv"
@@ -7,26 +7,26 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Emitter receives the samples of one scrape.
-type Emitter struct{ text exposition }
+// emitter receives the samples of one scrape.
+type emitter struct{ text exposition }
 
 // Gauge emits a gauge. labels are the values of those that d names.
-func (e Emitter) Gauge(d *MetricFamily, v float64, labels ...string) {
+func (e emitter) Gauge(d *metricFamily, v float64, labels ...string) {
 	e.text.add(d, "gauge", "", "", v, labels)
 }
 
 // Counter emits a counter.
-func (e Emitter) Counter(d *MetricFamily, v uint64, labels ...string) {
+func (e emitter) Counter(d *metricFamily, v uint64, labels ...string) {
 	e.text.add(d, "counter", "", "", float64(v), labels)
 }
 
 // Seconds emits a counter of time.
-func (e Emitter) Seconds(d *MetricFamily, v time.Duration, labels ...string) {
+func (e emitter) Seconds(d *metricFamily, v time.Duration, labels ...string) {
 	e.text.add(d, "counter", "", "", v.Seconds(), labels)
 }
 
 // Histogram emits h, unless it has no buckets.
-func (e Emitter) Histogram(d *MetricFamily, h indexer.Histogram, labels ...string) {
+func (e emitter) Histogram(d *metricFamily, h indexer.Histogram, labels ...string) {
 	if len(h.Bounds) == 0 {
 		return
 	}
@@ -42,8 +42,8 @@ func (e Emitter) Histogram(d *MetricFamily, h indexer.Histogram, labels ...strin
 	e.text.add(d, "histogram", "_count", "", float64(count), labels)
 }
 
-// OneIf returns 1 for true.
-func OneIf(b bool) float64 {
+// oneIf returns 1 for true.
+func oneIf(b bool) float64 {
 	if b {
 		return 1
 	}

@@ -1,6 +1,4 @@
-// Package prompttext reads a prompt as people paste or save it, for the dashboard and for kvcluster query.
-// It only rewrites the text as a request body in the Dynamo dialect. Package request validates that, as for any query.
-package prompttext
+package server
 
 import (
 	"encoding/json"
@@ -17,25 +15,26 @@ const maxPromptFields = 256
 
 var errSeveralPrompts = errors.New("the input contains more than one prompt; query one prompt at a time")
 
-// PastedPrompt is a body for /query or /query_by_hash. It may lack the model.
-type PastedPrompt struct {
+// pastedPrompt is a body for /query or /query_by_hash. It may lack the model.
+type pastedPrompt struct {
 	Fields map[string]json.RawMessage
 	Hashes bool // the body is for /query_by_hash
 }
 
 // Set replaces a field, unless the value is empty.
-func (p PastedPrompt) Set(field, value string) {
+func (p pastedPrompt) Set(field, value string) {
 	if value != "" {
 		p.Fields[field], _ = json.Marshal(value) // strings always encode
 	}
 }
 
-// ParsePastedPrompt reads a list of numbers or a JSON object. The hashes argument applies only to a list,
-// because an object names the kind of its numbers.
-func ParsePastedPrompt(text string, hashes bool) (PastedPrompt, error) {
+// parsePastedPrompt reads a prompt as people paste or save it: a list of numbers or a JSON object. It only rewrites
+// the text as a request body in the Dynamo dialect, which is then validated like any query. The hashes argument
+// applies only to a list, because an object names the kind of its numbers.
+func parsePastedPrompt(text string, hashes bool) (pastedPrompt, error) {
 	text = strings.TrimSpace(strings.TrimPrefix(text, "\ufeff"))
 	if text == "" {
-		return PastedPrompt{}, errors.New("the prompt is empty")
+		return pastedPrompt{}, errors.New("the prompt is empty")
 	}
 	fields := map[string]json.RawMessage{}
 	field := "token_ids"
@@ -45,17 +44,17 @@ func ParsePastedPrompt(text string, hashes bool) (PastedPrompt, error) {
 	var err error
 	if text[0] == '{' {
 		if fields, err = parseObject(text); err != nil {
-			return PastedPrompt{}, err
+			return pastedPrompt{}, err
 		}
 		if err := useDynamoNames(fields); err != nil {
-			return PastedPrompt{}, err
+			return pastedPrompt{}, err
 		}
 		if field, err = promptField(fields); err != nil {
-			return PastedPrompt{}, err
+			return pastedPrompt{}, err
 		}
 		text = string(fields[field])
 	}
-	p := PastedPrompt{Fields: fields, Hashes: field != "token_ids"}
+	p := pastedPrompt{Fields: fields, Hashes: field != "token_ids"}
 	fields[field], err = parseNumbers(text, p.Hashes)
 	return p, err
 }
