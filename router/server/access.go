@@ -1,9 +1,14 @@
 package server
 
 import (
+	"crypto/sha256"
+	"crypto/subtle"
 	"crypto/tls"
+	"encoding/hex"
 	"fmt"
 	"net/http"
+	"strings"
+	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/router/auth"
 )
@@ -109,4 +114,178 @@ func (a *Access) refusal(r *http.Request, who caller, d demand) *apiError {
 	}
 	text := fmt.Sprintf("%s; %s. Send it as `Authorization: Bearer TOKEN`, or with --token-file", needs, remedy)
 	return &apiError{status: http.StatusUnauthorized, text: text}
+}
+
+type operation struct{ method, path string }
+
+// roles lists every operation. docs/security.md has the same table, and a test compares them.
+var roles = map[operation]auth.Role{
+	{"GET", "/health"}:     auth.Public,
+	{"GET", "/ready"}:      auth.Public,
+	{"GET", dashboardPath}: auth.Public, // static files; the page asks for a token
+
+	{"POST", "/query"}:         auth.Query,
+	{"POST", "/query_by_hash"}: auth.Query,
+	{"GET", "/explain"}:        auth.Query,
+	{"POST", "/explain"}:       auth.Query,
+	{"POST", "/explore"}:       auth.Query,
+	{"GET", "/workers"}:        auth.Query,
+	{"GET", "/services"}:       auth.Query,
+	{"GET", "/global_view"}:    auth.Query,
+	{"GET", "/dump"}:           auth.Query,
+	{"GET", "/peers"}:          auth.Query,
+	{"GET", "/status"}:         auth.Query,
+	{"GET", "/routing"}:        auth.Query,
+	{"GET", "/members"}:        auth.Query,
+	{"GET", "/shards"}:         auth.Query,
+	{"GET", "/replicas"}:       auth.Query,
+	{"GET", "/metrics"}:        auth.Query,
+
+	{"POST", "/routing/report"}: auth.Report, // a reader must not be able to forge problems
+
+	{"POST", "/register"}:        auth.Register,
+	{"POST", "/unregister"}:      auth.Register,
+	{"POST", "/drain"}:           auth.Register,
+	{"POST", "/undrain"}:         auth.Register,
+	{"POST", "/register_peer"}:   auth.Register,
+	{"POST", "/deregister_peer"}: auth.Register,
+
+	{"DELETE", "/members/{name}"}:     auth.Admin,
+	{"POST", "/members/{name}/leave"}: auth.Admin,
+	{"POST", "/replicas"}:             auth.Admin,
+	{"POST", "/snapshot"}:             auth.Admin,
+	{"POST", "/reopen_logs"}:          auth.Admin,
+	{"POST", "/test/pause_listener"}:  auth.Admin,
+	{"POST", "/test/resume_listener"}: auth.Admin,
+}
+
+// anonymousOperations are the APIs of Dynamo's indexer and Mooncake's conductor, whose clients cannot send a token.
+var anonymousOperations = map[operation]bool{
+	{"POST", "/query"}:                true,
+	{"POST", "/query_by_hash"}:        true,
+	{"GET", "/workers"}:               true,
+	{"GET", "/services"}:              true,
+	{"GET", "/global_view"}:           true,
+	{"GET", "/dump"}:                  true,
+	{"GET", "/peers"}:                 true,
+	{"POST", "/register"}:             true,
+	{"POST", "/unregister"}:           true,
+	{"POST", "/register_peer"}:        true,
+	{"POST", "/deregister_peer"}:      true,
+	{"POST", "/reopen_logs"}:          true,
+	{"POST", "/test/pause_listener"}:  true,
+	{"POST", "/test/resume_listener"}: true,
+}
+
+// demand is what a request, or a part of one, requires of its caller.
+type demand struct {
+	role  auth.Role
+	route string // for logs, so it never comes from the client
+	what  string // the subject of a refusal
+	// anonymous is set for anonymousOperations, and scrape for /metrics, which has no hashes, salts or endpoints.
+	anonymous, scrape bool
+}
+
+// demandOf returns the demand of an operation.
+func demandOf(method, path string) demand {
+	if method == http.MethodHead {
+		method = http.MethodGet
+	}
+	op := operation{method, path}
+	return demand{
+		role:      roleOf(method, path),
+		route:     path,
+		what:      "this route",
+		anonymous: anonymousOperations[op],
+		scrape:    op == operation{"GET", "/metrics"},
+	}
+}
+
+// roleOf returns the role that an operation requires. An unlisted one requires admin.
+func roleOf(method, path string) auth.Role {
+	if method == http.MethodHead {
+		method = http.MethodGet
+	}
+	if r, ok := roles[operation{method, path}]; ok {
+		return r
+	}
+	return auth.Admin
+}
+
+// TokenSet is a set of bearer tokens that can be replaced while requests are served.
+// The zero value accepts no token.
+type TokenSet struct{ digests atomic.Pointer[[]tokenDigest] }
+
+// tokenDigest has a fixed size, so a comparison does not reveal a token's length.
+type tokenDigest [sha256.Size]byte
+
+// Replace makes tokens the only valid ones.
+func (s *TokenSet) Replace(tokens []string) {
+	var digests []tokenDigest
+	for _, t := range tokens {
+		digests = append(digests, sha256.Sum256([]byte(t)))
+	}
+	s.digests.Store(&digests)
+}
+
+func (s *TokenSet) contains(d *tokenDigest) bool {
+	if s == nil {
+		return false
+	}
+	found := 0
+	if digests := s.digests.Load(); digests != nil {
+		for i := range *digests {
+			found |= subtle.ConstantTimeCompare((*digests)[i][:], d[:])
+		}
+	}
+	return found == 1
+}
+
+// DerivedTokens are the tokens that a list of keys yields. The zero value has none.
+type DerivedTokens struct{ byRole [auth.Admin + 1]TokenSet }
+
+// Replace makes the tokens of these keys the only valid ones.
+func (d *DerivedTokens) Replace(keys [][]byte) {
+	for role := auth.Query; role <= auth.Admin; role++ {
+		var tokens []string
+		for _, key := range keys {
+			tokens = append(tokens, auth.Token(key, role))
+		}
+		d.byRole[role].Replace(tokens)
+	}
+}
+
+// caller is the sender of a request. Without a valid token, its role is public.
+type caller struct {
+	role        auth.Role
+	sentToken   bool
+	fingerprint [4]byte
+}
+
+// String identifies the token in logs without disclosing it.
+func (c caller) String() string {
+	if c.role == auth.Public {
+		return "anonymous"
+	}
+	return c.role.String() + ":" + hex.EncodeToString(c.fingerprint[:])
+}
+
+// identify returns the highest role that a request's token has.
+func (a *Access) identify(r *http.Request) caller {
+	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+	token = strings.TrimSpace(token)
+	if token == "" || !strings.EqualFold(scheme, "Bearer") {
+		return caller{}
+	}
+	digest := tokenDigest(sha256.Sum256([]byte(token)))
+	who := caller{sentToken: true, fingerprint: [4]byte(digest[:4])}
+	for i, set := range [...]*TokenSet{a.Query, a.Report, a.Register, a.Route, a.Admin} {
+		role := auth.Query + auth.Role(i)
+		derived := a.Derived != nil && a.Derived.byRole[role].contains(&digest)
+		own := role == auth.Route && a.Own.contains(&digest)
+		if set.contains(&digest) || derived || own {
+			who.role = role
+		}
+	}
+	return who
 }

@@ -74,7 +74,7 @@ func TestEveryRouteHasADocumentedRole(t *testing.T) {
 	f, _ := guarded(t, Access{})
 	for _, op := range f.operations() {
 		if r, listed := roles[op]; op.method != "HEAD" && (!listed || documented[op] != r.String()) {
-			t.Errorf("%v needs the same role in router/server/roles.go and in the table of docs/security.md", op)
+			t.Errorf("%v needs the same role in router/server/access.go and in the table of docs/security.md", op)
 		}
 		delete(documented, op)
 	}

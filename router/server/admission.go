@@ -2,7 +2,6 @@ package server
 
 import (
 	"bytes"
-	"net"
 	"net/http"
 	"runtime"
 	"strconv"
@@ -25,17 +24,6 @@ func newGate(cfg Config) *gate.Gate {
 
 // threads changes when the container is resized, and when the node adapts to the CPU that it gets.
 func threads() int { return runtime.GOMAXPROCS(0) }
-
-// connectionsPerTurn is per core. Their first requests take about as long as one turn of the gate.
-const connectionsPerTurn = 16
-
-func withConnectionQueue(l net.Listener) net.Listener {
-	return queueConnections(l, queueConfig{
-		PerTurn: func() int { return connectionsPerTurn * threads() },
-		GiveWay: gate.AwaitPoll,
-		HasLeft: clientHasLeft,
-	})
-}
 
 // The responses to a query that the gate has not admitted.
 var (

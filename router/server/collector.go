@@ -1,8 +1,10 @@
 package server
 
 import (
+	"slices"
 	"strconv"
 
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/server/internal/query"
 )
 
@@ -110,4 +112,146 @@ func collectIndex(e emitter, node *NodeStatus) {
 		e.Counter(descLaneStalled, l.Stalled, lane)
 		e.Histogram(descLaneApply, l.Apply, lane)
 	}
+}
+
+// collect reads the state of the node for /metrics.
+func (r *Router) collect(e emitter) {
+	r.names.Prune(r.cluster.View())
+	node := r.cluster.Status()
+	r.collectStatus(e, &node)
+	e.backlogs(r.describeBacklogs(), node.Node)
+	e.loads(r.describeMembers(), node.Node)
+	e.routing(new(r.reports.Summary()), r.describeDeployments())
+	e.matches(r.matches.Totals())
+}
+
+var (
+	descMembers      = desc("kvcluster_members", "Members of the cluster.", "state")
+	descLeader       = desc("kvcluster_has_leader", "1 when this node knows a leader.")
+	descMapIndex     = desc("kvcluster_map_index", "Raft index of this node's shard map.")
+	descLease        = desc("kvcluster_lease_held", "1 when the leader has recently confirmed this node's shard map.")
+	descMapAge       = desc("kvcluster_map_age_seconds", "Upper bound on the age of this node's shard map.")
+	descBalance      = desc("kvcluster_balance_ratio", "Held blocks of the fullest member over its share; shares follow --weight.")
+	descLogLag       = desc("kvcluster_log_lag_entries", "Raft entries stored on this node and not yet applied.")
+	descPartitions   = desc("kvcluster_partitions", "Partitions with too few in-sync replicas (unready) or with none (unowned).", "state")
+	descSlots        = desc("kvcluster_slots", "Slots that lost events (degraded) or are out of sync on this node (unreadable).", "state")
+	descChanges      = desc("kvcluster_layout_changes", "Shard map changes in progress.")
+	descForeignNodes = desc("kvcluster_strangers", "Foreign nodes that use this cluster's name.")
+	descMachines     = desc("kvcluster_critical_machines", "Machines with several members whose loss would cost the quorum or a partition. 0 if there is only one machine.")
+	descShortfall    = desc("kvcluster_memory_shortfall_bytes", "Replicas and streams for which no member has room, now or after the loss of one member.")
+	descZoneCritical = desc("kvcluster_zone_critical", "1 when the loss of the zone would cost the quorum or a partition.", "failure_zone")
+	descDiskFree     = desc("kvcluster_disk_free_bytes", "Free bytes on the file system of the data directory.")
+	descDiskLow      = desc("kvcluster_disk_low", "1 when disk space is so low that this node avoids leadership.")
+)
+
+// collectCluster emits the metrics that a standalone node does not have.
+func collectCluster(e emitter, node *NodeStatus) {
+	s := node.Cluster
+	e.Gauge(descMembers, float64(s.Alive), "alive")
+	e.Gauge(descMembers, float64(max(0, s.Members-s.Alive)), "not_alive")
+	e.Gauge(descLeader, oneIf(s.Leader != ""))
+	e.Gauge(descMapIndex, float64(s.MapIndex))
+	e.Gauge(descLease, oneIf(s.LeaseHeld))
+	e.Gauge(descMapAge, node.MapAge.Seconds())
+	if s.Balance > 0 {
+		e.Gauge(descBalance, s.Balance)
+	}
+	e.Gauge(descLogLag, float64(s.LogLag))
+	e.Gauge(descPartitions, float64(s.Unready), "unready")
+	e.Gauge(descPartitions, float64(s.Unowned), "unowned")
+	e.Gauge(descSlots, float64(s.Degraded), "degraded")
+	e.Gauge(descSlots, float64(s.Unreadable), "unreadable")
+	e.Gauge(descChanges, float64(s.Changes))
+	e.Gauge(descForeignNodes, float64(len(s.Strangers)))
+	for _, z := range s.Zones {
+		e.Gauge(descZoneCritical, oneIf(z.Critical()), z.Name)
+	}
+	var machines, shortfall float64
+	for _, m := range s.Machines {
+		machines += oneIf(m.Critical())
+	}
+	for _, x := range s.Shortfalls {
+		shortfall = max(shortfall, float64(x.Bytes))
+	}
+	e.Gauge(descMachines, machines)
+	e.Gauge(descShortfall, shortfall)
+	if s.Disk != nil {
+		e.Gauge(descDiskFree, float64(s.Disk.Free))
+		e.Gauge(descDiskLow, oneIf(s.Disk.Low))
+	}
+}
+
+var (
+	descUtilization  = desc("kvcluster_utilization_ratio", "Use of this node's CPU, and of its busiest loop, lane and network card, over the last 10 s; 1 is full.", "resource")
+	descMemoryFill   = desc("kvcluster_memory_fill_ratio", "Use of this node's memory budget or of --memory-limit, whichever is higher. Blocks are dropped above 1.")
+	descMemoryNeeded = desc("kvcluster_memory_needed_bytes", "Memory that this process needs, including the garbage collector's headroom.")
+	descMemoryBudget = desc("kvcluster_memory_budget_bytes", "Memory that this process may use.")
+	descEventRate    = desc("kvcluster_event_bytes_per_second", "Bytes that this node read from engines, including replays, over the last 10 s.")
+	descEventBalance = desc("kvcluster_event_balance_ratio", "Event bytes of the busiest member over its share; shares follow --weight. 0 if unknown or idle.")
+)
+
+func (e emitter) loads(members []api.Member, node string) {
+	for _, m := range members {
+		if l := m.Load; l != nil && m.Name == node {
+			e.Gauge(descEventBalance, api.EventBalance(members))
+			e.Gauge(descEventRate, float64(l.EventBytes))
+			e.Gauge(descMemoryFill, l.MemoryFill)
+			e.Gauge(descMemoryNeeded, float64(l.MemoryNeeded))
+			e.Gauge(descMemoryBudget, float64(l.MemoryBudget))
+			e.Gauge(descUtilization, l.Loop, "loop")
+			e.Gauge(descUtilization, l.Lane, "lane")
+			e.Gauge(descUtilization, l.CPU, "cpu")
+			if l.CardSpeed > 0 {
+				e.Gauge(descUtilization, l.Card, "card")
+			}
+		}
+	}
+}
+
+var descBehindSeconds = desc("kvcluster_behind_seconds", "Upper bound for the age of the oldest event that this node has not applied; 0 while it keeps up.")
+
+func (e emitter) backlogs(backlogs []api.Backlog, node string) {
+	age := 0.0
+	for _, b := range backlogs {
+		if b.Node == node {
+			age = max(age, b.Age().Seconds())
+		}
+	}
+	e.Gauge(descBehindSeconds, age)
+}
+
+var (
+	descNoQueryServer = desc("kvcluster_query_servers_missing", "1 when a Dynamo deployment's workers are alive, and all query servers that served it have stopped.")
+	descFailing       = desc("kvcluster_deployment_failing", "1 when some or all requests of a Dynamo deployment fail for lack of a working indexer.", "deployment")
+	descUnconfirmed   = desc("kvcluster_deployment_unconfirmed", "1 when a query server of a Dynamo deployment has served no frontend since it was announced, or is locked out.", "deployment")
+
+	descRouters  = desc("kvcluster_routers", "Proxies, endpoint pickers and query servers that report to the cluster, or have stopped without a shutdown.", "state")
+	descRanksOut = desc("kvcluster_routed_ranks_out", "Ranks that are out of service at one router or more, not counting drained ranks.")
+)
+
+func (e emitter) routing(s *api.RoutingSummary, deployments []api.Deployment) {
+	vanished := 0
+	for _, x := range s.Routers {
+		if x.Vanished {
+			vanished++
+		}
+	}
+	e.Gauge(descRouters, float64(len(s.Routers)-vanished), "reporting")
+	e.Gauge(descRouters, float64(vanished), "vanished")
+	e.Gauge(descNoQueryServer, oneIf(slices.ContainsFunc(deployments, api.Deployment.Abandoned)))
+	for _, d := range deployments {
+		e.Gauge(descFailing, oneIf(d.Failure != ""), d.Name)
+		e.Gauge(descUnconfirmed, oneIf(d.Unconfirmed != ""), d.Name)
+	}
+	e.Gauge(descRanksOut, float64(s.RanksOut))
+}
+
+var (
+	descQueried = desc("kvcluster_queried_blocks_total", "Blocks in the prompts that this node was asked to score.")
+	descMatched = desc("kvcluster_matched_blocks_total", "Queried blocks that the best rank held, in any tier.")
+)
+
+func (e emitter) matches(t api.Matches) {
+	e.Counter(descQueried, t.QueriedBlocks)
+	e.Counter(descMatched, t.MatchedBlocks)
 }

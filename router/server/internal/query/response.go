@@ -1,6 +1,5 @@
 package query
 
-
 import (
 	"net/http"
 	"strings"
@@ -57,7 +56,6 @@ func hasPrefixes(found *Result) bool { return found.Details&indexer.OwnPrefixes 
 // TierNames are the tier names in responses and metrics. They match those in Dynamo's dumps.
 var TierNames = [indexer.NumTiers]string{"device", "host_pinned", "disk", "external"}
 
-
 // appendNumber appends the text before a number, and the number.
 func appendNumber(b []byte, before string, n uint64) []byte {
 	return wire.AppendUint(append(b, before...), n)
@@ -97,7 +95,6 @@ func appendCompleteness(b []byte, m *Completeness) []byte {
 	return b
 }
 
-
 // repeater writes the entries of one list of workers. Most workers below a system prompt differ only in their names, so
 // it formats the rest once and copies it.
 type repeater struct {
@@ -123,7 +120,6 @@ func (r *repeater) append(b []byte, w *Worker) []byte {
 	}
 	return b
 }
-
 
 // appendDoubts appends the field "doubts" to a JSON object, unless d is nil.
 func appendDoubts(b []byte, d *Doubts) []byte {

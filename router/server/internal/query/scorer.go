@@ -1,6 +1,5 @@
 package query
 
-
 import (
 	"slices"
 
@@ -8,11 +7,6 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
-
-
-
-
-
 
 // Score scores a prompt in a group, with one read of the index. hints may be nil. The result is valid until the next
 // search.
@@ -93,7 +87,6 @@ func (s *Scorer) resetResult(g *catalog.Group, want indexer.Details) *Result {
 	return found
 }
 
-
 // maxPaths is the number of ways in which a prompt may be hashed.
 const maxPaths = 2
 
@@ -133,7 +126,6 @@ func (s *Scorer) Query(g *catalog.Group, path []uint64) indexer.Query {
 func GroupTraits(g *catalog.Group) indexer.Traits {
 	return indexer.Traits{Hybrid: g.Traits.Hybrid, Chunk: g.Traits.Chunk, MinLoad: g.Traits.MinLoad}
 }
-
 
 // prepareSelection translates the limits into the slots of a view. The tie-break follows the prompt, so that a shared
 // prefix does not always select the same workers.

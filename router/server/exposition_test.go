@@ -140,3 +140,9 @@ func BenchmarkScrape(b *testing.B) {
 		}
 	}
 }
+
+func TestGzipNeedsAWeightAboveZero(t *testing.T) {
+	if acceptsGzip("gzip;q=0") || acceptsGzip("identity") {
+		t.Error("gzip is used although it is not accepted")
+	}
+}
