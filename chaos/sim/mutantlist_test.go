@@ -123,7 +123,7 @@ var mutants = []mutant{
 	{name: "raft.otherEntry", in: Schedule, wantFailure: "is another one at", edits: []edit{otherEntries}},
 	{name: "raft.noPreVote", in: Schedule, wantFailure: "to term", edits: []edit{
 		{"cluster/raftlog/log.go", "rc := raft.DefaultConfig()", "OLD; rc.PreVoteDisabled = MUTANT"}}},
-	{name: "catalog.sameSlot", in: Schedule, edits: []edit{{"shard/catalog/catalog.go", "s, err := w.group.acquire(h)",
+	{name: "catalog.sameSlot", in: Schedule, edits: []edit{{"shard/catalog/incarnations.go", "s, err := w.group.acquire(h)",
 		"if MUTANT { w.group.slots[r.Slot].holder, r.Incarnation = h, index; c.changed(index); return Retired{}, nil }; OLD"}}},
 	{name: "owner.noFence", in: Failovers, edits: []edit{{"cluster/internal/transfer/fence.go", "epoch < g.Epoch", "OLD && !MUTANT"}}},
 	{name: "search.ahead", in: Rebalance, edits: []edit{{"cluster/search/remote.go", "a.index <= c.index", "OLD || MUTANT"}}},

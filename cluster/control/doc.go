@@ -76,7 +76,7 @@
 //
 //   - Replicas are rebalanced only after no member has joined for Config.Settle. Partitions are weighted
 //     by their blocks. The leader adopts new weights only if they show a lasting imbalance that moves
-//     would correct (weigh.go, plan.Reweigh).
+//     would correct (planning.go, plan.Reweigh).
 //   - A stream whose engines connect to the ingest node (catalog.Binds) stays with the member for which
 //     it was registered until that member is removed. While the member is dead, no move waits for it.
 //

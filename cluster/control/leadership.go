@@ -2,12 +2,14 @@ package control
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/gossip"
+	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
@@ -123,4 +125,117 @@ func (c *Control) transferTo(ctx context.Context, to *server, await bool, level 
 	}
 	c.log.Log(ctx, level, reason, append([]any{"to", to.name}, args...)...)
 	return fmt.Errorf("%w: given to %s", raftlog.ErrNoLeader, to.name)
+}
+
+const (
+	// bypassEvery limits the rate of elections if every voter is partitioned from some member. Those
+	// members then count as stuck.
+	bypassEvery = 5 * time.Minute
+)
+
+// bypassPartition transfers leadership if a member that this leader reaches only through a relay gets
+// no Raft messages. Raft cannot use relays, so the preferred successor is the relay node, which reaches both.
+func (c *Control) bypassPartition(ctx context.Context, peers map[string]gossip.Peer) error {
+	if time.Since(c.lastBypass) < bypassEvery || time.Since(c.lastTransfer) < minTransferInterval {
+		return nil
+	}
+	var member, relay string
+	for _, name := range c.roster.Leaderless() {
+		relay = c.deps.Node.Relay(name)
+		if relay != "" {
+			member = name
+			break
+		}
+	}
+	if relay == "" {
+		return nil
+	}
+	servers, _, err := c.listServers(peers)
+	if err != nil {
+		return err
+	}
+	c.lastTransfer = time.Now()
+	servers = slices.DeleteFunc(servers, func(s server) bool { return c.deps.Node.Relay(s.name) != "" })
+	c.checkCaughtUp(ctx, servers)
+	onlyRelay := slices.DeleteFunc(slices.Clone(servers), func(s server) bool { return s.name != relay })
+	to := successor(onlyRelay, false)
+	if to == nil {
+		to = successor(servers, false)
+	}
+	if to == nil {
+		return nil
+	}
+	err = c.transferTo(ctx, to, true, slog.LevelWarn,
+		"transferring leadership because Raft does not reach a live member", "member", member)
+	if err != nil { // a transfer that succeeds returns raftlog.ErrNoLeader
+		c.lastBypass = time.Now()
+	}
+	return err
+}
+
+// leaderDeadInGossip reports whether, in gossip, this node's Raft leader is dead and a quorum of voters is alive.
+func (c *Control) leaderDeadInGossip() bool {
+	id, hasLeader := c.deps.Log.Leader()
+	if p, known := c.peers()[string(id)]; !hasLeader || !known || p.Alive {
+		return false
+	}
+	q := c.Quorum()
+	return q.Alive >= q.Needed
+}
+
+// resignIfDeadInGossip stops a leader that is isolated from gossip. It sees one member after another
+// die, so it would assign every stream to itself and clear the workers, whose replicas it
+// considers dead. One death cannot hide two replicas, so a single failover is not delayed.
+func (c *Control) resignIfDeadInGossip(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
+	dead := 0
+	for _, m := range c.View().Members {
+		if m.Name != c.cfg.Self.Name && !peers[m.ServerID].Alive && health[m.Name] != plan.Alive {
+			dead++
+		}
+	}
+	if dead < 2 {
+		return nil
+	}
+	servers, _, err := c.listServers(peers)
+	if err != nil {
+		return err
+	}
+	to, st := c.firstStatus(ctx, slices.DeleteFunc(servers, func(s server) bool { return !s.voter || s.self }))
+	if !st.LeaderUnheard {
+		return nil
+	}
+	stopDuties := fmt.Errorf("%w: gossip does not connect the leader to %s", raftlog.ErrNoLeader, to.name)
+	if st.Abstains || time.Since(c.lastTransfer) < minTransferInterval {
+		return stopDuties
+	}
+	err = c.transferTo(ctx, &to, true, slog.LevelWarn,
+		"transferring leadership because the other nodes consider this one dead: check the gossip port")
+	if err != nil && !errors.Is(err, raftlog.ErrNoLeader) {
+		c.log.Warn("cannot transfer leadership", "error", err)
+	}
+	return stopDuties
+}
+
+// firstStatus returns the first server that responds and its status, or zero values.
+func (c *Control) firstStatus(ctx context.Context, servers []server) (server, status) {
+	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
+	defer cancel()
+	type response struct {
+		from   server
+		status status
+	}
+	responses := make(chan response, len(servers))
+	for _, s := range servers {
+		c.statusRPCs.Go(func() {
+			st, _ := c.fetchStatus(ctx, s.name, briefStatus) // a failure has no ServerID
+			responses <- response{s, st}
+		})
+	}
+	for range servers {
+		r := <-responses
+		if r.status.ServerID == r.from.id {
+			return r.from, r.status
+		}
+	}
+	return server{}, status{}
 }

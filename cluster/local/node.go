@@ -5,24 +5,20 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/watch"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/cluster/stream"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/budget"
+	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/indexer/sink"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
 )
-
-// purgeTimeout limits one attempt to purge a retired slot.
-const purgeTimeout = 30 * time.Second
 
 // Config configures a Node.
 type Config struct {
@@ -103,29 +99,6 @@ type Node struct {
 	pending sync.WaitGroup
 	runCtx  context.Context
 	end     context.CancelFunc
-}
-
-// purges is the set of slots that the index has purged but whose Purged command is unconfirmed. They must
-// not be purged again, because the slot ID may already belong to a new incarnation.
-type purges struct {
-	sync.Mutex
-	slots map[catalog.Retired]bool
-}
-
-func (p *purges) has(r catalog.Retired) bool {
-	p.Lock()
-	defer p.Unlock()
-	return p.slots[r]
-}
-
-func (p *purges) set(r catalog.Retired, purged bool) {
-	p.Lock()
-	defer p.Unlock()
-	if purged {
-		p.slots[r] = true
-	} else {
-		delete(p.slots, r)
-	}
 }
 
 // New returns a node that does nothing until Run.
@@ -252,44 +225,6 @@ func (n *Node) Run(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// purgeSlot drops a retired slot's remaining blocks from the index and proposes Purged. A retry after a
-// failed proposal does not purge again: the proposal may have committed, and the slot ID may have been
-// reused. Calls for the same slot must not overlap.
-func (n *Node) purgeSlot(ctx context.Context, r catalog.Retired) error {
-	pctx, cancel := context.WithTimeout(ctx, purgeTimeout)
-	defer cancel()
-	if !n.purged.has(r) {
-		if err := n.endSlot(pctx, r); err != nil {
-			return fmt.Errorf("purge slot %d of group %d: %w", r.Slot, r.Group, err)
-		}
-		n.purged.set(r, true)
-	}
-	_, err := n.propose(pctx, state.Command{Purged: &state.Purged{Member: n.cfg.Name, Boot: n.cfg.Boot, Slot: r}})
-	if err == nil {
-		n.purged.set(r, false)
-	}
-	return err
-}
-
-// endSlot drops a slot's blocks from the index. In a cluster it does so through the owner, which then
-// rejects the incarnation's frames. A former ingest node that has not seen the retirement may still send some.
-func (n *Node) endSlot(ctx context.Context, r catalog.Retired) error {
-	if n.deps.Spread == nil {
-		return n.deps.Index.Purge(ctx, indexer.GroupID(r.Group), indexer.Slot(r.Slot))
-	}
-	done := make(chan error, 1)
-	n.deps.Spread.Owner.Retire(r, func(err error) { done <- err })
-	select {
-	case err := <-done:
-		if _, live := n.View().Catalog.GroupByID(r.Group); !live && n.deps.Spread.ForgetGroup != nil {
-			n.deps.Spread.ForgetGroup(indexer.GroupID(r.Group))
-		}
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
 // propose assigns the command an ID, batches it if possible, and returns a rejection as an error.
 func (n *Node) propose(ctx context.Context, c state.Command) (state.Result, error) {
 	c.ID = newCommandID()
@@ -304,54 +239,7 @@ func (n *Node) propose(ctx context.Context, c state.Command) (state.Result, erro
 	return r, r.Err()
 }
 
-// Register adds one rank of a worker. It returns once the catalog has the rank, without waiting for the
-// stream to connect. In a cluster the leader assigns the stream, unless the engines connect to this node.
-func (n *Node) Register(ctx context.Context, r catalog.Registration) error {
-	if r.PoolStandbys != "" { // ModelPath is dropped instead, because users do not choose to send it
-		if err := n.View().RequireProtocol(state.Protocol15, "pool_standbys"); err != nil {
-			return fmt.Errorf("%w: %w", catalog.ErrConflict, err) // not an outage, so not retried
-		}
-	}
-	if err := n.admitRank(ctx, r.Worker, r.Rank); err != nil {
-		return err
-	}
-	return n.proposeRank(ctx, r, 0)
-}
-
-// Replace gives an incarnation of a rank another registration in one Raft entry. See catalog.Replace.
-func (n *Node) Replace(ctx context.Context, r catalog.Registration, incarnation uint64) error {
-	if err := n.View().RequireProtocol(state.Protocol15, "replacing a rank"); err != nil {
-		return fmt.Errorf("%w: %w", catalog.ErrConflict, err)
-	}
-	return n.proposeRank(ctx, r, incarnation)
-}
-
-func (n *Node) proposeRank(ctx context.Context, r catalog.Registration, replaces uint64) error {
-	ingestNode := n.cfg.Name
-	if n.deps.Spread != nil && !catalog.Binds(r.Endpoint) {
-		ingestNode = ""
-	}
-	_, err := n.propose(ctx, state.Command{Register: &state.Registration{Registration: r, Node: ingestNode, EvenStripes: true, Replaces: replaces}})
-	return err
-}
-
-// Unregister removes a worker or a rank. It returns once this node has purged the retired slots. If ctx
-// ends first, it returns ctx's error and the removal continues.
-func (n *Node) Unregister(ctx context.Context, u catalog.Unregistration) error {
-	r, err := n.propose(ctx, state.Command{Unregister: &state.Unregister{Unregistration: u}})
-	if err != nil {
-		return err
-	}
-	for {
-		changed := n.changed.Next()
-		waiting := n.View().ToPurge[n.cfg.Name]
-		if !slices.ContainsFunc(waiting, func(w catalog.Retired) bool { return slices.Contains(r.Retired, w) }) {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("unregister %s: its blocks are no longer credited; freeing them goes on: %w", u.Worker, ctx.Err())
-		case <-changed:
-		}
-	}
+// CollectMetrics implements metric.Source.
+func (n *Node) CollectMetrics(out metric.Sink) {
+	out.Include(n.ingest)
 }

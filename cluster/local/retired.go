@@ -2,8 +2,12 @@ package local
 
 import (
 	"context"
+	"fmt"
+	"sync"
+	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -47,4 +51,68 @@ func (n *Node) Renew(ctx context.Context, group, slot uint32, incarnation uint64
 		}
 	}
 	return nil // the incarnation has ended, or its stream has moved to another node
+}
+
+// purgeTimeout limits one attempt to purge a retired slot.
+const purgeTimeout = 30 * time.Second
+
+// purges is the set of slots that the index has purged but whose Purged command is unconfirmed. They must
+// not be purged again, because the slot ID may already belong to a new incarnation.
+type purges struct {
+	sync.Mutex
+	slots map[catalog.Retired]bool
+}
+
+func (p *purges) has(r catalog.Retired) bool {
+	p.Lock()
+	defer p.Unlock()
+	return p.slots[r]
+}
+
+func (p *purges) set(r catalog.Retired, purged bool) {
+	p.Lock()
+	defer p.Unlock()
+	if purged {
+		p.slots[r] = true
+	} else {
+		delete(p.slots, r)
+	}
+}
+
+// purgeSlot drops a retired slot's remaining blocks from the index and proposes Purged. A retry after a
+// failed proposal does not purge again: the proposal may have committed, and the slot ID may have been
+// reused. Calls for the same slot must not overlap.
+func (n *Node) purgeSlot(ctx context.Context, r catalog.Retired) error {
+	pctx, cancel := context.WithTimeout(ctx, purgeTimeout)
+	defer cancel()
+	if !n.purged.has(r) {
+		if err := n.endSlot(pctx, r); err != nil {
+			return fmt.Errorf("purge slot %d of group %d: %w", r.Slot, r.Group, err)
+		}
+		n.purged.set(r, true)
+	}
+	_, err := n.propose(pctx, state.Command{Purged: &state.Purged{Member: n.cfg.Name, Boot: n.cfg.Boot, Slot: r}})
+	if err == nil {
+		n.purged.set(r, false)
+	}
+	return err
+}
+
+// endSlot drops a slot's blocks from the index. In a cluster it does so through the owner, which then
+// rejects the incarnation's frames. A former ingest node that has not seen the retirement may still send some.
+func (n *Node) endSlot(ctx context.Context, r catalog.Retired) error {
+	if n.deps.Spread == nil {
+		return n.deps.Index.Purge(ctx, indexer.GroupID(r.Group), indexer.Slot(r.Slot))
+	}
+	done := make(chan error, 1)
+	n.deps.Spread.Owner.Retire(r, func(err error) { done <- err })
+	select {
+	case err := <-done:
+		if _, live := n.View().Catalog.GroupByID(r.Group); !live && n.deps.Spread.ForgetGroup != nil {
+			n.deps.Spread.ForgetGroup(indexer.GroupID(r.Group))
+		}
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }

@@ -64,7 +64,7 @@ func (p *planner) assignments() []state.Command {
 			if canMove && p.rebalances() && !awaitsSnapshots {
 				movable[a.Node] = append(movable[a.Node], s)
 			}
-		case awaitsSnapshots && (p.alive(a.Node) || p.is(a.Node, roster.Draining)): // see stopped.go
+		case awaitsSnapshots && (p.alive(a.Node) || p.is(a.Node, roster.Draining)): // see AwaitsSnapshots
 		default:
 			unplaced = append(unplaced, s)
 		}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/internal/watch"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/indexer/metric"
 )
 
 // Log is one server of the replicated log. It is safe for concurrent use.
@@ -242,3 +243,10 @@ func (l *Log) Lag() uint64 {
 
 // AppliedIndex returns the last log index that this server has applied.
 func (l *Log) AppliedIndex() uint64 { return l.raft.AppliedIndex() }
+
+// CollectMetrics implements metric.Source.
+func (l *Log) CollectMetrics(out metric.Sink) {
+	out.Gauge("kvcluster_raft_term", "Current Raft term; it rises with every election.", float64(l.raft.CurrentTerm()))
+	out.Gauge("kvcluster_raft_commit_index", "Latest Raft log index known to be committed.", float64(l.CommitIndex()))
+	out.Gauge("kvcluster_raft_applied_index", "Latest Raft log index applied on this node.", float64(l.AppliedIndex()))
+}

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -83,4 +84,113 @@ func (v *View) Unassigned() []uint64 {
 		ids = append(ids, s.ID)
 	}
 	return slices.DeleteFunc(ids, func(id uint64) bool { return v.Assignment(id).Node != "" })
+}
+
+// sourceTable maps source IDs to values. It is a two-level trie over the low bits of the ID, so a write copies only a
+// few entries, and a copy of the table is an immutable snapshot. The zero value is empty.
+type sourceTable[T any] struct {
+	nodes [tableFanout]*[tableFanout][]sourceEntry[T]
+	size  int
+}
+
+const tableFanout = 64
+
+type sourceEntry[T any] struct {
+	source uint64
+	value  T
+}
+
+func (t *sourceTable[T]) get(source uint64) (value T, ok bool) {
+	if node := t.nodes[source%tableFanout]; node != nil {
+		leaf := node[source/tableFanout%tableFanout]
+		for i := range leaf {
+			if leaf[i].source == source {
+				return leaf[i].value, true
+			}
+		}
+	}
+	return value, false
+}
+
+func (t *sourceTable[T]) set(source uint64, value T) {
+	leaf := t.remove(source)
+	*leaf = append(*leaf, sourceEntry[T]{source, value})
+	t.size++
+}
+
+// remove deletes a source's entry and returns its leaf, which no snapshot shares.
+func (t *sourceTable[T]) remove(source uint64) *[]sourceEntry[T] {
+	node := new([tableFanout][]sourceEntry[T])
+	if old := t.nodes[source%tableFanout]; old != nil {
+		*node = *old
+	}
+	t.nodes[source%tableFanout] = node
+	leaf := &node[source/tableFanout%tableFanout]
+	before := len(*leaf)
+	*leaf = slices.DeleteFunc(slices.Clone(*leaf), func(e sourceEntry[T]) bool { return e.source == source })
+	t.size -= before - len(*leaf)
+	return leaf
+}
+
+// all yields the entries as they were at the call, in no specified order.
+func (t *sourceTable[T]) all(yield func(uint64, T) bool) {
+	for _, node := range t.nodes { // a copy of the array
+		for i := 0; node != nil && i < len(node); i++ {
+			for _, e := range node[i] {
+				if !yield(e.source, e.value) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// Workload counts the sources that are assigned to one node.
+type Workload struct {
+	Sources  int
+	Pushed   int // those whose engines connect to the node (catalog.Binds), so that they cannot move
+	ByStripe [shard.Stripes]int32
+}
+
+// Movable returns the number of sources that another node could ingest.
+func (w Workload) Movable() int { return w.Sources - w.Pushed }
+
+func (w *Workload) add(n int, stripe shard.Stripe, pushed bool) {
+	w.Sources += n
+	w.ByStripe[stripe] += int32(n)
+	if pushed {
+		w.Pushed += n
+	}
+}
+
+// Workload returns that of a node. It takes constant time if the view comes from a State.
+func (v *View) Workload(node string) Workload {
+	if v.workloads != nil {
+		return v.workloads[node]
+	}
+	var w Workload
+	for id, a := range v.AllAssignments() {
+		if a.Node == node {
+			w.add(1, v.SourceStripe(id), v.isPushed(id))
+		}
+	}
+	return w
+}
+
+func (v *View) isPushed(source uint64) bool {
+	if v.Catalog == nil {
+		return false
+	}
+	s, _ := v.Catalog.Source(source)
+	return catalog.Binds(s.Endpoint)
+}
+
+// countSource adds a source to a node's workload, or removes it if n is -1.
+func (s *State) countSource(node string, source uint64, n int) {
+	w := s.workloads[node]
+	w.add(n, s.stripes.of(source), s.pushed[source])
+	s.workloads[node] = w
+	if w.Sources == 0 {
+		delete(s.workloads, node)
+	}
 }

@@ -61,19 +61,6 @@ type group struct {
 	firstFree int      // no slot below it is free
 }
 
-type slot struct {
-	holder Holder // zero if the slot is free; a retired slot keeps its last holder
-	state  slotState
-}
-
-type slotState uint8
-
-const (
-	slotFree slotState = iota
-	slotLive
-	slotRetired // waits for Purged
-)
-
 // worker is the mutable state of an instance.
 type worker struct {
 	worker   string               // the worker's ID
@@ -88,14 +75,6 @@ type sourceKey struct{ endpoint, topic string }
 // New returns an empty catalog.
 func New() *Catalog {
 	return &Catalog{groups: map[GroupKey]*group{}, workers: map[string]*worker{}, sources: map[uint64]sourceOwner{}, bound: map[sourceKey]*worker{}}
-}
-
-// Retired identifies a slot and its incarnation. Commands return it for an incarnation that has ended:
-// the slot's data must be cleared, and Purged then frees the slot.
-type Retired struct {
-	Group       uint32 `msgpack:"Group"`
-	Slot        uint32 `msgpack:"Slot"`
-	Incarnation uint64 `msgpack:"Life"`
 }
 
 // Register adds one rank. index must increase with every command. Registering a rank twice returns
@@ -256,65 +235,6 @@ func (c *Catalog) Bigram(index uint64, id uint32) error {
 	return fmt.Errorf("%w: group %d", ErrNotFound, id)
 }
 
-// NewIncarnation ends the given incarnation of a rank, begins a new one in a fresh slot (rule G1), and returns the
-// retired slot. It does nothing if the rank has another incarnation, because the command is then late or
-// repeated. A rank that is catching up after a failover continues to do so in the new incarnation.
-func (c *Catalog) NewIncarnation(index uint64, worker string, rank uint32, incarnation uint64) (Retired, error) {
-	w := c.workers[worker]
-	if w == nil || w.ranks[rank] == nil {
-		return Retired{}, fmt.Errorf("%w: instance %s dp_rank %d", ErrNotFound, worker, rank)
-	}
-	r := w.ranks[rank]
-	if r.Incarnation != incarnation {
-		return Retired{}, nil
-	}
-	h := Holder{Worker: worker, Rank: rank, Incarnation: index}
-	if r.CatchingUp {
-		h.Whole = NotYet
-	}
-	s, err := w.group.acquire(h)
-	if err != nil {
-		return Retired{}, err
-	}
-	c.changedWorker(index, worker)
-	out := w.group.retire(r.Slot)
-	r.Slot, r.Incarnation = s, index
-	return out, nil
-}
-
-// TakenOver records a failover of a source and marks its ranks as catching up (Rank.CatchingUp) until CaughtUp.
-// Their slots may lack events that only the previous ingest node had received.
-func (c *Catalog) TakenOver(index uint64, source uint64) {
-	w, k := c.findSource(source)
-	if w == nil {
-		return
-	}
-	c.changedWorker(index, w.worker)
-	for _, r := range w.ranks {
-		if r.Endpoint == k.endpoint && r.Topic == k.topic {
-			r.CatchingUp = true
-			w.group.slots[r.Slot].holder.Whole = NotYet
-		}
-	}
-}
-
-// CaughtUp records that an incarnation has caught up after a failover and is complete from index on. It does
-// nothing for another incarnation or for a rank that is not catching up.
-func (c *Catalog) CaughtUp(index uint64, worker string, rank uint32, incarnation uint64) error {
-	w := c.workers[worker]
-	if w == nil || w.ranks[rank] == nil {
-		return fmt.Errorf("%w: instance %s dp_rank %d", ErrNotFound, worker, rank)
-	}
-	r := w.ranks[rank]
-	if r.Incarnation != incarnation || !r.CatchingUp {
-		return nil
-	}
-	c.changedWorker(index, worker)
-	r.CatchingUp = false
-	w.group.slots[r.Slot].holder.Whole = index
-	return nil
-}
-
 // Unregistration selects what to remove. Without Group, it removes the worker from any routing group of Model
 // and ignores Rank. With Group alone, it removes the whole worker. With Group and Rank, it removes that rank,
 // and the worker if that was its last rank.
@@ -354,19 +274,6 @@ func (c *Catalog) Unregister(index uint64, u Unregistration) ([]Retired, error) 
 		delete(c.groups, w.group.key)
 	}
 	return out, nil
-}
-
-// Purged frees a retired slot for reuse. The caller must know that every member has dropped its data.
-func (c *Catalog) Purged(index uint64, r Retired) {
-	for _, g := range c.groups {
-		if g.id == r.Group && int(r.Slot) < len(g.slots) && g.slots[r.Slot].state == slotRetired && g.slots[r.Slot].holder.Incarnation == r.Incarnation {
-			c.index, c.view = index, nil // views do not show retired slots
-			g.slots[r.Slot] = slot{}
-			g.firstFree = min(g.firstFree, int(r.Slot))
-			g.retired--
-			return
-		}
-	}
 }
 
 // Feeds returns a source's endpoint and the current incarnations of the ranks that it feeds. Both are empty
@@ -431,38 +338,6 @@ func (c *Catalog) removeRank(w *worker, rank uint32) Retired {
 		delete(w.sources, k)
 	}
 	return w.group.retire(r.Slot)
-}
-
-// acquire allocates the lowest free slot ID to h.
-func (g *group) acquire(h Holder) (uint32, error) {
-	for ; g.firstFree < len(g.slots); g.firstFree++ {
-		if i := g.firstFree; g.slots[i].state == slotFree {
-			g.slots[i] = slot{holder: h, state: slotLive}
-			return uint32(i), nil
-		}
-	}
-	if len(g.slots) >= MaxSlots {
-		return 0, g.exhausted()
-	}
-	g.slots = append(g.slots, slot{holder: h, state: slotLive})
-	return uint32(len(g.slots) - 1), nil
-}
-
-// exhausted explains why the group has no slot for another rank.
-func (g *group) exhausted() error {
-	remedy := "unregister workers that are gone, or register this one in another routing group"
-	if g.retired > 0 {
-		remedy = fmt.Sprintf("%d of them have ended, and count until every node has purged them; "+
-			"try again, and restart or remove any dead node", g.retired)
-	}
-	return fmt.Errorf("%w: model=%s routing_group=%s has reached the limit of %d ranks: %s",
-		ErrExhausted, g.key.Model, g.key.RoutingGroup, MaxSlots, remedy)
-}
-
-func (g *group) retire(s uint32) Retired {
-	g.slots[s].state = slotRetired
-	g.retired++
-	return Retired{Group: g.id, Slot: s, Incarnation: g.slots[s].holder.Incarnation}
 }
 
 // commandError has the exact message that the HTTP contract requires, and wraps a sentinel error.

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/google/btree"
+	"github.com/zeebo/xxh3"
 )
 
 // GroupKey names an index group.
@@ -328,3 +329,52 @@ func (v *View) WithSources(keep func(Source) bool) *View {
 	}
 	return &out
 }
+
+// Rank returns the rank that occupies a slot, or nil if the slot is not live. The caller must not change it.
+func (g *Group) Rank(slot uint32) *Rank {
+	if int(slot) >= g.slots {
+		return nil
+	}
+	return g.holders[slot/holderChunk].ranks[slot%holderChunk]
+}
+
+// Joining is View.Joining for a slot of this group.
+func (g *Group) Joining(slot uint32) bool {
+	r := g.Rank(slot)
+	if r == nil || r.Condition != Replaying || r.ConditionSince != r.Incarnation {
+		return false
+	}
+	h, _ := g.Holder(slot)
+	return h.Whole == 0
+}
+
+// ChangedSlots yields the slots whose rank may differ in the same group of another view, earlier or later. It skips
+// what the views share, so that a table by slot can follow the catalog at the cost of its changes.
+func (g *Group) ChangedSlots(other *Group) iter.Seq[uint32] {
+	return func(yield func(uint32) bool) {
+		common := min(len(g.holders), len(other.holders))
+		for i := range max(len(g.holders), len(other.holders)) {
+			if i < common && g.holders[i] == other.holders[i] {
+				continue
+			}
+			for slot := uint32(i * holderChunk); slot < uint32((i+1)*holderChunk); slot++ {
+				if g.Rank(slot) != other.Rank(slot) && !yield(slot) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// Digest hashes the fields that name a rank and locate its stream. Nodes and clients compare digests, so a change of
+// the formula would cost a complete worker list per poll until all are upgraded.
+func (r Registration) Digest() uint64 {
+	h := uint64(r.Rank)<<32 | uint64(r.BlockSize)
+	for _, text := range [...]string{r.Worker, r.Group.Model, r.Group.RoutingGroup, r.Endpoint, r.ReplayEndpoint, r.DynamoRecoveryPath} {
+		h = xxh3.HashStringSeed(text, h+r.DynamoPublisher)
+	}
+	return h
+}
+
+// Digest returns the XOR of the digests of all ranks, in constant time. A client can therefore follow its own changes.
+func (v *View) Digest() uint64 { return v.digest }

@@ -2,6 +2,7 @@ package local
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
@@ -10,6 +11,65 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
 )
+
+// Register adds one rank of a worker. It returns once the catalog has the rank, without waiting for the
+// stream to connect. In a cluster the leader assigns the stream, unless the engines connect to this node.
+func (n *Node) Register(ctx context.Context, r catalog.Registration) error {
+	if r.PoolStandbys != "" { // ModelPath is dropped instead, because users do not choose to send it
+		if err := n.View().RequireProtocol(state.Protocol15, "pool_standbys"); err != nil {
+			return fmt.Errorf("%w: %w", catalog.ErrConflict, err) // not an outage, so not retried
+		}
+	}
+	if err := n.admitRank(ctx, r.Worker, r.Rank); err != nil {
+		return err
+	}
+	return n.proposeRank(ctx, r, 0)
+}
+
+// Replace gives an incarnation of a rank another registration in one Raft entry. See catalog.Replace.
+func (n *Node) Replace(ctx context.Context, r catalog.Registration, incarnation uint64) error {
+	if err := n.View().RequireProtocol(state.Protocol15, "replacing a rank"); err != nil {
+		return fmt.Errorf("%w: %w", catalog.ErrConflict, err)
+	}
+	return n.proposeRank(ctx, r, incarnation)
+}
+
+func (n *Node) proposeRank(ctx context.Context, r catalog.Registration, replaces uint64) error {
+	ingestNode := n.cfg.Name
+	if n.deps.Spread != nil && !catalog.Binds(r.Endpoint) {
+		ingestNode = ""
+	}
+	_, err := n.propose(ctx, state.Command{Register: &state.Registration{Registration: r, Node: ingestNode, EvenStripes: true, Replaces: replaces}})
+	return err
+}
+
+// Unregister removes a worker or a rank. It returns once this node has purged the retired slots. If ctx
+// ends first, it returns ctx's error and the removal continues.
+func (n *Node) Unregister(ctx context.Context, u catalog.Unregistration) error {
+	r, err := n.propose(ctx, state.Command{Unregister: &state.Unregister{Unregistration: u}})
+	if err != nil {
+		return err
+	}
+	for {
+		changed := n.changed.Next()
+		waiting := n.View().ToPurge[n.cfg.Name]
+		if !slices.ContainsFunc(waiting, func(w catalog.Retired) bool { return slices.Contains(r.Retired, w) }) {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("unregister %s: its blocks are no longer credited; freeing them goes on: %w", u.Worker, ctx.Err())
+		case <-changed:
+		}
+	}
+}
+
+// DrainWorker makes a worker unroutable, or undoes that. It returns when this node's view has the
+// change.
+func (n *Node) DrainWorker(ctx context.Context, d catalog.Drain) error {
+	_, err := n.propose(ctx, state.Command{DrainWorker: &d})
+	return err
+}
 
 // publishRankLimit keeps this node's state.RankLimit current until ctx is done. The log then enforces it, wherever
 // a registration arrives, and also while this node is down.
