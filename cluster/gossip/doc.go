@@ -54,5 +54,5 @@
 //   - A packed Meta is at most 512 bytes. This is checked first, because memberlist panics on a larger one.
 //   - memberlist's messages are logged at warning level or below, and each kind at most once in ten seconds.
 //
-// Package gossiptest provides an in-memory network, on which this package runs in a testing/synctest bubble.
+// The tests run this package on an in-memory network (memorynet_test.go), in a testing/synctest bubble.
 package gossip

@@ -11,14 +11,12 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"github.com/kvcluster/kvcluster/cluster/gossip/gossiptest"
 )
 
 // world is a set of nodes on an in-memory network, in virtual time. The test goroutine owns it.
 type world struct {
 	t     *testing.T
-	net   *gossiptest.Network
+	net   *memoryNetwork
 	nodes map[string]*node // running nodes, by name
 	all   []*node          // every node that was started, for cleanup
 	boot  uint64           // the latest boot ID
@@ -51,7 +49,7 @@ func (l *logBuffer) String() string {
 }
 
 func newWorld(t *testing.T) *world {
-	return &world{t: t, net: gossiptest.New(1), nodes: map[string]*node{}}
+	return &world{t: t, net: newMemoryNetwork(1), nodes: map[string]*node{}}
 }
 
 // inWorld runs fn in virtual time and then stops all nodes.

@@ -1,4 +1,4 @@
-package gossiptest
+package gossip
 
 import (
 	"errors"
@@ -11,15 +11,15 @@ import (
 	"time"
 )
 
-const a, b = "10.0.0.1:1", "10.0.0.2:1"
+const addrA, addrB = "10.0.0.1:1", "10.0.0.2:1"
 
-func pairOf(t *testing.T) (*Network, *Transport, *Transport) {
+func pairOf(t *testing.T) (*memoryNetwork, *memoryTransport, *memoryTransport) {
 	t.Helper()
-	n := New(1)
-	return n, mustTransport(t, n, a), mustTransport(t, n, b)
+	n := newMemoryNetwork(1)
+	return n, mustTransport(t, n, addrA), mustTransport(t, n, addrB)
 }
 
-func mustTransport(t *testing.T, n *Network, address string) *Transport {
+func mustTransport(t *testing.T, n *memoryNetwork, address string) *memoryTransport {
 	t.Helper()
 	tr, err := n.Transport(address)
 	if err != nil {
@@ -28,8 +28,8 @@ func mustTransport(t *testing.T, n *Network, address string) *Transport {
 	return tr
 }
 
-// got returns the packets that have arrived.
-func got(tr *Transport) (out []string) {
+// receivedPackets returns the packets that have arrived.
+func receivedPackets(tr *memoryTransport) (out []string) {
 	for {
 		select {
 		case p := <-tr.PacketCh():
@@ -40,7 +40,7 @@ func got(tr *Transport) (out []string) {
 	}
 }
 
-func send(t *testing.T, from *Transport, to, text string) {
+func sendPacket(t *testing.T, from *memoryTransport, to, text string) {
 	t.Helper()
 	buf := []byte(text)
 	if _, err := from.WriteTo(buf, to); err != nil {
@@ -49,9 +49,9 @@ func send(t *testing.T, from *Transport, to, text string) {
 	clear(buf) // the sender may reuse its buffer
 }
 
-func want(t *testing.T, tr *Transport, packets ...string) {
+func wantPackets(t *testing.T, tr *memoryTransport, packets ...string) {
 	t.Helper()
-	have := got(tr)
+	have := receivedPackets(tr)
 	if len(have) != len(packets) {
 		t.Errorf("%s got %q, want %q", tr.address, have, packets)
 		return
@@ -63,79 +63,79 @@ func want(t *testing.T, tr *Transport, packets ...string) {
 	}
 }
 
-func TestPackets(t *testing.T) {
+func TestMemoryPackets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, x, y := pairOf(t)
-		send(t, x, b, "one")
-		want(t, y, a+" one")
-		n.Cut(a, b)
-		send(t, x, b, "lost")
-		send(t, y, a, "the other way")
-		want(t, y)
-		want(t, x, b+" the other way")
+		sendPacket(t, x, addrB, "one")
+		wantPackets(t, y, addrA+" one")
+		n.Cut(addrA, addrB)
+		sendPacket(t, x, addrB, "lost")
+		sendPacket(t, y, addrA, "the other way")
+		wantPackets(t, y)
+		wantPackets(t, x, addrB+" the other way")
 		n.Heal()
-		n.Pause(b)
-		send(t, x, b, "lost")
-		send(t, y, a, "lost")
-		n.Resume(b)
-		want(t, x)
-		want(t, y)
+		n.Pause(addrB)
+		sendPacket(t, x, addrB, "lost")
+		sendPacket(t, y, addrA, "lost")
+		n.Resume(addrB)
+		wantPackets(t, x)
+		wantPackets(t, y)
 		n.SetDelay(func(from, _ string) time.Duration {
-			if from == a {
+			if from == addrA {
 				return time.Second
 			}
 			return 0
 		})
-		send(t, x, b, "late")
-		send(t, y, a, "at once")
-		want(t, x, b+" at once")
-		want(t, y)
+		sendPacket(t, x, addrB, "late")
+		sendPacket(t, y, addrA, "at once")
+		wantPackets(t, x, addrB+" at once")
+		wantPackets(t, y)
 		time.Sleep(time.Second)
 		synctest.Wait()
-		want(t, y, a+" late")
-		send(t, x, b, "cut on its way")
-		n.Cut(a, b)
+		wantPackets(t, y, addrA+" late")
+		sendPacket(t, x, addrB, "cut on its way")
+		n.Cut(addrA, addrB)
 		time.Sleep(2 * time.Second)
-		want(t, y)
+		wantPackets(t, y)
 		n.Heal()
 		n.SetDelay(nil)
-		send(t, x, "10.0.0.9:1", "to nobody")
+		sendPacket(t, x, "10.0.0.9:1", "to nobody")
 		if s := n.Stats(); s.Packets != 9 || s.Lost != 5 {
 			t.Errorf("stats %+v", s)
 		}
 		for range 2 * packetBacklog {
-			send(t, x, b, "many")
+			sendPacket(t, x, addrB, "many")
 		}
-		if have := len(got(y)); have != packetBacklog {
+		if have := len(receivedPackets(y)); have != packetBacklog {
 			t.Errorf("%d packets waited", have)
 		}
 	})
 }
 
-func TestLoss(t *testing.T) {
+func TestMemoryLoss(t *testing.T) {
 	n, x, y := pairOf(t)
 	n.SetLoss(0.3)
 	for range packetBacklog {
-		send(t, x, b, "x")
+		sendPacket(t, x, addrB, "x")
 	}
-	if have := len(got(y)); have < packetBacklog/2 || have > packetBacklog*9/10 {
+	if have := len(receivedPackets(y)); have < packetBacklog/2 || have > packetBacklog*9/10 {
 		t.Errorf("%d of %d packets came with a loss of 0.3", have, packetBacklog)
 	}
 }
 
-func TestStreams(t *testing.T) {
+func TestMemoryStreams(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, x, y := pairOf(t)
 		open := func() (net.Conn, net.Conn) {
 			t.Helper()
-			c, err := x.DialTimeout(b, time.Second)
+			c, err := x.DialTimeout(addrB, time.Second)
 			if err != nil {
 				t.Fatal(err)
 			}
 			return c, <-y.StreamCh()
 		}
 		c, d := open()
-		if c.RemoteAddr().String() != b || d.RemoteAddr().String() != a || c.LocalAddr().String() != a {
+		if c.RemoteAddr().String() != addrB || d.RemoteAddr().String() != addrA || c.LocalAddr().String() != addrA {
 			t.Errorf("addresses %v %v", c.RemoteAddr(), d.RemoteAddr())
 		}
 		go func() { _, _ = c.Write([]byte("hello")) }()
@@ -150,19 +150,19 @@ func TestStreams(t *testing.T) {
 				t.Errorf("%s: the stream is open (%v)", what, err)
 			}
 		}
-		n.Cut(b, a) // one direction breaks a stream
+		n.Cut(addrB, addrA) // one direction breaks a stream
 		broken("cut", c)
 		begin := time.Now()
-		_, err := x.DialTimeout(b, time.Second)
+		_, err := x.DialTimeout(addrB, time.Second)
 		var timeout net.Error
 		if !errors.As(err, &timeout) || !timeout.Timeout() || time.Since(begin) != time.Second {
 			t.Errorf("dial across a cut: %v after %v", err, time.Since(begin))
 		}
 		n.Heal()
 		c, d = open()
-		n.Pause(b)
+		n.Pause(addrB)
 		broken("pause", d)
-		n.Resume(b)
+		n.Resume(addrB)
 		c, d = open()
 		if err := d.Close(); err != nil {
 			t.Error(err)
@@ -172,22 +172,22 @@ func TestStreams(t *testing.T) {
 			t.Errorf("%d streams are remembered", len(n.mu.streams))
 		}
 		c, _ = open()
-		n.Kill(b)
+		n.Kill(addrB)
 		broken("kill", c)
-		if _, err := x.DialTimeout(b, time.Second); !errors.Is(err, syscall.ECONNREFUSED) {
+		if _, err := x.DialTimeout(addrB, time.Second); !errors.Is(err, syscall.ECONNREFUSED) {
 			t.Errorf("dial to a dead process: %v", err)
 		}
-		if _, err := y.DialTimeout(a, time.Second); !errors.Is(err, net.ErrClosed) {
+		if _, err := y.DialTimeout(addrA, time.Second); !errors.Is(err, net.ErrClosed) {
 			t.Errorf("a dead process dials: %v", err)
 		}
-		send(t, y, a, "from the dead")
-		want(t, x)
+		sendPacket(t, y, addrA, "from the dead")
+		wantPackets(t, x)
 	})
 }
 
-func TestAddresses(t *testing.T) {
+func TestMemoryAddresses(t *testing.T) {
 	n, x, _ := pairOf(t)
-	if _, err := n.Transport(a); !errors.Is(err, syscall.EADDRINUSE) {
+	if _, err := n.Transport(addrA); !errors.Is(err, syscall.EADDRINUSE) {
 		t.Errorf("taken: %v", err)
 	}
 	if _, err := n.Transport("nonsense"); err == nil {
@@ -196,28 +196,28 @@ func TestAddresses(t *testing.T) {
 	if ip, port, err := x.FinalAdvertiseAddr("", 0); err != nil || ip.String() != "10.0.0.1" || port != 1 {
 		t.Errorf("%v:%d, %v", ip, port, err)
 	}
-	n.Kill(a)
-	again := mustTransport(t, n, a)
+	n.Kill(addrA)
+	again := mustTransport(t, n, addrA)
 	if err := errors.Join(x.Shutdown(), x.Shutdown()); err != nil { // must not release the new transport's address
 		t.Error(err)
 	}
-	if _, err := n.Transport(a); !errors.Is(err, syscall.EADDRINUSE) {
+	if _, err := n.Transport(addrA); !errors.Is(err, syscall.EADDRINUSE) {
 		t.Errorf("the successor's address: %v", err)
 	}
 	if err := again.Shutdown(); err != nil {
 		t.Error(err)
 	}
-	mustTransport(t, n, a)
+	mustTransport(t, n, addrA)
 }
 
 // Shutdown aborts a dial that is blocked by a network partition.
-func TestShutdownEndsDial(t *testing.T) {
+func TestMemoryShutdownEndsDial(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, x, _ := pairOf(t)
-		n.Cut(a, b)
+		n.Cut(addrA, addrB)
 		done := make(chan error, 1)
 		go func() {
-			_, err := x.DialTimeout(b, time.Hour)
+			_, err := x.DialTimeout(addrB, time.Hour)
 			done <- err
 		}()
 		synctest.Wait()
