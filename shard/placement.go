@@ -203,7 +203,7 @@ func (p *placer) add(part, member int) {
 	p.load[member] += p.weights[part]
 }
 
-// receive adds a new replica. A dropped one frees no room, because it stays until its move is complete.
+// receive adds a new replica. A dropped one frees no headroom, because it stays until its move is complete.
 func (p *placer) receive(part, member int) {
 	p.add(part, member)
 	if p.cfg.Sizes != nil {

@@ -26,7 +26,7 @@ type BootstrapConfig struct {
 // and owns every partition. Bootstrap completes an interrupted bootstrap.
 //
 // It fails with ErrMayNotBootstrap if f.Join is set, or if gossip shows a node with data, whose cluster
-// this node should join. It fails with raftlog.ErrFounded if the data directory belongs to a cluster.
+// this node should join. It fails with raftlog.ErrBootstrapped if the data directory belongs to a cluster.
 func Bootstrap(ctx context.Context, log *raftlog.Log, gossip Gossip, f BootstrapConfig) (string, error) {
 	if f.Join {
 		return "", fmt.Errorf("%w: this node was started with join", ErrMayNotBootstrap)

@@ -81,7 +81,7 @@ func TestBootstrapPreconditions(t *testing.T) {
 		w.cluster(1)
 		first := w.node("n0")
 		f := BootstrapConfig{First: first.member(), Partitions: parts, Replicas: 2}
-		if _, err := Bootstrap(w.ctx, first.p().log, &testGossip{first}, f); !errors.Is(err, raftlog.ErrFounded) {
+		if _, err := Bootstrap(w.ctx, first.p().log, &testGossip{first}, f); !errors.Is(err, raftlog.ErrBootstrapped) {
 			t.Errorf("a founded node founds again: %v", err)
 		}
 		n := w.add("n1")
@@ -95,7 +95,7 @@ func TestBootstrapPreconditions(t *testing.T) {
 			t.Errorf("a member that was told to join founds: %v", err)
 		}
 		f.Join = false // the bootstrap node's flags, on a restart beside other nodes with data
-		if _, err := Bootstrap(w.ctx, n.p().log, &testGossip{n}, f); !errors.Is(err, raftlog.ErrFounded) {
+		if _, err := Bootstrap(w.ctx, n.p().log, &testGossip{n}, f); !errors.Is(err, raftlog.ErrBootstrapped) {
 			t.Errorf("a member founds: %v", err)
 		}
 	})
@@ -132,7 +132,7 @@ func TestInterruptedBootstrap(t *testing.T) {
 		w.kill("n0")
 		n.start()
 		f.First = n.member()
-		if _, err := Bootstrap(w.ctx, n.p().log, &testGossip{n}, f); !errors.Is(err, raftlog.ErrFounded) {
+		if _, err := Bootstrap(w.ctx, n.p().log, &testGossip{n}, f); !errors.Is(err, raftlog.ErrBootstrapped) {
 			t.Errorf("founded twice: %v", err)
 		}
 		w.settle()

@@ -106,9 +106,9 @@ func (c *Control) successors(v *state.View) map[string]bool {
 	return out
 }
 
-// soleReplicas counts the partitions that are in sync here and on none of others. Unless the leader copies them, it
+// soleReplicas counts the partitions that are in sync here and on none of others. Unless the leader replicates them, it
 // counts only those that one of others resyncs.
-func (c *Control) soleReplicas(v *state.View, others map[string]bool, copied bool) (n int) {
+func (c *Control) soleReplicas(v *state.View, others map[string]bool, replicated bool) (n int) {
 	for i, owners := range v.Owners {
 		p := uint32(i)
 		resyncs := slices.ContainsFunc(owners, func(o state.Owner) bool { return others[o.Name] && !v.Ready(p, o.Name) })
@@ -118,7 +118,7 @@ func (c *Control) soleReplicas(v *state.View, others map[string]bool, copied boo
 				soleStripes &= o.Except
 			}
 		}
-		getsReplica := copied || resyncs
+		getsReplica := replicated || resyncs
 		if getsReplica && v.Ready(p, c.cfg.Self.Name) && soleStripes != 0 {
 			n++
 		}

@@ -191,7 +191,7 @@ func TestRaftOnDataDir(t *testing.T) {
 		first := state.Command{ID: [16]byte{1}, Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 4, Replicas: 1}}
 		if err := log.Bootstrap(t.Context(), "a", first); (run == 0) != (err == nil) {
 			t.Fatalf("run %d: found: %v", run, err)
-		} else if run == 1 && !errors.Is(err, raftlog.ErrFounded) {
+		} else if run == 1 && !errors.Is(err, raftlog.ErrBootstrapped) {
 			t.Fatalf("founding again: %v", err)
 		}
 		if err := errors.Join(log.Close(), f.Close()); err != nil {

@@ -48,7 +48,7 @@ func NewSoloLog(member state.Member, partitions uint32) (*SoloLog, error) {
 			err = r.Err()
 		}
 		if err != nil {
-			return nil, fmt.Errorf("found a cluster of one: %w", err)
+			return nil, fmt.Errorf("bootstrap a cluster of one: %w", err)
 		}
 	}
 	return l, nil

@@ -49,7 +49,7 @@ func (m *Member) join(g *componentGroup) error {
 			Replicas:   m.cfg.Replicas,
 			Protocol:   m.cfg.MaxProtocol,
 		})
-		if err != nil && !errors.Is(err, raftlog.ErrFounded) {
+		if err != nil && !errors.Is(err, raftlog.ErrBootstrapped) {
 			return err
 		}
 	}

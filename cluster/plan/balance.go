@@ -84,7 +84,7 @@ func (b *balance) reachRisk(name string, source uint64) float64 {
 }
 
 // place chooses the ingest node for a source. It prefers, in order: a node that reaches the engine,
-// the lowest Rights.Unready, room in memory, the least excess
+// the lowest Rights.Unready, memory headroom, the least excess
 // over slack times the share, the most sources of the same stripe, an owner of that stripe, the lowest load, and
 // the highest rendezvous score. An ingest node that also owns the stripe saves a network hop.
 func (b *balance) place(s stream, rights map[string]roster.Rights, slack float64) string {

@@ -44,7 +44,7 @@ func (p *planner) resyncFromDraining(l *moveList) {
 	}
 }
 
-// heir returns the running member that gets a copy of a draining owner's unit, or "" if there is none.
+// heir returns the running member that gets a replica of a draining owner's unit, or "" if there is none.
 func (p *planner) heir(u unit, running []shard.Member) string {
 	if p.awaitsSize(u) {
 		return p.heirOfUnknownSize(u, running)
@@ -58,7 +58,7 @@ func (p *planner) heir(u unit, running []shard.Member) string {
 	return p.memory.emptiest(running, p.size(u), repairUtilization, nil)
 }
 
-// heirOfUnknownSize returns the member with the most room, because the unit may be larger than reported. The copy
+// heirOfUnknownSize returns the member with the most headroom, because the unit may be larger than reported. The replica
 // cannot wait for the draining owner to get in sync, but it does wait for that owner's first report.
 func (p *planner) heirOfUnknownSize(u unit, running []shard.Member) string {
 	reported := func(name string) bool { return p.serves(u.partition, name) && p.memory.headroom.Knows(name) }

@@ -175,7 +175,7 @@ func (r *Headroom) Knows(member string) bool {
 	return known
 }
 
-// Awaits reports whether a member may have more room in v than it seems to, which only a new measurement can show.
+// Awaits reports whether a member may have more headroom in v than it seems to, which only a new measurement can show.
 // The former replicas of its last report count only during a leave. Every move leaves some, and other moves can be planned later.
 func (r *Headroom) Awaits(member string, v *state.View) bool {
 	if !r.Knows(member) || r.unfreed(member, v) != (work{}) {
@@ -283,14 +283,14 @@ func (t tally) meanStream(sources int) work {
 	return work{streams: t.headroom.held.total / float64(sources)}
 }
 
-// move records that work goes to a member. from is "" for a copy.
+// move records that work goes to a member. from is "" for a new replica.
 func (t tally) move(w work, from, to string) {
 	if t.headroom != nil {
 		t.has[to], t.leaving[from] = t.has[to].plus(w), t.leaving[from].plus(w)
 	}
 }
 
-// utilization returns a member's highest fill during the moves, given further work.
+// utilization returns a member's highest utilization during the moves, given further work.
 func (t tally) utilization(member string, w work) float64 {
 	if t.headroom == nil {
 		return 0
@@ -298,12 +298,12 @@ func (t tally) utilization(member string, w work) float64 {
 	return t.headroom.predict(member, t.has[member].plus(w)).Utilization()
 }
 
-// utilizationWithout returns a member's fill after the moves, if further work leaves.
+// utilizationWithout returns a member's utilization after the moves, if further work leaves.
 func (t tally) utilizationWithout(member string, w work) float64 {
 	return t.utilization(member, work{}.minus(w).minus(t.leaving[member]))
 }
 
-// excess returns how far work would take a member above a fill. A stream adds nothing to a full index.
+// excess returns how far work would take a member above a utilization. A stream adds nothing to a full index.
 func (t tally) excess(member string, w work, limit float64) float64 {
 	switch {
 	case w == work{}:

@@ -129,7 +129,7 @@ func eachFleet(t *testing.T, nodes int, utilization float64, fn func(*memoryWorl
 	}
 }
 
-func TestRepairWaitsForRoom(t *testing.T) {
+func TestRepairWaitsForHeadroom(t *testing.T) {
 	eachFleet(t, 3, 0.7, func(w *memoryWorld) {
 		if now, without := Shortfalls(w.input()); now > 0 || len(without) != 3 {
 			w.t.Fatalf("before the death, %d bytes are missing, and without a member %v", now, without)
@@ -221,7 +221,7 @@ func TestNoMoveOverfillsItsTarget(t *testing.T) {
 	}
 }
 
-func TestDroppedReplicaTakesRoomUntilItIsFreed(t *testing.T) {
+func TestDroppedReplicaTakesMemoryUntilItIsFreed(t *testing.T) {
 	w := newMemoryWorld(t, 3, perStripe(1000), 0.7)
 	in := w.input()
 	name := in.View.Owners[0][0].Name

@@ -297,7 +297,7 @@ func (p *planner) approach(u unit, wanted []string, replicas int, l *moveList) {
 		return
 	}
 	if len(wanted) < replicas && p.memory.headroom != nil {
-		// An owner that returns may be the only one with room. One that leaves waits only for a measurement.
+		// An owner that returns may be the only one with headroom. One that leaves waits only for a measurement.
 		surplus = slices.DeleteFunc(surplus, func(name string) bool { return !p.is(name, roster.Leaving) || p.anyReceiver(p.awaitsMeasurement) })
 	}
 	if complete && len(surplus) > 0 && !p.noDrops {

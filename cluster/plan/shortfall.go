@@ -8,7 +8,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// Shortfalls returns the bytes of replicas and streams for which the members have no room. If there are none, it also
+// Shortfalls returns the bytes of replicas and streams for which the members have no headroom. If there are none, it also
 // returns that figure for the loss of each member whose share the others could not hold.
 func Shortfalls(in Input) (now uint64, without map[string]uint64) {
 	if in.Headroom == nil || !in.Headroom.scarce() {
@@ -30,7 +30,7 @@ func Shortfalls(in Input) (now uint64, without map[string]uint64) {
 	return 0, without
 }
 
-// StreamsFit reports whether the other members have room for a member's streams.
+// StreamsFit reports whether the other members have headroom for a member's streams.
 func StreamsFit(in Input, member string) bool {
 	return !in.Headroom.Binds(in.View) || newPlanner(in).homeless(member).streams == 0
 }

@@ -138,7 +138,7 @@ func (p *planner) placeAll(b *balance, unplaced []stream) (out []state.Command) 
 }
 
 // handoversLimit reports whether Input.FreeHandovers applies to a member's streams. A slow member's may fail over
-// instead. Where memory is scarce, those that wait must still reserve their room.
+// instead. Where memory is scarce, those that wait must still reserve their headroom.
 func (p *planner) handoversLimit(name string) bool {
 	return p.FreeHandovers != nil && p.memory.headroom == nil && p.alive(name) && !p.Rights[name].Evacuated()
 }

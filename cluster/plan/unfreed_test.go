@@ -104,7 +104,7 @@ func TestOnlyTheSameProcessHasUnfreedReplicas(t *testing.T) {
 	}
 }
 
-func TestLeaveWaitsForAReturnedMembersRoom(t *testing.T) {
+func TestLeaveWaitsForAReturnedMembersHeadroom(t *testing.T) {
 	for name, end := range map[string]func(w *stuckWorld, unfreed Memory){
 		"it frees its replicas": func(w *stuckWorld, _ Memory) { w.measure(new(w.memory("n1"))) },
 		"its report is missing": func(w *stuckWorld, _ Memory) { w.measureOthers() },

@@ -21,7 +21,7 @@ func (p *planner) relieves(name string, w work) bool {
 	return utilization > balanceUtilization && p.memory.utilizationWithout(name, w) < utilization
 }
 
-// vacateStreams moves streams from tight members to those with room. movable lists them by ingest node.
+// vacateStreams moves streams from tight members to those with headroom. movable lists them by ingest node.
 func (p *planner) vacateStreams(candidates []shard.Member, movable map[string][]stream) (out []state.Command) {
 	for _, from := range candidates {
 		if !p.tight(from) {
@@ -42,7 +42,7 @@ func (p *planner) vacateStreams(candidates []shard.Member, movable map[string][]
 	return out
 }
 
-// vacateReplicas moves replicas from tight members to those with room, the largest first. None gets closer to another
+// vacateReplicas moves replicas from tight members to those with headroom, the largest first. None gets closer to another
 // replica of its unit.
 func (p *planner) vacateReplicas(l *moveList) {
 	members := p.members()
@@ -75,7 +75,7 @@ func overlap(m shard.Member, others []shard.Member) (most int) {
 }
 
 // lightenSidelined drops the replicas of sidelined members that a healthy member has too. Their frames would fill the
-// card through which the last replicas must leave. It reports whether such a member is still losing streams, for
+// NIC through which the last replicas must leave. It reports whether such a member is still losing streams, for
 // which a resync would wait.
 func (p *planner) lightenSidelined(l *moveList) (evacuating bool) {
 	for _, m := range p.View.Members {

@@ -22,8 +22,8 @@ var (
 	// ErrUnknownOutcome means that the command may or may not be applied. The caller should propose it again
 	// with the same ID.
 	ErrUnknownOutcome = errors.New("outcome not known")
-	// ErrFounded means that a node cannot bootstrap a cluster because it already has data.
-	ErrFounded = errors.New("this data directory already belongs to a cluster")
+	// ErrBootstrapped means that a node cannot bootstrap a cluster because it already has data.
+	ErrBootstrapped = errors.New("this data directory already belongs to a cluster")
 )
 
 // Stores holds Raft's persistent state. Package cluster/disk opens the stores in the data directory;

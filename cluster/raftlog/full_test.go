@@ -31,7 +31,7 @@ func (s *fillableStore) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft
 
 // A server whose disk is full when it must replace conflicting entries follows the log again once space is
 // freed.
-func TestNoRoomToReplace(t *testing.T) {
+func TestNoSpaceToReplace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newTestCluster(t)
 		disk := &fillableStore{LogStore: newLogStore()}

@@ -110,14 +110,14 @@ func (l *Log) Close() error {
 }
 
 // Bootstrap bootstraps a new cluster with this server as its only voter, and applies the commands in first.
-// It returns ErrFounded if the data directory has been used, unless it only holds an interrupted bootstrap
+// It returns ErrBootstrapped if the data directory has been used, unless it only holds an interrupted bootstrap
 // that never committed its first command.
 func (l *Log) Bootstrap(ctx context.Context, addr raft.ServerAddress, first ...state.Command) error {
 	// Raft bootstraps in two writes, the term and then the configuration, and refuses to repeat it
 	// after the first. No leader has term 1, so this server has not heard from one.
 	if l.raft.LastIndex() == 0 && l.raft.CurrentTerm() == 1 {
 		if err := l.stable.SetUint64([]byte("CurrentTerm"), 0); err != nil {
-			return fmt.Errorf("found cluster: reset an interrupted bootstrap: %w", err)
+			return fmt.Errorf("bootstrap the cluster: reset an interrupted bootstrap: %w", err)
 		}
 	}
 	_, err := await(ctx, &l.futures, func() raft.Future {
@@ -129,11 +129,11 @@ func (l *Log) Bootstrap(ctx context.Context, addr raft.ServerAddress, first ...s
 		err = l.checkInterruptedBootstrap(ctx)
 	}
 	if err != nil {
-		return fmt.Errorf("found cluster: %w", err)
+		return fmt.Errorf("bootstrap the cluster: %w", err)
 	}
 	for _, c := range first {
 		if err := l.proposeWithRetry(ctx, c); err != nil {
-			return fmt.Errorf("found cluster: %w", err)
+			return fmt.Errorf("bootstrap the cluster: %w", err)
 		}
 	}
 	return nil
@@ -144,7 +144,7 @@ func (l *Log) Used() bool { return l.raft.LastIndex() > 0 || l.raft.CurrentTerm(
 
 // checkInterruptedBootstrap returns nil if the process died between the two steps of Bootstrap: this server is the
 // only one and the leader, and the state has no cluster ID. It waits for the election. In any other
-// state it returns ErrFounded.
+// state it returns ErrBootstrapped.
 func (l *Log) checkInterruptedBootstrap(ctx context.Context) error {
 	for {
 		changed := l.applied.Next()
@@ -153,11 +153,11 @@ func (l *Log) checkInterruptedBootstrap(ctx context.Context) error {
 			return err
 		}
 		if len(servers) != 1 || servers[0].ID != raft.ServerID(l.cfg.ServerID) || l.View().Cluster.ClusterID != "" {
-			return ErrFounded
+			return ErrBootstrapped
 		}
 		if l.Leads(ctx) {
 			if l.View().Cluster.ClusterID != "" {
-				return ErrFounded
+				return ErrBootstrapped
 			}
 			return nil
 		}

@@ -216,7 +216,7 @@ func TestRestartFromSnapshot(t *testing.T) {
 		if got := r.workers("b"); got != 60 {
 			t.Errorf("after a restart b sees %d workers, want 60", got)
 		}
-		if err := r.logs["b"].Bootstrap(t.Context(), "b"); !errors.Is(err, ErrFounded) {
+		if err := r.logs["b"].Bootstrap(t.Context(), "b"); !errors.Is(err, ErrBootstrapped) {
 			t.Errorf("founding on used stores: %v", err)
 		}
 	})
@@ -251,8 +251,8 @@ func TestVotersAreBounded(t *testing.T) {
 }
 
 // A process that dies between the two writes of Raft's bootstrap leaves a term and no configuration.
-func TestFoundCompletesAnInterruptedBootstrap(t *testing.T) {
-	for term, want := range map[uint64]error{1: nil, 2: ErrFounded} { // 2 is a leader's
+func TestInterruptedBootstrapIsCompleted(t *testing.T) {
+	for term, want := range map[uint64]error{1: nil, 2: ErrBootstrapped} { // 2 is a leader's
 		synctest.Test(t, func(t *testing.T) {
 			r, stable := newTestCluster(t), raft.NewInmemStore()
 			defer r.close()

@@ -14,7 +14,7 @@ func TestWireNeedsACommonProtocol(t *testing.T) {
 			b.SetProtocols(func() (int, int) { return to[0], to[1] })
 			common := max(from[0], to[0]) <= min(from[1], to[1])
 			for call, err := range a.everyCall("b", b.LocalAddr()) {
-				if common && err != nil || !common && !errors.Is(err, ErrStranger) {
+				if common && err != nil || !common && !errors.Is(err, ErrForeignServer) {
 					t.Errorf("%s from %v to %v: %v", call, from, to, err)
 				}
 			}

@@ -17,9 +17,9 @@ import (
 	"github.com/kvcluster/kvcluster/transport/rawconn"
 )
 
-// ErrStranger means that the peer refused the greeting. It is not the intended server, belongs to another
+// ErrForeignServer means that the peer refused the greeting. It is not the intended server, belongs to another
 // cluster or to none, or has no protocol version in common with this server.
-var ErrStranger = errors.New("another server answers at this address")
+var ErrForeignServer = errors.New("another server answers at this address")
 
 // Wire is a Raft transport over TCP. Raft trusts any peer, so if another server took over a dead server's
 // address, a leader could write into a foreign cluster's log or count one server's responses twice. Every
@@ -215,7 +215,7 @@ func connect(at string, hello []byte, timeout time.Duration, security transport.
 		_, err = io.ReadFull(conn, response[:])
 	}
 	if err == nil && verdict(response[0]) != welcome {
-		err = fmt.Errorf("%w (%s): %s", ErrStranger, at, verdict(response[0]))
+		err = fmt.Errorf("%w (%s): %s", ErrForeignServer, at, verdict(response[0]))
 	}
 	if err != nil {
 		return nil, verdict(response[0]), errors.Join(err, conn.Close())

@@ -90,7 +90,7 @@ func TestWireReachesOnlyTheIntendedServer(t *testing.T) {
 		"with an endless name": newServer(t, "b", "one!"),
 	} {
 		for call, err := range a.everyCall("b", s.LocalAddr()) {
-			if !errors.Is(err, ErrStranger) {
+			if !errors.Is(err, ErrForeignServer) {
 				t.Errorf("%s to a server %s: %v", call, what, err)
 			}
 		}
@@ -128,7 +128,7 @@ func TestServerThatMoved(t *testing.T) {
 		}
 	}
 	at["d"] = c.LocalAddr()
-	if err := a.RequestVote("d", "127.0.0.1:1", &raft.RequestVoteRequest{}, &raft.RequestVoteResponse{}); !errors.Is(err, ErrStranger) {
+	if err := a.RequestVote("d", "127.0.0.1:1", &raft.RequestVoteRequest{}, &raft.RequestVoteResponse{}); !errors.Is(err, ErrForeignServer) {
 		t.Errorf("a call to who is not there: %v", err)
 	}
 }

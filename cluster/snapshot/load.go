@@ -159,7 +159,7 @@ func (l *Loaded) slot(s Slot) error {
 		k.Blocks += blocks(c.Extents)
 	}
 	if len(replicas) != s.Replicas {
-		return fmt.Errorf("%w: %d of %d copies of %v", ErrDamaged, len(replicas), s.Replicas, s.SlotIncarnation)
+		return fmt.Errorf("%w: %d of %d replicas of %v", ErrDamaged, len(replicas), s.Replicas, s.SlotIncarnation)
 	}
 	l.Slots[len(l.Slots)-1] = k
 	l.Result.Blocks += k.Blocks

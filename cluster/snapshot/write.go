@@ -24,7 +24,7 @@ const (
 type Result struct {
 	Path            string
 	Bytes           int64
-	Slots, Replicas int    // Copies is the number of replicas
+	Slots, Replicas int    // in the file
 	Blocks          uint64 // held blocks, summed over all replicas
 	Skipped         int    // slots omitted because they are too large
 	Took            time.Duration

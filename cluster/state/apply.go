@@ -120,7 +120,7 @@ func (s *State) apply(c Command, r *Result) error {
 		return s.setReplicas(*c.Replicas)
 	case c.Drain != nil:
 		return s.drain(*c.Drain)
-	case c.DrainWorker != nil && s.supports(Protocol9): // otherwise it is refused, as older members do
+	case c.DrainWorker != nil && s.supports(Protocol9): // an old log may hold a refused one
 		return s.catalog.Drain(s.index, *c.DrainWorker)
 	case c.Handover != nil:
 		return s.advanceHandover(*c.Handover)
@@ -151,7 +151,7 @@ func (s *State) apply(c Command, r *Result) error {
 }
 
 func (s *State) register(c Registration) error {
-	c.NoFullReports = c.NoFullReports && s.supports(Protocol9) // older members ignore it
+	c.NoFullReports = c.NoFullReports && s.supports(Protocol9) // as in the release that wrote the log
 	if !s.supports(Protocol14) {
 		c.Registration = c.WithoutPoolFields()
 	}

@@ -36,16 +36,11 @@ type Command struct {
 	Doubts         *SetDoubts       `msgpack:"Doubts,omitempty"`
 	Reroute        *Reroute         `msgpack:"Reroute,omitempty"`
 
-	// These need Protocol8.
-	Replicas *int             `msgpack:"Replicas,omitempty"` // the new replication factor
-	Drain    *Drain           `msgpack:"Drain,omitempty"`
-	Handover *AdvanceHandover `msgpack:"Handover,omitempty"`
-
-	// This needs Protocol9.
-	DrainWorker *catalog.Drain `msgpack:"DrainWorker,omitempty"`
-
-	// This needs Protocol10.
-	Quarantine *SetQuarantine `msgpack:"Quarantine,omitempty"`
+	Replicas    *int             `msgpack:"Replicas,omitempty"` // the new replication factor
+	Drain       *Drain           `msgpack:"Drain,omitempty"`
+	Handover    *AdvanceHandover `msgpack:"Handover,omitempty"`
+	DrainWorker *catalog.Drain   `msgpack:"DrainWorker,omitempty"`
+	Quarantine  *SetQuarantine   `msgpack:"Quarantine,omitempty"`
 
 	// This needs Protocol15.
 	RankLimit *RankLimit `msgpack:"RankLimit,omitempty"`

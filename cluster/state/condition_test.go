@@ -7,7 +7,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-func TestStandingIsFencedAndStartsAsReplaying(t *testing.T) {
+func TestConditionIsFencedAndStartsAsReplaying(t *testing.T) {
 	l := newLog("a", "b")
 	ok(t, l.do(Command{Register: &Registration{Node: "a", Registration: catalog.Registration{
 		Worker: "1", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://127.0.0.1:1", ReplayEndpoint: "tcp://127.0.0.1:2",

@@ -108,7 +108,7 @@ func (s *State) report(job uint64, node string, version uint64, boots map[string
 	}
 	for name, boot := range j.Boots {
 		if boots[name] != boot {
-			return fmt.Errorf("%w: %s was filled under another boot id", ErrRefused, name)
+			return fmt.Errorf("%w: %s was resynced under another boot ID", ErrRefused, name)
 		}
 	}
 	delete(j.Waiting, node)

@@ -130,7 +130,7 @@ type Owner struct {
 // Assignment names the ingest node of a source.
 type Assignment struct {
 	Node string `msgpack:"Node"`
-	// AssignmentEpoch is the assignment epoch, a fencing token: the Raft index of the entry that made the assignment.
+	// AssignmentEpoch is a fencing token: the Raft index of the entry that made the assignment.
 	// A source's first assignment uses the source ID, which is the index of its registration.
 	AssignmentEpoch uint64 `msgpack:"Tenure"`
 	// Rerouted is set if another node could not reach the engine. It is stored, but decides nothing.
@@ -191,7 +191,7 @@ func (s *State) introduce(m Member) error {
 		return fmt.Errorf("%w: the process of member %s was removed from the cluster; start it again to join with an empty index", ErrRefused, m.Name)
 	}
 	m.Phase = Active
-	if !s.supports(Protocol11) { // older members ignore it
+	if !s.supports(Protocol11) { // as in the release that wrote the log
 		m.Machine = ""
 	}
 	if old == nil || old.Boot != m.Boot {
@@ -227,7 +227,7 @@ func (s *State) rebooted(name string) {
 		if a.Node == name {
 			s.setAssignment(id, Assignment{Node: name, AssignmentEpoch: s.index})
 			s.version[name] = s.index
-			s.catalog.TakenOver(s.index, id)
+			s.catalog.FailedOver(s.index, id)
 		}
 	}
 	s.cancelOffersTo(name)
@@ -357,7 +357,7 @@ func (s *State) assignSource(a Assign) error {
 		s.setAssignment(source, Assignment{Node: node, AssignmentEpoch: source})
 		s.begun[source] = true
 	} else {
-		s.catalog.TakenOver(s.index, source)
+		s.catalog.FailedOver(s.index, source)
 	}
 	s.version[node] = s.index
 	if assigned && old.Node != node {

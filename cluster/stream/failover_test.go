@@ -37,7 +37,7 @@ func (a *fakeAssignment) assign(here bool) {
 	a.epoch = a.w.at
 	a.w.away = !here
 	for _, s := range a.w.catalog.View().Sources() {
-		a.w.catalog.TakenOver(a.w.at, s.ID)
+		a.w.catalog.FailedOver(a.w.at, s.ID)
 	}
 	a.w.m.Reconcile(a.w.view())
 }

@@ -58,7 +58,7 @@ func TestJoiningWorkerIsNeitherCreditedNorMarked(t *testing.T) {
 		}, false, false},
 		"started over in a failover": {func(f *fixture) {
 			f.fake.index++
-			f.fake.catalog.TakenOver(f.fake.index, f.fake.catalog.SourceOf("2", 0))
+			f.fake.catalog.FailedOver(f.fake.index, f.fake.catalog.SourceOf("2", 0))
 			newIncarnation(f)
 			w, _ := f.fake.catalog.View().Worker("2")
 			f.fake.index++

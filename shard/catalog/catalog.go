@@ -11,7 +11,7 @@ import (
 var (
 	// ErrConflict means that the command contradicts an existing registration.
 	ErrConflict = errors.New("conflict")
-	// ErrNotFound means that the instance, rank, source or group does not exist.
+	// ErrNotFound means that the worker, rank, source or group does not exist.
 	ErrNotFound = errors.New("not found")
 	// ErrInvalid means that the command is malformed, whatever the state.
 	ErrInvalid = errors.New("invalid")
@@ -35,7 +35,7 @@ type Catalog struct {
 	index     uint64                 // log index of the latest change
 	nextGroup uint32                 // the highest group ID allocated so far
 	groups    map[GroupKey]*group    // groups that have workers
-	workers   map[string]*worker     // by instance
+	workers   map[string]*worker     // by name
 	sources   map[uint64]sourceOwner // by source ID
 	bound     map[sourceKey]*worker  // sources whose engines connect to the ingest node (Binds)
 	ranks     int                    // of all workers
@@ -61,7 +61,7 @@ type group struct {
 	firstFree int      // no slot below it is free
 }
 
-// worker is the mutable state of an instance.
+// worker holds the ranks and sources of one worker.
 type worker struct {
 	worker   string               // the worker's ID
 	group    *group               // the group of all its ranks
@@ -109,7 +109,7 @@ func (c *Catalog) Register(index uint64, r Registration) error {
 	}
 	if g == nil {
 		if c.nextGroup+1 >= MaxGroups {
-			return fmt.Errorf("%w: %d models have come and gone, and each had a number; found a new cluster", ErrExhausted, c.nextGroup)
+			return fmt.Errorf("%w: %d models have come and gone, and each had a number; bootstrap a new cluster", ErrExhausted, c.nextGroup)
 		}
 		c.nextGroup++
 		g = &group{id: c.nextGroup, key: r.Group, blockSize: r.BlockSize}
@@ -183,7 +183,7 @@ func (c *Catalog) addSource(w *worker, k sourceKey, id uint64) {
 	}
 }
 
-// checkBound refuses a second instance with the same topic on one bound socket, because their messages would
+// checkBound refuses a second worker with the same topic on one bound socket, because their messages would
 // be indistinguishable.
 func (c *Catalog) checkBound(r Registration) error {
 	if w := c.bound[sourceKey{r.Endpoint, r.Topic}]; w != nil && w.worker != r.Worker {

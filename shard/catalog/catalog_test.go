@@ -164,7 +164,7 @@ func TestCatchUpAfterFailover(t *testing.T) {
 		}
 	}
 	check(0)
-	c.TakenOver(5, 1)
+	c.FailedOver(5, 1)
 	check(5, 0, 1)
 	check(1000, 0, 1)
 	_, err := c.NewIncarnation(6, "7", 0, 1)
@@ -242,7 +242,7 @@ func TestInvariants(t *testing.T) {
 			case 5:
 				for _, s := range c.View().Sources() {
 					if s.Worker == inst {
-						c.TakenOver(index, s.ID)
+						c.FailedOver(index, s.ID)
 						break
 					}
 				}

@@ -40,7 +40,7 @@ func (s Condition) String() string {
 	case Unindexed:
 		return "its model's full-attention layers lack the registered block size, so its score is 0; kvcluster workers names the size to register"
 	}
-	return fmt.Sprintf("standing %d", uint8(s))
+	return fmt.Sprintf("condition %d", uint8(s))
 }
 
 // SetCondition records the condition of an incarnation. It does nothing for another one.

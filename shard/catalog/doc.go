@@ -1,4 +1,4 @@
-// Package catalog is the state machine of the workers: index groups, instances and their ranks, incarnations,
+// Package catalog is the state machine of the workers: index groups, workers and their ranks, incarnations,
 // slots, and the sources (streams) that feed them. ARCHITECTURE.md defines the terms.
 //
 // Each command is a method of Catalog that takes the command's log index. The log is a counter on a
@@ -14,5 +14,5 @@
 //   - Every incarnation has a fresh slot (rule G1). A slot ID is reused only after Purged was applied for it
 //     (rule G2).
 //   - The first registration fixes a group's block size. The group is dropped with its last worker.
-//   - A source belongs to one instance and feeds only ranks of that instance.
+//   - A source belongs to one worker and feeds only ranks of that worker.
 package catalog

@@ -63,7 +63,7 @@ func endpointProblem(endpoint string) string {
 	return ""
 }
 
-// DynamoWorkerID returns the number by which Dynamo knows an instance. The instance is that number in decimal. If
+// DynamoWorkerID returns the number by which Dynamo knows a worker. Its name is that number in decimal. If
 // one process serves several groups, a slash and any text may follow.
 func DynamoWorkerID(worker string) (id uint64, ok bool) {
 	number, _, _ := strings.Cut(worker, "/")

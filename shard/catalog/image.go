@@ -10,7 +10,7 @@ type Image struct {
 	Index     uint64        `msgpack:"Index"`
 	NextGroup uint32        `msgpack:"NextGroup"`
 	Groups    []GroupImage  `msgpack:"Groups"`  // ordered by ID
-	Workers   []WorkerImage `msgpack:"Workers"` // ordered by instance
+	Workers   []WorkerImage `msgpack:"Workers"` // ordered by name
 }
 
 // GroupImage is one group of an Image.

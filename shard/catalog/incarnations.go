@@ -51,9 +51,9 @@ func (c *Catalog) NewIncarnation(index uint64, worker string, rank uint32, incar
 	return out, nil
 }
 
-// TakenOver records a failover of a source and marks its ranks as catching up (Rank.CatchingUp) until CaughtUp.
+// FailedOver records a failover of a source and marks its ranks as catching up (Rank.CatchingUp) until CaughtUp.
 // Their slots may lack events that only the previous ingest node had received.
-func (c *Catalog) TakenOver(index uint64, source uint64) {
+func (c *Catalog) FailedOver(index uint64, source uint64) {
 	w, k := c.findSource(source)
 	if w == nil {
 		return

@@ -44,9 +44,9 @@ type holders struct {
 // published is the basis of the latest view. Like the Catalog, it belongs to the goroutine that applies the log.
 type published struct {
 	view    *View                       // the latest view; nil = the next view is built from scratch
-	workers *btree.BTreeG[*workerEntry] // by instance; each view has a clone
+	workers *btree.BTreeG[*workerEntry] // by name; each view has a clone
 	sources *btree.BTreeG[sourceEntry]  // by source ID; each view has a clone
-	dirty   map[string]bool             // instances that have changed since the latest view
+	dirty   map[string]bool             // workers that have changed since the latest view
 }
 
 // changed records a change after which the next view is built from scratch.

@@ -36,7 +36,7 @@ func TestIncrementalViews(t *testing.T) {
 			gone, _ := c.NewIncarnation(index, worker, rank, incarnation)
 			retired = append(retired, gone)
 		case 2:
-			c.TakenOver(index, c.SourceOf(worker, rank))
+			c.FailedOver(index, c.SourceOf(worker, rank))
 		case 3:
 			_ = c.CaughtUp(index, worker, rank, incarnation)
 		case 4:

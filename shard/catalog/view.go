@@ -42,7 +42,7 @@ type Registration struct {
 	// rank. ReplayEndpoint and DynamoRecoveryPath then locate its recovery endpoint.
 	DynamoPublisher    uint64 `msgpack:"DynamoPublisher,omitempty"`
 	DynamoRecoveryPath string `msgpack:"DynamoRecoveryPath,omitempty"`
-	// Pool is the instance of the pool that an engine uses, NoPool, or "" if that is not stated.
+	// Pool is the name of the pool that an engine uses, NoPool, or "" if that is not stated.
 	Pool      string `msgpack:"Pool,omitempty"`
 	PoolURL   string `msgpack:"PoolURL,omitempty"`   // the master's HTTP address; "" = its default port is tried
 	PoolModel string `msgpack:"PoolModel,omitempty"` // the model's name in the keys; "" = one that fits the model
@@ -134,7 +134,7 @@ type Rank struct {
 	Reported Doubts `msgpack:"Reported,omitempty"`
 }
 
-// Worker is one instance in a View. Ranks are ordered by number.
+// Worker is a worker in a View. Ranks are ordered by number.
 type Worker struct {
 	Name     string
 	Group    *Group
@@ -142,7 +142,7 @@ type Worker struct {
 	Drainers Drainers // 0 = routable
 }
 
-// Source is one publisher address of one instance.
+// Source is one publisher address of one worker.
 type Source struct {
 	ID             uint64 // log index of the registration that began it
 	Worker         string
@@ -198,7 +198,7 @@ func (v *View) Groups() []*Group {
 	return out
 }
 
-// Workers returns all workers ordered by instance. The slice belongs to the view.
+// Workers returns all workers ordered by name. The slice belongs to the view.
 func (v *View) Workers() []Worker {
 	if v.NumWorkers() == 0 {
 		return nil

@@ -29,7 +29,7 @@ type Sample struct {
 	Queued      bool          // a message or timer seemed to wait, if only briefly. It never raises the level.
 	LinkDelay   time.Duration // that most links have
 	DiskStalled bool
-	Sidelined   bool // the node must lose its streams, but serves replicas, whose frames need its card
+	Sidelined   bool // the node must lose its streams, but serves replicas, whose frames need its NIC
 }
 
 // Pressure is the one state that admission, marks, failure detection and the status read.

@@ -137,7 +137,7 @@ func (q *Queue) takeTurns(now time.Duration, streams []*Stream, load Load) int {
 
 func (s *Stream) awaitsFailover() bool { return s.FailsOver && s.Lag < awaitFailover }
 
-// Spare returns how many current streams a starved node pauses after this step, to make room for its links. It
+// Spare returns how many current streams a starved node pauses after this step, to free bandwidth for its links. It
 // keeps a quarter of them, because only a current stream can be handed over.
 func (q *Queue) Spare(current, all int) int {
 	n := max(0, min(int(q.pauses), current-(all+3)/4))

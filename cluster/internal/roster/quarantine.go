@@ -57,7 +57,7 @@ func (r *Roster) quarantineEndedEarly() bool {
 	return slices.ContainsFunc(r.records, func(member *record) bool { return r.within(maxBackoffPeriods, member.recalledAt) })
 }
 
-// placeFor finds a place in quarantine for a member. If all are taken, or the others have long had no room for one
+// placeFor finds a place in quarantine for a member. If all are taken, or the others have long had no headroom for one
 // more, it returns the best member that can leave quarantine instead.
 func (d *decision) placeFor(member *record) (displaced *record, found bool) {
 	if member.inQuarantine() {

@@ -87,7 +87,7 @@ func (r *Roster) Follow(now time.Time, v *state.View, gossip func(state.Member) 
 		if member == nil {
 			member = &record{ladder: newLadder()}
 			for _, other := range r.records {
-				other.workload.abandonedAt = time.Time{} // there may be room now
+				other.workload.abandonedAt = time.Time{} // there may be headroom now
 			}
 		} else if member.Boot != m.Boot { // it has restarted
 			member.ladder = newLadder()

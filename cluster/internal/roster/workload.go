@@ -35,7 +35,7 @@ type workload struct {
 	// From this node's decisions.
 	bestRead      float64   // the most that it has read from the start of its quarantine on
 	knowsBestRead bool      // this node began that quarantine, so it knows bestRead
-	abandonedAt   time.Time // when its quarantine ended because the others had no room
+	abandonedAt   time.Time // when its quarantine ended because the others had no headroom
 	heldUntil     time.Time // see Roster.Hold
 }
 
