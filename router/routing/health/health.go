@@ -54,7 +54,7 @@ const (
 const (
 	OutErrors   = "errors"
 	OutStalled  = "stalled"
-	outRefusing = "refusing"
+	OutRefusing = "refusing"
 )
 
 var reasons = map[Event]string{
@@ -195,7 +195,7 @@ func (h *Rank) Out(now time.Duration) (reason string, hold time.Duration) {
 	case h.state >= Failing:
 		reason = reasons[h.entered]
 	case h.state == Refusing && now < h.until:
-		reason = outRefusing
+		reason = OutRefusing
 	}
 	return reason, h.until - now
 }
