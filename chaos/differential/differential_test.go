@@ -19,7 +19,7 @@ var (
 func references() Setup {
 	return Setup{
 		Open:      func() indexer.Index { return reference.New(reference.Config{}) },
-		Translate: func(c translate.Config) translate.Interface { return translate.New(c) },
+		Translate: func(c translate.Config) Translator { return translate.New(c) },
 	}
 }
 

@@ -354,7 +354,7 @@ func TestContentOnlyIsCreditedAtAll(t *testing.T) {
 func TestMemoryBound(t *testing.T) {
 	setup := references()
 	inner := setup.Translate
-	setup.Translate = func(c translate.Config) translate.Interface {
+	setup.Translate = func(c translate.Config) Translator {
 		c.MaxBlocks = 1000
 		return inner(c)
 	}

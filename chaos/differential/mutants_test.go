@@ -15,7 +15,7 @@ import (
 
 // badTranslator wraps the real translator and corrupts its input or its output.
 type badTranslator struct {
-	translate.Interface
+	Translator
 	config translate.Config
 	store  func(b *badTranslator, s translate.Store) translate.Outcome
 	remove func(b *badTranslator, tier indexer.Tier, engines []uint64) translate.Outcome
@@ -29,7 +29,7 @@ type badTranslator struct {
 
 func (b *badTranslator) Begin(sequence uint64) {
 	b.batch = sequence
-	b.Interface.Begin(sequence)
+	b.Translator.Begin(sequence)
 }
 
 func (b *badTranslator) Store(s translate.Store) translate.Outcome {
@@ -37,7 +37,7 @@ func (b *badTranslator) Store(s translate.Store) translate.Outcome {
 	if b.store != nil {
 		return b.store(b, s)
 	}
-	return b.Interface.Store(s)
+	return b.Translator.Store(s)
 }
 
 func (b *badTranslator) Remove(tier indexer.Tier, engines []uint64) translate.Outcome {
@@ -45,18 +45,18 @@ func (b *badTranslator) Remove(tier indexer.Tier, engines []uint64) translate.Ou
 	if b.remove != nil {
 		return b.remove(b, tier, engines)
 	}
-	return b.Interface.Remove(tier, engines)
+	return b.Translator.Remove(tier, engines)
 }
 
 func (b *badTranslator) Clear(tier indexer.Tier) translate.Outcome {
 	if b.clear != nil {
 		return b.clear(b, tier)
 	}
-	return b.Interface.Clear(tier)
+	return b.Translator.Clear(tier)
 }
 
 func (b *badTranslator) End(emit func(indexer.Frame) error) error {
-	err := b.Interface.End(func(f indexer.Frame) error {
+	err := b.Translator.End(func(f indexer.Frame) error {
 		if b.emit != nil {
 			f = b.emit(b, f)
 		}
@@ -82,11 +82,11 @@ var badTranslators = map[string]badTranslator{
 		if b.calls%30 == 0 {
 			engines = engines[:len(engines)-1]
 		}
-		return b.Interface.Remove(tier, engines)
+		return b.Translator.Remove(tier, engines)
 	}},
 	"a removal takes all tiers": {remove: func(b *badTranslator, _ indexer.Tier, engines []uint64) (o translate.Outcome) {
 		for t := range indexer.Tier(indexer.NumTiers) {
-			o = b.Interface.Remove(t, engines)
+			o = b.Translator.Remove(t, engines)
 		}
 		return o
 	}},
@@ -99,19 +99,19 @@ var badTranslators = map[string]badTranslator{
 				}
 			}
 		}
-		return b.Interface.Remove(tier, all)
+		return b.Translator.Remove(tier, all)
 	}},
 	"a clear forgets one tier": {clear: func(b *badTranslator, tier indexer.Tier) translate.Outcome {
 		if tier == indexer.AllTiers {
 			tier = indexer.Device
 		}
-		return b.Interface.Clear(tier)
+		return b.Translator.Clear(tier)
 	}},
 	"unknown parents are roots": {store: func(b *badTranslator, s translate.Store) translate.Outcome {
 		if s.HasParent && b.Lookup(s.Parent) != translate.HashHeld {
 			s.HasParent = false
 		}
-		return b.Interface.Store(s)
+		return b.Translator.Store(s)
 	}},
 	"every block has the event's parent": {store: func(b *badTranslator, s translate.Store) (o translate.Outcome) {
 		for i := range s.Engines {
@@ -120,7 +120,7 @@ var badTranslators = map[string]badTranslator{
 			if !s.Placeholder {
 				one.Content = blockhash.Content{Locals: s.Content.Locals[i : i+1]}
 			}
-			o = b.Interface.Store(one)
+			o = b.Translator.Store(one)
 		}
 		return o
 	}},
@@ -128,13 +128,13 @@ var badTranslators = map[string]badTranslator{
 		if n := len(s.Engines); n > 6 && !s.Placeholder {
 			s.Engines, s.Content.Locals = s.Engines[:n-1], s.Content.Locals[:n-1]
 		}
-		return b.Interface.Store(s)
+		return b.Translator.Store(s)
 	}},
 	"announcements are ignored": {store: func(b *badTranslator, s translate.Store) translate.Outcome {
 		if s.Placeholder {
 			return translate.Outcome{}
 		}
-		return b.Interface.Store(s)
+		return b.Translator.Store(s)
 	}},
 	"duplicates are not trimmed": {store: func(b *badTranslator, s translate.Store) translate.Outcome {
 		if !s.Placeholder && s.Tier == indexer.Device {
@@ -148,7 +148,7 @@ var badTranslators = map[string]badTranslator{
 				}
 			}
 		}
-		return b.Interface.Store(s)
+		return b.Translator.Store(s)
 	}},
 	"removals of one block are applied to its neighbour": {emit: func(b *badTranslator, f indexer.Frame) indexer.Frame {
 		return rewriteDrops(f, func(r indexer.Range) indexer.Range {
@@ -198,15 +198,15 @@ func (b *badTranslator) remember(s translate.Store) {
 	}
 }
 
-func mutated(proto badTranslator) func(translate.Config) translate.Interface {
-	return func(c translate.Config) translate.Interface {
+func mutated(proto badTranslator) func(translate.Config) Translator {
+	return func(c translate.Config) Translator {
 		b := proto
-		b.config, b.Interface, b.paths = c, translate.New(c), map[uint64][]uint64{}
+		b.config, b.Translator, b.paths = c, translate.New(c), map[uint64][]uint64{}
 		inner := b.store
 		b.store = func(b *badTranslator, s translate.Store) translate.Outcome {
 			if inner == nil {
 				b.remember(s)
-				return b.Interface.Store(s)
+				return b.Translator.Store(s)
 			}
 			defer b.remember(s)
 			return inner(b, s)

@@ -11,12 +11,23 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
+// Translator is a *translate.Translator, or one with a fault that the comparison must find.
+type Translator interface {
+	Begin(sequence uint64)
+	Store(translate.Store) translate.Outcome
+	Remove(tier indexer.Tier, engines []uint64) translate.Outcome
+	Clear(indexer.Tier) translate.Outcome
+	End(emit func(indexer.Frame) error) error
+	Lookup(engine uint64) translate.HashState
+	Stats() translate.Stats
+}
+
 // Setup describes the translator and the index under test.
 type Setup struct {
 	// Open returns a new, empty index.
 	Open func() indexer.Index
 	// Translate returns a new translator.
-	Translate func(translate.Config) translate.Interface
+	Translate func(translate.Config) Translator
 	// Partitions is the number of partitions; 0 means 4.
 	Partitions uint32
 	// Writers is the number of index writers, over which the slots are spread; 0 means 1.
@@ -59,7 +70,7 @@ type rank struct {
 	slot        indexer.Slot
 	incarnation uint64
 	sequence    uint64 // of the last batch
-	tr          translate.Interface
+	tr          Translator
 	w           indexer.Writer
 }
 
@@ -152,7 +163,7 @@ func (r *rank) send(events []model.Event) error {
 	return nil
 }
 
-func translateEvent(tr translate.Interface, e *model.Event) translate.Outcome {
+func translateEvent(tr Translator, e *model.Event) translate.Outcome {
 	tier := indexer.Tier(e.Tier)
 	switch e.Kind {
 	case model.Removed:

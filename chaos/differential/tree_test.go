@@ -22,7 +22,7 @@ func trees(t *testing.T, lanes int) Setup {
 			}
 			return x
 		},
-		Translate:  func(c translate.Config) translate.Interface { return translate.New(c) },
+		Translate:  func(c translate.Config) Translator { return translate.New(c) },
 		Partitions: uint32(3 * lanes),
 	}
 }

@@ -225,7 +225,7 @@ func TestOldAdapterBlocksAreNotOffloadedAgain(t *testing.T) {
 }
 
 func TestAdapterOfAHybridModelFromAnotherPath(t *testing.T) {
-	runWith(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)
 		w.register("w1", e)
 		serve := func(a weights, prompt string) {

@@ -35,7 +35,7 @@ func resized(size uint32, ev encode.Event) encode.Event {
 
 // AMD-AGI/Infera#98: the same hash occurs in Mamba groups and in the indexed group.
 func TestHashInTwoGroups(t *testing.T) {
-	runWith(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
 		mamba := store("", "abcde")
@@ -76,7 +76,7 @@ func TestFiveGroups(t *testing.T) {
 		window(3, "sliding_window_mla", 1, 3, 1001, hash("abcd")),
 		window(4, "chunked_local_attention", 8, 0, hash("ab"), hash("abcd")),
 	}
-	runWith(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
 		reusable := func(events ...encode.Event) int {
@@ -140,7 +140,7 @@ func TestCacheGroupClears(t *testing.T) {
 		"hybrid from the first batch":   {[][]encode.Event{{window, full}}, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			runWith(t, nil, func(w *world) {
+			run(t, nil, func(w *world) {
 				e := w.engine("e1", false)
 				w.register("w1", e)
 				for _, events := range c.batches {
@@ -159,7 +159,7 @@ func TestCacheGroupClears(t *testing.T) {
 
 // The clear with which the translator refuses a slot is counted once, and the rejected stores after it are not.
 func TestRefusalIsACountedClear(t *testing.T) {
-	runWith(t, []option{func(c *Config, _ *Deps) { c.MaxTainted = 1 }}, func(w *world) {
+	run(t, []option{func(c *Config, _ *Deps) { c.MaxTainted = 1 }}, func(w *world) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
 		e.publish(batch(store("", "ab")))
@@ -445,7 +445,7 @@ func TestOrphansAreShown(t *testing.T) {
 // The ranks of one source share an orphan budget. Exhausting it does not affect other workers.
 func TestOrphanBytes(t *testing.T) {
 	little := func(c *Config, _ *Deps) { c.OrphanBytes = 20_000 }
-	runWith(t, []option{little}, func(w *world) {
+	run(t, []option{little}, func(w *world) {
 		bad, good := w.engine("bad", false), w.engine("good", false)
 		w.register("bad", bad, 0, 1)
 		w.register("good", good)

@@ -12,7 +12,7 @@ import (
 func TestPhysicalCopies(t *testing.T) {
 	for _, count := range []bool{false, true} {
 		t.Run(fmt.Sprintf("count=%v", count), func(t *testing.T) {
-			runWith(t, nil, func(w *world) {
+			run(t, nil, func(w *world) {
 				e := w.engine("e1", false)
 				w.registerAs(catalog.Registration{Worker: "w1", Endpoint: e.endpoint, CountCopies: count})
 				e.publish(batch(store("", "abc")))
@@ -53,7 +53,7 @@ func TestStoresBelowHoles(t *testing.T) {
 // If a hash does not identify a prefix, no block below it counts for the rest of the incarnation. The other
 // blocks of the stream still count (rule N2).
 func TestContentOnlyHashes(t *testing.T) {
-	runWith(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
 		e.publish(batch(store("", "ab"), store("", "xy")))

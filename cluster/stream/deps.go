@@ -108,8 +108,6 @@ type Deps struct {
 	Log     Log
 	// NewWriter creates the writer of one loop. The Manager closes it.
 	NewWriter func() sink.Writer
-	// NewTranslator creates the translator of one incarnation; nil = translate.New.
-	NewTranslator func(translate.Config) translate.Interface
 	// NewDecoder creates the decoder of one loop; nil = event.NewDecoder.
 	NewDecoder func() Decoder
 	// Failover lets this node continue slots that another ingest node wrote. If it is nil, they start over.
@@ -154,9 +152,6 @@ type Deps struct {
 func (d *Deps) supports(protocol int) bool { return d.Supports == nil || d.Supports(protocol) }
 
 func (d *Deps) applyDefaults() {
-	if d.NewTranslator == nil {
-		d.NewTranslator = func(c translate.Config) translate.Interface { return translate.New(c) }
-	}
 	if d.NewDecoder == nil {
 		d.NewDecoder = func() Decoder {
 			return event.NewDecoder(event.DecoderConfig{KeepSparse: true, MergeRemovals: true})

@@ -27,7 +27,7 @@ func reportsDoubts(_ *Config, d *Deps) {
 
 func runDoubts(t *testing.T, opts []option, test func(w *world)) {
 	t.Helper()
-	runWith(t, append(opts, reportsDoubts), test)
+	run(t, append(opts, reportsDoubts), test)
 }
 
 // doubts returns those of w1, or else of the only worker.

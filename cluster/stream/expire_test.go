@@ -80,7 +80,7 @@ func TestChunksWithoutRemovalsAreBounded(t *testing.T) {
 
 func TestChunksWithRemovalsAreAllKept(t *testing.T) {
 	const many = 1<<17/conversationBlocks + 10
-	runWith(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		e := w.chunkedEngine()
 		e.publishEvent(encode.Event{Kind: event.Removed, Medium: "cpu", Group: -1, Hashes: []uint64{2}})
 		e.converse(w, 0, many)
@@ -91,7 +91,7 @@ func TestChunksWithRemovalsAreAllKept(t *testing.T) {
 }
 
 func TestFullNodeDropsChunksWithoutRemovalsFirst(t *testing.T) {
-	runWith(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		w.chunkedEngine().converse(w, 0, 4)
 		w.m.LimitCaches(w.t.Context(), 2*conversationBlocks, nil)
 		w.settle()

@@ -19,7 +19,7 @@ import (
 // runHealing runs a test with the healer. query passes a prompt to the healer and waits for its effect.
 func runHealing(t *testing.T, opts []option, test func(w *world, query func(Prompt))) {
 	t.Helper()
-	runWith(t, opts, func(w *world) { withHealer(w, test) })
+	run(t, opts, func(w *world) { withHealer(w, test) })
 }
 
 func withHealer(w *world, test func(w *world, query func(Prompt))) {

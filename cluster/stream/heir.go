@@ -3,7 +3,6 @@ package stream
 import (
 	"sync"
 
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
@@ -11,10 +10,10 @@ import (
 // otherwise wait for millions of blocks.
 type heir struct {
 	Inheritance
-	translator  write.Translator // use heirs.take
-	err         error            // of the adoption
-	invalid     error            // why no translator could be built
-	kept, loose int              // see translate.Heir.Inherit
+	translator  *translate.Translator // use heirs.take
+	err         error                 // of the adoption
+	invalid     error                 // why no translator could be built
+	kept, loose int                   // see translate.Translator.Inherit
 }
 
 // heirs holds the translators that are on their way to a loop, which may stop first. It is safe for concurrent use.
@@ -31,14 +30,14 @@ func (m *Manager) newHeir(cfg translate.Config, in Inheritance, err error) *heir
 	if err != nil || m.heirs.closed {
 		return h
 	}
-	h.translator = write.Adapt(m.deps.NewTranslator(cfg))
+	h.translator = translate.New(cfg)
 	h.kept, h.loose, h.invalid = h.translator.Inherit(in.Parts)
 	m.heirs.untaken.Store(h, struct{}{})
 	return h
 }
 
 // take returns the translator of h at the first call, and nil afterwards.
-func (all *heirs) take(h *heir) write.Translator {
+func (all *heirs) take(h *heir) *translate.Translator {
 	if _, first := all.untaken.LoadAndDelete(h); first {
 		return h.translator
 	}

@@ -2,37 +2,31 @@ package stream
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
-
-	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
-// slowHeir stands for the translator of a large worker.
-type slowHeir struct{ *translate.Translator }
-
-func (h slowHeir) Inherit(parts []translate.Inherited) (blocks, loose int, err error) {
-	time.Sleep(20 * time.Second)
-	return h.Translator.Inherit(parts)
-}
-
+// Building the translator of a large worker takes seconds, so it must need no time on the loop.
 func TestInheritDelaysNoOtherStream(t *testing.T) {
-	slow := func(c *Config, d *Deps) {
-		c.Loops = 1
-		d.NewTranslator = func(c translate.Config) translate.Interface { return slowHeir{translate.New(c)} }
-	}
-	runWithOwners(t, []option{slow}, func(w *world, x *fakeOwners) {
-		large, other := w.engine("e1", true), w.engine("e2", true)
-		w.register("w1", large)
-		grow(large, 0, 5)
+	runWithOwners(t, nil, func(w *world, x *fakeOwners) {
+		e := w.engine("e1", true)
+		w.register("w1", e)
+		grow(e, 0, 5)
 		w.wait(2 * time.Second) // until the owners have the cursor
-		x.move(func() {})
-		w.register("w2", other)
-		grow(other, 0, 3)
+		x.assign(false)
 		w.settle()
-		equal(t, "blocks of the other worker", w.source("w2").Ranks[0].Translator.Mapped, 3)
-		equal(t, "blocks inherited meanwhile", w.source("w1").Ranks[0].Translator.Mapped, 0)
-		w.wait(20 * time.Second)
-		equal(t, "blocks inherited", w.source("w1").Ranks[0].Translator.Mapped, 5)
+		x.assign(true)
+		synctest.Wait() // the adoption has begun, and the owners respond after w.delay
+		busy := make(chan struct{})
+		w.m.loops[0].tl.Post(func() { <-busy })
+		w.wait(2 * w.delay)
+		built := 0
+		for h := range w.m.heirs.untaken.Range {
+			built += h.(*heir).kept
+		}
+		close(busy)
+		equal(t, "blocks inherited while the loop was busy", built, 5)
+		equal(t, "blocks of the slot", w.source("w1").Ranks[0].Translator.Mapped, 5)
 		equal(t, "incarnations", w.renewals, 0)
 	})
 }

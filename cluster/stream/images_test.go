@@ -22,7 +22,7 @@ func withImage(ev encode.Event, i int, identity uint64) []byte {
 }
 
 func TestTextBeforeAnImageCounts(t *testing.T) {
-	runWith(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
 		e.publish(withImage(store("", "abIc"), 2, 0x9e3779b97f4a7c15))

@@ -47,7 +47,7 @@ func runWithOwners(t *testing.T, opts []option, test func(w *world, x *fakeOwner
 		make := d.NewWriter
 		d.NewWriter = func() sink.Writer { return positionChecker{make(), x} }
 	}}, opts...)
-	runWith(t, all, func(w *world) {
+	run(t, all, func(w *world) {
 		x.w = w
 		test(w, x)
 	})

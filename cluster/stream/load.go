@@ -10,7 +10,6 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/ingest/dump"
 	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -46,9 +45,9 @@ type loader struct {
 type load struct {
 	wire.Batch // without a payload
 	cache      *dump.Cache
-	tr         write.Translator // that it is being loaded into; nil = not begun
-	restricted bool             // only the blocks in demand are loaded
-	uncompared int              // see translate.Translator.Retain
+	tr         *translate.Translator // that it is being loaded into; nil = not begun
+	restricted bool                  // only the blocks in demand are loaded
+	uncompared int                   // see translate.Translator.Retain
 }
 
 // onCache queues a dump, unless the stream has all of it.

@@ -94,11 +94,11 @@ func TestSharedPrefixReturnsFromADumpWhileTheNodeIsFull(t *testing.T) {
 
 func TestAnotherNodeContinuesTheReportOfADrop(t *testing.T) {
 	var shared []losses.Loss
-	runWith(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		w.storeAndDrop("abc")
 		shared, _ = w.m.LossesSince(0)
 	})
-	runWith(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		w.m.MergeLosses(shared)
 		w.register("w1", w.engine("e1", false))
 		if r := w.source("w1").Ranks[0]; r.LastShed.IsZero() || r.Lacking != 3 || !r.LastCleared.IsZero() {

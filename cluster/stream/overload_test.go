@@ -31,7 +31,7 @@ func TestLocalDelaysCostNoBlocks(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			runWith(t, nil, func(w *world) {
+			run(t, nil, func(w *world) {
 				e := w.engine("e", true)
 				w.register("w1", e)
 				grow(e, 0, 3)
@@ -52,7 +52,7 @@ func TestLocalDelaysCostNoBlocks(t *testing.T) {
 func TestProbesArePaced(t *testing.T) {
 	const engines = 3 * probesPerTick
 	// All probes fall due within one tick.
-	runWith(t, []option{func(c *Config, _ *Deps) { c.ProbeAfter, c.Tick = time.Millisecond, time.Second }}, func(w *world) {
+	run(t, []option{func(c *Config, _ *Deps) { c.ProbeAfter, c.Tick = time.Millisecond, time.Second }}, func(w *world) {
 		probes, probed := map[time.Time]int{}, map[int]bool{}
 		for i := range engines {
 			e := w.engine(fmt.Sprint("e", i), true)
@@ -72,7 +72,7 @@ func TestProbesArePaced(t *testing.T) {
 
 // Replay endpoints that all respond after more than the timeout share a congested path.
 func TestCongestionCostsNoBlocks(t *testing.T) {
-	runWith(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		var all []*mockEngine
 		for i := range 20 {
 			e := w.engine(fmt.Sprint("e", i), true)
@@ -93,7 +93,7 @@ func TestCongestionCostsNoBlocks(t *testing.T) {
 }
 
 func TestIdleWorkerIsRefilledAfterItsReplayWasSilent(t *testing.T) {
-	runWith(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		e := w.engine("e", true)
 		w.register("w1", e)
 		grow(e, 0, 3)

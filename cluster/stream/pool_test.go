@@ -57,7 +57,7 @@ const (
 
 func runPool(t *testing.T, test func(w *poolWorld)) {
 	t.Helper()
-	runPoolIn(t, runWith, test)
+	runPoolIn(t, run, test)
 }
 
 // runPoolIn takes the function that makes the world.

@@ -96,7 +96,7 @@ func eachSeed(t *testing.T, f func(w *world, seed uint64, kind string)) {
 	for _, seed := range seeds {
 		for _, kind := range []string{"replay", "short replay", "no replay"} {
 			t.Run(fmt.Sprintf("%s/%d", kind, seed), func(t *testing.T) {
-				runWith(t, []option{func(c *Config, _ *Deps) {
+				run(t, []option{func(c *Config, _ *Deps) {
 					if seed%3 == 0 {
 						c.BufferBatches = 3
 					}

@@ -68,7 +68,7 @@ func TestRootStoreIsCountedOnlyIfItsWindowWasGone(t *testing.T) {
 
 // A DFlash drafter hits without its window.
 func TestContinuedReportWithoutItsWindowRaisesNoCount(t *testing.T) {
-	runWith(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
 		e.publish(batch(fullStore("", "ab"), windowStore("", "ab"), windowRemove("a", "ab")))
@@ -98,7 +98,7 @@ func TestRecomputationThatLooksLikeADraftersReport(t *testing.T) {
 		"stored again and evicted": {later: append(recompute("a"), windowRemove("a"))},
 	} {
 		t.Run(name, func(t *testing.T) {
-			runWith(t, nil, func(w *world) {
+			run(t, nil, func(w *world) {
 				e := w.engine("e1", false)
 				w.registerAs(catalog.Registration{Worker: "w1", Endpoint: e.endpoint, NoFullReports: c.noReports})
 				e.publish(batch(append(recompute("a"), recompute("x")...)...))
@@ -175,7 +175,7 @@ func TestGroupThatThePredecessorIgnoredIsALoss(t *testing.T) {
 }
 
 func TestSeveralFullAttentionSizesWithoutTheRegisteredOneNameTheRemedy(t *testing.T) {
-	runWith(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
 		large, partial := doubled(2, "full_attention", "", "abcd"), fullStore("abcd", "e")
@@ -189,7 +189,7 @@ func TestSeveralFullAttentionSizesWithoutTheRegisteredOneNameTheRemedy(t *testin
 }
 
 func TestSmallerWindowBesideMambaIsTheReasonForLowScores(t *testing.T) {
-	runWith(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
 		half := store("a", "b")

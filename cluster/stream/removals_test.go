@@ -13,7 +13,6 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
-	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
 // claimWriter follows what frames claim, without regard to names. It counts their ranges.
@@ -171,20 +170,20 @@ func TestMergedRemovalsOfRandomStreams(t *testing.T) {
 	}
 }
 
-// callCounter counts the removals that reach a translator.
-type callCounter struct {
-	*translate.Translator
-	calls int
+// removalCounter counts the decoded removals, each of which is one call of the translator.
+type removalCounter struct {
+	wire.Kind
+	removals int
 }
 
-func (c *callCounter) Remove(tier indexer.Tier, hashes []uint64) translate.Outcome {
-	c.calls++
-	return c.Translator.Remove(tier, hashes)
-}
-
-func (c *callCounter) RemoveGroup(id uint16, tier indexer.Tier, hashes []uint64) translate.Outcome {
-	c.calls++
-	return c.Translator.RemoveGroup(id, tier, hashes)
+func (c *removalCounter) Decode(in wire.Batch) (*event.Batch, error) {
+	b, err := c.Kind.Decode(in)
+	for i := 0; err == nil && i < len(b.Events); i++ {
+		if b.Events[i].Kind == event.Removed {
+			c.removals++
+		}
+	}
+	return b, err
 }
 
 // The work of the translator, of the links and of the tree follows the requests, not their blocks.
@@ -196,8 +195,8 @@ func TestWorkOfEvictionsDoesNotGrowWithTheirEvents(t *testing.T) {
 			w := newClaimWriter()
 			st := load.streams(t, w, 1)[0]
 			sl := st.src.slots[0]
-			tr := &callCounter{Translator: sl.Tr.(*translate.Translator)}
-			sl.Tr = tr
+			decoded := &removalCounter{Kind: st.src.kind}
+			st.src.kind = decoded
 			worker := load.worker(0, capacity)
 			for range batches {
 				subscriber{st.src}.OnMessage(worker.publish())
@@ -210,8 +209,8 @@ func TestWorkOfEvictionsDoesNotGrowWithTheirEvents(t *testing.T) {
 			if strings.HasSuffix(load.name, "chunks") { // each has its own removal
 				limit += int(sl.N.Dropped) / chunkBlocks
 			}
-			if tr.calls > limit || w.ranges > limit {
-				t.Errorf("%d removals and %d ranges for %d batches", tr.calls, w.ranges, batches)
+			if decoded.removals == 0 || decoded.removals > limit || w.ranges > limit {
+				t.Errorf("%d removals and %d ranges for %d batches", decoded.removals, w.ranges, batches)
 			}
 		})
 	}

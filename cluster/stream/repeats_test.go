@@ -269,7 +269,7 @@ func (c *copyCache) evict() encode.Event {
 // With recomputations and reports in any order, no score is too high, and a prompt is exact right after its store.
 func TestRandomCopiesAndReports(t *testing.T) {
 	for seed := range uint64(130) {
-		runWith(t, nil, func(w *world) {
+		run(t, nil, func(w *world) {
 			rng := rand.New(rand.NewPCG(seed, 7))
 			e := w.engine("e1", true)
 			w.register("w1", e)

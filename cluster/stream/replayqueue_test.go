@@ -111,7 +111,7 @@ func TestTurnsFollowTheResponseSize(t *testing.T) {
 
 // Checks of silent endpoints need no turn. Otherwise, enough of them would occupy all turns forever.
 func TestChecksDoNotDelayJoins(t *testing.T) {
-	runWith(t, []option{func(c *Config, _ *Deps) { c.ProbeAfter, c.ProbeMax = time.Second, time.Second }}, func(w *world) {
+	run(t, []option{func(c *Config, _ *Deps) { c.ProbeAfter, c.ProbeMax = time.Second, time.Second }}, func(w *world) {
 		for i := range 100 {
 			e := w.engine(fmt.Sprint("e", i), true)
 			e.hang = true

@@ -24,7 +24,7 @@ func TestLoopsShareTheReplayMemory(t *testing.T) {
 	} {
 		for i, loops := range []int{1, 4, 40} {
 			t.Run(fmt.Sprint(name, "/", loops), func(t *testing.T) {
-				runWith(t, []option{func(c *Config, _ *Deps) { c.Loops = loops }}, func(w *world) {
+				run(t, []option{func(c *Config, _ *Deps) { c.Loops = loops }}, func(w *world) {
 					w.m.usage.Store(&budget.Usage{Budget: c.budget})
 					w.m.cfg.Admission.Observe(admission.Sample{Streams: c.level})
 					all := make([]*mockEngine, engines)

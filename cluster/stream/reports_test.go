@@ -118,7 +118,7 @@ func TestRecomputedPrefixIsCounted(t *testing.T) {
 
 func TestRemedyForOrphansRespectsNoFullReports(t *testing.T) {
 	for _, none := range []bool{false, true} {
-		runWith(t, nil, func(w *world) {
+		run(t, nil, func(w *world) {
 			e := w.lateEngine("e1")
 			w.registerAs(catalog.Registration{Worker: "w1", Endpoint: e.endpoint, NoFullReports: none})
 			e.publish(batch(fullStore("ab", "c")))
@@ -130,7 +130,7 @@ func TestRemedyForOrphansRespectsNoFullReports(t *testing.T) {
 }
 
 func TestPrefixMatchUnitIsNoBlockSizeMismatch(t *testing.T) {
-	runWith(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
 		partial := store("ab", "c")
@@ -266,7 +266,7 @@ func TestRandomReportsAndRepeats(t *testing.T) {
 
 func TestChunkedAttentionAfterMissedStoresNamesTheRemedy(t *testing.T) {
 	for none, want := range map[bool]int{false: 0, true: 2} {
-		runWith(t, nil, func(w *world) {
+		run(t, nil, func(w *world) {
 			e := w.lateEngine("e1")
 			w.registerAs(catalog.Registration{Worker: "w1", Endpoint: e.endpoint, NoFullReports: none})
 			e.publish(batch(fullStore("", "ab"), of(1, "chunked_local_attention", store("", "ab"))))

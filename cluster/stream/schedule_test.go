@@ -14,7 +14,7 @@ func TestFlowingSourcesTakeTurns(t *testing.T) {
 	const workers, ticks = 5 * flowingPerTick, 50
 	var cursors [workers]atomic.Int64 // by slot
 	countCursors := func(_ *Config, d *Deps) { d.Cursor = func(c Cursor) { cursors[c.Slot].Add(1) } }
-	runWith(t, []option{countCursors}, func(w *world) {
+	run(t, []option{countCursors}, func(w *world) {
 		var engines []*mockEngine
 		for i := range workers {
 			engines = append(engines, w.engine(fmt.Sprint("e", i), false))
@@ -91,7 +91,7 @@ func TestCursorsAreSentTogether(t *testing.T) {
 			moments[time.Now()]++
 		}
 	}
-	runWith(t, []option{record}, func(w *world) {
+	run(t, []option{record}, func(w *world) {
 		var engines []*mockEngine
 		publishFor := func(d time.Duration) {
 			const step = 100 * time.Millisecond

@@ -137,7 +137,7 @@ func TestSilentReplayIsNoWorseThanNone(t *testing.T) {
 }
 
 func TestSilentReplayIsRetriedWithGrowingDelays(t *testing.T) {
-	runWith(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		e := registerSilent(w)
 		var requestTimes []time.Time
 		e.onRequest = func(uint64) { requestTimes = append(requestTimes, time.Now()) }

@@ -84,7 +84,7 @@ func (sl *slot) setIncarnation(r catalog.Rank, own bool) {
 }
 
 func (sl *slot) openTranslator() {
-	sl.SetTranslator(write.Adapt(sl.src.loop.m.deps.NewTranslator(sl.translatorConfig())))
+	sl.SetTranslator(translate.New(sl.translatorConfig()))
 }
 
 // translatorConfig returns a configuration whose functions any goroutine may call.

@@ -102,7 +102,7 @@ func TestStreamThatCannotWorkNamesTheCause(t *testing.T) {
 		"no block hash":          publish(encode.Event{Kind: event.Stored, Medium: "cpu", Group: -1}),
 		"not KV event batches":   func(e *mockEngine) { e.sendRaw([]byte("kv")) },
 	} {
-		runWith(t, nil, func(w *world) {
+		run(t, nil, func(w *world) {
 			e := w.engine("e1", true)
 			e.topic = "kv"
 			r := catalog.Registration{Worker: "w1", Endpoint: e.endpoint, ReplayEndpoint: e.replay, Topic: e.topic}

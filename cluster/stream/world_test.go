@@ -18,7 +18,6 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
 	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/indexer/sink"
-	"github.com/kvcluster/kvcluster/indexer/translate"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -52,16 +51,8 @@ type world struct {
 
 type option func(*Config, *Deps)
 
-// run runs a test twice, each time in a new world: with plainTranslator and with the real translator.
+// run runs a test in a new world.
 func run(t *testing.T, opts []option, test func(w *world)) {
-	t.Helper()
-	t.Run("plain", func(t *testing.T) {
-		runWith(t, append([]option{func(_ *Config, d *Deps) { d.NewTranslator = newPlain }}, opts...), test)
-	})
-	t.Run("real", func(t *testing.T) { runWith(t, opts, test) })
-}
-
-func runWith(t *testing.T, opts []option, test func(w *world)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		w := &world{t: t, net: newScriptNet(), catalog: catalog.New(), model: "m", delay: 20 * time.Millisecond}
@@ -435,5 +426,3 @@ func wantReplayRequests(t *testing.T, e *mockEngine, want ...uint64) {
 }
 
 var errNoLeader = errors.New("no leader")
-
-var _ translate.Interface = (*plainTranslator)(nil)

@@ -62,7 +62,7 @@ func (sl *Slot) untrack(ev *event.Event, remedy string) {
 // because their stores may precede those of the full-attention group.
 func (sl *Slot) findGroups(events []event.Event) {
 	t := sl.Tr
-	if t == nil || sl.Limits.NoGroups {
+	if t == nil {
 		return
 	}
 	further := sl.findSizes(events)

@@ -77,7 +77,7 @@ func (sl *Slot) rootStores(before, events []event.Event) (n int, report bool) {
 		group = ev.Group
 		dense = dense && hashesEveryBlock(ev)
 	}
-	if sl.Limits.NoGroups || !dense || len(hashes) == 0 {
+	if !dense || len(hashes) == 0 {
 		return n, false
 	}
 	last := hashes[len(hashes)-1]

@@ -17,31 +17,8 @@ type Inherited struct {
 	Extents []indexer.Extent // the result of indexer.Index.Dump
 }
 
-// Heir is a translator that can continue a slot after a failover.
-type Heir interface {
-	Interface
-	// Inherit initializes an empty translator from the dumps of the slot's replicas. parts must include every
-	// partition that has a replica. A missing partition is treated as having the highest cursor. The caller
-	// then replays the batches from the lowest cursor on, and each batch is skipped for the partitions that
-	// have already applied it (rule T4). Inherit returns the number of blocks, and how many of them are loose,
-	// that is, have an unknown path tag. After an error, the translator can only be closed. Inherit does not use
-	// Config.Scratch, so it may run on another goroutine than the later calls.
-	Inherit(parts []Inherited) (blocks, loose int, err error)
-	// Inheriting reports whether the replay is still in progress: no batch beyond the highest cursor has begun.
-	Inheriting() bool
-	// Disinherit ends the replay early. All later batches apply to every partition.
-	Disinherit()
-	// Orphaned returns the batch that stored the oldest orphan. Dumps do not contain orphans, so an heir
-	// recovers them only if the replay starts at that batch or earlier.
-	Orphaned() (batch uint64, ok bool)
-	// Sound returns false once a hash is tainted. Dumps do not record taint, so an heir would credit blocks that
-	// rule N2 excludes.
-	Sound() bool
-}
-
-var _ Heir = (*Translator)(nil)
-
-// Orphaned implements Heir.
+// Orphaned returns the batch that stored the oldest orphan. Dumps do not contain orphans, so an heir
+// recovers them only if the replay starts at that batch or earlier.
 func (t *Translator) Orphaned() (batch uint64, ok bool) { return t.pool.oldest() }
 
 // ErrInherit is wrapped by errors of Inherit.
@@ -60,19 +37,27 @@ func (h *heir) cursor(p indexer.PartitionID) uint64 {
 	return h.last
 }
 
-// Inheriting implements Heir.
+// Inheriting reports whether the replay is still in progress: no batch beyond the highest cursor has begun.
 func (t *Translator) Inheriting() bool { return t.heir != nil }
 
 // InheritedPosition returns the highest applied position of the inherited replicas. It requires Inheriting.
 func (t *Translator) InheritedPosition() uint64 { return t.heir.last }
 
-// Sound implements Heir.
+// Sound returns false once a hash is tainted. Dumps do not record taint, so an heir would credit blocks that
+// rule N2 excludes.
 func (t *Translator) Sound() bool { return len(t.taint) == 0 && !t.refused }
 
-// Disinherit implements Heir.
+// Disinherit ends the replay early. All later batches apply to every partition.
 func (t *Translator) Disinherit() { t.heir = nil }
 
-// Inherit implements Heir. Each run can be rebuilt independently, because its indexer.Mark holds its namespace
+// Inherit initializes an empty translator from the dumps of the slot's replicas. parts must include every
+// partition that has a replica. A missing partition is treated as having the highest cursor. The caller
+// then replays the batches from the lowest cursor on, and each batch is skipped for the partitions that
+// have already applied it (rule T4). Inherit returns the number of blocks, and how many of them are loose,
+// that is, have an unknown path tag. After an error, the translator can only be closed. Inherit does not use
+// Config.Scratch, so it may run on another goroutine than the later calls.
+//
+// Each run can be rebuilt independently, because its indexer.Mark holds its namespace
 // and the path tag of its parent. The tags of its blocks are computed from the preceding hashes, but a dump
 // lacks the hashes of dead names. All blocks after a run's first dead name are therefore loose, as are all
 // blocks of a run without a mark.

@@ -64,7 +64,7 @@ func (s step) hashes() (out []uint64) {
 	return out
 }
 
-func (s step) translate(t Interface) Outcome {
+func (s step) translate(t *Translator) Outcome {
 	switch s.kind {
 	case 'r':
 		return t.Remove(s.tier, s.hashes())
@@ -177,7 +177,7 @@ func failover(batches [][]step, n int, cursors [failoverParts]uint64, v variant,
 		p.order, p.budget = slices.Clone(p.order), nil
 		pool = &p
 	}
-	run := func(t Interface, seq uint64, emit func(indexer.Frame) error) {
+	run := func(t *Translator, seq uint64, emit func(indexer.Frame) error) {
 		t.Begin(seq)
 		for _, s := range batches[seq-1] {
 			s.translate(t)

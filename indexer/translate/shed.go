@@ -9,7 +9,9 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Shed implements Interface. It drops blocks to meet a memory limit (rule N8).
+// Shed drops a share, in (0, 1], of the blocks in the partitions for which in returns true (nil = all), to meet a
+// memory limit (rule N8). It must be called within a batch. The number is rounded up. Leaves go first, least
+// recently used first, and prefixes that many conversations have shared go last.
 func (t *Translator) Shed(share float64, in func(indexer.PartitionID) bool) Outcome {
 	t.mustBeOpen()
 	var out Outcome

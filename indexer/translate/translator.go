@@ -49,8 +49,6 @@ type Translator struct {
 	lossesAtClear uint64 // losses() when the device tier was last cleared
 }
 
-var _ Interface = (*Translator)(nil)
-
 // New returns an empty translator. It panics if cfg.Partition is nil.
 func New(cfg Config) *Translator {
 	if cfg.Partition == nil {
@@ -100,7 +98,8 @@ func (t *Translator) Begin(sequence uint64) {
 
 // End closes the batch and passes each frame to emit, even if an earlier call failed. It returns the joined
 // errors. After an error, the run numbers that this batch emptied are never reused, because an owner may not
-// know that they are free.
+// know that they are free. There is at most one frame per partition, and it is valid until the next Begin of any
+// translator with the same Scratch.
 func (t *Translator) End(emit func(indexer.Frame) error) error {
 	t.mustBeOpen()
 	t.flushRanges()

@@ -85,7 +85,7 @@ type Outcome struct {
 	Unknown     int   // removed hashes that the tier does not hold; unknown placeholder hashes
 	Uncredited  int   // blocks that were not indexed, for example because of a tainted hash
 	OrphansLost int   // orphans evicted from the full pool
-	Settled     int   // replayed blocks that their partition has already applied (see Heir)
+	Settled     int   // replayed blocks that their partition has already applied (see Translator.Inherit)
 	Shed        int   // blocks dropped from all tiers to meet a memory limit
 	Uncertain   int   // ended claims of which an uncounted copy may remain; see Translator.NoteRepeat
 	Copies      int   // uncounted copies that a removal or a later store has proved
@@ -131,34 +131,11 @@ type Stats struct {
 	Orphans     uint64
 	OrphanBytes uint64 // estimated
 	Tainted     uint64 // tainted hashes
-	Loose       uint64 // loose blocks; see Heir
+	Loose       uint64 // loose blocks; see Translator.Inherit
 	Repeated    uint64 // estimated blocks that may have an uncounted copy; see Translator.NoteRepeat
 	Unproved    uint64 // those of them that have lost their claims
 	Refused     bool
 	Bytes       uint64 // memory without Scratch, partly estimated
 	HeapBytes   uint64 // the part of Bytes that mapped blocks take outside Config.Memory
 	Lacking     uint64 // estimated orphans and shed blocks that the engine still holds
-}
-
-// Interface is the part of Translator that ingest needs for every stream. All methods must be called from one
-// goroutine.
-type Interface interface {
-	// Begin opens a batch. The batch's frames carry this sequence.
-	Begin(sequence uint64)
-	// Store, Remove and Clear translate one event each, in the order of the batch.
-	Store(s Store) Outcome
-	Remove(tier indexer.Tier, engines []uint64) Outcome
-	Clear(tier indexer.Tier) Outcome
-	// End closes the batch and passes its frames to emit, at most one per partition. The frames are valid
-	// until the next Begin of any translator with the same Scratch.
-	End(emit func(indexer.Frame) error) error
-	// Shed drops a share, in (0, 1], of the blocks in the partitions for which in returns true (nil = all). It
-	// must be called within a batch. The number is rounded up. Leaves go first, least recently used first,
-	// and prefixes that many conversations have shared go last.
-	Shed(share float64, in func(indexer.PartitionID) bool) Outcome
-	// Ahead is a prefetch hint for an upcoming event; see Translator.Ahead.
-	Ahead(hasParent bool, parent uint64, engines []uint64)
-	// Lookup returns the state of a hash.
-	Lookup(engine uint64) HashState
-	Stats() Stats
 }

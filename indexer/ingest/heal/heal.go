@@ -220,7 +220,7 @@ func (sl *Slot) scope(lora uint64) ancestry.Scope {
 func (sl *Slot) unprovable() bool { return sl.noPrefix || sl.Disordered }
 
 func (sl *Slot) mayRestore(now time.Time) bool {
-	if sl.Tr == nil || sl.Limits.NoHealing || sl.unprovable() {
+	if sl.Tr == nil || sl.unprovable() {
 		return false
 	}
 	return !sl.Inheriting() && sl.Phase == write.Active && !sl.throttled(now)

@@ -358,7 +358,7 @@ func (sl *Slot) BeginSurvey(now time.Time) {
 func (sl *Slot) Surveying() bool { return sl.needsSurvey() && sl.pool.survey.hurried() }
 
 func (sl *Slot) needsSurvey() bool {
-	if sl.pool.Inventory == nil || sl.Limits.NoHealing {
+	if sl.pool.Inventory == nil {
 		return false
 	}
 	return sl.pool.Contested() || sl.Unresolved() > 0

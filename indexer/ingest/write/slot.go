@@ -12,6 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/ingest/doubt"
 	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/indexer/translate"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -63,15 +64,14 @@ type Facts struct {
 
 // Incarnation is the part of a Slot that is replaced when it begins or inherits an incarnation.
 type Incarnation struct {
-	Tr       Translator // nil before adoption and once cleared
-	Limits   Limits     // of Tr
-	Used     bool       // the incarnation has seen events, so it may hold blocks
-	Exact    bool       // it was inherited from a complete slot
-	Emptied  bool       // the engine cleared its device after the missed batches
-	Lacks    bool       // a dump would restore blocks that are loose, or that a memory limit has dropped
-	Expires  bool       // the engine announces no removals from host memory; see Expire
-	Degraded string     // why the blocks may differ from the engine's; "" = not degraded
-	Repeats  bool       // the engine may hold second copies that were not counted; see translate.Translator.NoteRepeat
+	Tr       *translate.Translator // nil before adoption and once cleared
+	Used     bool                  // the incarnation has seen events, so it may hold blocks
+	Exact    bool                  // it was inherited from a complete slot
+	Emptied  bool                  // the engine cleared its device after the missed batches
+	Lacks    bool                  // a dump would restore blocks that are loose, or that a memory limit has dropped
+	Expires  bool                  // the engine announces no removals from host memory; see Expire
+	Degraded string                // why the blocks may differ from the engine's; "" = not degraded
+	Repeats  bool                  // the engine may hold second copies that were not counted; see translate.Translator.NoteRepeat
 	// Disordered is set once the engine has stored a block below one that it had evicted. Its stores then prove
 	// nothing about their ancestors.
 	Disordered      bool
@@ -83,12 +83,11 @@ type Incarnation struct {
 }
 
 // SetTranslator closes the slot's translator, without changing the index, and replaces it. tr may be nil.
-func (s *Slot) SetTranslator(tr Translator) {
+func (s *Slot) SetTranslator(tr *translate.Translator) {
 	if s.Tr != nil {
 		s.Tr.Close()
 	}
 	s.Tr = tr
-	s.Limits = limitsOf(tr)
 }
 
 // Advance makes seq the slot's latest batch.
