@@ -19,7 +19,6 @@ type Cause string
 const (
 	CPU     Cause = "cpu"     // events wait in this node's sockets
 	Network Cause = "network" // they wait in the network, or at the publisher for the network
-	Engine  Cause = "engine"  // they are already old when the publisher sends them; only release 0.5 reports it
 )
 
 // Behind describes the streams of one index group whose events are read late.

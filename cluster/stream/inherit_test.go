@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
-	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
 	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
@@ -68,7 +67,7 @@ func (l positionChecker) Write(f indexer.Frame) error {
 	old := l.x.positions[k]
 	c := l.x.cursors[h.Slot]
 	over := c.Incarnation == h.Incarnation && c.Unsound() // no successor will continue it
-	over = over || old == h && transfer.Repeats(h.Sequence) && l.x.w.m.loops[0].out.Repeats()
+	over = over || old == h && transfer.Repeats(h.Sequence)
 	if old.Incarnation == h.Incarnation && !over && (old.AssignmentEpoch > h.AssignmentEpoch || old.AssignmentEpoch == h.AssignmentEpoch && old.Sequence >= h.Sequence || h.Sequence == 0) && f.NumOps() > 0 && !clears(f) {
 		l.x.w.faults = append(l.x.w.faults, fmt.Sprintf("label %+v after %+v", h, old))
 	}
@@ -188,35 +187,29 @@ func TestInherit(t *testing.T) {
 
 // However often an idle worker must drop blocks, a successor continues it, and can drop further ones.
 func TestInheritShed(t *testing.T) {
-	inheritShed(t, state.Protocol10)
-	inheritShed(t, state.Protocol11)
-}
-
-func inheritShed(t *testing.T, protocol int) {
-	supports := func(_ *Config, d *Deps) { d.Supports = func(v int) bool { return v <= protocol } }
 	for _, times := range []int{1, indexer.MaxSince, 2 * indexer.MaxSince} {
-		runWithOwners(t, []option{supports}, func(w *world, x *fakeOwners) {
+		runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 			e := w.engine("e1", true)
 			w.register("w1", e)
 			for c := range 26 { // spread the blocks over the partitions
 				e.publish(batch(store("", string(rune('a'+c))+"ABCDEFGHIJKLMNOP"[:14])))
 			}
 			w.settle()
-			drop := func(round int) {
+			drop := func() {
 				before := w.source("w1").Ranks[0].Translator.Mapped
 				w.m.Shed(0.1, nil)
 				w.settle()
-				equal(t, "blocks were dropped", w.source("w1").Ranks[0].Translator.Mapped < before, round < indexer.MaxSince || protocol >= state.Protocol11)
+				equal(t, "blocks were dropped", w.source("w1").Ranks[0].Translator.Mapped < before, true)
 			}
-			for round := range times {
-				drop(round)
+			for range times {
+				drop()
 			}
 			w.wait(2 * time.Second)
 			x.move(func() {})
 			if !strings.Contains(w.failoverNote(0), "blocks kept") {
 				t.Errorf("after %d times: %q", times, w.failoverNote(0))
 			}
-			drop(times)
+			drop()
 		})
 	}
 }

@@ -161,11 +161,9 @@ func (m *Manager) newLoop(index int, tl transport.Loop) *loop {
 		replays: replayQueue{node: &m.replays, post: tl.Post},
 	}
 	l.out = write.Output{Emit: l.emit, CursorEvery: cfg.CursorEvery, Log: l.log}
-	l.out.NotesGaps = func() bool { return deps.supports(state.Protocol11) }
 	l.out.NotesFlags = func() bool { return deps.supports(state.Protocol15) }
 	l.out.CommitsDoubts = deps.commitsDoubts
 	if deps.Cursor != nil {
-		l.out.Repeats = func() bool { return deps.supports(state.Protocol11) }
 		l.out.Cursor = func(c write.Cursor) {
 			l.flushSoon()
 			deps.Cursor(Cursor(c))

@@ -4,7 +4,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -123,13 +122,8 @@ func TestStateThatOutlivesItsBlockSurvivesAMove(t *testing.T) {
 		ev.Hashes = ev.Hashes[len(ev.Hashes)-1:]
 		return ev
 	}
-	for _, c := range []struct {
-		protocol int
-		replays  bool
-		want     int
-	}{{state.Protocol13, false, 6}, {state.Protocol13, true, 6}, {state.Protocol12, false, 2}} {
-		supports := func(_ *Config, d *Deps) { d.Supports = func(protocol int) bool { return protocol <= c.protocol } }
-		runWithOwners(t, []option{supports}, func(w *world, x *fakeOwners) {
+	for _, replays := range []bool{false, true} {
+		runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 			e := w.engine("e1", true)
 			w.register("w1", e)
 			w.settle()
@@ -139,12 +133,12 @@ func TestStateThatOutlivesItsBlockSurvivesAMove(t *testing.T) {
 			e.publish(batch(mamba("ab", "cdef"), fullStore("ab", "cdef")))
 			e.publish(batch(fullRemove("abcdef"), fullRemove("abcde")))
 			w.wantResumable("abcdef", 2)
-			if !c.replays {
+			if !replays {
 				w.settle()
 			}
 			x.move(func() {})
 			e.publish(batch(mamba("abcd", "efg"), fullStore("abcd", "efg")))
-			w.wantResumable("abcdef", c.want)
+			w.wantResumable("abcdef", 6)
 			e.publish(batch(of(1, "", remove("abcdef"))))
 			w.wantResumable("abcdef", 2)
 			equal(t, "incarnation", w.incarnation("w1", 0), incarnation)

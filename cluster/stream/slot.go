@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
-	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/cluster/stream/internal/diagnose"
 	"github.com/kvcluster/kvcluster/cluster/stream/internal/wire"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -109,8 +108,6 @@ func (sl *slot) translatorConfig() translate.Config {
 		PersistCounts:   true,
 		TrustDevice:     true,
 		RetainLoose:     r.MayBeReloaded(),
-		PersistDoubts:   func() bool { return l.m.deps.supports(state.Protocol10) },
-		PersistUnmapped: func() bool { return l.m.deps.supports(state.Protocol13) },
 		MaxOrphanBlocks: l.cfg.MaxOrphanBlocks,
 		OrphanHeadroom:  s.orphans,
 		MaxTainted:      l.cfg.MaxTainted,

@@ -20,7 +20,7 @@ const sameLoss = 5 * time.Second
 type Rank struct {
 	Source uint64 `msgpack:"Source"`
 	Number uint32 `msgpack:"Number"`
-	// Drops selects the rank's entry for a Drop. A node before protocol 12 would take it for lost events.
+	// Drops selects the rank's entry for a Drop.
 	Drops bool `msgpack:"Drops,omitempty"`
 }
 

@@ -95,7 +95,7 @@ type droppedRecord struct {
 // dropped in this batch. Otherwise their counts would be recorded only if the block was removed before its groups.
 func (t *Translator) recallHomes() {
 	l := t.ledger
-	if !t.recordsUnmapped() || !slices.ContainsFunc(t.hybrid.visited, t.lacksHome) {
+	if !t.recordsDoubts() || !slices.ContainsFunc(t.hybrid.visited, t.lacksHome) {
 		return
 	}
 	l.recalled = map[uint64]uint16{}

@@ -94,8 +94,21 @@ func (r *oracleRun) compare(t *testing.T) (checkpoints int) {
 			}
 		}
 	}
-	if l := r.tr.ledger; l.count != records || l.attached != records {
-		t.Fatalf("batch %d: %d records, of which %d are attached; want %d", r.tr.seq, l.count, l.attached, records)
+	l := r.tr.ledger
+	detached := 0
+	for h, list := range l.records {
+		detached += len(list)
+		n := r.node(h)
+		counts := 0
+		for g := range r.groups {
+			counts += int(min(1, n.state(g, indexer.Device).count) + min(1, n.state(g, indexer.Host).count))
+		}
+		if n.tiers != 0 || len(list) > counts {
+			t.Fatalf("batch %d: hash %d has %d detached records, tiers %04b and %d counts", r.tr.seq, h, len(list), n.tiers, counts)
+		}
+	}
+	if l.count != records+detached || l.attached != records {
+		t.Fatalf("batch %d: %d records, of which %d are attached; want %d, and %d of unmapped hashes", r.tr.seq, l.count, l.attached, records, detached)
 	}
 	return checkpoints
 }

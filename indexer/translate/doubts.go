@@ -11,7 +11,7 @@ import (
 // A hybrid slot records one
 //
 //   - while a group holds a hash that is no longer mapped, in the partition that had its counts, unless those
-//     stay there (Config.PersistUnmapped), and
+//     stay there, and
 //   - from an uncounted store or the inheritance of a doubt until the device is cleared.
 
 // maxDoubts limits the doubts that uncounted stores add. Beyond it, the slot is not Inheritable. Its cursor says so
@@ -29,10 +29,7 @@ type doubts struct {
 }
 
 func (t *Translator) recordsDoubts() bool {
-	if t.ledger == nil || t.hybrid == nil || t.hybrid.pathOnly {
-		return false
-	}
-	return t.cfg.PersistDoubts != nil && t.cfg.PersistDoubts()
+	return t.ledger != nil && t.hybrid != nil && !t.hybrid.pathOnly
 }
 
 // doubt marks the hashes of an uncounted root store, and prepares their doubts.

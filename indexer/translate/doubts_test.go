@@ -8,9 +8,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-func doubtingSlot(t *testing.T, enabled bool) *splitSlot {
+func doubtingSlot(t *testing.T) *splitSlot {
 	s := newSplitSlot(t)
-	s.cfg.PersistDoubts = func() bool { return enabled }
 	s.batch(1, s.store)
 	return s
 }
@@ -34,27 +33,28 @@ func recordWords(parts []Inherited) (words []uint64) {
 	return words
 }
 
-// Snapshots hold ledger records, so this word of format 2 must stay readable. Release 0.5 cannot read it.
+// Snapshots hold ledger records, so this word of format 2 must stay readable.
 func TestDoubtRecordFixture(t *testing.T) {
 	const doubt = 0x2001
-	for enabled, want := range map[bool][]uint64{true: {doubt}, false: nil} {
-		s := doubtingSlot(t, enabled)
-		s.batch(2, func() { s.Remove(indexer.Device, []uint64{30}) }) // the window outlives it
-		parts := s.dump(2)
-		if got := recordWords(parts); !slices.Equal(got, want) {
-			t.Fatalf("enabled %v: records %x", enabled, got)
-		}
-		s.failOver(2, parts)
-		s.batch(4, func() { s.Store(Store{Engines: []uint64{30}, Content: blockhash.Content{Locals: []uint64{1}}}) })
-		if enabled && s.Lacks(7, []uint64{30}) {
-			t.Error("the heir rules out a window that the engine holds")
-		}
+	s := doubtingSlot(t)
+	s.batch(2, func() { s.MayBeReport([]uint64{30}, false) })
+	s.batch(3, func() {
+		s.RemoveGroup(7, indexer.Device, []uint64{10, 20, 30})
+		s.Remove(indexer.Device, []uint64{30})
+	})
+	parts := s.dump(3)
+	if got := recordWords(parts); !slices.Equal(got, []uint64{doubt}) {
+		t.Fatalf("records %x", got)
+	}
+	s.failOver(3, parts)
+	s.batch(5, s.storeBlock)
+	if s.Lacks(7, []uint64{30}) {
+		t.Error("the heir rules out a window that the engine may hold")
 	}
 }
 
 func outlivedSlot(t *testing.T) *splitSlot {
-	s := doubtingSlot(t, true)
-	s.cfg.PersistUnmapped = func() bool { return true }
+	s := doubtingSlot(t)
 	s.batch(2, func() { s.Remove(indexer.Device, []uint64{30}) })
 	return s
 }
@@ -63,7 +63,7 @@ func (s *splitSlot) storeBlock() {
 	s.Store(Store{Engines: []uint64{30}, Content: blockhash.Content{Locals: []uint64{1}}})
 }
 
-// Snapshots hold these records without a block, so they must stay readable. Release 0.8 refuses them.
+// Snapshots hold these records without a block, so they must stay readable.
 func TestRecordsOfAnUnmappedHashFixture(t *testing.T) {
 	const word, shape = 0x5_0007_1001, 0x3_0000
 	s := outlivedSlot(t)
@@ -99,7 +99,7 @@ func TestReplayDoesNotCountAnUnmappedHashTwice(t *testing.T) {
 }
 
 func TestDoubtsEndWithTheirCause(t *testing.T) {
-	s := doubtingSlot(t, true)
+	s := doubtingSlot(t)
 	s.batch(2, func() { s.Remove(indexer.Device, []uint64{30}) })
 	s.batch(3, func() { s.RemoveGroup(7, indexer.Device, []uint64{30}) })
 	if s.ledger.count > 0 {
@@ -118,7 +118,7 @@ func TestDoubtsEndWithTheirCause(t *testing.T) {
 
 // Only a frame that begins with a clear may go back to an earlier batch, as that of an unproved incarnation does.
 func TestRecordsWithoutBlocksAreClearedAndNotDropped(t *testing.T) {
-	s := doubtingSlot(t, true)
+	s := doubtingSlot(t)
 	s.batch(2, func() { s.Remove(indexer.Device, []uint64{30}) })
 	if s.blocks.len() > 0 || s.ledger.count == 0 {
 		t.Fatalf("%d blocks and %d records", s.blocks.len(), s.ledger.count)
@@ -138,7 +138,7 @@ func TestRecordsWithoutBlocksAreClearedAndNotDropped(t *testing.T) {
 }
 
 func TestDoubtsAreBounded(t *testing.T) {
-	s := doubtingSlot(t, true)
+	s := doubtingSlot(t)
 	s.batch(2, func() {
 		for h := range uint64(3 * maxDoubts) {
 			s.Store(Store{Engines: []uint64{100 + h}, Content: blockhash.Content{Locals: []uint64{100 + h}}})

@@ -145,10 +145,6 @@ func TestCountsAndCheckpoints(t *testing.T) {
 			writer, reader := index.NewWriter(), index.NewReader()
 			defer func() { reader.Close(); writer.Close(); index.Close() }()
 			cfg := Config{PersistCounts: true, TrustDevice: true, Partition: func(first uint64) indexer.PartitionID { return indexer.PartitionID(first % 2) }}
-			if seed%4 == 1 {
-				cfg.PersistDoubts = func() bool { return true }
-				cfg.PersistUnmapped = cfg.PersistDoubts
-			}
 			tr := New(cfg)
 			randomPath := func(n int) (path string) {
 				for range n {

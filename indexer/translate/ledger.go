@@ -8,9 +8,8 @@ import "github.com/kvcluster/kvcluster/indexer"
 // it describes. ledgerformat.go has the encoding, ledgerwrite.go updates the records at the end of a batch, and
 // ledgerinherit.go reads them after a failover.
 //
-// A group may hold a hash after its block is gone. With Config.PersistUnmapped, its records then stay in their
-// partition. Release 0.8 would start such a slot over. Other counts of unmapped hashes have no partition and are not
-// recorded. Losing them only lowers scores.
+// A group may hold a hash after its block is gone. Its records then stay in their partition. Other counts of unmapped
+// hashes have no partition and are not recorded. Losing them only lowers scores.
 type ledger struct {
 	records  map[uint64][]record // the stored records that are not attached (cellrecords.go), by described hash
 	peak     int                 // of len(records); see shrunk

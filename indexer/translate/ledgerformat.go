@@ -13,10 +13,7 @@ import "github.com/kvcluster/kvcluster/indexer"
 //	engine hash   the hash of the counted piece, or 0 for the described block itself
 //	local hash    (engine hash * tagMul) XOR the shape: offset of the piece (16) | split (16) | span (16) | 0 (16)
 //
-// Release 0.4 reads format 1 as an invalid tier, so it starts the slot over instead of inheriting it.
-//
-// Format 2 is a doubt (doubts.go): one block with count 1 and no other field. Release 0.5 would start the slot
-// over, so it is written only with Config.PersistDoubts.
+// Format 2 is a doubt (doubts.go): one block with count 1 and no other field.
 //
 // Window 0 marks the extra copies of the block itself.
 

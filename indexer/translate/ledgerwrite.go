@@ -85,11 +85,7 @@ func (t *Translator) partOfCounts(n node) (part uint16, ok bool) {
 		return t.runOf(n.id).part, true
 	}
 	part, ok = t.ledger.home(n.hash)
-	return part, ok && (t.recordsUnmapped() || t.hasBatch(t.parts.list[part].id))
-}
-
-func (t *Translator) recordsUnmapped() bool {
-	return t.recordsDoubts() && t.cfg.PersistUnmapped != nil && t.cfg.PersistUnmapped()
+	return part, ok && (t.recordsDoubts() || t.hasBatch(t.parts.list[part].id))
 }
 
 // takeRecords moves the detached records of a hash for which obsolete returns true to dst, and tries to attach

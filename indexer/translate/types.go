@@ -24,11 +24,6 @@ type Config struct {
 	// PersistCounts stores the counts of duplicate copies and cache groups in the index, below
 	// indexer.LedgerAnchor, so that they survive a failover.
 	PersistCounts bool
-	// PersistDoubts reports whether every possible heir can read ledger records of format 2; nil = no.
-	PersistDoubts func() bool
-	// PersistUnmapped reports whether every possible heir accepts the counts of cache groups for hashes that are
-	// no longer mapped; nil = no. It requires PersistDoubts.
-	PersistUnmapped func() bool
 	// TrustDevice lets device stores determine the position of a hash when lower-tier stores disagree.
 	// Otherwise any disagreement taints the hashes (rule N2).
 	TrustDevice bool

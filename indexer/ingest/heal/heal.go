@@ -294,7 +294,7 @@ func (sl *Slot) Tick(now time.Time) {
 		return
 	}
 	version := l.Healer.chains.Version()
-	if version == sl.version || sl.Exhausted() {
+	if version == sl.version {
 		return
 	}
 	sl.version = version

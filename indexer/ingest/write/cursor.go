@@ -21,7 +21,7 @@ type Cursor struct {
 const (
 	unsound = 0xffff // no other ingest node may continue the incarnation
 	gapped  = 0xfffe // see sequence.Stream.Gapped
-	missed  = 0x8000 // the slot is not complete; a successor that runs protocol 7 heals only then
+	missed  = 0x8000 // the slot is not complete
 
 	// Before protocol 15, these would be read as part of the group's number.
 	disordered = 0x4000 // Incarnation.Disordered
@@ -70,7 +70,7 @@ func (s *Slot) note(group int64, sound bool) uint16 {
 		return unsound
 	case group >= unproved-3: // it does not fit into the note
 		return unsound
-	case s.loaded != nil, s.gapped() && !s.Out.NotesGaps():
+	case s.loaded != nil:
 		return unsound
 	case s.gapped():
 		return gapped

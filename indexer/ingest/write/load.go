@@ -21,11 +21,7 @@ func (s *Slot) BeginLoad(seq uint64) {
 			written = true
 		}
 	}
-	switch {
-	case !written:
-	case s.Exhausted():
-		s.ContinueLoad()
-	default:
+	if written {
 		s.since = min(s.since+1, indexer.MaxSince)
 	}
 	s.Lacks = false

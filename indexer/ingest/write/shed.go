@@ -75,7 +75,7 @@ func (s *Slot) expire(n int, in func(indexer.PartitionID) bool) (freed uint64) {
 // beginDrop begins a synthetic batch, unless that would keep a successor from continuing the slot.
 func (s *Slot) beginDrop() bool {
 	s.endReplay()
-	if s.Inheriting() || s.Exhausted() {
+	if s.Inheriting() {
 		return false
 	}
 	s.BeginSynthetic()

@@ -19,12 +19,10 @@ import (
 // Output is the destination of a loop's frames and cursors.
 type Output struct {
 	Emit        func(indexer.Frame) error
-	Repeats     func() bool  // every member knows that a position may repeat; see transfer.Repeats
 	Cursor      func(Cursor) // nil = no other node continues a slot
 	CursorEvery time.Duration
 	NextCursors time.Time   // when all slots next send their cursors, so that those share one message per peer
-	NotesGaps   func() bool // every possible successor knows the note gapped
-	NotesFlags  func() bool // and the flags disordered and repeats
+	NotesFlags  func() bool // every possible successor knows the flags disordered and repeats
 	// CommitsDoubts reports whether the catalog carries doubts.
 	CommitsDoubts func() bool
 	Log           *slog.Logger
@@ -153,19 +151,10 @@ func (s *Slot) noteError(err error) {
 // BeginSynthetic begins a batch of changes that no engine batch caused, such as shedding and healing. Flush ends
 // it. Each such batch gets its own applied position, until the last one repeats.
 func (s *Slot) BeginSynthetic() {
-	if s.Exhausted() {
-		s.void(s.position()) // replicas with different content may now have the same applied position
-	}
 	if s.loaded == nil { // otherwise it shares the position of a dump's pieces
 		s.since = min(s.since+1, indexer.MaxSince)
 	}
 	s.Tr.Begin(s.position())
-}
-
-// Exhausted reports whether no applied position is left before the engine's next batch.
-func (s *Slot) Exhausted() bool {
-	atLast := s.since == indexer.MaxSince && s.loaded == nil
-	return atLast && s.Out.Cursor != nil && !s.Out.Repeats()
 }
 
 // Inheriting reports whether the slot replays batches that owners already have. A synthetic batch has no valid
