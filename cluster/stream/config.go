@@ -14,7 +14,6 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/budget"
 	"github.com/kvcluster/kvcluster/indexer/ingest/heal"
 	"github.com/kvcluster/kvcluster/shard"
-	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // LossPolicy selects what happens to a slot that has lost batches irrecoverably while its engine has provably
@@ -114,11 +113,6 @@ type Config struct {
 
 	// Admission is shared with the node's other components. The default is one for this Manager alone.
 	Admission *admission.Node
-
-	// AssignmentEpoch returns a source's assignment epoch: the Raft index at which it was assigned to this node. It
-	// returns 0 if the source is no longer assigned here. The default returns the source's ID. Reconcile and
-	// ReconcileSources call it once per source and view; Follow does not use it.
-	AssignmentEpoch func(catalog.Source) uint64
 }
 
 // positive gives a setting its default if it is 0, and returns an error if it is negative.
@@ -146,9 +140,6 @@ func (c *Config) complete() error {
 	c.DeadAfter = cmp.Or(c.DeadAfter, 30*time.Second)
 	c.HashSeed = cmp.Or(c.HashSeed, heal.DefaultSeed)
 	c.Admission = cmp.Or(c.Admission, new(admission.Node))
-	if c.AssignmentEpoch == nil {
-		c.AssignmentEpoch = func(s catalog.Source) uint64 { return s.ID }
-	}
 	errs := []error{
 		positive("Loops", &c.Loops, 1),
 		positive("Layout.Partitions", new(int64(c.Layout.Partitions)), 0),
@@ -165,7 +156,7 @@ func (c *Config) complete() error {
 		positive("LogTimeout", &c.LogTimeout, 10*time.Second),
 		positive("AdoptTimeout", &c.AdoptTimeout, 30*time.Second),
 		positive("CursorEvery", &c.CursorEvery, time.Second),
-		positive("FillPatience", &c.CatchUpTimeout, 10*time.Second),
+		positive("CatchUpTimeout", &c.CatchUpTimeout, 10*time.Second),
 		positive("Tick", &c.Tick, 200*time.Millisecond),
 	}
 	errs = append(errs, atLeast("RestartBackoffMax", c.RestartBackoffMax, "RestartBackoff", c.RestartBackoff))

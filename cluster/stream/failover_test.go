@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/zeebo/xxh3"
@@ -15,39 +14,23 @@ import (
 )
 
 // fakeAssignment simulates the log's assignment of all sources to this node or another one.
-type fakeAssignment struct {
-	w     *world
-	epoch uint64 // the current assignment epoch; 0 = each source's ID
-}
-
-func (a *fakeAssignment) option(c *Config, _ *Deps) {
-	c.AssignmentEpoch = func(s catalog.Source) uint64 {
-		if a.epoch == 0 {
-			return s.ID
-		}
-		return a.epoch
-	}
-}
+type fakeAssignment struct{ w *world }
 
 // assign commits a failover of all sources to this node, or to another node if here is false.
 func (a *fakeAssignment) assign(here bool) {
 	a.w.mu.Lock()
 	defer a.w.mu.Unlock()
 	a.w.at++
-	a.epoch = a.w.at
+	a.w.epoch = a.w.at
 	a.w.away = !here
 	for _, s := range a.w.catalog.View().Sources() {
 		a.w.catalog.FailedOver(a.w.at, s.ID)
 	}
-	a.w.m.Reconcile(a.w.view())
+	a.w.follow()
 }
 
 func runAssigned(t *testing.T, opts []option, test func(w *world, a *fakeAssignment)) {
-	a := &fakeAssignment{}
-	run(t, append([]option{a.option}, opts...), func(w *world) {
-		a.w, a.epoch = w, 0
-		test(w, a)
-	})
+	run(t, opts, func(w *world) { test(w, &fakeAssignment{w}) })
 }
 
 // ingestedElsewhere registers w1 as if another node ingested it, and writes that node's blocks for path into the
@@ -245,24 +228,6 @@ func TestLaterRankIsNoFailover(t *testing.T) {
 		if w := slices.Concat(w.source("w1").Ranks[1].Warnings, w.source("w1").Ranks[1].Notes); len(w) > 0 {
 			t.Errorf("warnings %q", w)
 		}
-	})
-}
-
-// Config.AssignmentEpoch returns 0 when a newer view has removed the assignment. The source must keep running unchanged
-// until that view arrives.
-func TestEpochUnknown(t *testing.T) {
-	runAssigned(t, nil, func(w *world, a *fakeAssignment) {
-		e := w.engine("e1", true)
-		w.register("w1", e)
-		grow(e, 0, 3)
-		w.m.cfg.AssignmentEpoch = func(catalog.Source) uint64 { return 0 }
-		w.mu.Lock()
-		w.m.Reconcile(w.view())
-		w.mu.Unlock()
-		synctest.Wait()
-		grow(e, 3, 2)
-		w.want("abcde", 5)
-		equal(t, "lives", w.renewals, 0)
 	})
 }
 

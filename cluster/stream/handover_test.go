@@ -62,14 +62,13 @@ func (h *handoverLog) apply(incoming bool, step state.HandoverStep, at state.Pos
 	defer w.mu.Unlock()
 	w.at++
 	if h.last = (state.AdvanceHandover{}); step == state.HandoverRelease {
-		h.epoch, w.away = w.at, !incoming
+		w.epoch, w.away = w.at, !incoming
 	}
-	var all []Handover
+	w.handover = Handover{}
 	if step != 0 && (incoming || !w.away) {
-		all = []Handover{{state.Handover{ID: 1, Step: step, Position: at, Loss: h.loss}, w.catalog.View().Sources()[0], h.epoch, incoming}}
+		w.handover = Handover{state.Handover{ID: 1, Step: step, Position: at, Loss: h.loss}, w.catalog.View().Sources()[0], w.epoch, incoming}
 	}
-	w.m.SetHandovers(all)
-	w.m.Reconcile(w.view())
+	w.follow()
 }
 
 func (h *handoverLog) proposed() state.AdvanceHandover {

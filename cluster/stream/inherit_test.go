@@ -40,7 +40,7 @@ type replicaKey struct {
 func runWithOwners(t *testing.T, opts []option, test func(w *world, x *fakeOwners)) {
 	t.Helper()
 	x := &fakeOwners{cursors: map[indexer.Slot]Cursor{}, positions: map[replicaKey]indexer.Header{}}
-	all := append([]option{x.option, func(c *Config, d *Deps) {
+	all := append([]option{func(c *Config, d *Deps) {
 		d.Failover = x
 		d.Cursor = x.cursor
 		make := d.NewWriter

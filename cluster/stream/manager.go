@@ -55,14 +55,12 @@ type Manager struct {
 	// mu guards the fields inside it.
 	mu struct {
 		sync.Mutex
-		index     uint64               // Raft index of view
-		view      *catalog.View        // the latest reconciled view
-		entries   map[uint64]*entry    // the sources that this node ingests, by ID
-		byWorker  map[string][]*entry  // the same entries, by worker
-		load      []int                // number of sources per loop
-		bound     map[string]*boundUse // listening endpoints that are in use
-		handovers map[uint64]Handover  // by source ID; see SetHandovers
-		standby   map[uint64]*entry    // sources that a handover offers to this node, by ID
+		view     *catalog.View        // the latest reconciled view
+		entries  map[uint64]*entry    // the sources that this node ingests, by ID
+		byWorker map[string][]*entry  // the same entries, by worker
+		load     []int                // number of sources per loop
+		bound    map[string]*boundUse // listening endpoints that are in use
+		standby  map[uint64]*entry    // sources that a handover offers to this node, by ID
 		// owned has the incarnations that this manager may have written and has not yet reported as purged.
 		owned map[catalog.Retired]*ownedIncarnation
 		// left has, by worker, the owned incarnations whose source was closed here, or reopened under another epoch.
@@ -96,7 +94,7 @@ type entry struct {
 // boundUse has the loop index of a listening endpoint and the number of sources that share it.
 type boundUse struct{ loop, sources int }
 
-// New creates a manager and its loops, which start with Run. Follow and Reconcile may be called before Run.
+// New creates a manager and its loops, which start with Run. Follow may be called before Run.
 func New(cfg Config, deps Deps) (*Manager, error) {
 	if err := cfg.complete(); err != nil {
 		return nil, err
@@ -299,7 +297,7 @@ func (m *Manager) retireLeft(worker string) {
 // Reports returns whether this manager will report a retired slot through Log.Purged. That is the case if it
 // owned the incarnation at some time and has not reported it yet. Other components must purge all other slots.
 //
-// Ownership begins with the Follow or Reconcile call that assigns the incarnation. Call Reports only for
+// Ownership begins with the Follow call that assigns the incarnation. Call Reports only for
 // incarnations that have ended. A true result is a promise that the manager keeps.
 func (m *Manager) Reports(r catalog.Retired) bool {
 	m.mu.Lock()

@@ -1,7 +1,6 @@
 package stream
 
 import (
-	"maps"
 	"slices"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -11,82 +10,38 @@ import (
 // Follow opens, updates and closes sources to match those that a view assigns or offers to the node. since is
 // the view of the previous call, or nil. Follow returns before the loops have applied the changes.
 func (m *Manager) Follow(v, since *state.View, node string) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	before := m.mu.view
-	changed := v.ChangedSources(since)
-	m.reconcile(v.Catalog, changed, func(id uint64) (Handover, bool) {
+	m.reconcile(v.Catalog, v.ChangedSources(since), func(id uint64) (Handover, bool) {
 		a := v.Assignment(id)
 		spec, ok := v.Catalog.Source(id)
 		return Handover{a.Handover, spec, a.AssignmentEpoch, a.Handover.To == node}, ok && a.Node == node
 	})
+}
+
+// assignments returns a source with its epoch and its handover, if any, and whether this node ingests it.
+type assignments func(id uint64) (h Handover, mine bool)
+
+// reconcile applies a view to the sources that have changed. It ignores views older than the latest.
+func (m *Manager) reconcile(view *catalog.View, changed []uint64, assigned assignments) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	before := m.mu.view
+	if before != nil && view.Index < before.Index {
+		return
+	}
+	m.mu.view = view
+	m.reconcileEntries(view, changed, assigned)
 	for _, id := range changed {
-		spec, exists := v.Catalog.Source(id)
+		spec, exists := view.Source(id)
 		if !exists && before != nil {
 			spec, _ = before.Source(id)
-			m.forgetGroup(v.Catalog, spec.Group)
+			m.forgetGroup(view, spec.Group)
 		}
 		m.retireLeft(spec.Worker)
 	}
 }
 
-// Reconcile is Follow for a caller without a state view. It runs all sources of a catalog view, with the
-// assignment epochs from Config.AssignmentEpoch. It ignores views older than the latest.
-func (m *Manager) Reconcile(view *catalog.View) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	ids := slices.Collect(maps.Keys(m.mu.entries))
-	for _, spec := range view.Sources() {
-		ids = append(ids, spec.ID)
-	}
-	m.reconcileCatalog(view, ids, func(uint64) bool { return true })
-}
-
-// ReconcileSources is Reconcile for a view that differs from the previous one only in the sources listed in
-// ids. Of those, the manager runs the ones for which mine returns true.
-func (m *Manager) ReconcileSources(view *catalog.View, ids []uint64, mine func(id uint64) bool) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.reconcileCatalog(view, ids, mine)
-}
-
-// SetHandovers sets the handovers that later calls of Reconcile and ReconcileSources assume.
-// Follow takes them from its view instead.
-func (m *Manager) SetHandovers(all []Handover) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.mu.handovers = map[uint64]Handover{}
-	for _, h := range all {
-		m.mu.handovers[h.Source.ID] = h
-	}
-}
-
-func (m *Manager) reconcileCatalog(view *catalog.View, ids []uint64, mine func(id uint64) bool) {
-	ids = slices.Concat(ids, slices.Collect(maps.Keys(m.mu.handovers)), slices.Collect(maps.Keys(m.mu.standby)))
-	slices.Sort(ids)
-	m.reconcile(view, slices.Compact(ids), func(id uint64) (Handover, bool) {
-		h := m.mu.handovers[id]
-		spec, ok := view.Source(id)
-		ok = ok && mine(id)
-		if ok {
-			h.Source = spec
-			h.AssignmentEpoch = m.cfg.AssignmentEpoch(spec)
-		}
-		return h, ok
-	})
-	for worker := range m.mu.left {
-		m.retireLeft(worker)
-	}
-}
-
-// reconcile applies a view to the sources listed in ids. assigned returns a source with its epoch and its
-// handover, if any, and whether this node ingests it. The caller holds m.mu.
-func (m *Manager) reconcile(view *catalog.View, ids []uint64, assigned func(id uint64) (Handover, bool)) {
-	if view.Index < m.mu.index {
-		return
-	}
-	m.mu.index = view.Index
-	m.mu.view = view
+// reconcileEntries opens, updates and drops the entries of some sources. The caller holds m.mu.
+func (m *Manager) reconcileEntries(view *catalog.View, ids []uint64, assigned assignments) {
 	var gone []uint64
 	for _, id := range ids {
 		h, mine := assigned(id)
@@ -99,8 +54,6 @@ func (m *Manager) reconcile(view *catalog.View, ids []uint64, assigned func(id u
 		foreign := foreignRanks(view, spec)
 		e := m.mu.entries[id]
 		switch {
-		case h.AssignmentEpoch == 0: // the assignment is outdated, and a newer view will follow
-			continue
 		case e == nil || e.epoch != h.AssignmentEpoch:
 			e = m.open(e, h, foreign)
 		case !sameSource(e.spec, spec) || !slices.Equal(e.foreign, foreign):

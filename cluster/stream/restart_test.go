@@ -211,8 +211,8 @@ func TestReassignedSourceKeepsBlocks(t *testing.T) {
 		grow(e, 0, 3)
 		w.mu.Lock()
 		w.at++
-		view := w.catalog.View().WithSources(func(catalog.Source) bool { return false })
-		w.m.Reconcile(view)
+		w.away = true
+		w.follow()
 		w.mu.Unlock()
 		w.settle()
 		equal(t, "purged", len(w.purged), 0)

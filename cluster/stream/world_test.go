@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -42,6 +43,8 @@ type world struct {
 	// refuseRank, if set, can fail the NewIncarnation commands of single ranks.
 	refuseRank      func(rank uint32) error
 	away            bool              // the sources are assigned to another node
+	epoch           uint64            // the assignment epoch of all sources; 0 = each one's ID
+	handover        Handover          // the one in progress
 	renewals        int               // NewIncarnation commands that began an incarnation
 	renewalRequests int               // NewIncarnation commands that reached the log, including refused ranks
 	purged          []catalog.Retired // committed Purged commands
@@ -110,13 +113,29 @@ func (w *world) commit(what func(index uint64) error) error {
 	}
 	w.at++
 	err := what(w.at)
-	w.m.Reconcile(w.view())
+	w.follow()
 	return err
 }
 
-// view returns the catalog with only the sources that are assigned to this node. The caller holds w.mu.
-func (w *world) view() *catalog.View {
-	return w.catalog.View().WithSources(func(catalog.Source) bool { return !w.away })
+// follow passes the catalog and the assignments to the manager, as Follow does. The caller holds w.mu.
+func (w *world) follow() {
+	view := w.catalog.View()
+	var ids []uint64
+	for _, v := range []*catalog.View{cmp.Or(w.m.view(), view), view} {
+		for _, s := range v.Sources() {
+			ids = append(ids, s.ID)
+		}
+	}
+	slices.Sort(ids)
+	w.m.reconcile(view, slices.Compact(ids), func(id uint64) (Handover, bool) {
+		spec, ok := view.Source(id)
+		h := Handover{Source: spec, AssignmentEpoch: cmp.Or(w.epoch, id)}
+		if id == w.handover.Source.ID {
+			h.Handover = w.handover.Handover
+			h.Incoming = w.handover.Incoming
+		}
+		return h, ok && !w.away
+	})
 }
 
 func (w *world) locals(path string) []uint64 {
