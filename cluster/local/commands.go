@@ -82,18 +82,15 @@ func (c commands) CaughtUp(worker string, rank uint32, incarnation, epoch uint64
 	c.propose(state.Command{CaughtUp: &state.CaughtUp{Worker: worker, Rank: rank, Incarnation: incarnation, AssignmentEpoch: epoch}}, done)
 }
 
-// setCondition is stream.Deps.SetCondition.
-func (c commands) setCondition(worker string, rank uint32, incarnation, epoch uint64, s catalog.Condition, done func(error)) {
+func (c commands) SetCondition(worker string, rank uint32, incarnation, epoch uint64, s catalog.Condition, done func(error)) {
 	c.propose(state.Command{Condition: &state.SetCondition{Worker: worker, Rank: rank, Incarnation: incarnation, AssignmentEpoch: epoch, Condition: s}}, done)
 }
 
-// setDoubts is stream.Deps.SetDoubts.
-func (c commands) setDoubts(d state.SetDoubts, done func(error)) {
+func (c commands) SetDoubts(d state.SetDoubts, done func(error)) {
 	c.propose(state.Command{Doubts: &d}, done)
 }
 
-// advanceHandover is stream.Deps.Handover.
-func (c commands) advanceHandover(step state.AdvanceHandover, done func(error)) {
+func (c commands) AdvanceHandover(step state.AdvanceHandover, done func(error)) {
 	c.propose(state.Command{Handover: &step}, done)
 }
 

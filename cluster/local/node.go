@@ -122,8 +122,6 @@ func New(cfg Config, deps Deps) (*Node, error) {
 		newWriter = deps.Spread.Fanout.NewWriter
 	}
 	in := stream.Deps{Network: deps.Network, Log: commands{n}, NewWriter: newWriter, Bigram: n.recordBigram, Traits: n.recordTraits, Logger: deps.Logger}
-	in.SetCondition, in.Handover = commands{n}.setCondition, commands{n}.advanceHandover
-	in.SetDoubts = commands{n}.setDoubts
 	in.Supports = func(protocol int) bool { return n.View().Supports(protocol) }
 	if deps.Spread != nil {
 		in.Failover, in.Cursor, in.Ready = deps.Spread.Failover, deps.Spread.Cursor, deps.Spread.Ready

@@ -41,7 +41,7 @@ func (w *world) wantUnder(lora string, want map[string]int) {
 
 // runAdapters starts with the prompts abcd and xy under the base model, an adapter that will be reloaded, and another.
 func runAdapters(t *testing.T, first weights, test func(w *world, x *fakeOwners, e *mockEngine)) {
-	runWithOwners(t, []option{reportsDoubts}, func(w *world, x *fakeOwners) {
+	runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 		withHealer(w, func(w *world, _ func(Prompt)) {
 			e := w.engine("e1", true)
 			w.register("w1", e)
@@ -181,7 +181,7 @@ func TestConversationsOutliveASecondExtraKey(t *testing.T) {
 
 // This vLLM publishes neither salts nor images, and its hashes do not cover an adapter's path.
 func TestOlderVLLMKeepsItsAdapterBlocks(t *testing.T) {
-	runDoubts(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)
 		w.register("w1", e)
 		plain, salted, again := weights{"sql", "", 1}, weights{"sql", "salt", 1}, weights{"sql", "", 2}

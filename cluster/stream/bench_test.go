@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
@@ -36,10 +37,13 @@ func (w *nullWriter) Close()                         {}
 // noLog discards all commands.
 type noLog struct{}
 
-func (noLog) NewIncarnation(string, uint32, uint64, uint64, func(error)) {}
-func (noLog) CaughtUp(string, uint32, uint64, uint64, func(error))       {}
-func (noLog) Discover(uint64, uint32, func(error))                       {}
-func (noLog) Purged(catalog.Retired, func(error))                        {}
+func (noLog) NewIncarnation(string, uint32, uint64, uint64, func(error))                  {}
+func (noLog) CaughtUp(string, uint32, uint64, uint64, func(error))                        {}
+func (noLog) SetCondition(string, uint32, uint64, uint64, catalog.Condition, func(error)) {}
+func (noLog) SetDoubts(state.SetDoubts, func(error))                                      {}
+func (noLog) AdvanceHandover(state.AdvanceHandover, func(error))                          {}
+func (noLog) Discover(uint64, uint32, func(error))                                        {}
+func (noLog) Purged(catalog.Retired, func(error))                                         {}
 
 // benchLoop is a loop with a fixed clock. It never runs; the benchmark calls the socket handler directly.
 type benchLoop struct {
@@ -68,9 +72,9 @@ func benchStreams(tb testing.TB, w indexer.Writer, blockSize uint32, n int) []*s
 }
 
 func registerBenchStreams(tb testing.TB, w indexer.Writer, n int, complete func(*catalog.Registration)) (out []*stream) {
-	m, err := New(Config{Layout: shard.Layout{Partitions: 256}}, Deps{
+	m, err := New(Config{Layout: shard.Layout{Partitions: 256}}, currentProtocol(Deps{
 		Network: newScriptNet(), Log: noLog{}, NewWriter: func() sink.Writer { return sink.Local{Writer: w} },
-	})
+	}))
 	if err != nil {
 		tb.Fatal(err)
 	}

@@ -5,12 +5,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/cluster/stream/internal/diagnose"
 )
 
 func TestClearedRanksAreListedUntilTheyExpireOrLeave(t *testing.T) {
 	const workers = MaxClearedNames + 4
-	run(t, nil, func(w *world) {
+	protocol14 := func(_ *Config, d *Deps) { d.Supports = func(p int) bool { return p <= state.Protocol14 } }
+	run(t, []option{protocol14}, func(w *world) {
 		want := func(ranks, names int) {
 			t.Helper()
 			w.settle()

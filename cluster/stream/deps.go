@@ -3,6 +3,7 @@ package stream
 import (
 	"cmp"
 	"context"
+	"errors"
 	"log/slog"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -19,7 +20,7 @@ import (
 // Log proposes ingest's commands to the catalog. In a cluster each command is a Raft round trip, so the
 // methods are asynchronous and must not block. Each calls done exactly once, from any goroutine, possibly
 // before it returns. The error is nil if the command was applied or was unnecessary. The resulting view
-// reaches Manager.Follow or Manager.Reconcile before or after done is called.
+// reaches Manager.Follow before or after done is called.
 type Log interface {
 	// NewIncarnation proposes a new incarnation, and thus a new slot, for a rank. It has no effect if the
 	// given incarnation or assignment epoch is no longer current.
@@ -32,6 +33,12 @@ type Log interface {
 	// Purged reports that this node will write no more frames for a retired slot, and that all its frames,
 	// including a final clear, have been applied. indexer.Index.Purge must run before the slot ID is reused.
 	Purged(r catalog.Retired, done func(error))
+	// SetCondition records whether a rank's stream is behind its engine.
+	SetCondition(worker string, rank uint32, incarnation, epoch uint64, c catalog.Condition, done func(error))
+	// SetDoubts records why a rank's scores may be wrong.
+	SetDoubts(d state.SetDoubts, done func(error))
+	// AdvanceHandover proposes a step of a handover.
+	AdvanceHandover(step state.AdvanceHandover, done func(error))
 }
 
 // Cursor is the progress of a slot's stream: the frames written before it contain every batch up to Sequence.
@@ -102,54 +109,55 @@ type Coalescer interface {
 	Coalesce() (flush func())
 }
 
-// Deps holds the dependencies of a Manager. Network, Log and NewWriter are required.
+// Deps holds the dependencies of a Manager. Its functions are called on a loop and must not block.
 type Deps struct {
+	// These are required.
+
 	Network transport.Network
 	Log     Log
 	// NewWriter creates the writer of one loop. The Manager closes it.
 	NewWriter func() sink.Writer
-	// NewDecoder creates the decoder of one loop; nil = event.NewDecoder.
-	NewDecoder func() Decoder
-	// Failover lets this node continue slots that another ingest node wrote. If it is nil, they start over.
-	Failover Failover
-	// AwaitsOwners, if set, reports whether Failover is waiting for owners that have shut down. Config.AdoptTimeout
-	// does not apply meanwhile, so Failover must bound that wait. It is called on a loop and must not block.
-	AwaitsOwners func() bool
-	// Urgent, if set, reports whether a member's streams should leave it even if their pauses mark responses. It is called
-	// on a loop and must not block.
-	Urgent func(member string) bool
-	// Succession, if set, lets such slots keep their order of use.
-	Succession Succession
-	// Cursor, if set, receives each slot's progress, normally at most once per Config.CursorEvery. It is
-	// called on the slot's loop, after the frames that it covers. It must deliver the cursor to every owner
-	// in order with the frames. A failover cannot continue a slot whose owners have no cursor.
-	Cursor func(Cursor)
-	// SetCondition, if set, records in the catalog whether a rank's stream is behind its engine.
-	// It follows the contract of the methods of Log.
-	SetCondition func(worker string, rank uint32, incarnation, epoch uint64, s catalog.Condition, done func(error))
-	// SetDoubts, if set, records in the catalog why a rank's scores may be wrong. It follows the same contract.
-	SetDoubts func(d state.SetDoubts, done func(error))
-	// Handover proposes a step of a handover, and follows the contract of the methods of Log. Handovers
-	// require Handover, Failover and Cursor.
-	Handover func(step state.AdvanceHandover, done func(error))
-	// Ready, if set, reports whether this node can reach the owners. Until it can, it accepts no
-	// handover. It is called on a loop and must not block.
-	Ready func() bool
-	// OwnersUsage, if set, returns the recent memory of the other owners, and whether each has reported it. It
-	// must not block.
-	OwnersUsage func() (_ []budget.Usage, known bool)
-	// Supports is state.View.Supports of the current view; nil = every version. It must not block.
+	// Supports is state.View.Supports of the current view.
 	Supports func(protocol int) bool
-	// Bigram, if set, is called on a loop, once per group, when an engine of the group announces EAGLE pages.
-	// Prompts of that group must then be hashed with overlapping blocks. It must not block.
+	// Bigram is called once per group, when an engine of the group announces EAGLE pages. Prompts of that group
+	// must then be hashed with overlapping blocks.
 	Bigram func(indexer.GroupID)
-	// Traits, if set, is called on a loop when events show traits that the group lacks in the
-	// catalog. It must not block.
+	// Traits is called when events show traits that the group lacks in the catalog.
 	Traits func(indexer.GroupID, catalog.Traits)
-	Logger *slog.Logger // nil = discard
+
+	// A standalone node has no other owners, and leaves these nil.
+
+	// Failover lets this node continue slots that another ingest node wrote. Without it, they start over.
+	Failover Failover
+	// Cursor receives each slot's progress, normally at most once per Config.CursorEvery, after the frames that
+	// it covers. It must deliver the cursor to every owner in order with the frames. A failover cannot continue
+	// a slot whose owners have no cursor.
+	Cursor func(Cursor)
+	// Succession lets continued slots keep their order of use.
+	Succession Succession
+	// AwaitsOwners reports whether Failover is waiting for owners that have shut down. Config.AdoptTimeout
+	// does not apply meanwhile, so Failover must bound that wait.
+	AwaitsOwners func() bool
+	// Ready reports whether this node can reach the owners. Until it can, it accepts no handover.
+	Ready func() bool
+	// Urgent reports whether a member's streams should leave it even if their pauses mark responses.
+	Urgent func(member string) bool
+	// OwnersUsage returns the recent memory of the other owners, and whether each has reported it.
+	OwnersUsage func() (_ []budget.Usage, known bool)
+
+	NewDecoder func() Decoder // creates the decoder of one loop; nil = event.NewDecoder
+	Logger     *slog.Logger   // nil = discard
 }
 
-func (d *Deps) supports(protocol int) bool { return d.Supports == nil || d.Supports(protocol) }
+func (d *Deps) validate() error {
+	if d.Network == nil || d.Log == nil || d.NewWriter == nil {
+		return errors.New("ingest: Deps needs Network, Log and NewWriter")
+	}
+	if d.Supports == nil || d.Bigram == nil || d.Traits == nil {
+		return errors.New("ingest: Deps needs Supports, Bigram and Traits")
+	}
+	return nil
+}
 
 func (d *Deps) applyDefaults() {
 	if d.NewDecoder == nil {

@@ -19,7 +19,7 @@ type doubtReport struct {
 }
 
 // commitsDoubts reports whether the catalog carries doubts.
-func (d *Deps) commitsDoubts() bool { return d.SetDoubts != nil && d.supports(state.Protocol15) }
+func (d *Deps) commitsDoubts() bool { return d.Supports(state.Protocol15) }
 
 // tickDoubts proposes the slot's doubts if they differ from the catalog's, one command at a time.
 func (sl *slot) tickDoubts(now time.Time) {
@@ -42,7 +42,7 @@ func (sl *slot) tickDoubts(now time.Time) {
 		return
 	}
 	command := state.SetDoubts{Worker: s.spec.Worker, Rank: sl.rank, Incarnation: sl.Reg.Incarnation, AssignmentEpoch: s.epoch, Doubts: want}
-	l.propose(&sl.doubts.proposal, command, l.cfg.RetryMax, func(done func(error)) { l.m.deps.SetDoubts(command, done) }, nil)
+	l.propose(&sl.doubts.proposal, command, l.cfg.RetryMax, func(done func(error)) { l.m.deps.Log.SetDoubts(command, done) }, nil)
 }
 
 // hastenDoubts has the next tick report what a batch has raised, and review the orphans of a slot that heals. On a loop

@@ -6,29 +6,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/budget"
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
-
-// reportsDoubts makes the slots report their conditions and doubts.
-func reportsDoubts(_ *Config, d *Deps) {
-	w := d.Log.(*world)
-	d.SetCondition = func(worker string, rank uint32, incarnation, _ uint64, s catalog.Condition, done func(error)) {
-		w.command(func(at uint64) error { return w.catalog.SetCondition(at, worker, rank, incarnation, s) }, done)
-	}
-	d.SetDoubts = func(c state.SetDoubts, done func(error)) {
-		w.command(func(at uint64) error { return w.catalog.SetDoubts(at, c.Worker, c.Rank, c.Incarnation, c.Doubts) }, done)
-	}
-}
-
-func runDoubts(t *testing.T, opts []option, test func(w *world)) {
-	t.Helper()
-	run(t, append(opts, reportsDoubts), test)
-}
 
 // doubts returns those of w1, or else of the only worker.
 func (w *world) doubts() catalog.Doubts {
@@ -67,7 +50,7 @@ func (w *world) replaceCache(e *mockEngine, medium string) {
 }
 
 func TestHealthyWorkerHasNoDoubt(t *testing.T) {
-	runDoubts(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)
 		w.register("w1", e)
 		w.wantDoubts("empty", 0)
@@ -85,7 +68,7 @@ func TestHealthyWorkerHasNoDoubt(t *testing.T) {
 }
 
 func TestWorkerWithoutReplayJoinsWithItsFirstBatch(t *testing.T) {
-	runDoubts(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
 		w.wantDoubts("silent", catalog.DoubtJoining)
@@ -100,7 +83,7 @@ func TestLateRegistrationIsInDoubtUntilTheOlderBlocksAreGone(t *testing.T) {
 		"cleared": func(_ *world, e *mockEngine) { e.publish(batch(cleared())) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			runDoubts(t, nil, func(w *world) {
+			run(t, nil, func(w *world) {
 				e := w.engine("e1", false)
 				e.record(batch(store("", "old")))
 				w.register("w1", e)
@@ -117,7 +100,7 @@ func TestLateRegistrationIsInDoubtUntilTheOlderBlocksAreGone(t *testing.T) {
 }
 
 func TestClearedWorkerIsInDoubtUntilItsBlocksAreGone(t *testing.T) {
-	runDoubts(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
 		e.publish(batch(store("", "ab")))
@@ -132,7 +115,7 @@ func TestClearedWorkerIsInDoubtUntilItsBlocksAreGone(t *testing.T) {
 }
 
 func TestKeptBlocksAreInDoubtUntilAClear(t *testing.T) {
-	runDoubts(t, []option{func(c *Config, _ *Deps) { c.OnLoss = KeepOnLoss }}, func(w *world) {
+	run(t, []option{func(c *Config, _ *Deps) { c.OnLoss = KeepOnLoss }}, func(w *world) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
 		e.publish(batch(store("", "ab")))
@@ -201,7 +184,7 @@ func TestCausesOfDoubt(t *testing.T) {
 		}, restart, catalog.DoubtHashOnlyChunks},
 	} {
 		t.Run(name, func(t *testing.T) {
-			runWithOwners(t, []option{reportsDoubts}, func(w *world, x *fakeOwners) {
+			runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 				e := w.engine("e1", true)
 				w.register("w1", e)
 				w.wantDoubts("empty", 0)
@@ -223,7 +206,7 @@ func TestDoubtIsPromptInALargeFleet(t *testing.T) {
 		catalog.DoubtClearedTiers: cleared(),
 		catalog.DoubtOverCapacity: fullStore("ab", "cd"),
 	} {
-		runDoubts(t, nil, func(w *world) {
+		run(t, nil, func(w *world) {
 			var engines []*mockEngine
 			for i := range 4 * flowingPerTick {
 				e := w.engine(fmt.Sprint("e", i), true)
@@ -269,7 +252,7 @@ func TestSuccessorFindsAnUncommittedDoubt(t *testing.T) {
 		}, catalog.DoubtAdapterUnproved},
 	} {
 		t.Run(name, func(t *testing.T) {
-			runWithOwners(t, []option{reportsDoubts}, func(w *world, x *fakeOwners) {
+			runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 				refuse := func(err error) {
 					w.mu.Lock()
 					defer w.mu.Unlock()
@@ -293,7 +276,7 @@ func TestSuccessorFindsAnUncommittedDoubt(t *testing.T) {
 }
 
 func TestEventsLostIsReportedOnlyWhileItsDoubtLasts(t *testing.T) {
-	runDoubts(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		e := w.engine("e1", false)
 		w.register("w1", e)
 		e.publish(batch(store("", "ab")))
@@ -308,7 +291,7 @@ func TestEventsLostIsReportedOnlyWhileItsDoubtLasts(t *testing.T) {
 }
 
 func TestTierWithoutRemovalsIsInDoubt(t *testing.T) {
-	runWithOwners(t, []option{reportsDoubts}, func(w *world, x *fakeOwners) {
+	runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 		e := w.chunkedEngine()
 		e.converse(w, 0, 4)
 		w.wantDoubts("stored", catalog.DoubtNoRemovals)
@@ -324,7 +307,7 @@ func TestTierWithoutRemovalsIsInDoubt(t *testing.T) {
 }
 
 func TestWronglyCountedCopiesExceedTheCapacity(t *testing.T) {
-	runDoubts(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)
 		w.registerAs(catalog.Registration{Worker: "w1", Endpoint: e.endpoint, ReplayEndpoint: e.replay, CountCopies: true, Capacity: 2})
 		e.publish(batch(store("", "ab"), store("", "ab")))
@@ -351,7 +334,7 @@ func TestDumpEndsTheDoubtsOfADynamoWorker(t *testing.T) {
 		f.wait(time.Minute)
 		d.want(1, 4)
 		f.wantDoubts("dumped", 0)
-	}, reportsDoubts)
+	})
 }
 
 func TestPoolIsInDoubtUntilItsDroppedBlocksAreResolved(t *testing.T) {
@@ -368,7 +351,7 @@ func TestPoolIsInDoubtUntilItsDroppedBlocksAreResolved(t *testing.T) {
 }
 
 func TestDeadWorkersLoseTheirBlocksFirst(t *testing.T) {
-	runDoubts(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		engines := []*mockEngine{w.engine("e1", true), w.engine("e2", true)}
 		for i, e := range engines {
 			w.register(fmt.Sprint("w", i+1), e)

@@ -39,11 +39,8 @@ type dynamoWorker struct {
 
 func runDynamo(t *testing.T, test func(f *dynamoFleet), opts ...option) {
 	f := new(dynamoFleet)
-	runWithOwners(t, append(opts, func(c *Config, d *Deps) {
+	runWithOwners(t, append(opts, func(c *Config, _ *Deps) {
 		c.DynamoCaller = f
-		d.SetCondition = func(worker string, rank uint32, incarnation, _ uint64, s catalog.Condition, done func(error)) {
-			f.command(func(at uint64) error { return f.catalog.SetCondition(at, worker, rank, incarnation, s) }, done)
-		}
 	}), func(w *world, x *fakeOwners) {
 		f.world, f.owners = w, x
 		test(f)

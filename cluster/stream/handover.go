@@ -113,7 +113,7 @@ func (s *source) pollHandover(now time.Time) bool {
 			if a.Step == state.HandoverRelease {
 				cmd.Loss = s.lossForSuccessor()
 			}
-			l.m.deps.Handover(cmd, done)
+			l.m.deps.Log.AdvanceHandover(cmd, done)
 		}, nil)
 	}
 	return true

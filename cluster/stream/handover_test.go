@@ -34,20 +34,28 @@ func runHandoverWith(t *testing.T, replay bool, test func(w *world, h *handoverL
 // runHandovers starts without a worker.
 func runHandovers(t *testing.T, test func(w *world, h *handoverLog), opts ...option) {
 	h := &handoverLog{}
-	propose := func(_ *Config, d *Deps) {
-		d.Handover = func(step state.AdvanceHandover, done func(error)) {
-			h.w.mu.Lock()
-			defer h.w.mu.Unlock()
-			if h.last = step; step.Step == state.HandoverRelease {
-				h.loss = step.Loss
-			}
-			done(nil)
-		}
-	}
+	propose := func(_ *Config, d *Deps) { d.Log = handoverCommands{d.Log, h} }
 	runWithOwners(t, append(opts, propose), func(w *world, x *fakeOwners) {
 		h.fakeOwners = x
 		test(w, h)
 	})
+}
+
+// handoverCommands records the proposed steps of handovers, and commits all other commands.
+type handoverCommands struct {
+	Log
+	h *handoverLog
+}
+
+func (c handoverCommands) AdvanceHandover(step state.AdvanceHandover, done func(error)) {
+	h := c.h
+	h.w.mu.Lock()
+	defer h.w.mu.Unlock()
+	h.last = step
+	if step.Step == state.HandoverRelease {
+		h.loss = step.Loss
+	}
+	done(nil)
 }
 
 // commit applies a step, or ends the handover for step 0, and returns what the node proposes next.

@@ -42,7 +42,7 @@ func TestInheritedHoleIsInDoubt(t *testing.T) {
 		"store of another prefix": {store("", "xy"), catalog.DoubtHoles},
 	} {
 		t.Run(name, func(t *testing.T) {
-			runWithOwners(t, []option{reportsDoubts}, func(w *world, x *fakeOwners) {
+			runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 				e := w.engine("e1", true)
 				w.register("w1", e)
 				e.publish(batch(store("", "abcd")))

@@ -37,7 +37,7 @@ func (s *fakeServer) set(facts EngineFacts, err error) (requests int) {
 // runInspected registers an engine without replay, which is loading.
 func runInspected(t *testing.T, r catalog.Registration, test func(w *world, e *mockEngine, s *fakeServer)) {
 	s := &fakeServer{err: errors.New("connection refused")}
-	runDoubts(t, []option{func(c *Config, _ *Deps) { c.Inspector = s }}, func(w *world) {
+	run(t, []option{func(c *Config, _ *Deps) { c.Inspector = s }}, func(w *world) {
 		e := w.engine("e1", false)
 		r.Worker = "w1"
 		r.Endpoint = e.endpoint
@@ -105,6 +105,6 @@ func TestHandoverOfASilentEngineKeepsItsDoubts(t *testing.T) {
 			h.commit(true, state.HandoverOffer, state.Position{})
 			equal(t, "last step", h.commit(true, state.HandoverRelease, at).Step, state.HandoverFinish)
 			w.wantDoubts("after the handover", want)
-		}, reportsDoubts, func(c *Config, _ *Deps) { c.Inspector = s })
+		}, func(c *Config, _ *Deps) { c.Inspector = s })
 	}
 }

@@ -99,8 +99,8 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 	if err := cfg.complete(); err != nil {
 		return nil, err
 	}
-	if deps.Network == nil || deps.Log == nil || deps.NewWriter == nil {
-		return nil, errors.New("ingest: Deps needs Network, Log and NewWriter")
+	if err := deps.validate(); err != nil {
+		return nil, err
 	}
 	deps.applyDefaults()
 	if cfg.PoolTransport == nil {
@@ -159,8 +159,7 @@ func (m *Manager) newLoop(index int, tl transport.Loop) *loop {
 		replays: replayQueue{node: &m.replays, post: tl.Post},
 	}
 	l.out = write.Output{Emit: l.emit, CursorEvery: cfg.CursorEvery, Log: l.log}
-	l.out.NotesFlags = func() bool { return deps.supports(state.Protocol15) }
-	l.out.CommitsDoubts = deps.commitsDoubts
+	l.out.Protocol15 = deps.commitsDoubts
 	if deps.Cursor != nil {
 		l.out.Cursor = func(c write.Cursor) {
 			l.flushSoon()
@@ -395,7 +394,7 @@ func sameSource(a, b catalog.Source) bool {
 }
 
 func (m *Manager) setBigram(g indexer.GroupID) {
-	if _, known := m.bigrams.LoadOrStore(g, struct{}{}); !known && m.deps.Bigram != nil {
+	if _, known := m.bigrams.LoadOrStore(g, struct{}{}); !known {
 		m.deps.Bigram(g)
 	}
 }

@@ -67,7 +67,7 @@ func runPoolIn(t *testing.T, run func(*testing.T, []option, func(*world)), test 
 	p.lists.RoundTripper = p.master
 	p.hosts.Store(masterHost, &p.lists)
 	p.hosts.Store(masterRPC, p.master)
-	run(t, []option{reportsDoubts, func(c *Config, _ *Deps) {
+	run(t, []option{func(c *Config, _ *Deps) {
 		c.PoolTransport = &p.hosts
 		c.PoolPort = MooncakePort
 		c.PoolDial = p.hosts.dial

@@ -221,21 +221,17 @@ func (sl *slot) wantedCondition(now time.Time) catalog.Condition {
 func (sl *slot) tickCondition(now time.Time) {
 	s := sl.src
 	l := s.loop
-	if l.m.deps.SetCondition == nil {
-		return
-	}
 	if want := sl.wantedCondition(now); want != sl.Reg.Condition {
 		l.propose(&sl.condition, [2]uint64{sl.Reg.Incarnation, uint64(want)}, l.cfg.RetryMin, func(done func(error)) {
-			l.m.deps.SetCondition(s.spec.Worker, sl.rank, sl.Reg.Incarnation, s.epoch, want, done)
+			l.m.deps.Log.SetCondition(s.spec.Worker, sl.rank, sl.Reg.Incarnation, s.epoch, want, done)
 		}, func(error) { sl.tickCondition(l.tl.Now()) }) // the stream may have changed meanwhile
 	}
 }
 
 // postCondition runs tickCondition as soon as the current step is complete.
 func (sl *slot) postCondition() {
-	if l := sl.src.loop; l.m.deps.SetCondition != nil {
-		l.tl.Post(func() { sl.tickCondition(l.tl.Now()) })
-	}
+	l := sl.src.loop
+	l.tl.Post(func() { sl.tickCondition(l.tl.Now()) })
 }
 
 // updateCondition reports a change of the stream's state without waiting for the next tick.

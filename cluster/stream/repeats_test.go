@@ -14,7 +14,7 @@ import (
 // runRepeated starts with a prompt abc that was stored twice, between descendants in its own run and in another.
 // No hash scheme reproduces the hashes, and no healer runs.
 func runRepeated(t *testing.T, test func(w *world, x *fakeOwners, e *mockEngine)) {
-	runWithOwners(t, []option{reportsDoubts}, func(w *world, x *fakeOwners) {
+	runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 		e := w.engine("e1", true)
 		w.register("w1", e)
 		e.publish(batch(fullStore("", "abc"), fullStore("abc", "de")))
@@ -70,7 +70,7 @@ func TestDoubtAboutAReportEndsWithTheCache(t *testing.T) {
 }
 
 func TestContinuedReportRaisesNoDoubt(t *testing.T) {
-	runDoubts(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)
 		w.register("w1", e)
 		e.publish(batch(fullStore("", "ab")))
@@ -90,7 +90,7 @@ func (w *world) reportAndEvict(e *mockEngine, p string) {
 }
 
 func TestEngineThatOnlyReportsHasNoDoubt(t *testing.T) {
-	runWithOwners(t, []option{reportsDoubts}, func(w *world, x *fakeOwners) {
+	runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 		e := w.engine("e1", true)
 		w.register("w1", e)
 		for _, p := range strings.Split("abcdefgh", "") {
@@ -103,7 +103,7 @@ func TestEngineThatOnlyReportsHasNoDoubt(t *testing.T) {
 }
 
 func TestProvedCopyEndsTheBeliefInReports(t *testing.T) {
-	runDoubts(t, nil, func(w *world) {
+	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)
 		w.register("w1", e)
 		w.reportAndEvict(e, "a")
@@ -138,7 +138,7 @@ func TestSuccessorDoubtsRepeatedBlocks(t *testing.T) {
 
 // The owners' cursor precedes the store, so the successor gets it again, while its blocks are already indexed.
 func TestReplayedRootStoreIsNoSecondCopy(t *testing.T) {
-	runWithOwners(t, []option{reportsDoubts}, func(w *world, x *fakeOwners) {
+	runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 		e := w.engine("e1", true)
 		w.register("w1", e)
 		e.publish(batch(fullStore("", "xy")))
@@ -153,7 +153,7 @@ func TestReplayedRootStoreIsNoSecondCopy(t *testing.T) {
 
 // The successor cannot see that the replayed store was a second one, so the cursor must say so before the next tick.
 func TestFailoverRightAfterASecondCopy(t *testing.T) {
-	runWithOwners(t, []option{reportsDoubts}, func(w *world, x *fakeOwners) {
+	runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 		e := w.engine("e1", true)
 		w.register("w1", e)
 		e.publish(batch(fullStore("", "abc")))
@@ -168,7 +168,7 @@ func TestFailoverRightAfterASecondCopy(t *testing.T) {
 
 // The first successor replays a second copy, and fails before it has sent a cursor of its own.
 func TestSecondCopyBetweenTwoFailovers(t *testing.T) {
-	runWithOwners(t, []option{reportsDoubts}, func(w *world, x *fakeOwners) {
+	runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 		e := w.engine("e1", true)
 		w.register("w1", e)
 		e.publish(batch(fullStore("", "abc")))
@@ -207,7 +207,7 @@ func TestRecordedCopiesAreExactOrInDoubt(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		runDoubts(t, nil, func(w *world) {
+		run(t, nil, func(w *world) {
 			e := w.engine("e1", true)
 			w.registerAs(catalog.Registration{Worker: "w1", Endpoint: e.endpoint, ReplayEndpoint: e.replay, BlockSize: recorded.BlockSize})
 			low := 0

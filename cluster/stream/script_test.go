@@ -88,7 +88,7 @@ func newScriptCluster(t *testing.T) *scriptCluster {
 	c.cursors, c.positions = map[indexer.Slot]Cursor{}, map[replicaKey]indexer.Header{}
 	c.w = &world{t: t, model: "m"}
 	c.w.index = reference.New(reference.Config{OnFault: func(h indexer.Header, err error) { t.Errorf("frame %+v: %v", h, err) }})
-	c.commit(state.Command{Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 8, Replicas: 2}, Protocol: state.Protocol8})
+	c.commit(state.Command{Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 8, Replicas: 2}, Protocol: state.Protocol15})
 	ctx, cancel := context.WithCancel(t.Context())
 	c.stop = func() {
 		cancel()
@@ -103,14 +103,14 @@ func newScriptCluster(t *testing.T) *scriptCluster {
 		n.engine = &mockEngine{net: net, endpoint: "tcp://e:1", replay: "tcp://e:2"}
 		net.engines[n.engine.endpoint], net.replays[n.engine.replay] = n.engine, n.engine
 		var err error
-		n.m, err = New(Config{Layout: shard.Layout{Partitions: 8}, ProbeAfter: -1}, Deps{
-			Network: net, Log: n, Failover: n, Cursor: c.cursor, SetCondition: n.setCondition, Handover: n.advance,
+		n.m, err = New(Config{Layout: shard.Layout{Partitions: 8}, ProbeAfter: -1}, currentProtocol(Deps{
+			Network: net, Log: n, Failover: n, Cursor: c.cursor,
 			NewWriter: func() sink.Writer {
 				return scriptWriter{positionChecker{sink.Local{Writer: c.w.index.NewWriter()}, &c.fakeOwners}, n}
 			},
 			Ready:  n.ready,
 			Logger: slog.New(phaseHandler{n}),
-		})
+		}))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -305,11 +305,15 @@ func (n *scriptNode) Discover(source uint64, rank uint32, done func(error)) {
 // Purged leaves the slot ID retired, because the script does not simulate the owners' purge.
 func (n *scriptNode) Purged(_ catalog.Retired, done func(error)) { done(nil) }
 
-func (n *scriptNode) setCondition(worker string, rank uint32, incarnation, epoch uint64, s catalog.Condition, done func(error)) {
+func (n *scriptNode) SetCondition(worker string, rank uint32, incarnation, epoch uint64, s catalog.Condition, done func(error)) {
 	n.propose("standing "+conditionNames[s], state.Command{Condition: &state.SetCondition{Worker: worker, Rank: rank, Incarnation: incarnation, AssignmentEpoch: epoch, Condition: s}}, done)
 }
 
-func (n *scriptNode) advance(step state.AdvanceHandover, done func(error)) {
+func (n *scriptNode) SetDoubts(d state.SetDoubts, done func(error)) {
+	n.propose(fmt.Sprintf("doubts %q", d.Doubts), state.Command{Doubts: &d}, done)
+}
+
+func (n *scriptNode) AdvanceHandover(step state.AdvanceHandover, done func(error)) {
 	text := stepNames[step.Step]
 	if step.Position.Set {
 		text += fmt.Sprint(" at batch ", step.Position.Sequence)

@@ -34,7 +34,7 @@ type slot struct {
 	report    diagnose.Rank      // Prefetch omits most of it and all later fields, which an in-order batch does not use
 
 	incarnation
-	condition  proposal // for Deps.SetCondition
+	condition  proposal // for Log.SetCondition
 	doubts     doubtReport
 	inspection inspection
 	queue      backlog            // batches that wait for a phase that writes
@@ -255,8 +255,8 @@ func (sl *slot) announce(f *ingest.Findings, now time.Time) {
 	if f.Bigram {
 		l.m.setBigram(s.group())
 	}
-	for i := 0; i < len(f.Traits) && l.m.deps.Traits != nil; i++ {
-		l.m.deps.Traits(s.group(), f.Traits[i])
+	for _, t := range f.Traits {
+		l.m.deps.Traits(s.group(), t)
 	}
 	if f.Untracked {
 		sl.postCondition()

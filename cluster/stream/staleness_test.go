@@ -13,14 +13,7 @@ import (
 
 // runCondition runs a test in which slots report their condition. after waits, and then checks the condition of w1.
 func runCondition(t *testing.T, deadAfter time.Duration, test func(w *world, after func(time.Duration, catalog.Condition))) {
-	var current *world
-	run(t, []option{func(c *Config, d *Deps) {
-		c.DeadAfter = deadAfter
-		d.SetCondition = func(worker string, rank uint32, incarnation, _ uint64, s catalog.Condition, done func(error)) {
-			current.command(func(at uint64) error { return current.catalog.SetCondition(at, worker, rank, incarnation, s) }, done)
-		}
-	}}, func(w *world) {
-		current = w
+	run(t, []option{func(c *Config, _ *Deps) { c.DeadAfter = deadAfter }}, func(w *world) {
 		test(w, func(d time.Duration, want catalog.Condition) {
 			w.t.Helper()
 			w.wait(d)

@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/indexer/event"
@@ -52,6 +53,14 @@ type world struct {
 	faults          []string          // invalid frames, reported when the test ends
 }
 
+// currentProtocol completes the dependencies for a cluster at the latest protocol, whose catalog ignores traits.
+func currentProtocol(d Deps) Deps {
+	d.Supports = func(int) bool { return true }
+	d.Bigram = func(indexer.GroupID) {}
+	d.Traits = func(indexer.GroupID, catalog.Traits) {}
+	return d
+}
+
 type option func(*Config, *Deps)
 
 // run runs a test in a new world.
@@ -63,7 +72,7 @@ func run(t *testing.T, opts []option, test func(w *world)) {
 			w.faults = append(w.faults, fmt.Sprintf("slot %d sequence %d: %v", h.Slot, h.Sequence, err))
 		}})
 		cfg := Config{Layout: shard.Layout{Partitions: 8}}
-		deps := Deps{Network: w.net, Log: w, NewWriter: func() sink.Writer { return sink.Local{Writer: w.index.NewWriter()} }}
+		deps := currentProtocol(Deps{Network: w.net, Log: w, NewWriter: func() sink.Writer { return sink.Local{Writer: w.index.NewWriter()} }})
 		for _, o := range opts {
 			o(&cfg, &deps)
 		}
@@ -168,6 +177,19 @@ func (w *world) CaughtUp(worker string, rank uint32, incarnation, _ uint64, done
 		w.caughtUp = append(w.caughtUp, incarnation)
 		return w.catalog.CaughtUp(at, worker, rank, incarnation)
 	}, done)
+}
+
+func (w *world) SetCondition(worker string, rank uint32, incarnation, _ uint64, c catalog.Condition, done func(error)) {
+	w.command(func(at uint64) error { return w.catalog.SetCondition(at, worker, rank, incarnation, c) }, done)
+}
+
+func (w *world) SetDoubts(c state.SetDoubts, done func(error)) {
+	w.command(func(at uint64) error { return w.catalog.SetDoubts(at, c.Worker, c.Rank, c.Incarnation, c.Doubts) }, done)
+}
+
+// AdvanceHandover fails, because only a handoverLog offers handovers.
+func (w *world) AdvanceHandover(step state.AdvanceHandover, _ func(error)) {
+	w.t.Errorf("unexpected step of a handover: %+v", step)
 }
 
 func (w *world) Discover(source uint64, rank uint32, done func(error)) {

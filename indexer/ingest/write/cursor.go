@@ -82,10 +82,10 @@ func (s *Slot) note(group int64, sound bool) uint16 {
 	if s.incomplete() && s.DoubtsCommitted {
 		note |= reported
 	}
-	if s.Disordered && s.Out.NotesFlags() {
+	if s.Disordered && s.Out.Protocol15() {
 		note |= disordered
 	}
-	if s.Repeats && s.Out.NotesFlags() {
+	if s.Repeats && s.Out.Protocol15() {
 		note |= repeats
 	}
 	return note
@@ -140,7 +140,7 @@ func (s *Slot) uncommitted(d catalog.Doubts) catalog.Doubts {
 	if s.Reg.Reported&catalog.DoubtEventsLost != 0 {
 		d &^= catalog.DoubtMissedStores
 	}
-	if d == 0 || s.Reg.IsPool() || !s.Out.CommitsDoubts() {
+	if d == 0 || s.Reg.IsPool() || !s.Out.Protocol15() {
 		return 0
 	}
 	return d
@@ -160,7 +160,7 @@ func (s *Slot) flagDoubts() {
 	if s.uncommitted(s.Doubts.All()&catalog.DoubtAdapterUnproved) != 0 {
 		flags |= unproved
 	}
-	if s.Repeats && s.Out.NotesFlags() {
+	if s.Repeats && s.Out.Protocol15() {
 		flags |= repeats
 	}
 	last := s.sent.last

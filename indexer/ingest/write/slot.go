@@ -21,12 +21,11 @@ type Output struct {
 	Emit        func(indexer.Frame) error
 	Cursor      func(Cursor) // nil = no other node continues a slot
 	CursorEvery time.Duration
-	NextCursors time.Time   // when all slots next send their cursors, so that those share one message per peer
-	NotesFlags  func() bool // every possible successor knows the flags disordered and repeats
-	// CommitsDoubts reports whether the catalog carries doubts.
-	CommitsDoubts func() bool
-	Log           *slog.Logger
-	Err           error // the first one of Emit: the index is closed or broken
+	NextCursors time.Time // when all slots next send their cursors, so that those share one message per peer
+	// Protocol15 reports whether the catalog carries doubts, and every possible successor knows the cursor's flags.
+	Protocol15 func() bool
+	Log        *slog.Logger
+	Err        error // the first one of Emit: the index is closed or broken
 }
 
 // Slot is the indexed content of one rank, across its incarnations.
