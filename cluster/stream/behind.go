@@ -88,7 +88,7 @@ func (l *loop) noteBacklog(late []transport.Backlog) {
 }
 
 // publishLagging publishes the watched streams that are too far behind their engines.
-func (l *loop) publishLagging(now time.Time, late []intake.Late) {
+func (l *loop) publishLagging(now time.Time, late []intake.LateFlow) {
 	var groups behindGroups
 	p := l.cfg.Admission.Pressure()
 	workers := map[indexer.GroupID][]string{}

@@ -131,7 +131,7 @@ func (s *source) admitTopic(topic []byte) bool {
 	case !k.held || k.topic == string(topic):
 	case s.bound.disconnects > k.disconnects:
 		for _, st := range s.streams {
-			st.do(st.Clear(st.facts(), sequence.Restart, 0, "another publisher took over the endpoint"))
+			st.do(st.Clear(st.facts(), sequence.CauseRestart, 0, "another publisher took over the endpoint"))
 		}
 	default:
 		s.n.OtherTopic++
@@ -148,7 +148,7 @@ func (s *source) admitTopic(topic []byte) bool {
 
 // pushed handles one batch from a pushing engine. Each rank has its own stream, and only the payload
 // names the rank, so the batch is decoded before its sequence is checked.
-func (s *source) pushed(in wire.Batch) {
+func (s *source) pushed(in wire.RawBatch) {
 	s.connected = true
 	b, err := s.decode(in, s.sole)
 	if err != nil {
@@ -177,7 +177,7 @@ func (s *source) pushed(in wire.Batch) {
 		s.fail(tooManyRanks, rank, len(s.streams))
 		return
 	}
-	if st.Phase == sequence.Idle { // it is new, or was paused
+	if st.Phase == sequence.StreamIdle { // it is new, or was paused
 		st.onConnect()
 	}
 	st.onLive(in, b)

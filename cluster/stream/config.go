@@ -101,7 +101,7 @@ type Config struct {
 	IndexLimit uint64
 
 	// DynamoCaller recovers events from Dynamo's workers. It is normally a *dynamo.Caller; nil = none.
-	DynamoCaller dynamokind.Caller
+	DynamoCaller dynamokind.DynamoCaller
 	// PoolTransport reaches the HTTP addresses of Mooncake masters; nil = direct connections.
 	PoolTransport http.RoundTripper
 	// PoolPort is tried on the host of a master that is registered without its HTTP address; 0 = none is.
@@ -138,7 +138,7 @@ func (c *Config) complete() error {
 	c.RestartBackoffMax = cmp.Or(c.RestartBackoffMax, 60*time.Second)
 	c.RetryMax = cmp.Or(c.RetryMax, 30*time.Second)
 	c.DeadAfter = cmp.Or(c.DeadAfter, 30*time.Second)
-	c.HashSeed = cmp.Or(c.HashSeed, heal.DefaultSeed)
+	c.HashSeed = cmp.Or(c.HashSeed, heal.DefaultHashSeed)
 	c.Admission = cmp.Or(c.Admission, new(admission.Node))
 	errs := []error{
 		positive("Loops", &c.Loops, 1),

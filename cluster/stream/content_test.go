@@ -148,7 +148,7 @@ func TestCacheGroupClears(t *testing.T) {
 				}
 				w.settle()
 				rank := w.source("w1").Ranks[0]
-				equal(t, "clears", rank.Counters.Clears[sequence.CacheGroups], c.clears)
+				equal(t, "clears", rank.Counters.Clears[sequence.CauseCacheGroups], c.clears)
 				equal(t, "clear events", rank.Counters.Events[event.Cleared][Applied], 0)
 				equal(t, "reported as cleared", !rank.LastCleared.IsZero(), c.clears > 0)
 				equal(t, "explained", strings.Contains(rank.LastError, "cache group"), c.clears > 0)
@@ -170,7 +170,7 @@ func TestRefusalIsACountedClear(t *testing.T) {
 		e.publish(batch(store("", "cd")))
 		w.want("ab", 0, "cd", 0)
 		rank := w.source("w1").Ranks[0]
-		equal(t, "clears", rank.Counters.Clears, [sequence.NumCauses]uint64{sequence.Refused: 1})
+		equal(t, "clears", rank.Counters.Clears, [sequence.NumClearCauses]uint64{sequence.CauseRefused: 1})
 		equal(t, "reported as refused", rank.Translator.Refused, true)
 	})
 }

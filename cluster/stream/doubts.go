@@ -29,7 +29,7 @@ func (sl *slot) tickDoubts(now time.Time) {
 		return
 	}
 	want := sl.Reg.Reported
-	if sl.Phase != write.Adopting && sl.Phase != write.Unproved {
+	if sl.Phase != write.SlotAdopting && sl.Phase != write.SlotUnproved {
 		want = sl.report.ReviewDoubts(sl.hasReplayEndpoint(), now)
 		sl.DoubtsCommitted = l.m.deps.commitsDoubts() && want&^sl.Reg.Reported == 0
 	}
@@ -59,7 +59,7 @@ func (sl *slot) hastenDoubts() {
 // doubts would only delay the one that begins it.
 func (sl *slot) justEnded(now time.Time) bool {
 	d := &sl.doubts
-	if sl.Phase.Writes() || sl.Phase == write.Adopting {
+	if sl.Phase.Writes() || sl.Phase == write.SlotAdopting {
 		d.endedAt = time.Time{}
 		return false
 	}

@@ -24,7 +24,7 @@ import (
 // adoption is the state of a slot in the phases Adopting and Unproved. Every phase change resets it.
 type adoption struct {
 	deadline admission.Deadline    // Adopting: for the owners' response
-	proof    sequence.Cursor       // Unproved: the batch that the engine must send again to prove the same run
+	proof    sequence.StreamCursor // Unproved: the batch that the engine must send again to prove the same run
 	base     uint64                // Unproved: the handover's Loss.Base, because the stream may resume after its end
 	dump     []translate.Inherited // Unproved: the replicas, for healing if the proof fails
 	memory   *buffers.Buffer       // Unproved: of dump
@@ -64,7 +64,7 @@ func (sl *slot) inherit(r catalog.Rank) {
 			l.tl.Post(func() {
 				defer l.m.heirs.discard(h)
 				l.adopted = l.tl.Now()
-				if sl.Phase == write.Adopting && sl.Reg.Incarnation == r.Incarnation {
+				if sl.Phase == write.SlotAdopting && sl.Reg.Incarnation == r.Incarnation {
 					sl.adopt(h)
 				}
 			})
@@ -76,7 +76,7 @@ func (sl *slot) inherit(r catalog.Rank) {
 // that no other adoption has completed, advanced or waited for a stopped owner within the timeout.
 func (sl *slot) tickAdoption(now time.Time) {
 	l := sl.src.loop
-	if sl.Phase != write.Adopting {
+	if sl.Phase != write.SlotAdopting {
 		return
 	}
 	if awaits := l.m.deps.AwaitsOwners; awaits != nil && awaits() {
@@ -114,7 +114,7 @@ func (sl *slot) adopt(h *heir) {
 	default:
 		// During a handover the replicas count in scores even while they are unproved.
 		sl.Used = handover && !empty
-		if sl.reloader() != nil && sl.Phase == write.Unproved {
+		if sl.reloader() != nil && sl.Phase == write.SlotUnproved {
 			sl.continuePool()
 		}
 		s.loop.rounds.noteAdoption(h.kept)
@@ -130,7 +130,7 @@ func (sl *slot) startOver(why string) {
 	sl.own = sl.own && !s.loop.m.disown(incarnationOf(sl.src.spec, sl.Reg))
 	sl.report.Failover.Why = why
 	sl.report.Failover.Owners = now
-	sl.report.NoteDiscard(sequence.Failover, now)
+	sl.report.NoteDiscard(sequence.CauseFailover, now)
 	sl.become(transfer.AdoptionFailed)
 	sl.tick(now)
 	s.logWarning("failover: the slot starts over", "rank", sl.rank, "slot", sl.Reg.Slot, "life", sl.Reg.Incarnation, "tenure", s.epoch, "why", why)
@@ -176,7 +176,7 @@ func (sl *slot) rebuild(h *heir) error {
 	sl.SetTranslator(l.m.heirs.take(h))
 	sl.Tr.InheritOrderOfUse(l.m.deps.Succession.Take(sl.orderKey()))
 	sl.become(transfer.Adopted)
-	proof := sequence.Cursor{Set: true, Seq: uint64(indexer.LastBatch(low.Sequence)), Digest: low.Digest, Inherited: true}
+	proof := sequence.StreamCursor{Set: true, Seq: uint64(indexer.LastBatch(low.Sequence)), Digest: low.Digest, Inherited: true}
 	sl.adoption = adoption{dump: in.Parts, proof: proof}
 	if sl.src.hand.phase.Successor() {
 		sl.adoption.base = sl.src.hand.Loss.Base
@@ -228,8 +228,8 @@ func (st *stream) heldBySlot() bool {
 // send the proof batch.
 func (st *stream) disprove(why string) {
 	for _, sl := range st.slots {
-		if sl.Phase == write.Unproved {
-			sl.clear(sequence.Failover, cmp.Or(why, fmt.Sprintf("the engine does not know batch %d", sl.adoption.proof.Seq)))
+		if sl.Phase == write.SlotUnproved {
+			sl.clear(sequence.CauseFailover, cmp.Or(why, fmt.Sprintf("the engine does not know batch %d", sl.adoption.proof.Seq)))
 		}
 	}
 }
@@ -240,7 +240,7 @@ func (st *stream) resumeAtProof() {
 	switch {
 	case st.Cursor.Set || st.heldBySlot():
 		return
-	case st.hasSlot(func(sl *slot) bool { return sl.report.Failover.Recent && sl.Phase != write.Unproved }):
+	case st.hasSlot(func(sl *slot) bool { return sl.report.Failover.Recent && sl.Phase != write.SlotUnproved }):
 		st.disprove("another rank of its stream starts over")
 	case !st.CanReplay(st.facts()):
 		st.disprove("no replay")
@@ -250,7 +250,7 @@ func (st *stream) resumeAtProof() {
 			st.Cursor = p
 		}
 		if sl.adoption.base > 0 {
-			st.History = sequence.Short
+			st.History = sequence.HistoryShort
 			st.Base = sl.adoption.base
 		}
 	}
@@ -272,7 +272,7 @@ func (st *stream) verify(seq, digest uint64) {
 			sl.Advance(seq)
 			sl.Used = true
 		default:
-			sl.clear(sequence.Restart, fmt.Sprintf("batch %d has other content than before: the engine restarted", seq))
+			sl.clear(sequence.CauseRestart, fmt.Sprintf("batch %d has other content than before: the engine restarted", seq))
 		}
 	}
 }
@@ -291,11 +291,11 @@ func (sl *slot) pollCatchUp(now time.Time, excused bool) {
 		sl.catchUpBy = admission.NewDeadline(now, l.cfg.CatchUpTimeout)
 	}
 	overdue := sl.catchUpBy.Expired(now, excused)
-	disconnected := sl.stream == nil || sl.stream.Phase == sequence.Idle
-	if sl.Phase == write.Unproved && overdue && disconnected {
-		sl.clear(sequence.Failover, "its engine is gone, and its evictions since then are unknown")
+	disconnected := sl.stream == nil || sl.stream.Phase == sequence.StreamIdle
+	if sl.Phase == write.SlotUnproved && overdue && disconnected {
+		sl.clear(sequence.CauseFailover, "its engine is gone, and its evictions since then are unknown")
 	}
-	if sl.Phase != write.Active || !sl.historyReplayed(overdue) {
+	if sl.Phase != write.SlotActive || !sl.historyReplayed(overdue) {
 		sl.catchUpApplied = nil
 		return
 	}
@@ -338,14 +338,14 @@ func (sl *slot) historyReplayed(overdue bool) bool {
 	case st.Gapped && sl.Reg.Condition.Follows(): // one mark must begin before the other ends
 		return false
 	default:
-		mayReplayOlder := st.Provisional() || st.Endpoint == sequence.Spared
-		return st.Phase.Current() && (st.Endpoint == sequence.Silent || !mayReplayOlder)
+		mayReplayOlder := st.Provisional() || st.Endpoint == sequence.EndpointSpared
+		return st.Phase.Current() && (st.Endpoint == sequence.EndpointSilent || !mayReplayOlder)
 	}
 }
 
 // replayAdvances reports whether the stream's replay has moved its cursor, or only waits for its turn.
 func (st *stream) replayAdvances() bool {
-	return st.Phase.Replays() && (st.Answer.Stage == sequence.Progressed || st.rep.turn == waitsForTurn)
+	return st.Phase.Replays() && (st.Answer.Stage == sequence.ReplayProgressed || st.rep.turn == waitsForTurn)
 }
 
 // hasReplayEndpoint reports whether the slot's stream, which need not exist yet, can be replayed.

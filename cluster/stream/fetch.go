@@ -62,7 +62,7 @@ func (st *stream) tickFetch(now time.Time) {
 		f.at = time.Time{}
 		f.last = now
 		refills := !st.NeedsDump()
-		st.do(st.Become(sequence.Fetched))
+		st.do(st.Become(sequence.EventFetched))
 		if st.rep != nil {
 			st.rep.refills = refills
 		}
@@ -114,13 +114,13 @@ func (r *replay) admitFetched(now time.Time) bool {
 	expected := st.fetch.size
 	for r.applied.len() > 0 {
 		if in := r.applied.pop(); in.Seq == d.Seq+1 {
-			b, err := st.src.decode(in.Batch, nil)
+			b, err := st.src.decode(in.RawBatch, nil)
 			if err != nil { // unexpected: it was decoded before
 				return false
 			}
 			b.Skipped = event.SkipCounts{} // counted already
 			d.cache.Add(b)
-			d.Batch = wire.Batch{Seq: in.Seq, Digest: in.Digest}
+			d.RawBatch = wire.RawBatch{Seq: in.Seq, Digest: in.Digest}
 		}
 	}
 	st.fetch.size = d.cache.Blocks()
@@ -149,7 +149,7 @@ func (r *replay) admitFetched(now time.Time) bool {
 func (st *stream) fetchFailed() {
 	st.fetch.failures++
 	if st.Gapped && st.fetch.failures >= dumpAttempts {
-		st.do(st.Clear(st.facts(), sequence.Gap, 0, "events are missing, and %d requests for a dump have failed", dumpAttempts))
+		st.do(st.Clear(st.facts(), sequence.CauseGap, 0, "events are missing, and %d requests for a dump have failed", dumpAttempts))
 	}
 }
 

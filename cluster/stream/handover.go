@@ -126,7 +126,7 @@ func (s *source) lossForSuccessor() (loss state.Loss) {
 	for _, sl := range s.slots {
 		sl.report.AddLoss(&loss, state.RankBit(sl.rank), s.loop.tl.Now())
 	}
-	loss.Silent = st.Endpoint == sequence.Silent && s.connected
+	loss.Silent = st.Endpoint == sequence.EndpointSilent && s.connected
 	if st.Provisional() {
 		loss.Base = st.Base
 	}
@@ -146,7 +146,7 @@ func (s *source) progress(now time.Time) transfer.Progress {
 		Settled:     min(now.Sub(s.opened), now.Sub(s.lastConn)) >= subscribeSettle,
 		Quiet:       wasQuiet && h.wasQuiet,
 		Live:        st.liveForHandover(),
-		Waiting:     st.Phase == sequence.Waiting || st.heldBySlot(),
+		Waiting:     st.Phase == sequence.StreamWaiting || st.heldBySlot(),
 		Applied:     !slices.ContainsFunc(h.applied, func(applied func() bool) bool { return !applied() }),
 		Cursor:      st.position(),
 		Continuable: s.continuable(),
@@ -170,7 +170,7 @@ func (s *source) progress(now time.Time) transfer.Progress {
 	}
 	for _, sl := range s.slots {
 		x.Busy = x.Busy || !sl.Phase.Writes() || sl.Reg.CatchingUp
-		x.Stranded = x.Stranded || sl.Phase == write.Stranded
+		x.Stranded = x.Stranded || sl.Phase == write.SlotStranded
 	}
 	return x
 }
@@ -179,7 +179,7 @@ func (s *source) progress(now time.Time) transfer.Progress {
 // seems usable must end first, and so must a probe that delays such a check.
 func (st *stream) liveForHandover() bool {
 	caughtUp := st.Phase.Current() && !st.Broken && st.held.len() == 0
-	checking := st.Phase == sequence.Checking || st.Phase == sequence.Probing && st.src.hand.checkDue
+	checking := st.Phase == sequence.StreamChecking || st.Phase == sequence.StreamProbing && st.src.hand.checkDue
 	return caughtUp && (!checking || st.NeedsCheck())
 }
 
@@ -189,7 +189,7 @@ func (s *source) continuable() bool {
 	if st.hasSlot(func(sl *slot) bool { return !sl.Continuable(sl.events.IndexedGroup()) }) {
 		return false
 	}
-	return !st.Provisional() || st.History == sequence.Short && s.connected
+	return !st.Provisional() || st.History == sequence.HistoryShort && s.connected
 }
 
 // movable reports whether a handover that began now would keep the source's blocks.
@@ -206,7 +206,7 @@ func (st *stream) position() state.Position {
 func (s *source) freeze() {
 	st := s.streams[0]
 	if st.Phase.Current() {
-		st.do(st.Become(sequence.Held))
+		st.do(st.Become(sequence.EventHeld))
 		s.hand.position = st.position()
 	}
 	for _, sl := range s.slots {
@@ -220,8 +220,8 @@ func (s *source) freeze() {
 // thaw processes what was buffered while the source was frozen.
 func (s *source) thaw() {
 	switch st := s.streams[0]; {
-	case st.Phase == sequence.Waiting:
-		st.do(st.Become(sequence.Started))
+	case st.Phase == sequence.StreamWaiting:
+		st.do(st.Become(sequence.EventStarted))
 		st.settle()
 	case s.connected:
 		st.onConnect()
@@ -264,7 +264,7 @@ func (st *stream) splice() transfer.Splice {
 			held.pop()
 		}
 		st.advance(at.Sequence, at.Digest)
-		st.History = sequence.Complete // each slot inherits its own record of missed batches
+		st.History = sequence.HistoryComplete // each slot inherits its own record of missed batches
 		st.lastActivity = s.loop.tl.Now()
 	}
 	return outcome

@@ -45,7 +45,7 @@ func (sl *slot) begin(r catalog.Rank) {
 	unproposed := sl.Phase.Writes() // by this node
 	healing := sl.heal.Active()
 	if unproposed && sl.Used {
-		sl.report.NoteDiscard(sequence.Failover, now)
+		sl.report.NoteDiscard(sequence.CauseFailover, now)
 	}
 	if sl.Reg.Incarnation != 0 {
 		sl.Wipe()
@@ -62,16 +62,16 @@ func (sl *slot) begin(r catalog.Rank) {
 	sl.drain()
 	// If a previous ingest node proposed the incarnation, it lacks the batches that were applied here.
 	if st := sl.stream; unproposed && st != nil {
-		st.do(st.Clear(st.facts(), sequence.Restart, 0, "another node ended the incarnation"))
+		st.do(st.Clear(st.facts(), sequence.CauseRestart, 0, "another node ended the incarnation"))
 	}
 }
 
 // clear ends the incarnation because its blocks can no longer be trusted. It counts the cause, clears the blocks
 // and proposes a new incarnation (rule G1). If the engine may still hold the blocks, their chains are first
 // salvaged for healing. Under KeepOnLoss, a loss only degrades the slot. An unused slot keeps its incarnation.
-func (sl *slot) clear(cause sequence.Cause, why string) {
+func (sl *slot) clear(cause sequence.ClearCause, why string) {
 	now := sl.src.loop.tl.Now()
-	held := sl.Used && sl.Phase.Writes() || sl.Phase == write.Unproved
+	held := sl.Used && sl.Phase.Writes() || sl.Phase == write.SlotUnproved
 	switch {
 	case sl.reloader().keepBlocks():
 		return
@@ -84,7 +84,7 @@ func (sl *slot) clear(cause sequence.Cause, why string) {
 	case cause.Loss():
 		sl.N.Degraded++
 		sl.N.Clears[cause]++
-	case held && cause == sequence.Refill:
+	case held && cause == sequence.CauseRefill:
 		sl.N.Clears[cause]++
 	case held:
 		sl.report.NoteDiscard(cause, now)
@@ -92,7 +92,7 @@ func (sl *slot) clear(cause sequence.Cause, why string) {
 	switch {
 	case !sl.Phase.Writes():
 		sl.queue.clear()
-	case sl.Phase == write.Active && !sl.Used:
+	case sl.Phase == write.SlotActive && !sl.Used:
 		sl.Degraded = ""
 	default:
 		sl.endIncarnation(cause, why, now)
@@ -100,10 +100,10 @@ func (sl *slot) clear(cause sequence.Cause, why string) {
 }
 
 // endIncarnation salvages or clears the blocks of a slot that writes, and schedules its next incarnation.
-func (sl *slot) endIncarnation(cause sequence.Cause, why string, now time.Time) {
+func (sl *slot) endIncarnation(cause sequence.ClearCause, why string, now time.Time) {
 	event := transfer.Ended
 	f := &sl.report.Failover
-	f.Recent = sl.Phase == write.Unproved
+	f.Recent = sl.Phase == write.SlotUnproved
 	if f.Recent {
 		event = transfer.Disproved
 		f.Why = why
@@ -111,7 +111,7 @@ func (sl *slot) endIncarnation(cause sequence.Cause, why string, now time.Time) 
 		resumed := sl.stream != nil && sl.stream.Cursor.Set
 		sl.Missed = sl.Missed && (resumed || cause.Loss())
 	}
-	if cause >= sequence.Unproved {
+	if cause >= sequence.CauseUnproved {
 		if sl.salvage() {
 			event = transfer.Lost
 		}
@@ -133,7 +133,7 @@ func (sl *slot) salvage() bool {
 	l := sl.src.loop
 	incarnation := sl.Reg.Incarnation
 	finish := func() {
-		if sl.Reg.Incarnation == incarnation && sl.Phase == write.Salvaging {
+		if sl.Reg.Incarnation == incarnation && sl.Phase == write.SlotSalvaging {
 			sl.become(transfer.Salvaged)
 			sl.Wipe()
 			sl.tick(l.tl.Now())
@@ -172,16 +172,16 @@ func (sl *slot) proposeIncarnation() {
 	send := func(done func(error)) {
 		l.m.deps.Log.NewIncarnation(s.spec.Worker, sl.rank, sl.Reg.Incarnation, s.epoch, done)
 	}
-	if sl.Phase == write.Unassigned {
+	if sl.Phase == write.SlotUnassigned {
 		what = "slot for discovered rank"
 		send = func(done func(error)) { l.m.deps.Log.Discover(s.spec.ID, sl.rank, done) }
 	}
 	l.propose(&sl.renewal, nil, l.cfg.RetryMax, send, func(err error) {
-		if err == nil || sl.Phase == write.Gone {
+		if err == nil || sl.Phase == write.SlotGone {
 			return
 		}
 		sl.fail("%s: %v", what, err)
-		if sl.Phase == write.Replacing { // the other ranks of the stream do not wait for it
+		if sl.Phase == write.SlotReplacing { // the other ranks of the stream do not wait for it
 			sl.become(transfer.RenewalRefused)
 			s.resumeStreams()
 		}

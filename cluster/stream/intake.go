@@ -8,17 +8,17 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// Package intake pauses and resumes late streams. A stream is its intake.Owner.
+// Package intake pauses and resumes late streams. A stream is its intake.FlowOwner.
 
-func (l *loop) newIntake() *intake.Loop {
-	return intake.NewLoop(intake.Config{
+func (l *loop) newIntake() *intake.IntakeLoop {
+	return intake.NewIntakeLoop(intake.IntakeConfig{
 		Transport: l.tl,
 		Node:      l.cfg.Admission,
 		Loops:     l.cfg.Loops,
 		Publish:   l.publishLagging,
 		Sources:   func() int { return len(l.sources) },
 		Frames:    func() (written, applied uint64) { return l.w.Written(), l.w.Applied() },
-		Streams: func(yield func(*intake.Stream) bool) {
+		Streams: func(yield func(*intake.Flow) bool) {
 			for _, s := range l.sources {
 				if s.sock != nil && !yield(&s.streams[0].flow) {
 					return
@@ -28,7 +28,7 @@ func (l *loop) newIntake() *intake.Loop {
 	})
 }
 
-// FlowSocket implements intake.Owner.
+// FlowSocket implements intake.FlowOwner.
 func (st *stream) FlowSocket() transport.Socket {
 	if sock := st.src.sock; sock != nil && sock.CanPing() {
 		return sock
@@ -36,21 +36,21 @@ func (st *stream) FlowSocket() transport.Socket {
 	return nil
 }
 
-// Move implements intake.Owner.
-func (st *stream) Move() intake.Move {
+// Move implements intake.FlowOwner.
+func (st *stream) Move() intake.FlowMove {
 	switch st.src.hand.phase {
 	case transfer.Steady:
-		return intake.Staying
+		return intake.FlowStaying
 	case transfer.Frozen:
-		return intake.Frozen
+		return intake.FlowFrozen
 	}
-	return intake.Moving
+	return intake.FlowMoving
 }
 
-// CanFailOver implements intake.Owner.
+// CanFailOver implements intake.FlowOwner.
 func (st *stream) CanFailOver() bool { return st.src.spec.ReplayEndpoint != "" && !st.Endpoint.Mute() }
 
-// OnLag implements intake.Owner.
+// OnLag implements intake.FlowOwner.
 func (st *stream) OnLag(changed bool) {
 	l := st.src.loop
 	if now := l.tl.Now(); now.Before(st.overlap) { // the batches that a replay has overtaken are still to come
@@ -61,7 +61,7 @@ func (st *stream) OnLag(changed bool) {
 	}
 }
 
-// DropBacklog implements intake.Owner.
+// DropBacklog implements intake.FlowOwner.
 func (st *stream) DropBacklog(lag time.Duration) {
 	s := st.src
 	s.logWarning("dropping a backlog that this node cannot read; see kvcluster status", "lag", lag.Round(time.Second))

@@ -43,26 +43,26 @@ type loader struct {
 
 // load is a dump that has arrived.
 type load struct {
-	wire.Batch // without a payload
-	cache      *dump.Cache
-	tr         *translate.Translator // that it is being loaded into; nil = not begun
-	restricted bool                  // only the blocks in demand are loaded
-	uncompared int                   // see translate.Translator.Retain
+	wire.RawBatch // without a payload
+	cache         *dump.Cache
+	tr            *translate.Translator // that it is being loaded into; nil = not begun
+	restricted    bool                  // only the blocks in demand are loaded
+	uncompared    int                   // see translate.Translator.Retain
 }
 
 // onCache queues a dump, unless the stream has all of it.
-func (r *replay) onCache(reply wire.Reply) {
+func (r *replay) onCache(reply wire.ReplayReply) {
 	st := r.st
 	l := st.src.loop
 	r.bytes += int64(reply.Cache.Blocks() * dump.BlockBytes)
 	if !st.OnCache(reply.Seq) {
-		r.dump(reply.Batch)
-		r.OnReply(wire.Reply{Type: wire.End})
+		r.dump(reply.RawBatch)
+		r.OnReply(wire.ReplayReply{Type: wire.ReplyEnd})
 		return
 	}
 	st.acceptRun()
 	r.ended = true
-	r.load = &load{Batch: reply.Batch, cache: reply.Cache}
+	r.load = &load{RawBatch: reply.RawBatch, cache: reply.Cache}
 	if len(l.loader.queue) == 0 {
 		l.m.loadingLoops.Add(1)
 	}
@@ -81,7 +81,7 @@ func (m *Manager) Loading() bool {
 }
 
 func (r *replay) noteLoading(now time.Time) {
-	if r.st.Phase == sequence.Joining || r.refills {
+	if r.st.Phase == sequence.StreamJoining || r.refills {
 		r.st.src.loop.m.loadedAt.Store(new(now))
 	}
 }
@@ -156,10 +156,10 @@ func (r *replay) loadPiece(now time.Time) (steps int) {
 	case d.tr == sl.Tr:
 		sl.Begin()
 	case d.tr != nil: // the incarnation has been replaced
-		st.do(st.Become(sequence.Abandoned))
+		st.do(st.Become(sequence.EventAbandoned))
 		return 0
-	case st.Phase == sequence.Fetching && !r.admitFetched(now):
-		st.do(st.Become(sequence.Dismissed))
+	case st.Phase == sequence.StreamFetching && !r.admitFetched(now):
+		st.do(st.Become(sequence.EventDismissed))
 		return 0
 	default:
 		r.beginLoad(now)

@@ -166,11 +166,11 @@ func (m *Manager) newLoop(index int, tl transport.Loop) *loop {
 			deps.Cursor(Cursor(c))
 		}
 	}
-	l.healing = heal.Loop{Healer: m.healer, Seed: cfg.HashSeed}
+	l.healing = heal.HealLoop{Healer: m.healer, Seed: cfg.HashSeed}
 	l.schedule.sources = map[int64][]*source{}
 	l.uncommitted.sources = map[*source]sourceDoubts{}
 	l.intake = l.newIntake()
-	l.engines = &wire.Engines{Loop: tl, Decoder: l.dec}
+	l.engines = &wire.EngineKind{Loop: tl, Decoder: l.dec}
 	l.dynamo.Loop = tl
 	l.dynamo.Caller = cfg.DynamoCaller
 	l.dynamo.Pool = &m.dumps
@@ -237,7 +237,7 @@ func (m *Manager) Heal(ctx context.Context, deps HealDeps) {
 		}
 		return out
 	}
-	m.healer.Run(ctx, heal.Deps{Prompts: prompts, DumpSlot: deps.DumpSlot, View: m.view})
+	m.healer.Run(ctx, heal.HealDeps{Prompts: prompts, DumpSlot: deps.DumpSlot, View: m.view})
 }
 
 func (m *Manager) view() *catalog.View {

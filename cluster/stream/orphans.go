@@ -23,15 +23,15 @@ func (sl *slot) replaysOrphans() bool {
 
 // checkForOrphans begins the check as soon as the stream has no other request open.
 func (st *stream) checkForOrphans() {
-	if st.Phase == sequence.Live {
+	if st.Phase == sequence.StreamLive {
 		st.src.hand.checkDue = false
-		st.do(st.Become(sequence.Checked))
+		st.do(st.Become(sequence.EventChecked))
 	}
 }
 
 // measuresBuffer reports whether the next request should reach back by orphanReach. An engine that dumps makes up
 // for a short buffer.
 func (st *stream) measuresBuffer() bool {
-	checksOffer := st.Phase == sequence.Checking && st.src.hand.phase == transfer.Offering
+	checksOffer := st.Phase == sequence.StreamChecking && st.src.hand.phase == transfer.Offering
 	return checksOffer && !st.NeedsCheck() && !st.src.dumps()
 }

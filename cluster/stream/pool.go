@@ -334,7 +334,7 @@ func (sl *slot) workOnPool() {
 }
 
 func (sl *slot) mayWorkOnPool() bool {
-	return sl.Phase == write.Active && sl.Tr != nil && sl.src.hand.phase != transfer.Frozen
+	return sl.Phase == write.SlotActive && sl.Tr != nil && sl.src.hand.phase != transfer.Frozen
 }
 
 func (sl *slot) schedulePool() {

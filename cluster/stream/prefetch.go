@@ -22,7 +22,7 @@ func (c subscriber) Prefetch(stage int) {
 	case 1:
 		cpucache.Prefetch(s.streams[0])
 		cpucache.PrefetchFront(s.spec.Ranks, 1)
-		cpucache.PrefetchBytes(unsafe.Pointer(sl), int(unsafe.Offsetof(sl.report)+unsafe.Offsetof(sl.report.Slot)))
+		cpucache.PrefetchBytes(unsafe.Pointer(sl), int(unsafe.Offsetof(sl.report)+unsafe.Offsetof(sl.report.SlotWriter)))
 		cpucache.PrefetchFront(s.slots, 1)
 	case 2:
 		sl.footprint.Prefetch()

@@ -175,9 +175,9 @@ func (s *source) state(sl *slot) State {
 	for _, x := range s.streams {
 		switch {
 		case sl != nil && x != sl.stream:
-		case x.Phase == sequence.Conflicted:
+		case x.Phase == sequence.StreamConflicted:
 			return Failed
-		case x.Phase.Replays() || x.Phase == sequence.Waiting || x.awaitsDump():
+		case x.Phase.Replays() || x.Phase == sequence.StreamWaiting || x.awaitsDump():
 			st = CatchingUp
 		case x.Phase.Current() && st == Pending:
 			st = Active

@@ -127,7 +127,7 @@ func (r *reload) startOver() {
 
 // keepBlocks requests a reload in place of a clear, unless the master does not respond. r may be nil.
 func (r *reload) keepBlocks() bool {
-	if !r.responds() || r.sl.Phase != write.Active {
+	if !r.responds() || r.sl.Phase != write.SlotActive {
 		return false
 	}
 	r.stale = true
@@ -193,7 +193,7 @@ func (r *reload) tick(now time.Time) {
 		r.last = 0
 		r.startOver()
 	}
-	live := s.connected && sl.stream != nil && sl.stream.Phase.Current() && sl.Phase == write.Active
+	live := s.connected && sl.stream != nil && sl.stream.Phase.Current() && sl.Phase == write.SlotActive
 	switch {
 	case r.cancel != nil, r.stage != reloadIdle:
 	case r.leaderInDoubt(now):
@@ -378,7 +378,7 @@ func (r *reload) onList(state pool.State, err, probeErr error, repairs bool) {
 func (r *reload) giveUp(why string) {
 	r.stale = false
 	r.sl.Missed = true
-	r.sl.clear(sequence.Gap, why)
+	r.sl.clear(sequence.CauseGap, why)
 }
 
 func (r *reload) endListing(complete bool) {

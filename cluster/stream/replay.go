@@ -50,7 +50,7 @@ func (st *stream) begin() {
 	r.extend(r.requestedAt)
 	st.rep = r
 	s.n.Replays++
-	if !st.Phase.Replays() && st.Phase != sequence.Fetching {
+	if !st.Phase.Replays() && st.Phase != sequence.StreamFetching {
 		s.n.Probes++
 	}
 	sock, err := s.kind.OpenReplay(s.replayEndpoint(st.rank), l.cfg.MaxMessage, r)
@@ -71,7 +71,7 @@ func (st *stream) begin() {
 func (r *replay) mustQueue() bool {
 	st := r.st
 	responds := !st.Endpoint.Mute()
-	full := st.Phase == sequence.Joining || !st.Cursor.Set || r.start != st.Cursor.Seq && !r.measures
+	full := st.Phase == sequence.StreamJoining || !st.Cursor.Set || r.start != st.Cursor.Seq && !r.measures
 	switch {
 	case responds && full:
 		return true
@@ -154,8 +154,8 @@ func (r *replay) turnExpired(now time.Time) bool {
 func (r *replay) expire() {
 	st := r.st
 	f := st.facts()
-	fetching := st.Phase == sequence.Fetching
-	if !st.Phase.Replays() && !fetching && st.Answer.Stage < sequence.Begun {
+	fetching := st.Phase == sequence.StreamFetching
+	if !st.Phase.Replays() && !fetching && st.Answer.Stage < sequence.ReplayBegun {
 		st.src.n.ProbesSilent++
 	}
 	if f.Dumps && !r.stuck { // live batches have waited for dumpTimeout
@@ -194,7 +194,7 @@ func (r *replay) OnConnect() {
 	}
 }
 
-// OnConnectFailure implements wire.Receiver.
+// OnConnectFailure implements wire.ReplayReceiver.
 func (r *replay) OnConnectFailure(err error) {
 	if s := r.st.src; r.st.replayFailure.Note(err, errorKind(err), s.loop.tl.Now()) {
 		s.markDirty()
@@ -210,24 +210,24 @@ func (st *stream) noteOversize(limit int64) {
 	st.oversized = st.src.message("a batch exceeds --max-message (%d bytes), so its events are lost; raise the limit", limit)
 }
 
-// OnReply implements wire.Receiver.
-func (r *replay) OnReply(reply wire.Reply) {
+// OnReply implements wire.ReplayReceiver.
+func (r *replay) OnReply(reply wire.ReplayReply) {
 	st := r.st
 	s := st.src
 	switch {
 	case st.rep != r:
-	case reply.Type == wire.Malformed:
+	case reply.Type == wire.ReplyMalformed:
 		r.stuck = true
 		s.n.Malformed++
 		s.fail("%v", reply.Err)
-	case reply.Type == wire.Busy:
+	case reply.Type == wire.ReplyBusy:
 		r.stuck = true
 		r.busy = true
 		st.OnBusy()
 		s.lastNote = s.message("%v", reply.Err)
 	case reply.Cache != nil:
 		r.onCache(reply)
-	case reply.Type == wire.TooLarge:
+	case reply.Type == wire.ReplyTooLarge:
 		st.noteOversize(reply.Limit)
 		st.do(st.OnOversize(st.facts(), reply.Seq))
 		st.settle()
@@ -237,7 +237,7 @@ func (r *replay) OnReply(reply wire.Reply) {
 }
 
 // receive handles a batch, a dump or the end marker.
-func (r *replay) receive(reply wire.Reply) {
+func (r *replay) receive(reply wire.ReplayReply) {
 	st := r.st
 	s := st.src
 	if r.bytes == 0 {
@@ -245,7 +245,7 @@ func (r *replay) receive(reply wire.Reply) {
 	}
 	s.markDirty()
 	r.bytes += int64(len(reply.Payload))
-	r.ended = reply.Type == wire.End
+	r.ended = reply.Type == wire.ReplyEnd
 	r.stuck = true
 	before := st.Answer
 	switch {
@@ -253,13 +253,13 @@ func (r *replay) receive(reply wire.Reply) {
 		st.do(st.OnEnd(st.facts()))
 	case reply.HasTopic && !s.acceptsTopic(reply.Topic):
 		st.onOtherTopic(reply.Topic)
-	case reply.Type == wire.Dump:
-		r.dump(reply.Batch)
+	case reply.Type == wire.ReplyDump:
+		r.dump(reply.RawBatch)
 	default:
-		r.batch(reply.Batch)
+		r.batch(reply.RawBatch)
 	}
 	// Only progress extends the deadline: a response that repeats itself must not block the live batches.
-	if st.rep == r && st.Answer != before && st.Answer.Stage >= sequence.Begun {
+	if st.rep == r && st.Answer != before && st.Answer.Stage >= sequence.ReplayBegun {
 		r.stuck = false
 		r.extend(s.loop.tl.Now())
 	}
@@ -267,7 +267,7 @@ func (r *replay) receive(reply wire.Reply) {
 }
 
 // batch passes a replayed batch to package sequence, and applies it or uses it as proof.
-func (r *replay) batch(in wire.Batch) {
+func (r *replay) batch(in wire.RawBatch) {
 	st := r.st
 	seq := in.Seq
 	digest := in.Digest
@@ -277,15 +277,15 @@ func (r *replay) batch(in wire.Batch) {
 	if r.measures {
 		st.src.hand.shortBuffer = beganLate
 	}
-	step := st.Stream.OnReply(st.facts(), seq, digest)
+	step := st.Sequencer.OnReply(st.facts(), seq, digest)
 	st.do(step)
 	switch {
-	case step.Fate == sequence.Proof && cursor.Inherited:
+	case step.Fate == sequence.FateProof && cursor.Inherited:
 		st.seen.Add(seq, digest)
 		fallthrough
-	case step.Fate == sequence.Proof:
+	case step.Fate == sequence.FateProof:
 		st.verify(seq, digest)
-	case step.Fate == sequence.Apply:
+	case step.Fate == sequence.FateApply:
 		if !cursor.Set {
 			st.oldest = 0
 			if beganLate {
@@ -299,11 +299,11 @@ func (r *replay) batch(in wire.Batch) {
 }
 
 // dump replaces the content of the stream's slots as one batch, so their incarnations continue.
-func (r *replay) dump(in wire.Batch) {
+func (r *replay) dump(in wire.RawBatch) {
 	st := r.st
 	step := st.OnDump(st.facts(), in.Seq, in.Digest)
 	st.do(step)
-	if step.Fate == sequence.Postpone {
+	if step.Fate == sequence.FatePostpone {
 		return
 	}
 	for _, sl := range st.slots { // whatever they inherited is about to be replaced, or is as of this batch
@@ -312,7 +312,7 @@ func (r *replay) dump(in wire.Batch) {
 		}
 	}
 	st.dropHeldBefore(in.Seq + 1)
-	if step.Fate == sequence.Apply {
+	if step.Fate == sequence.FateApply {
 		st.src.n.ReplayedBatches++
 		st.process(in, nil, true)
 	}

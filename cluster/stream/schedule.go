@@ -131,7 +131,7 @@ func (s *source) steady() bool {
 		proposing := !sl.report.ConditionSettled() || !sl.doubtsSettled()
 		return !sl.Phase.Writes() || sl.heal.Active() || proposing
 	}
-	recovering := func(st *stream) bool { return st.Phase != sequence.Live }
+	recovering := func(st *stream) bool { return st.Phase != sequence.StreamLive }
 	return !slices.ContainsFunc(s.slots, unsettled) && !slices.ContainsFunc(s.streams, recovering)
 }
 

@@ -25,9 +25,9 @@ type slot struct {
 	src    *source // constant
 	rank   uint32  // constant
 	stream *stream // that feeds the slot; nil until its engine has pushed something
-	write.Slot
-	events    ingest.Slot
-	heal      heal.Slot
+	write.SlotWriter
+	events    ingest.Interpreter
+	heal      heal.Healing
 	pool      *poolState         // nil unless the publisher is a Mooncake master
 	adoption  adoption           // reset at every phase change
 	footprint cpucache.Footprint // see noteFootprint
@@ -54,9 +54,9 @@ type incarnation struct {
 
 func newSlot(s *source, rank uint32) *slot {
 	sl := &slot{src: s, rank: rank, queue: s.loop.newBacklog()}
-	sl.Slot = write.Slot{Out: &s.loop.out, Source: &s.spec, Epoch: s.epoch, Dumps: s.kind.Dumps()}
-	sl.events = ingest.Slot{Slot: &sl.Slot, Heal: &sl.heal, Scratch: &s.loop.scratch}
-	sl.report = diagnose.Rank{Slot: &sl.Slot, Events: &sl.events}
+	sl.SlotWriter = write.SlotWriter{Out: &s.loop.out, Source: &s.spec, Epoch: s.epoch, Dumps: s.kind.Dumps()}
+	sl.events = ingest.Interpreter{SlotWriter: &sl.SlotWriter, Heal: &sl.heal, Scratch: &s.loop.scratch}
+	sl.report = diagnose.Rank{SlotWriter: &sl.SlotWriter, Events: &sl.events}
 	sl.setIncarnation(catalog.Rank{}, false)
 	i, _ := s.position(rank)
 	s.setSlots(slices.Insert(slices.Clone(s.slots), i, sl))
@@ -70,7 +70,7 @@ func (sl *slot) setIncarnation(r catalog.Rank, own bool) {
 	sl.Reg = r
 	sl.Incarnation = write.Incarnation{}
 	sl.incarnation = incarnation{own: own}
-	sl.heal = heal.Slot{Slot: &sl.Slot, Loop: &sl.src.loop.healing}
+	sl.heal = heal.Healing{SlotWriter: &sl.SlotWriter, Loop: &sl.src.loop.healing}
 	sl.events.Restart(-1)
 	sl.report.Error = diagnose.Message{}
 	sl.report.Failover.Kept = nil
@@ -121,7 +121,7 @@ func (sl *slot) translatorConfig() translate.Config {
 func (sl *slot) drain() {
 	for sl.Phase.Writes() && sl.queue.len() > 0 {
 		r := sl.queue.pop()
-		b, err := sl.src.decode(r.Batch, sl)
+		b, err := sl.src.decode(r.RawBatch, sl)
 		if err != nil { // unexpected: it was decoded successfully before it was queued
 			sl.fail("batch %d: %v", r.Seq, err)
 			continue
@@ -132,12 +132,12 @@ func (sl *slot) drain() {
 
 // deliver applies a batch, or queues it until the slot has an incarnation. A full queue drops the older
 // batches. That is safe because a new incarnation is empty and can begin at any batch.
-func (sl *slot) deliver(in wire.Batch, b *event.Batch) {
+func (sl *slot) deliver(in wire.RawBatch, b *event.Batch) {
 	if sl.Phase.Writes() {
 		sl.apply(in.Seq, b)
 		return
 	}
-	dropped := sl.queue.push(bufferedBatch{Batch: in})
+	dropped := sl.queue.push(bufferedBatch{RawBatch: in})
 	sl.N.DroppedWait += uint64(dropped)
 	if dropped > 0 {
 		sl.Missed = true
@@ -210,7 +210,7 @@ func (sl *slot) apply(seq uint64, b *event.Batch) {
 	if b.LostRemovals > 0 {
 		sl.N.LostRemoval += uint64(b.LostRemovals)
 		sl.Missed = true
-		sl.clear(sequence.Unreadable, fmt.Sprintf("batch %d has %d unreadable events that may be removals", seq, b.LostRemovals))
+		sl.clear(sequence.CauseUnreadable, fmt.Sprintf("batch %d has %d unreadable events that may be removals", seq, b.LostRemovals))
 	}
 	sl.hastenDoubts()
 }

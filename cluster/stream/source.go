@@ -24,10 +24,10 @@ type source struct {
 	flowed  bool  // counters or positions have changed since then
 	dueTick int64 // see schedule; 0 = none
 
-	loop     *loop          // constant
-	kind     wire.Kind      // constant
-	spec     catalog.Source // from the latest view
-	mooncake bool           // the engine type is a Mooncake master
+	loop     *loop           // constant
+	kind     wire.StreamKind // constant
+	spec     catalog.Source  // from the latest view
+	mooncake bool            // the engine type is a Mooncake master
 
 	sock    transport.Socket // the dialing socket; nil while closed, and if engines push
 	bound   *bound           // the listening socket if engines push; nil while closed
@@ -186,7 +186,7 @@ func (s *source) update(spec catalog.Source, foreign []uint32) {
 // resumeStreams starts the streams that no longer need to wait, and processes their buffered batches.
 func (s *source) resumeStreams() {
 	for _, st := range s.streams {
-		if st.Phase == sequence.Waiting {
+		if st.Phase == sequence.StreamWaiting {
 			st.join()
 		}
 		st.settle()
@@ -248,7 +248,7 @@ func (s *source) setSlots(slots []*slot) {
 		}
 		for _, sl := range st.slots {
 			sl.stream = st
-			sl.Stream = &st.Stream
+			sl.Stream = &st.Sequencer
 			sl.Seen = &st.seen
 		}
 	}
@@ -331,7 +331,7 @@ func (s *source) resume() {
 	s.lastError = diagnose.Message{}
 	s.markDirty()
 	for _, st := range s.streams {
-		st.do(st.Become(sequence.Parted))
+		st.do(st.Become(sequence.EventParted))
 	}
 	if s.sock == nil && s.bound == nil {
 		s.open()

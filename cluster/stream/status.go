@@ -31,7 +31,7 @@ func (s State) String() string {
 // ReplayEnd is the reason why a replay did not deliver the requested batches.
 type ReplayEnd uint8
 
-// The reasons, in the order of SourceCounters.ReplayFailed and sequence.Failure.
+// The reasons, in the order of SourceCounters.ReplayFailed and sequence.ReplayFailure.
 const (
 	ReplaySilent       ReplayEnd = iota // no response, or the response stopped midway
 	ReplayEmpty                         // the engine has no batch at or after the cursor
@@ -44,20 +44,20 @@ const (
 )
 
 // String is the metric label.
-func (r ReplayEnd) String() string { return sequence.Failure(r).String() }
+func (r ReplayEnd) String() string { return sequence.ReplayFailure(r).String() }
 
 // Result is the outcome of one event.
 type Result uint8
 
 // The results, in the order of RankCounters.Events.
 const (
-	Applied        Result = write.Applied        // it changed the slot, or repeated known blocks
-	Orphaned       Result = write.Orphaned       // its parent is unknown, so its blocks wait and do not count yet
-	UnknownBlock   Result = write.UnknownBlock   // it removes only blocks that the slot does not hold
-	Rejected       Result = write.Rejected       // it contradicts earlier events with the same hashes
-	Refused        Result = write.Refused        // the slot's engine hashes do not identify prefixes
-	OtherGroup     Result = write.OtherGroup     // it belongs to a cache group that is not indexed
-	WrongBlockSize Result = write.WrongBlockSize // its block size differs from the index group's
+	Applied        Result = write.ResultApplied        // it changed the slot, or repeated known blocks
+	Orphaned       Result = write.ResultOrphaned       // its parent is unknown, so its blocks wait and do not count yet
+	UnknownBlock   Result = write.ResultUnknownBlock   // it removes only blocks that the slot does not hold
+	Rejected       Result = write.ResultRejected       // it contradicts earlier events with the same hashes
+	Refused        Result = write.ResultRefused        // the slot's engine hashes do not identify prefixes
+	OtherGroup     Result = write.ResultOtherGroup     // it belongs to a cache group that is not indexed
+	WrongBlockSize Result = write.ResultWrongBlockSize // its block size differs from the index group's
 	NumResults            = write.NumResults
 )
 
@@ -78,7 +78,7 @@ func (r Result) String() string {
 type SourceCounters diagnose.SourceCounters
 
 // RankCounters are the counters of one rank since this node opened its source.
-type RankCounters write.Counters
+type RankCounters write.RankCounters
 
 // RankStatus is a snapshot of one (instance, rank).
 type RankStatus struct {

@@ -16,9 +16,9 @@ import (
 )
 
 // stream is one sequence of batches: all messages of a dialing socket, or those of one rank of a pushing source.
-// The embedded sequence.Stream makes the decisions; stream supplies its inputs and carries out each Step.
+// The embedded sequence.Sequencer makes the decisions; stream supplies its inputs and carries out each Step.
 type stream struct {
-	sequence.Stream
+	sequence.Sequencer
 	src   *source          // constant
 	rank  int64            // the rank of a pushing engine; -1 = the stream carries all ranks of a dialing source
 	slots []*slot          // that it feeds; see source.setSlots
@@ -26,7 +26,7 @@ type stream struct {
 	held  backlog          // live batches that wait for a replay, an adoption or a handover
 	rep   *replay          // the open replay request; nil = none
 
-	flow intake.Stream // the lag of the current connection
+	flow intake.Flow // the lag of the current connection
 
 	// The connection counts of a pushing source at the cursor's batch, at the latest live batch, and at a conflict.
 	cursorConns, arrivedConns, conflictConns connCounts
@@ -51,7 +51,7 @@ type stream struct {
 
 func (s *source) addStream(rank int64) *stream {
 	st := &stream{src: s, rank: rank, held: s.loop.newBacklog()}
-	st.flow = s.loop.intake.NewStream(st)
+	st.flow = s.loop.intake.NewFlow(st)
 	s.streams = append(s.streams, st)
 	s.setSlots(s.slots)
 	return st
@@ -60,10 +60,10 @@ func (s *source) addStream(rank int64) *stream {
 // used reports whether any slot of the stream may hold blocks.
 func (st *stream) used() bool { return st.hasSlot(func(sl *slot) bool { return sl.Used }) }
 
-func (st *stream) facts() sequence.Facts {
+func (st *stream) facts() sequence.StreamFacts {
 	s := st.src
 	cfg := s.loop.cfg
-	f := sequence.Facts{
+	f := sequence.StreamFacts{
 		Endpoint: s.replayEndpoint(st.rank) != "",
 		Attempts: cfg.ReplayAttempts,
 		Keep:     cfg.OnLoss == KeepOnLoss,
@@ -74,7 +74,7 @@ func (st *stream) facts() sequence.Facts {
 		Replaced: s.replaced(st.cursorConns),
 	}
 	if st.held.len() > 0 {
-		f.Held = sequence.Mark{Set: true, Seq: st.held.front().Seq}
+		f.Held = sequence.OptionalSeq{Set: true, Seq: st.held.front().Seq}
 		f.Overflowed = st.held.front().afterDrop
 	}
 	return f
@@ -95,17 +95,17 @@ func (st *stream) do(step sequence.Step) {
 		st.acceptRun()
 		s.sole.Announce()
 	}
-	if step.Failure == sequence.TooLarge {
+	if step.Failure == sequence.FailureTooLarge {
 		s.n.ReplayOversized++
 	} else if step.Failed {
 		s.n.ReplayFailed[step.Failure]++
 	}
 	switch step.Event {
-	case sequence.Started:
+	case sequence.EventStarted:
 		s.noteResumed()
-	case sequence.Joined, sequence.Abandoned:
+	case sequence.EventJoined, sequence.EventAbandoned:
 		st.updateCondition()
-	case sequence.Finished:
+	case sequence.EventFinished:
 		st.updateCondition()
 		if st.oldest != 0 && st.Cursor.Seq >= st.oldest {
 			st.depth = st.Cursor.Seq - st.oldest + 1
@@ -147,7 +147,7 @@ func (st *stream) onConnect() {
 // reconnect continues a Broken stream. A successor that lost its connection before the splice has no cursor yet,
 // but its adopted slots have a proof.
 func (st *stream) reconnect() {
-	if st.CanReplay(st.facts()) && st.hasSlot(func(sl *slot) bool { return sl.Phase == write.Unproved }) {
+	if st.CanReplay(st.facts()) && st.hasSlot(func(sl *slot) bool { return sl.Phase == write.SlotUnproved }) {
 		st.resumeAtProof()
 	}
 	st.do(st.OnReconnect(st.facts()))
@@ -164,24 +164,24 @@ func (st *stream) join() {
 	waits := h.phase.Buffers() || outcome == transfer.SpliceWait
 	needsProof := h.Position.Set && !proved // by a replay, so the endpoint is tried again
 	if h.phase.Successor() && h.Loss.Silent && !needsProof {
-		st.Endpoint = sequence.Silent
+		st.Endpoint = sequence.EndpointSilent
 	}
 	if !waits && !proved {
 		st.resumeAtProof()
 	}
 	if h.phase.Successor() && h.Loss.Base > 0 && st.Cursor.Set {
-		st.History = sequence.Short
+		st.History = sequence.HistoryShort
 		st.Base = h.Loss.Base
 	}
 	if waits || st.heldBySlot() {
-		st.do(st.Become(sequence.Held))
+		st.do(st.Become(sequence.EventHeld))
 	} else {
 		st.do(st.Start(st.facts(), proved))
 	}
 }
 
 // onLive handles a batch from the subscription. b is its content if already decoded.
-func (st *stream) onLive(in wire.Batch, b *event.Batch) {
+func (st *stream) onLive(in wire.RawBatch, b *event.Batch) {
 	s := st.src
 	seq := in.Seq
 	st.lastActivity = s.lastMsg
@@ -191,14 +191,14 @@ func (st *stream) onLive(in wire.Batch, b *event.Batch) {
 	back := st.Arrive(seq)
 	st.arrivedConns = s.connCounts()
 	switch {
-	case st.Phase == sequence.Probing:
-		st.do(st.Become(sequence.Dismissed))
-	case st.Phase != sequence.Conflicted:
+	case st.Phase == sequence.StreamProbing:
+		st.do(st.Become(sequence.EventDismissed))
+	case st.Phase != sequence.StreamConflicted:
 	case s.connCounts() == st.conflictConns:
 		s.n.Conflicts++
 		return
 	default: // a publisher came or went
-		st.do(st.Become(sequence.Parted))
+		st.do(st.Become(sequence.EventParted))
 		st.join()
 	}
 	if st.Phase.Current() && st.held.len() == 0 {
@@ -224,7 +224,7 @@ func (st *stream) onLive(in wire.Batch, b *event.Batch) {
 			st.held.clear()
 		}
 	}
-	s.n.Overflow += uint64(st.held.push(bufferedBatch{Batch: in, back: back}))
+	s.n.Overflow += uint64(st.held.push(bufferedBatch{RawBatch: in, back: back}))
 	st.do(st.Merge(st.facts()))
 	st.settle()
 }
@@ -250,11 +250,11 @@ func (st *stream) settle() {
 	st.forgetOldRun()
 	for st.Phase.Current() && st.held.len() > 0 {
 		r := st.held.pop()
-		if !st.handle(r.Batch, r.back, nil) {
+		if !st.handle(r.RawBatch, r.back, nil) {
 			r.back = false
 			st.held.unpop(r)
 		}
-		if st.Phase == sequence.Conflicted {
+		if st.Phase == sequence.StreamConflicted {
 			st.src.n.Conflicts += uint64(st.held.clear())
 		}
 	}
@@ -262,7 +262,7 @@ func (st *stream) settle() {
 
 // handle checks the sequence of one live batch, and applies or drops the batch. It returns false if the caller
 // must buffer the batch and retry it after the phase has changed.
-func (st *stream) handle(in wire.Batch, back bool, b *event.Batch) bool {
+func (st *stream) handle(in wire.RawBatch, back bool, b *event.Batch) bool {
 	s := st.src
 	seq := in.Seq
 	if !back && st.Continues(seq) && !s.replaced(st.cursorConns) {
@@ -271,23 +271,23 @@ func (st *stream) handle(in wire.Batch, back bool, b *event.Batch) bool {
 	}
 	known, ok := st.seen.Get(seq) // a source that is one run needs no digest to show a repeat
 	before := st.Cursor.Seq
-	step := st.OnBatch(st.facts(), sequence.Batch{
+	step := st.OnBatch(st.facts(), sequence.LiveBatch{
 		Seq:       seq,
 		Back:      back,
 		Repeated:  ok && known == in.Digest || s.kind.Dumps(),
 		Overtaken: !ok && s.loop.tl.Now().Before(st.overlap),
 	})
-	if step.Event == sequence.Skipped || step.Bypassed || step.Cause == sequence.Gap {
+	if step.Event == sequence.EventSkipped || step.Bypassed || step.Cause == sequence.CauseGap {
 		s.n.Gaps++
 		s.fail("gap: batch %d came after %d", seq, before)
 	}
 	st.do(step)
 	switch {
-	case step.Fate == sequence.Apply:
+	case step.Fate == sequence.FateApply:
 		st.process(in, b, false)
-	case step.Fate == sequence.Repeat:
+	case step.Fate == sequence.FateRepeat:
 		s.n.Duplicates++
-	case step.Event == sequence.Collided:
+	case step.Event == sequence.EventCollided:
 		s.n.Conflicts++
 		st.conflictConns = s.connCounts()
 		s.fail("two publishers send as rank %d on %s; give each its own topic", st.rank, s.spec.Endpoint)
@@ -298,7 +298,7 @@ func (st *stream) handle(in wire.Batch, back bool, b *event.Batch) bool {
 }
 
 // process decodes and delivers the stream's first batch, or the one that follows its cursor.
-func (st *stream) process(in wire.Batch, b *event.Batch, fromReplay bool) {
+func (st *stream) process(in wire.RawBatch, b *event.Batch, fromReplay bool) {
 	s := st.src
 	seq := in.Seq
 	var err error
@@ -329,7 +329,7 @@ func (st *stream) process(in wire.Batch, b *event.Batch, fromReplay bool) {
 		s.fail("batch %d names no rank, and %d are registered", seq, len(s.spec.Ranks))
 		removes := b.LostRemovals > 0 || slices.ContainsFunc(b.Events, func(ev event.Event) bool { return ev.Kind != event.Stored })
 		if removes && st.used() {
-			st.do(st.Clear(st.facts(), sequence.Unreadable, seq+1, "a batch with removals names no rank"))
+			st.do(st.Clear(st.facts(), sequence.CauseUnreadable, seq+1, "a batch with removals names no rank"))
 			return
 		}
 		for _, each := range st.slots {
@@ -337,8 +337,8 @@ func (st *stream) process(in wire.Batch, b *event.Batch, fromReplay bool) {
 		}
 	}
 	st.advance(seq, in.Digest)
-	if st.Phase == sequence.Fetching && st.rep.turn != waitsForTurn {
-		st.rep.applied.push(bufferedBatch{Batch: in})
+	if st.Phase == sequence.StreamFetching && st.rep.turn != waitsForTurn {
+		st.rep.applied.push(bufferedBatch{RawBatch: in})
 	}
 	if sl != nil {
 		sl.deliver(in, b)
@@ -350,7 +350,7 @@ func (st *stream) advance(seq, digest uint64) {
 	st.Advance(seq, digest)
 	st.seen.Add(seq, digest)
 	st.cursorConns = st.src.connCounts()
-	if st.Phase.Replays() || st.Phase == sequence.Probing {
+	if st.Phase.Replays() || st.Phase == sequence.StreamProbing {
 		st.cursorConns = st.rep.connCounts
 	}
 	st.verify(seq, digest)
@@ -376,10 +376,10 @@ func (st *stream) rebase(step sequence.Step) {
 		if s.loop.cfg.OnLoss != KeepOnLoss {
 			s.lastError.Text += ": what the worker held before does not count any more"
 		}
-	case cause == sequence.Unproved:
+	case cause == sequence.CauseUnproved:
 		s.n.Restarts++
 		s.fail("%s", why)
-	case cause == sequence.Refill:
+	case cause == sequence.CauseRefill:
 		s.n.Refills++
 		s.lastNote = s.message("%s", why)
 	default: // earlier errors concern the previous engine run
@@ -394,7 +394,7 @@ func (st *stream) rebase(step sequence.Step) {
 	st.dropHeldBefore(step.Next)
 	st.seen.Reset()
 	st.rebased = s.loop.tl.Now()
-	if s.engineMayBeUp() && st.Phase == sequence.Idle {
+	if s.engineMayBeUp() && st.Phase == sequence.StreamIdle {
 		st.join()
 	}
 }

@@ -50,7 +50,7 @@ func TestReconnectionWithoutReplayIsALoss(t *testing.T) {
 			e.connect()
 			e.publish(batch(store("", "xy")))
 			wantLosses(w, c.losses)
-			equal(t, "clears", w.source("w1").Ranks[0].Counters.Clears[sequence.Unproved], 1)
+			equal(t, "clears", w.source("w1").Ranks[0].Counters.Clears[sequence.CauseUnproved], 1)
 		})
 	}
 }

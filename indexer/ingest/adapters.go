@@ -32,7 +32,7 @@ const (
 	maxAdapters = 1 << 12
 	// oldRequestsFor is how long requests that began before a reload are expected to store blocks. Their orphans
 	// must be refused for as long as healing could bring their discarded prefixes back.
-	oldRequestsFor = heal.For
+	oldRequestsFor = heal.HealFor
 	// salvageGap limits the dumps for an adapter whose first sign recurs with every new extra_key. Each has ended
 	// before the next begins.
 	salvageGap = 2 * heal.SalvageTimeout
@@ -51,7 +51,7 @@ type adapter struct {
 }
 
 // admitAdapter looks for a reload in a store, and returns false if the store belongs to weights that were replaced.
-func (sl *Slot) admitAdapter(ev *event.Event, st *translate.Store, now time.Time) bool {
+func (sl *Interpreter) admitAdapter(ev *event.Event, st *translate.Store, now time.Time) bool {
 	if ev.LoraName == "" || len(ev.Tokens) == 0 || len(ev.Hashes) == 0 || st.Placeholder {
 		return true
 	}
@@ -80,7 +80,7 @@ func (sl *Slot) admitAdapter(ev *event.Event, st *translate.Store, now time.Time
 // omit salts and images, which also change hashes.
 func mayHashPath(ev *event.Event) bool { return ev.LoraID == 0 || ev.Group >= 0 }
 
-func (sl *Slot) adapterOf(ev *event.Event) *adapter {
+func (sl *Interpreter) adapterOf(ev *event.Event) *adapter {
 	a := sl.adapters[ev.LoraName]
 	if a == nil {
 		if sl.adapters == nil || len(sl.adapters) == maxAdapters {
@@ -94,7 +94,7 @@ func (sl *Slot) adapterOf(ev *event.Event) *adapter {
 
 // continuesOldRequest reports whether a store may have the weights from before a reload that kept the lora_id. Later
 // on, the same store of the device more likely means that the name is back at its old path.
-func (sl *Slot) continuesOldRequest(a *adapter, ev *event.Event, now time.Time) bool {
+func (sl *Interpreter) continuesOldRequest(a *adapter, ev *event.Event, now time.Time) bool {
 	if ev.LoraID == 0 && ev.Tier == indexer.Device {
 		return false
 	}
@@ -106,7 +106,7 @@ func (sl *Slot) continuesOldRequest(a *adapter, ev *event.Event, now time.Time) 
 }
 
 // findReload looks for the signs of a reload in a device store.
-func (sl *Slot) findReload(a *adapter, ev *event.Event, st *translate.Store, now time.Time) {
+func (sl *Interpreter) findReload(a *adapter, ev *event.Event, st *translate.Store, now time.Time) {
 	newHash := !ev.HasParent && sl.Tr.Supersedes(*st)
 	newID := a.id > 0 && ev.LoraID > a.id
 	a.id = max(a.id, ev.LoraID)
@@ -132,7 +132,7 @@ func (sl *Slot) findReload(a *adapter, ev *event.Event, st *translate.Store, now
 
 // keepEarlier puts the adapter's indexed blocks in doubt. A proof for some of them counts for all, so those of a still
 // earlier load, which had no proof during a whole later one, are discarded.
-func (sl *Slot) keepEarlier(a *adapter, lora string) {
+func (sl *Interpreter) keepEarlier(a *adapter, lora string) {
 	if a.earlier != nil {
 		sl.Heal.Discard(slices.Sorted(maps.Keys(a.earlier)))
 		sl.Doubts.Raise(catalog.DoubtAdapterReloaded, indexer.AllTiers.Mask())
@@ -155,7 +155,7 @@ func (sl *Slot) keepEarlier(a *adapter, lora string) {
 }
 
 // addEarlier adds the blocks of a request that began before the reload.
-func (sl *Slot) addEarlier(a *adapter, ev *event.Event) {
+func (sl *Interpreter) addEarlier(a *adapter, ev *event.Event) {
 	if uint64(len(a.earlier)) > 2*sl.Tr.Size(nil) {
 		maps.DeleteFunc(a.earlier, func(h uint64, _ bool) bool { return sl.gone(h) })
 		a.earlierRoots = slices.DeleteFunc(a.earlierRoots, sl.gone)
@@ -168,10 +168,10 @@ func (sl *Slot) addEarlier(a *adapter, ev *event.Event) {
 	}
 }
 
-func (sl *Slot) gone(h uint64) bool { return sl.Tr.Lookup(h) != translate.HashHeld }
+func (sl *Interpreter) gone(h uint64) bool { return sl.Tr.Lookup(h) != translate.HashHeld }
 
 // reviewAdapters ends the doubt about earlier blocks that no prompt can reach any more.
-func (sl *Slot) reviewAdapters() {
+func (sl *Interpreter) reviewAdapters() {
 	for lora, a := range sl.unproved {
 		for len(a.earlierRoots) > 0 && sl.gone(a.earlierRoots[0]) {
 			a.earlierRoots = a.earlierRoots[1:]
@@ -183,7 +183,7 @@ func (sl *Slot) reviewAdapters() {
 }
 
 // settleAdapter forgets an adapter's earlier blocks, which are valid or gone.
-func (sl *Slot) settleAdapter(lora string) {
+func (sl *Interpreter) settleAdapter(lora string) {
 	if a := sl.unproved[lora]; a != nil {
 		a.earlier = nil
 		a.earlierRoots = nil
@@ -195,14 +195,14 @@ func (sl *Slot) settleAdapter(lora string) {
 }
 
 // discardEarlier drops the blocks of the lower lora_ids, whose weights have proved to be others.
-func (sl *Slot) discardEarlier(a *adapter, lora string, blocks []uint64, now time.Time) {
+func (sl *Interpreter) discardEarlier(a *adapter, lora string, blocks []uint64, now time.Time) {
 	sl.settleAdapter(lora)
 	*a = adapter{id: a.id, oldID: a.id - 1, signAt: now}
 	sl.Heal.Discard(blocks)
 }
 
 // discardAdapter drops all blocks of an adapter, because no lora_id tells which are older than its weights.
-func (sl *Slot) discardAdapter(a *adapter, ev *event.Event, now time.Time) {
+func (sl *Interpreter) discardAdapter(a *adapter, ev *event.Event, now time.Time) {
 	blocks, roots := sl.Tr.AdapterBlocks(ev.LoraName)
 	a.oldRoots = make(map[uint64]bool, len(roots))
 	for _, h := range roots {

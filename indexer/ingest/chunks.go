@@ -42,32 +42,32 @@ func chunkForm(ev *event.Event) bool {
 }
 
 // unnamedParent reports whether a store of chunkForm continues a prompt without naming the previous chunk.
-func (sl *Slot) unnamedParent(ev *event.Event) bool {
+func (sl *Interpreter) unnamedParent(ev *event.Event) bool {
 	return ev.HasParent && ev.Parent == 0 && !sl.storedZero
 }
 
 // notePublisher records whether a store of chunkForm shows LMCache in the engine's process.
-func (sl *Slot) notePublisher(ev *event.Event) {
+func (sl *Interpreter) notePublisher(ev *event.Event) {
 	c := &sl.chunks
 	c.inProcess = c.inProcess || ev.Continued || sl.unnamedParent(ev)
 	sl.Expires = c.inProcess && !c.removes
 }
 
 // noteHostRemoval records that the engine announces its evictions from host memory.
-func (sl *Slot) noteHostRemoval() {
+func (sl *Interpreter) noteHostRemoval() {
 	sl.chunks.removes = true
 	sl.Expires = false
 }
 
 // partialChunk reports whether a store is the end of a prompt, which LMCache keeps with save_unfull_chunk. Only an
 // equal prompt can load it, so it is not indexed.
-func (sl *Slot) partialChunk(ev *event.Event) bool {
+func (sl *Interpreter) partialChunk(ev *event.Event) bool {
 	smaller := ev.BlockSize < sl.chunks.size && !ev.Continued
 	return smaller && sl.chunks.inProcess && sl.Tr.Lookup(ev.Hashes[0]) == translate.HashUnknown
 }
 
 // placeChunk gives a store of chunkForm its true parent.
-func (sl *Slot) placeChunk(ev *event.Event) placement {
+func (sl *Interpreter) placeChunk(ev *event.Event) placement {
 	c := &sl.chunks
 	follows := c.cause != Usable && ev.HasParent && ev.Parent == c.dropped
 	if !follows {
@@ -99,7 +99,7 @@ func (sl *Slot) placeChunk(ev *event.Event) placement {
 	}
 	parent, ok := c.search.find(ev, &sl.Scratch.chunk, known, func(limit int) []uint64 { return sl.heldChunks(split, limit) })
 	if !ok {
-		c.cause = UnknownParent
+		c.cause = DropUnknownParent
 		return unplaced
 	}
 	ev.Parent = parent
@@ -108,7 +108,7 @@ func (sl *Slot) placeChunk(ev *event.Event) placement {
 
 // heldChunks returns the hashes of the slot's latest chunks, the most recently used last. split is false if a
 // chunk is one block.
-func (sl *Slot) heldChunks(split bool, limit int) []uint64 {
+func (sl *Interpreter) heldChunks(split bool, limit int) []uint64 {
 	hashes := sl.Tr.RecentlyUsed(indexer.Host, limit, func(name uint64) bool {
 		next := name - chunkFactor // the name of the next block, if the chunk has one
 		return !split || sl.Tr.Lookup(next) == translate.HashUnknown
@@ -120,17 +120,17 @@ func (sl *Slot) heldChunks(split bool, limit int) []uint64 {
 }
 
 // dropChunk counts a chunk that placeChunk could not place.
-func (sl *Slot) dropChunk(ev *event.Event, now time.Time) {
+func (sl *Interpreter) dropChunk(ev *event.Event, now time.Time) {
 	cause := sl.chunks.cause
 	sl.N.UnplacedChunks++
 	sl.N.Uncredited += uint64(ev.BlockSize / sl.Source.Group.BlockSize)
-	sl.N.Events[event.Stored][write.Orphaned]++
+	sl.N.Events[event.Stored][write.ResultOrphaned]++
 	sl.dropStores(ev.Tier, 1, cause, now)
 	sl.noteChunk(ev, cause)
 }
 
 // noteChunk records what became of a store of chunkForm, for the chunks that may follow it.
-func (sl *Slot) noteChunk(ev *event.Event, cause DropCause) {
+func (sl *Interpreter) noteChunk(ev *event.Event, cause DropCause) {
 	c := &sl.chunks
 	c.cause = Usable
 	if ev.Continued {

@@ -10,7 +10,7 @@ import (
 )
 
 // ReviewDoubts states the doubts that follow from the engine's events so far, and ends those whose blocks are gone.
-func (sl *Slot) ReviewDoubts(stats *translate.Stats) {
+func (sl *Interpreter) ReviewDoubts(stats *translate.Stats) {
 	sl.reviewHoles(stats)
 	sl.reviewCopies(stats)
 	sl.reviewAdapters()
@@ -26,7 +26,7 @@ func (sl *Slot) ReviewDoubts(stats *translate.Stats) {
 }
 
 // stateDoubts follows every batch, so it reads only flags unless the worker counts copies by registration.
-func (sl *Slot) stateDoubts() {
+func (sl *Interpreter) stateDoubts() {
 	sl.reviewModel()
 	sl.reviewTiers()
 	if sl.Reg.CountCopies || sl.Reg.NoFullReports { // only a wrong one of these lets the index outgrow the cache
@@ -36,7 +36,7 @@ func (sl *Slot) stateDoubts() {
 
 // reviewHoles covers the loose blocks of a successor, which lack checkpoints and can take no children. A pool's chains
 // come from healing, which maps such blocks again.
-func (sl *Slot) reviewHoles(stats *translate.Stats) {
+func (sl *Interpreter) reviewHoles(stats *translate.Stats) {
 	if sl.Reg.IsPool() {
 		return
 	}
@@ -49,7 +49,7 @@ func (sl *Slot) reviewHoles(stats *translate.Stats) {
 
 // reviewModel covers the cache groups whose hits the events do not show exactly. A successor keeps the doubts that it
 // has inherited until a batch has shown the groups.
-func (sl *Slot) reviewModel() {
+func (sl *Interpreter) reviewModel() {
 	g := &sl.groups
 	sl.Doubts.Set(catalog.DoubtNoFullAttention, sl.WindowOnly())
 	if sl.Facts.UntrackedGroups {
@@ -66,7 +66,7 @@ func (sl *Slot) reviewModel() {
 	}
 }
 
-func (sl *Slot) reviewTiers() {
+func (sl *Interpreter) reviewTiers() {
 	if sl.Expires || sl.chunks.removes {
 		sl.Doubts.Set(catalog.DoubtNoRemovals, sl.Expires)
 	}
@@ -75,7 +75,7 @@ func (sl *Slot) reviewTiers() {
 	}
 }
 
-func (sl *Slot) reviewCapacity() {
+func (sl *Interpreter) reviewCapacity() {
 	limit := uint64(cmp.Or(sl.Facts.Capacity, sl.Reg.Capacity))
 	// Without full attention, the index also holds the ancestors of the engine's blocks.
 	if limit > 0 && !sl.WindowOnly() && sl.Tr.Stats().Held[indexer.Device] > limit {
@@ -84,11 +84,11 @@ func (sl *Slot) reviewCapacity() {
 }
 
 // dropStores counts stores that were not indexed, and puts their tier in doubt.
-func (sl *Slot) dropStores(tier indexer.Tier, stores uint32, cause DropCause, now time.Time) {
+func (sl *Interpreter) dropStores(tier indexer.Tier, stores uint32, cause DropCause, now time.Time) {
 	sl.usage.drop(tier, stores, cause, now)
 	d := catalog.DoubtUnusableStores
 	switch gaps := sl.Doubts.All() & (catalog.DoubtMemoryLimit | catalog.DoubtMissedStores); {
-	case cause == UnknownParent && gaps != 0: // they explain the missing parent
+	case cause == DropUnknownParent && gaps != 0: // they explain the missing parent
 		d = gaps
 	case sl.Doubts.Has(catalog.DoubtHoles): // a loose block takes no children
 		d = catalog.DoubtMissedStores
@@ -98,7 +98,7 @@ func (sl *Slot) dropStores(tier indexer.Tier, stores uint32, cause DropCause, no
 
 // noteClear ends the doubts about the cleared tiers. vLLM's clear names no tier, although a reset of its prefix cache
 // spares the offloaded blocks. A pool, or a worker that can dump its cache, has the last word on its lower tiers.
-func (sl *Slot) noteClear(tier indexer.Tier) {
+func (sl *Interpreter) noteClear(tier indexer.Tier) {
 	if !sl.Inheriting() { // the inherited doubts may be younger than a replayed clear
 		sl.Doubts.NoteClear(tier.Mask())
 	}

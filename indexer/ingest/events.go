@@ -46,10 +46,10 @@ type Findings struct {
 	Error     string           // the latest one
 }
 
-// Slot interprets the events of one rank.
-type Slot struct {
-	*write.Slot
-	Heal    *heal.Slot // observes every event
+// Interpreter interprets the events of one rank.
+type Interpreter struct {
+	*write.SlotWriter
+	Heal    *heal.Healing // observes every event
 	Scratch *Scratch
 	// WrongSize is the latest block size in an event that differs from the group's; 0 = none.
 	WrongSize  uint32
@@ -77,7 +77,7 @@ type batchState struct {
 
 // Apply translates the events of a batch, between the slot's Begin and End.
 // The result is valid until the next call with the same Scratch.
-func (sl *Slot) Apply(events []event.Event, now time.Time) *Findings {
+func (sl *Interpreter) Apply(events []event.Event, now time.Time) *Findings {
 	sl.Scratch.found = Findings{}
 	sl.findRoots(events)
 	sl.findGroups(events)
@@ -112,7 +112,7 @@ func (sl *Slot) Apply(events []event.Event, now time.Time) *Findings {
 		orphaned := n.Orphaned
 		unknown := n.Unknown
 		sl.event(ev, &b)
-		effect := heal.Effect{
+		effect := heal.EventEffect{
 			Stored:   n.Stored+n.Claimed+n.Orphaned > stored,
 			Orphaned: n.Orphaned > orphaned,
 			Unknown:  n.Unknown > unknown,
@@ -129,11 +129,11 @@ func (sl *Slot) Apply(events []event.Event, now time.Time) *Findings {
 }
 
 // applyWaiting applies the stores in Scratch.waiting.
-func (sl *Slot) applyWaiting(b *batchState) {
+func (sl *Interpreter) applyWaiting(b *batchState) {
 	sc := sl.Scratch
 	for i, w := range sc.waiting {
 		sl.stateEvent(w.event, w.count, b.now)
-		sl.Heal.Observe(w.event, heal.Effect{}, b.now)
+		sl.Heal.Observe(w.event, heal.EventEffect{}, b.now)
 		sc.waiting[i].event = nil // it would keep the batch in memory
 	}
 	sc.waiting = sc.waiting[:0]
@@ -141,7 +141,7 @@ func (sl *Slot) applyWaiting(b *batchState) {
 
 // findRoots treats a parent hash of 0 as the root, which is how llm-d-inference-sim encodes it. It stops
 // doing so once the stream has stored a block with that hash. LMCache means an unnamed parent; see placeChunk.
-func (sl *Slot) findRoots(events []event.Event) {
+func (sl *Interpreter) findRoots(events []event.Event) {
 	for i := 0; i < len(events) && !sl.storedZero; i++ {
 		ev := &events[i]
 		if ev.HasParent && ev.Parent == 0 {
@@ -153,7 +153,7 @@ func (sl *Slot) findRoots(events []event.Event) {
 	}
 }
 
-func (sl *Slot) event(ev *event.Event, b *batchState) {
+func (sl *Interpreter) event(ev *event.Event, b *batchState) {
 	switch {
 	case ev.Kind == event.Cleared:
 		sl.noteClear(ev.Tier)
@@ -179,7 +179,7 @@ func (sl *Slot) event(ev *event.Event, b *batchState) {
 
 // counting decides whether the blocks of a store count as separate physical copies, each with its own
 // removal. An event that names a cache group comes from vLLM, which reports every device copy.
-func (sl *Slot) counting(ev *event.Event, b *batchState) translate.Counting {
+func (sl *Interpreter) counting(ev *event.Event, b *batchState) translate.Counting {
 	switch {
 	case b.report || ev.Tier != indexer.Device && slices.ContainsFunc(ev.Hashes, func(h uint64) bool { return b.early[h] }):
 		return translate.CountNever
@@ -191,7 +191,7 @@ func (sl *Slot) counting(ev *event.Event, b *batchState) translate.Counting {
 	return translate.CountDefault
 }
 
-func (sl *Slot) store(ev *event.Event, b *batchState) {
+func (sl *Interpreter) store(ev *event.Event, b *batchState) {
 	chunk := chunkForm(ev)
 	if chunk {
 		sl.notePublisher(ev)
@@ -212,13 +212,13 @@ func (sl *Slot) store(ev *event.Event, b *batchState) {
 		fallthrough
 	case otherGroup:
 		sl.N.OtherGroupBlocks += uint64(len(ev.Hashes))
-		sl.N.Events[event.Stored][write.OtherGroup]++
+		sl.N.Events[event.Stored][write.ResultOtherGroup]++
 		return
 	case wrongSize:
 		sl.WrongSize = ev.BlockSize
 		sl.N.WrongSizeBlocks += uint64(len(ev.Hashes))
-		sl.N.Events[event.Stored][write.WrongBlockSize]++
-		sl.dropStores(ev.Tier, 1, WrongSize, b.now)
+		sl.N.Events[event.Stored][write.ResultWrongBlockSize]++
+		sl.dropStores(ev.Tier, 1, DropWrongSize, b.now)
 		return
 	}
 	placed := named
@@ -255,7 +255,7 @@ func (sl *Slot) store(ev *event.Event, b *batchState) {
 	}
 	split := len(st.Engines) > len(ev.Hashes)
 	if split && out.Orphaned > 0 && !sl.Inheriting() { // healing never finds a chunk
-		cause = UnknownParent
+		cause = DropUnknownParent
 	}
 	if cause == Usable {
 		sl.usage.use(ev.Tier, b.now)
@@ -266,7 +266,7 @@ func (sl *Slot) store(ev *event.Event, b *batchState) {
 }
 
 // describe converts a store event to the translator's form, with the registered block size.
-func (sl *Slot) describe(ev *event.Event, count translate.Counting) translate.Store {
+func (sl *Interpreter) describe(ev *event.Event, count translate.Counting) translate.Store {
 	st := translate.Store{
 		Tier:        ev.Tier,
 		HasParent:   ev.HasParent,
@@ -310,7 +310,7 @@ func (sl *Slot) describe(ev *event.Event, count translate.Counting) translate.St
 // vLLM puts the salt only into the first block of a request, after any multimodal identifiers. The last
 // plain text of a root store's first block is therefore taken as the salt. If an old engine used that text
 // for an image, no query matches the block, so the score can be too low but never too high.
-func (sl *Slot) extraKeys(ev *event.Event, st *translate.Store) []blockhash.Item {
+func (sl *Interpreter) extraKeys(ev *event.Event, st *translate.Store) []blockhash.Item {
 	if len(ev.Extra) == 0 {
 		return nil
 	}
@@ -339,23 +339,23 @@ func (sl *Slot) extraKeys(ev *event.Event, st *translate.Store) []blockhash.Item
 }
 
 // count adds the translator's outcome for one event to the slot's counters.
-func (sl *Slot) count(kind event.Kind, out translate.Outcome) {
+func (sl *Interpreter) count(kind event.Kind, out translate.Outcome) {
 	sl.countBlocks(&out)
 	n := &sl.N
-	r := write.Applied
+	r := write.ResultApplied
 	switch {
 	case errors.Is(out.Err, translate.ErrRefused):
-		r = write.Refused
+		r = write.ResultRefused
 	case out.Err != nil:
-		r = write.Rejected
+		r = write.ResultRejected
 	case out.Orphaned > 0:
-		r = write.Orphaned
+		r = write.ResultOrphaned
 	case kind == event.Removed && out.Dropped == 0 && out.Unknown > 0:
-		r = write.UnknownBlock
+		r = write.ResultUnknownBlock
 	}
 	n.Events[kind][r]++
 	if out.Refusal { // the status reports the refusal until the incarnation ends
-		n.Clears[sequence.Refused]++
+		n.Clears[sequence.CauseRefused]++
 		sl.Doubts.Set(catalog.DoubtUnusableStores, true)
 		sl.Scratch.found.Cleared = append(sl.Scratch.found.Cleared, out.Err.Error())
 	}
@@ -364,7 +364,7 @@ func (sl *Slot) count(kind event.Kind, out translate.Outcome) {
 	}
 }
 
-func (sl *Slot) countBlocks(out *translate.Outcome) {
+func (sl *Interpreter) countBlocks(out *translate.Outcome) {
 	n := &sl.N
 	n.Stored += uint64(out.Stored)
 	n.Claimed += uint64(out.Claimed)

@@ -31,7 +31,7 @@ func otherSize(ev *event.Event, blockSize uint32) bool {
 
 // findSizes notes the full-attention groups of other sizes, and reports whether the batch has one beside an
 // indexed group.
-func (sl *Slot) findSizes(events []event.Event) (further bool) {
+func (sl *Interpreter) findSizes(events []event.Event) (further bool) {
 	g := &sl.groups
 	blockSize := sl.Source.Group.BlockSize
 	first := slices.IndexFunc(events, func(ev event.Event) bool { return otherSize(&ev, blockSize) })
@@ -67,7 +67,7 @@ func (sl *Slot) findSizes(events []event.Event) (further bool) {
 }
 
 // dropIndexedGroup clears the blocks of a group that should not have been chosen.
-func (sl *Slot) dropIndexedGroup(why string) {
+func (sl *Interpreter) dropIndexedGroup(why string) {
 	sl.groups.has = false
 	sl.N.Dropped += uint64(sl.Tr.Clear(indexer.AllTiers).Dropped)
 	sl.noteLoss(why)

@@ -40,7 +40,7 @@ func (g *groupFilter) indexes(group int64) bool { return g.has && group == g.cho
 
 // Restart forgets what the events have shown, for another incarnation. group is its indexed cache group, or -1 if
 // none was chosen.
-func (sl *Slot) Restart(group int64) {
+func (sl *Interpreter) Restart(group int64) {
 	sl.chunks = chunkState{}
 	sl.usage = usage{}
 	sl.adapters = nil
@@ -55,7 +55,7 @@ func (sl *Slot) Restart(group int64) {
 }
 
 // IndexedGroup returns the indexed cache group, or -1.
-func (sl *Slot) IndexedGroup() int64 {
+func (sl *Interpreter) IndexedGroup() int64 {
 	if !sl.groups.has {
 		return -1
 	}
@@ -64,7 +64,7 @@ func (sl *Slot) IndexedGroup() int64 {
 
 // Condition returns the condition of a current stream, which says whether its cache groups make scores wrong.
 // A successor keeps the catalog's until a batch has shown the groups.
-func (sl *Slot) Condition() catalog.Condition {
+func (sl *Interpreter) Condition() catalog.Condition {
 	switch g := &sl.groups; {
 	case g.unindexed > 0, sl.Reg.Condition == catalog.Unindexed && !g.has:
 		return catalog.Unindexed
@@ -155,7 +155,7 @@ func (g *groupFilter) remove(ev *event.Event) bool {
 }
 
 // AppendWarnings appends the reasons why the engine's cache groups make scores inexact.
-func (sl *Slot) AppendWarnings(causes []string) []string {
+func (sl *Interpreter) AppendWarnings(causes []string) []string {
 	if sl.groups.untracked != "" {
 		causes = append(causes, sl.groups.untracked)
 	}

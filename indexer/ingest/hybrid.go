@@ -49,7 +49,7 @@ func validRatio(small, large uint32) bool {
 }
 
 // untrack marks the slot's scores as possibly too high. It keeps the first reason.
-func (sl *Slot) untrack(ev *event.Event, remedy string) {
+func (sl *Interpreter) untrack(ev *event.Event, remedy string) {
 	if sl.groups.untracked == "" {
 		sl.groups.untracked = fmt.Sprintf("cache group %d (block size %d, window %d) is not tracked, "+
 			"so scores can be too high and responses are partial; %s",
@@ -60,7 +60,7 @@ func (sl *Slot) untrack(ev *event.Event, remedy string) {
 
 // findGroups learns the groups that a batch has besides the indexed one before it is applied,
 // because their stores may precede those of the full-attention group.
-func (sl *Slot) findGroups(events []event.Event) {
+func (sl *Interpreter) findGroups(events []event.Event) {
 	t := sl.Tr
 	if t == nil {
 		return
@@ -121,7 +121,7 @@ func (sl *Slot) findGroups(events []event.Event) {
 }
 
 // setHybrid changes the translator's mode, which drops the blocks that were indexed in the previous one.
-func (sl *Slot) setHybrid(pathOnly bool) {
+func (sl *Interpreter) setHybrid(pathOnly bool) {
 	before := sl.Tr.Stats().Dropped
 	sl.Tr.SetHybrid(pathOnly)
 	// Both were set without knowing the model's groups.
@@ -134,12 +134,12 @@ func (sl *Slot) setHybrid(pathOnly bool) {
 }
 
 // noteLoss counts and reports that blocks no longer score because of the engine's cache groups. The incarnation continues.
-func (sl *Slot) noteLoss(why string) {
+func (sl *Interpreter) noteLoss(why string) {
 	f := &sl.Scratch.found
 	sl.Missed = true // the engine still holds the blocks
 	sl.Exact = false
 	sl.Emptied = false
-	sl.N.Clears[sequence.CacheGroups]++
+	sl.N.Clears[sequence.CauseCacheGroups]++
 	f.Cleared = append(f.Cleared, why)
 	f.Lost = true
 	f.Error = "blocks cleared: " + why
@@ -147,7 +147,7 @@ func (sl *Slot) noteLoss(why string) {
 
 // NeedsPrompts reports whether the model has no full attention, so that only queries give its blocks their positions.
 // A query precedes its stores, so the slot must be healing before they arrive. A successor can tell before any batch.
-func (sl *Slot) NeedsPrompts() bool {
+func (sl *Interpreter) NeedsPrompts() bool {
 	if sl.Tr == nil || len(sl.groups.kinds) > 0 && !sl.WindowOnly() {
 		return false
 	}
@@ -156,7 +156,7 @@ func (sl *Slot) NeedsPrompts() bool {
 }
 
 // stateGroup reports whether an event belongs to a tracked group besides the indexed one.
-func (sl *Slot) stateGroup(ev *event.Event) bool {
+func (sl *Interpreter) stateGroup(ev *event.Event) bool {
 	if sl.Tr == nil || ev.Group < 0 || ev.Group > math.MaxUint16 {
 		return false
 	}
@@ -165,7 +165,7 @@ func (sl *Slot) stateGroup(ev *event.Event) bool {
 }
 
 // stateEvent translates a store or removal of such a group.
-func (sl *Slot) stateEvent(ev *event.Event, count translate.Counting, now time.Time) {
+func (sl *Interpreter) stateEvent(ev *event.Event, count translate.Counting, now time.Time) {
 	t := sl.Tr
 	id := uint16(ev.Group)
 	hashes := ev.Hashes
@@ -204,7 +204,7 @@ func (sl *Slot) stateEvent(ev *event.Event, count translate.Counting, now time.T
 }
 
 // placePieces places the blocks of groups with a smaller block size, once the batch's events are applied.
-func (sl *Slot) placePieces(events []event.Event) {
+func (sl *Interpreter) placePieces(events []event.Event) {
 	for i := range events {
 		if ev := &events[i]; deviceStore(ev) && ev.BlockSize < sl.Source.Group.BlockSize && sl.stateGroup(ev) {
 			sl.Tr.PlacePieces(uint16(ev.Group), ev.Parent, ev.Hashes)

@@ -42,7 +42,7 @@ func chunkName(chunk uint64, fromEnd int) uint64 {
 func chunkOf(name uint64) uint64 { return bits.RotateLeft64(name*chunkInverse-1, -29) }
 
 // splitChunks rewrites a store of chunks as a store of blocks.
-func (sl *Slot) splitChunks(st *translate.Store, blocks int) {
+func (sl *Interpreter) splitChunks(st *translate.Store, blocks int) {
 	sc := sl.Scratch
 	sc.names = sc.names[:0]
 	for _, chunk := range st.Engines {
@@ -56,10 +56,12 @@ func (sl *Slot) splitChunks(st *translate.Store, blocks int) {
 }
 
 // isChunk reports whether a hash names a stored chunk.
-func (sl *Slot) isChunk(h uint64) bool { return sl.Tr.Lookup(chunkName(h, 0)) != translate.HashUnknown }
+func (sl *Interpreter) isChunk(h uint64) bool {
+	return sl.Tr.Lookup(chunkName(h, 0)) != translate.HashUnknown
+}
 
 // withChunks returns the hashes of a lower-tier removal with each chunk replaced by its blocks.
-func (sl *Slot) withChunks(hashes []uint64) []uint64 {
+func (sl *Interpreter) withChunks(hashes []uint64) []uint64 {
 	sc := sl.Scratch
 	sc.names = sc.names[:0]
 	var seen map[uint64]bool // a repeated chunk must not multiply the work
@@ -85,7 +87,7 @@ type lastOffloads [indexer.NumTiers]int32
 
 // findOffloads returns the hashes that a batch stores in a lower tier after a device removal.
 // Connectors put their events last, and often omit the data needed to index a block that was just removed.
-func (sl *Slot) findOffloads(events []event.Event) (offloads map[uint64]lastOffloads) {
+func (sl *Interpreter) findOffloads(events []event.Event) (offloads map[uint64]lastOffloads) {
 	removed := false
 	for i := range events {
 		ev := &events[i]
@@ -117,7 +119,7 @@ func incompleteOffload(ev *event.Event) bool {
 // claimOffloads claims the lower tiers of blocks before their device removal is applied. It marks them in
 // b.early, so that their later stores are not counted as additional physical copies. An offload that precedes the
 // removal has been applied, and its tier may have evicted the block since.
-func (sl *Slot) claimOffloads(hashes []uint64, b *batchState) {
+func (sl *Interpreter) claimOffloads(hashes []uint64, b *batchState) {
 	for i, h := range hashes {
 		last := b.offloads[h]
 		if slices.Max(last[:]) <= b.position || sl.Tr.Lookup(h) == translate.HashUnknown {
@@ -137,7 +139,7 @@ func (sl *Slot) claimOffloads(hashes []uint64, b *batchState) {
 }
 
 // reportTraits adds traits that the catalog lacks to the findings.
-func (sl *Slot) reportTraits(t catalog.Traits) {
+func (sl *Interpreter) reportTraits(t catalog.Traits) {
 	known := sl.groups.traits.Merge(sl.Source.Group.Traits)
 	if known.Merge(t) != known {
 		sl.groups.traits = known.Merge(t)

@@ -11,7 +11,7 @@ import (
 
 // orderRemovals lets another group's removal overtake the indexed group's. They commute, and a block that no group
 // holds is cheaper to remove.
-func (sl *Slot) orderRemovals(first, second *event.Event) {
+func (sl *Interpreter) orderRemovals(first, second *event.Event) {
 	if first.Kind != event.Removed || second.Kind != event.Removed || first.Tier != second.Tier {
 		return
 	}
@@ -21,14 +21,14 @@ func (sl *Slot) orderRemovals(first, second *event.Event) {
 }
 
 // remove translates a removal that belongs to no tracked group besides the indexed one.
-func (sl *Slot) remove(ev *event.Event, b *batchState) {
+func (sl *Interpreter) remove(ev *event.Event, b *batchState) {
 	if ev.Tier == indexer.Host {
 		sl.noteHostRemoval()
 	}
 	switch {
 	case !sl.groups.remove(ev):
 		sl.N.OtherGroupBlocks += uint64(len(ev.Hashes))
-		sl.N.Events[event.Removed][write.OtherGroup] += sentEvents(ev)
+		sl.N.Events[event.Removed][write.ResultOtherGroup] += sentEvents(ev)
 	case ev.Tier == indexer.Device:
 		if b.offloads != nil {
 			sl.claimOffloads(ev.Hashes, b)
@@ -45,7 +45,7 @@ func (sl *Slot) remove(ev *event.Event, b *batchState) {
 	}
 }
 
-func (sl *Slot) removeLower(tier indexer.Tier, hashes []uint64) translate.Outcome {
+func (sl *Interpreter) removeLower(tier indexer.Tier, hashes []uint64) translate.Outcome {
 	out := sl.Tr.Remove(tier, hashes)
 	sl.N.UnknownLower += uint64(out.Unknown)
 	return out
@@ -60,13 +60,13 @@ func sentEvents(ev *event.Event) uint64 {
 }
 
 // countRemoval is count for a removal with one hash for each block. Merged events count as the engine sent them.
-func (sl *Slot) countRemoval(ev *event.Event, out translate.Outcome) {
+func (sl *Interpreter) countRemoval(ev *event.Event, out translate.Outcome) {
 	if !ev.Merged {
 		sl.count(event.Removed, out)
 		return
 	}
 	sl.countBlocks(&out)
 	results := &sl.N.Events[event.Removed]
-	results[write.UnknownBlock] += uint64(out.Unknown)
-	results[write.Applied] += uint64(len(ev.Hashes) - out.Unknown)
+	results[write.ResultUnknownBlock] += uint64(out.Unknown)
+	results[write.ResultApplied] += uint64(len(ev.Hashes) - out.Unknown)
 }

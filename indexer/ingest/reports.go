@@ -35,7 +35,7 @@ func neededForHit(ev *event.Event, g translate.Group) []uint64 {
 
 // lackingBlock returns a block that a hit at the hash last needs, and that a group besides the indexed one
 // provably lacks.
-func (sl *Slot) lackingBlock(roots []event.Event, last uint64) (_ groupBlock, ok bool) {
+func (sl *Interpreter) lackingBlock(roots []event.Event, last uint64) (_ groupBlock, ok bool) {
 	if sl.MissedStores() {
 		return groupBlock{}, false
 	}
@@ -56,7 +56,7 @@ func (sl *Slot) lackingBlock(roots []event.Event, last uint64) (_ groupBlock, ok
 
 // rootStores examines the root stores at the start of events, at most one per cache group. It returns their
 // number and whether they may be a full report. before is the earlier part of the batch.
-func (sl *Slot) rootStores(before, events []event.Event) (n int, report bool) {
+func (sl *Interpreter) rootStores(before, events []event.Event) (n int, report bool) {
 	var hashes []uint64
 	var root *event.Event // has them
 	dense := true
@@ -114,7 +114,7 @@ func (sl *Slot) rootStores(before, events []event.Event) (n int, report bool) {
 
 // extendsHeld reports whether a store begins exactly where the known blocks end, as that of a hit does. The second
 // chunk of a recomputed prompt can also be in the batch of its first, but begins anywhere.
-func (sl *Slot) extendsHeld(ev *event.Event) bool {
+func (sl *Interpreter) extendsHeld(ev *event.Event) bool {
 	if len(ev.Hashes) == 0 {
 		return false
 	}
@@ -142,7 +142,7 @@ func (c *copyState) recent(at uint64) bool {
 // onlyReports reports whether the engine has lately sent full reports, and has shown no second copy.
 func (c *copyState) onlyReports() bool { return c.recent(c.reportAt) && !c.recent(c.copyAt) }
 
-func (sl *Slot) noteRepeat(root translate.Store) {
+func (sl *Interpreter) noteRepeat(root translate.Store) {
 	repeated, kept := sl.Tr.NoteRepeat(root)
 	if sl.copies.onlyReports() {
 		return
@@ -155,7 +155,7 @@ func (sl *Slot) noteRepeat(root translate.Store) {
 }
 
 // InheritCopies follows a failover. The predecessor kept the repeated stores, so no later one ends an inherited doubt.
-func (sl *Slot) InheritCopies(repeats bool) {
+func (sl *Interpreter) InheritCopies(repeats bool) {
 	if repeats {
 		sl.Doubts.Raise(catalog.DoubtUncertainCopies, indexer.Device.Mask())
 	}
@@ -163,7 +163,7 @@ func (sl *Slot) InheritCopies(repeats bool) {
 }
 
 // noteCopies follows an event that has ended uncertain claims, or has proved second copies.
-func (sl *Slot) noteCopies(out *translate.Outcome) {
+func (sl *Interpreter) noteCopies(out *translate.Outcome) {
 	c := &sl.copies
 	c.unproved = c.unproved || out.Uncertain > 0
 	doubt := out.Uncertain > 0 && !c.onlyReports()
@@ -177,7 +177,7 @@ func (sl *Slot) noteCopies(out *translate.Outcome) {
 }
 
 // proveRepeats restores the repeated blocks above a device store.
-func (sl *Slot) proveRepeats(st translate.Store) {
+func (sl *Interpreter) proveRepeats(st translate.Store) {
 	st.HasParent = st.HasParent && !sl.Disordered // the store then proves only its own blocks
 	out := sl.Tr.ProveRepeats(st)
 	sl.N.Healed += uint64(out.Stored + out.Claimed)
@@ -188,7 +188,7 @@ func (sl *Slot) proveRepeats(st translate.Store) {
 
 // reviewCopies ends the doubt early once every lost block is proved or gone. No store proves a window's copies, so
 // a hybrid model waits until its cache is replaced.
-func (sl *Slot) reviewCopies(stats *translate.Stats) {
+func (sl *Interpreter) reviewCopies(stats *translate.Stats) {
 	sl.copies.peak = max(sl.copies.peak, stats.Held[indexer.Device])
 	sl.Repeats = stats.Repeated > 0 && !sl.copies.onlyReports()
 	sl.copies.unkept = sl.copies.unkept && sl.Doubts.All()&catalog.DoubtUncertainCopies != 0
@@ -204,7 +204,7 @@ func (sl *Slot) reviewCopies(stats *translate.Stats) {
 // A load stores the whole prefix again, but the store of a window or Mamba group begins at the last window. A report
 // would list that group from the root too. The store's hashes say nothing, because it names only the blocks that
 // the group retains: all, none, or those before a checkpoint inside the window.
-func (sl *Slot) endsLoad(ev *event.Event, roots []event.Event, last uint64) bool {
+func (sl *Interpreter) endsLoad(ev *event.Event, roots []event.Event, last uint64) bool {
 	if !deviceStore(ev) || !ev.HasParent || ev.Parent == last {
 		return false
 	}
@@ -212,7 +212,7 @@ func (sl *Slot) endsLoad(ev *event.Event, roots []event.Event, last uint64) bool
 }
 
 // partial reports whether a store ends inside a block of a full-attention group.
-func (sl *Slot) partial(ev *event.Event) bool {
+func (sl *Interpreter) partial(ev *event.Event) bool {
 	if !sl.stateGroup(ev) {
 		return sl.groups.partial(ev, sl.Source.Group.BlockSize)
 	}

@@ -15,15 +15,15 @@ type DropCause uint8
 // The causes. The first four after Usable are those of skipped events.
 const (
 	Usable DropCause = iota
-	Malformed
-	TokenCount
-	UnknownMedium
-	UnknownBackend
-	WrongSize
-	Contradiction
-	UnknownNamespace // a lower tier omits the salt or adapter that the device has named
-	UnknownParent
-	UnknownHashes // a lower tier sends no tokens, and the device has not stored its hashes
+	DropMalformed
+	DropTokenCount
+	DropUnknownMedium
+	DropUnknownBackend
+	DropWrongSize
+	DropContradiction
+	DropUnknownNamespace // a lower tier omits the salt or adapter that the device has named
+	DropUnknownParent
+	DropUnknownHashes // a lower tier sends no tokens, and the device has not stored its hashes
 )
 
 const (
@@ -77,7 +77,7 @@ func (u *usage) add(tier indexer.Tier, stores uint32) {
 }
 
 // MostlyDropped returns the drops of a tier if they are most of its recent stores, with their share in percent.
-func (sl *Slot) MostlyDropped(tier indexer.Tier) (d Drops, percent uint32, ok bool) {
+func (sl *Interpreter) MostlyDropped(tier indexer.Tier) (d Drops, percent uint32, ok bool) {
 	u := &sl.usage
 	if u.drops == nil {
 		return Drops{}, 0, false
@@ -91,15 +91,15 @@ func (sl *Slot) MostlyDropped(tier indexer.Tier) (d Drops, percent uint32, ok bo
 
 // skipCauses has the reasons for which the decoder skips the stores in event.Batch.LostStores.
 var skipCauses = [event.NumSkipReasons]DropCause{
-	event.SkipMalformed:  Malformed,
-	event.SkipTokenCount: TokenCount,
-	event.SkipMedium:     UnknownMedium,
-	event.SkipForeign:    UnknownBackend,
+	event.SkipMalformed:  DropMalformed,
+	event.SkipTokenCount: DropTokenCount,
+	event.SkipMedium:     DropUnknownMedium,
+	event.SkipForeign:    DropUnknownBackend,
 }
 
 // NoteSkipped counts the stores of a batch that the decoder has skipped, under the batch's most frequent reason.
-func (sl *Slot) NoteSkipped(b *event.Batch, now time.Time) {
-	cause := Malformed
+func (sl *Interpreter) NoteSkipped(b *event.Batch, now time.Time) {
+	cause := DropMalformed
 	most := uint32(0)
 	for reason, n := range b.Skipped {
 		if n > most && skipCauses[reason] != Usable {
@@ -115,13 +115,13 @@ func (sl *Slot) NoteSkipped(b *event.Batch, now time.Time) {
 }
 
 // whyUnusable classifies the translator's outcome for a store of that many blocks.
-func (sl *Slot) whyUnusable(ev *event.Event, blocks int, out *translate.Outcome) DropCause {
+func (sl *Interpreter) whyUnusable(ev *event.Event, blocks int, out *translate.Outcome) DropCause {
 	lower := ev.Tier != indexer.Device
 	switch {
 	case out.Orphaned > 0 && out.OrphansLost > 0:
-		return UnknownParent
+		return DropUnknownParent
 	case lower && blocks > 0 && out.Unknown == blocks && sl.knowsAllHashes():
-		return UnknownHashes
+		return DropUnknownHashes
 	case out.Err == nil && 2*out.Uncredited <= blocks:
 		return Usable
 	case errors.Is(out.Err, translate.ErrRefused): // the status reports that already
@@ -129,13 +129,13 @@ func (sl *Slot) whyUnusable(ev *event.Event, blocks int, out *translate.Outcome)
 	case ev.Tier > indexer.Host && sl.groups.hybrid: // hybrid models are not scored there
 		return Usable
 	case lower && out.Err == nil:
-		return UnknownNamespace
+		return DropUnknownNamespace
 	}
-	return Contradiction
+	return DropContradiction
 }
 
 // knowsAllHashes reports whether the slot has blocks, and no loss or late join can explain an unknown hash.
-func (sl *Slot) knowsAllHashes() bool {
+func (sl *Interpreter) knowsAllHashes() bool {
 	recovering := !sl.Complete() || sl.Heal.Active() || sl.Inheriting()
 	return !recovering && sl.Tr.Stats().Mapped > 0
 }

@@ -40,19 +40,19 @@ const (
 )
 
 var slotTransitions = [...]transition[write.SlotPhase]{
-	Inherited:      {nil, write.Adopting},
-	Begun:          {nil, write.Active},
-	Adopted:        {[]write.SlotPhase{write.Adopting}, write.Unproved},
-	AdoptedEmpty:   {[]write.SlotPhase{write.Adopting}, write.Active},
-	AdoptionFailed: {[]write.SlotPhase{write.Adopting}, write.Replacing},
-	HandoverFailed: {[]write.SlotPhase{write.Adopting}, write.Stranded},
-	Proved:         {[]write.SlotPhase{write.Unproved}, write.Active},
-	Disproved:      {[]write.SlotPhase{write.Unproved}, write.Replacing},
-	Ended:          {[]write.SlotPhase{write.Active}, write.Renewing},
-	Lost:           {[]write.SlotPhase{write.Active}, write.Salvaging},
-	Salvaged:       {[]write.SlotPhase{write.Salvaging}, write.Renewing},
-	RenewalRefused: {[]write.SlotPhase{write.Replacing}, write.Renewing},
-	Left:           {nil, write.Gone},
+	Inherited:      {nil, write.SlotAdopting},
+	Begun:          {nil, write.SlotActive},
+	Adopted:        {[]write.SlotPhase{write.SlotAdopting}, write.SlotUnproved},
+	AdoptedEmpty:   {[]write.SlotPhase{write.SlotAdopting}, write.SlotActive},
+	AdoptionFailed: {[]write.SlotPhase{write.SlotAdopting}, write.SlotReplacing},
+	HandoverFailed: {[]write.SlotPhase{write.SlotAdopting}, write.SlotStranded},
+	Proved:         {[]write.SlotPhase{write.SlotUnproved}, write.SlotActive},
+	Disproved:      {[]write.SlotPhase{write.SlotUnproved}, write.SlotReplacing},
+	Ended:          {[]write.SlotPhase{write.SlotActive}, write.SlotRenewing},
+	Lost:           {[]write.SlotPhase{write.SlotActive}, write.SlotSalvaging},
+	Salvaged:       {[]write.SlotPhase{write.SlotSalvaging}, write.SlotRenewing},
+	RenewalRefused: {[]write.SlotPhase{write.SlotReplacing}, write.SlotRenewing},
+	Left:           {nil, write.SlotGone},
 }
 
 // After returns the phase that follows the event, and false if the phase ignores it.

@@ -3,7 +3,7 @@
 // # Adding a cause
 //
 // The reasons are a closed list in shard/catalog/doubts.go, and each has a row in docs/guarantees.md. Every stage of
-// ingest reaches its slot's Ledger as write.Slot.Doubts, on the slot's loop. There are two kinds of cause:
+// ingest reaches its slot's Ledger as write.SlotWriter.Doubts, on the slot's loop. There are two kinds of cause:
 //
 //   - A condition that the slot's state shows. Derive it in the stage's ReviewDoubts, which runs on each of the slot's
 //     ticks, and pass it to Set whether it holds or not. The doubt then ends with its cause. Skip the call while the
@@ -31,46 +31,46 @@ import (
 // lastsUntilClear has the doubts that scores are too high because of blocks which no eviction removes.
 var lastsUntilClear = catalog.DoubtsOf(catalog.TooHigh) &^ catalog.DoubtAdapterUnproved
 
-// Counts has a number of blocks for each tier.
-type Counts = [indexer.NumTiers]uint64
+// TierCounts has a number of blocks for each tier.
+type TierCounts = [indexer.NumTiers]uint64
 
-// Ledger holds the doubts of one incarnation. The zero value has none.
-type Ledger struct {
+// DoubtLedger holds the doubts of one incarnation. The zero value has none.
+type DoubtLedger struct {
 	used    indexer.TierMask // the tiers that the engine is known to have
-	evicted Counts           // indexed blocks that the engine has removed
+	evicted TierCounts       // indexed blocks that the engine has removed
 	stated  catalog.Doubts   // by Set
-	raised  []raised         // at most one for each reason
+	raised  []raisedDoubt    // at most one for each reason
 }
 
-// raised is a doubt that waits for the engine to replace its cache.
-type raised struct {
+// raisedDoubt is a doubt that waits for the engine to replace its cache.
+type raisedDoubt struct {
 	doubt catalog.Doubts
 	tiers indexer.TierMask // that may still have affected blocks
 	fresh indexer.TierMask // raised since the latest Review
 	// Ledger.evicted and the indexed blocks, at the first Review after the tier was last raised.
-	evicted, held Counts
+	evicted, held TierCounts
 }
 
 // Set states whether doubts hold now. If they do not, that also ends those that were raised or inherited.
-func (l *Ledger) Set(d catalog.Doubts, holds bool) {
+func (l *DoubtLedger) Set(d catalog.Doubts, holds bool) {
 	if holds {
 		l.stated |= d
 		return
 	}
 	l.stated &^= d
-	l.raised = slices.DeleteFunc(l.raised, func(r raised) bool { return r.doubt&d != 0 })
+	l.raised = slices.DeleteFunc(l.raised, func(r raisedDoubt) bool { return r.doubt&d != 0 })
 }
 
 // Withdraw ends doubts that Set has stated, but not those that were raised or inherited.
-func (l *Ledger) Withdraw(d catalog.Doubts) { l.stated &^= d }
+func (l *DoubtLedger) Withdraw(d catalog.Doubts) { l.stated &^= d }
 
 // Raise begins or renews doubts about the blocks that the engine now has in some tiers.
-func (l *Ledger) Raise(d catalog.Doubts, tiers indexer.TierMask) {
+func (l *DoubtLedger) Raise(d catalog.Doubts, tiers indexer.TierMask) {
 	for one := range d.Each {
-		i := slices.IndexFunc(l.raised, func(r raised) bool { return r.doubt == one })
+		i := slices.IndexFunc(l.raised, func(r raisedDoubt) bool { return r.doubt == one })
 		if i < 0 {
 			i = len(l.raised)
-			l.raised = append(l.raised, raised{doubt: one})
+			l.raised = append(l.raised, raisedDoubt{doubt: one})
 		}
 		l.raised[i].tiers |= tiers
 		l.raised[i].fresh |= tiers
@@ -78,23 +78,23 @@ func (l *Ledger) Raise(d catalog.Doubts, tiers indexer.TierMask) {
 }
 
 // Has reports whether any of the doubts holds.
-func (l *Ledger) Has(d catalog.Doubts) bool { return l.All()&d != 0 }
+func (l *DoubtLedger) Has(d catalog.Doubts) bool { return l.All()&d != 0 }
 
 // Tiers returns the tiers that the engine is known to have.
-func (l *Ledger) Tiers() indexer.TierMask { return l.used }
+func (l *DoubtLedger) Tiers() indexer.TierMask { return l.used }
 
 // NoteStore records that the engine has a tier.
-func (l *Ledger) NoteStore(tier indexer.Tier) { l.used |= tier.Mask() }
+func (l *DoubtLedger) NoteStore(tier indexer.Tier) { l.used |= tier.Mask() }
 
 // NoteEvicted counts indexed blocks that the engine has removed from a tier.
-func (l *Ledger) NoteEvicted(tier indexer.Tier, blocks uint64) { l.evicted[tier] += blocks }
+func (l *DoubtLedger) NoteEvicted(tier indexer.Tier, blocks uint64) { l.evicted[tier] += blocks }
 
 // NoteClear ends the raised doubts about tiers whose content is known again, because they were cleared or listed.
-func (l *Ledger) NoteClear(tiers indexer.TierMask) {
+func (l *DoubtLedger) NoteClear(tiers indexer.TierMask) {
 	for i := range l.raised {
 		l.raised[i].tiers &^= tiers
 	}
-	l.raised = slices.DeleteFunc(l.raised, func(r raised) bool { return r.tiers == 0 })
+	l.raised = slices.DeleteFunc(l.raised, func(r raisedDoubt) bool { return r.tiers == 0 })
 }
 
 // Review ends the raised doubts whose tiers the engine has replaced. held is what the index has now.
@@ -103,7 +103,7 @@ func (l *Ledger) NoteClear(tiers indexer.TierMask) {
 // event, one of them was stored after it, so every block that has not been used since is gone. A whole cache's
 // worth must be evicted too, because that order is not strict. A block that is still in use shows as the unknown
 // parent of a store, which raises the doubt again.
-func (l *Ledger) Review(held Counts) {
+func (l *DoubtLedger) Review(held TierCounts) {
 	for tier := range indexer.Tier(indexer.NumTiers) {
 		if held[tier] > 0 {
 			l.NoteStore(tier)
@@ -114,10 +114,10 @@ func (l *Ledger) Review(held Counts) {
 			r.review(l, &held)
 		}
 	}
-	l.raised = slices.DeleteFunc(l.raised, func(r raised) bool { return r.tiers == 0 })
+	l.raised = slices.DeleteFunc(l.raised, func(r raisedDoubt) bool { return r.tiers == 0 })
 }
 
-func (r *raised) review(l *Ledger, held *Counts) {
+func (r *raisedDoubt) review(l *DoubtLedger, held *TierCounts) {
 	replaced := false
 	inflow := false // an upper tier may still offload affected blocks
 	for tier := range indexer.Tier(indexer.NumTiers) {
@@ -139,7 +139,7 @@ func (r *raised) review(l *Ledger, held *Counts) {
 }
 
 // Losses returns the raised doubts that concern only blocks which the index lacks.
-func (l *Ledger) Losses() (losses catalog.Doubts) {
+func (l *DoubtLedger) Losses() (losses catalog.Doubts) {
 	for i := range l.raised {
 		losses |= l.raised[i].doubt
 	}
@@ -147,7 +147,7 @@ func (l *Ledger) Losses() (losses catalog.Doubts) {
 }
 
 // All returns the doubts that hold.
-func (l *Ledger) All() catalog.Doubts {
+func (l *DoubtLedger) All() catalog.Doubts {
 	all := l.stated
 	for i := range l.raised {
 		all |= l.raised[i].doubt

@@ -15,14 +15,14 @@ func TestRaisedDoubtOutlastsItsBlocks(t *testing.T) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		capacity := 1 + rng.IntN(50)
 		indexed := make([]bool, 1+rng.IntN(capacity)) // the least recently used block first
-		var held Counts
+		var held TierCounts
 		for i := range indexed {
 			indexed[i] = rng.IntN(3) == 0
 			if indexed[i] {
 				held[indexer.Device]++
 			}
 		}
-		var l Ledger
+		var l DoubtLedger
 		l.Raise(catalog.DoubtMissedStores, indexer.AllTiers.Mask())
 		for range 3 * capacity {
 			l.Review(held)
@@ -47,8 +47,8 @@ func TestRaisedDoubtOutlastsItsBlocks(t *testing.T) {
 }
 
 func TestEachTierEndsByItself(t *testing.T) {
-	held := Counts{indexer.Device: 2, indexer.Host: 8}
-	var l Ledger
+	held := TierCounts{indexer.Device: 2, indexer.Host: 8}
+	var l DoubtLedger
 	want := func(when string, d catalog.Doubts) {
 		t.Helper()
 		if l.Review(held); l.All() != d {

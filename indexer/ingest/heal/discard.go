@@ -18,14 +18,14 @@ type pendingDiscard struct {
 }
 
 // Discard drops the blocks of an adapter. The caller must have begun a translator batch.
-func (sl *Slot) Discard(blocks []uint64) {
+func (sl *Healing) Discard(blocks []uint64) {
 	sl.discarded = sl.discarded || len(blocks) > 0
 	sl.N.Dropped += uint64(sl.Tr.Discard(blocks).Dropped)
 }
 
 // DiscardUnproved is Discard for blocks that may well be valid. It first salvages their chains, because the hashes of
 // an adapter cannot be computed. The blocks count for at most SalvageTimeout and a tick more.
-func (sl *Slot) DiscardUnproved(lora string, blocks []uint64, now time.Time) {
+func (sl *Healing) DiscardUnproved(lora string, blocks []uint64, now time.Time) {
 	d := &pendingDiscard{blocks: blocks}
 	if len(blocks) == 0 || !sl.Salvage(nil, func() { d.read.Store(true) }) {
 		sl.Discard(blocks)
@@ -38,9 +38,9 @@ func (sl *Slot) DiscardUnproved(lora string, blocks []uint64, now time.Time) {
 	sl.Start(now)
 }
 
-func (sl *Slot) tickDiscards() {
+func (sl *Healing) tickDiscards() {
 	for lora, d := range sl.pending {
-		writes := sl.Tr != nil && sl.Phase == write.Active && !sl.Inheriting()
+		writes := sl.Tr != nil && sl.Phase == write.SlotActive && !sl.Inheriting()
 		if writes && d.read.Load() {
 			sl.BeginSynthetic()
 			delete(sl.pending, lora)
@@ -52,6 +52,6 @@ func (sl *Slot) tickDiscards() {
 }
 
 // mayConcernDiscarded reports whether an event may continue discarded blocks, or remove some that a proof covers.
-func (sl *Slot) mayConcernDiscarded(ev *event.Event) bool {
+func (sl *Healing) mayConcernDiscarded(ev *event.Event) bool {
 	return sl.discarded && (ev.LoraName != "" || ev.Kind == event.Removed && len(sl.proofs) > 0)
 }

@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	// For is how long a slot heals after the latest sign of missed blocks.
-	For = 5 * time.Minute
+	// HealFor is how long a slot heals after the latest sign of missed blocks.
+	HealFor = 5 * time.Minute
 	// maxProofs limits the unresolved proofs of a slot, and maxRemovals the hashes removed since the oldest
 	// of them. At either limit the oldest proofs are dropped; a later store brings a new proof.
 	maxProofs   = 256
@@ -32,18 +32,18 @@ const (
 	fullFor = time.Minute
 )
 
-// Loop is what the slots of one loop share.
-type Loop struct {
+// HealLoop is what the slots of one loop share.
+type HealLoop struct {
 	Healer *Healer
 	Seed   string         // the first guess at the PYTHONHASHSEED of workers that are registered without one
 	chain  ancestry.Chain // buffer for the chain that is being healed
 	hash   [1]uint64      // buffer for a pooled block
 }
 
-// Slot is the healing state of one incarnation.
-type Slot struct {
-	*write.Slot
-	Loop *Loop
+// Healing is the healing state of one incarnation.
+type Healing struct {
+	*write.SlotWriter
+	Loop *HealLoop
 	// The engine has announced EAGLE pages, and a cache group with Mamba state. Both affect its hashes.
 	Bigram, Recurrent bool
 	// Demand has the orphans since the latest dump, if the engine can dump and the slot lacks dropped blocks.
@@ -69,19 +69,19 @@ type Slot struct {
 }
 
 // Active reports whether the slot is healing, and so needs every Tick. A pool always is.
-func (sl *Slot) Active() bool { return !sl.until.IsZero() || sl.pool.Inventory != nil }
+func (sl *Healing) Active() bool { return !sl.until.IsZero() || sl.pool.Inventory != nil }
 
 // Restored reports whether healing may have claimed blocks since the previous call.
-func (sl *Slot) Restored() bool {
+func (sl *Healing) Restored() bool {
 	restored := sl.restored
 	sl.restored = false
 	return restored
 }
 
 // DropProofs must be called if removals may have been lost.
-func (sl *Slot) DropProofs() { sl.proofs = nil }
+func (sl *Healing) DropProofs() { sl.proofs = nil }
 
-func (sl *Slot) group() indexer.GroupID { return indexer.GroupID(sl.Source.Group.ID) }
+func (sl *Healing) group() indexer.GroupID { return indexer.GroupID(sl.Source.Group.ID) }
 
 // proof is evidence that the chain ending in parent was on the device. Slot.removals[since:] lists the
 // hashes that have been removed since then.
@@ -92,21 +92,21 @@ type proof struct {
 }
 
 // Start starts or prolongs healing.
-func (sl *Slot) Start(now time.Time) {
+func (sl *Healing) Start(now time.Time) {
 	began := !sl.Active()
-	sl.until = now.Add(For)
+	sl.until = now.Add(HealFor)
 	if began {
 		sl.prompts = sl.Loop.Healer.promptsOf(sl.group())
 		sl.requestChains(now)
 	}
 }
 
-// Effect says what the translator did with an event's blocks: it stored, claimed or orphaned some, it orphaned
+// EventEffect says what the translator did with an event's blocks: it stored, claimed or orphaned some, it orphaned
 // some, and it did not know some.
-type Effect struct{ Stored, Orphaned, Unknown bool }
+type EventEffect struct{ Stored, Orphaned, Unknown bool }
 
 // Observe updates healing after an event was translated.
-func (sl *Slot) Observe(ev *event.Event, effect Effect, now time.Time) {
+func (sl *Healing) Observe(ev *event.Event, effect EventEffect, now time.Time) {
 	if effect.Stored && ev.Kind == event.Stored {
 		sl.debt -= min(sl.debt, uint64(len(ev.Hashes)))
 	}
@@ -143,10 +143,12 @@ func (sl *Slot) Observe(ev *event.Event, effect Effect, now time.Time) {
 
 // lacksNothing reports whether the slot has seen every store, so that the parent of an orphan was evicted. A successor
 // otherwise heals to be safe, because a loss may be newer than its cursor.
-func (sl *Slot) lacksNothing() bool { return sl.Complete() && (!sl.MissedBatches() || sl.Disordered) }
+func (sl *Healing) lacksNothing() bool {
+	return sl.Complete() && (!sl.MissedBatches() || sl.Disordered)
+}
 
 // skippedStores reports whether the node has discarded stores before they reached the translator.
-func (sl *Slot) skippedStores() bool {
+func (sl *Healing) skippedStores() bool {
 	skipped := &sl.N.Skipped
 	return skipped[event.SkipMalformed]+skipped[event.SkipTokenCount]+skipped[event.SkipUnknownTag]+sl.N.WrongSizeBlocks > 0
 }
@@ -161,14 +163,14 @@ func provesAncestors(ev *event.Event) bool {
 }
 
 // newProof returns a proof, valid from now, for the chain that ends in last, in the namespace of ev.
-func (sl *Slot) newProof(last uint64, ev *event.Event) proof {
+func (sl *Healing) newProof(last uint64, ev *event.Event) proof {
 	p := proof{parent: last, since: len(sl.removals)}
 	p.lora, p.salt = blockhash.Namespace(cmp.Or(sl.Lora(ev), sl.Reg.Lora), ev.Salt)
 	return p
 }
 
 // keep saves a proof until the directory knows its chain. It replaces an older proof of the same chain.
-func (sl *Slot) keep(p proof) {
+func (sl *Healing) keep(p proof) {
 	sl.proofs = slices.DeleteFunc(sl.proofs, func(o proof) bool { return o.parent == p.parent })
 	if len(sl.proofs) == maxProofs {
 		sl.proofs = slices.Delete(sl.proofs, 0, 1)
@@ -177,7 +179,7 @@ func (sl *Slot) keep(p proof) {
 }
 
 // healStore claims the ancestors of a store, or saves the proof if the store is an orphan with an unknown chain.
-func (sl *Slot) healStore(ev *event.Event, orphaned bool, now time.Time) {
+func (sl *Healing) healStore(ev *event.Event, orphaned bool, now time.Time) {
 	p := sl.newProof(ev.Parent, ev)
 	if orphaned {
 		sl.lora = ev.LoraName != "" || ev.LoraID != 0
@@ -193,7 +195,7 @@ func (sl *Slot) healStore(ev *event.Event, orphaned bool, now time.Time) {
 
 // noteRemoval records device removals, so that saved proofs do not restore the removed blocks. It takes at most
 // maxRemovals/2 hashes.
-func (sl *Slot) noteRemoval(hashes []uint64) {
+func (sl *Healing) noteRemoval(hashes []uint64) {
 	if len(sl.proofs) == 0 {
 		sl.proofs = sl.proofs[:0]
 		sl.removals = sl.removals[:0]
@@ -211,26 +213,26 @@ func (sl *Slot) noteRemoval(hashes []uint64) {
 	}
 }
 
-func (sl *Slot) scope(lora uint64) ancestry.Scope {
+func (sl *Healing) scope(lora uint64) ancestry.Scope {
 	_, salt := blockhash.Namespace("", sl.Reg.Salt)
 	return ancestry.NewScope(sl.group(), lora, salt)
 }
 
 // unprovable reports whether the engine's stores do not prove which ancestors it holds.
-func (sl *Slot) unprovable() bool { return sl.noPrefix || sl.Disordered }
+func (sl *Healing) unprovable() bool { return sl.noPrefix || sl.Disordered }
 
-func (sl *Slot) mayRestore(now time.Time) bool {
+func (sl *Healing) mayRestore(now time.Time) bool {
 	if sl.Tr == nil || sl.unprovable() {
 		return false
 	}
-	return !sl.Inheriting() && sl.Phase == write.Active && !sl.throttled(now)
+	return !sl.Inheriting() && sl.Phase == write.SlotActive && !sl.throttled(now)
 }
 
-func (sl *Slot) full(now time.Time) bool { return now.Sub(sl.ShedAt) <= fullFor }
+func (sl *Healing) full(now time.Time) bool { return now.Sub(sl.ShedAt) <= fullFor }
 
 // throttled prevents a cycle of dropping and restoring. Beyond half of its size, a full slot restores no more blocks
 // than its engine stores.
-func (sl *Slot) throttled(now time.Time) bool {
+func (sl *Healing) throttled(now time.Time) bool {
 	if sl.debt == 0 || !sl.full(now) {
 		return false
 	}
@@ -239,7 +241,7 @@ func (sl *Slot) throttled(now time.Time) bool {
 
 // restore claims the blocks of a proof's chain that have not been removed since. It returns false if the chain
 // is unknown or the slot may not heal now. The caller must have begun a translator batch.
-func (sl *Slot) restore(p proof, now time.Time) bool {
+func (sl *Healing) restore(p proof, now time.Time) bool {
 	l := sl.Loop
 	if !sl.mayRestore(now) || !l.Healer.chains.Resolve(ancestry.Key{Scope: sl.scope(p.lora), Hash: p.parent}, &l.chain) {
 		return false
@@ -265,7 +267,7 @@ func (sl *Slot) restore(p proof, now time.Time) bool {
 }
 
 // restoreChain claims each block of Loop.chain in the tiers that proved returns for its hash.
-func (sl *Slot) restoreChain(lora uint64, proved func(uint64) indexer.TierMask) {
+func (sl *Healing) restoreChain(lora uint64, proved func(uint64) indexer.TierMask) {
 	c := &sl.Loop.chain
 	out := sl.Tr.Restore(translate.Chain{Engines: c.Engines, Locals: c.Locals, Lora: lora, Salt: c.Salt}, proved)
 	sl.scheme |= c.Scheme
@@ -277,7 +279,7 @@ func (sl *Slot) restoreChain(lora uint64, proved func(uint64) indexer.TierMask) 
 }
 
 // Tick applies proofs whose chains have become known.
-func (sl *Slot) Tick(now time.Time) {
+func (sl *Healing) Tick(now time.Time) {
 	l := sl.Loop
 	if !sl.Active() {
 		return
@@ -309,7 +311,7 @@ func (sl *Slot) Tick(now time.Time) {
 	}
 }
 
-func (sl *Slot) hashProfile() ancestry.Profile {
+func (sl *Healing) hashProfile() ancestry.Profile {
 	return ancestry.Profile{
 		Group:     sl.group(),
 		BlockSize: int(sl.Source.Group.BlockSize),
@@ -321,7 +323,7 @@ func (sl *Slot) hashProfile() ancestry.Profile {
 }
 
 // requestChains requests the chains that the slot lacks from the healer. A request expires unless repeated.
-func (sl *Slot) requestChains(now time.Time) {
+func (sl *Healing) requestChains(now time.Time) {
 	if sl.unprovable() || sl.throttled(now) {
 		return
 	}
@@ -347,11 +349,11 @@ func (sl *Slot) requestChains(now time.Time) {
 	for _, p := range sl.proofs {
 		r.wanted = append(r.wanted, ancestry.Key{Scope: sl.scope(p.lora), Hash: p.parent})
 	}
-	sl.Loop.Healer.request(sl.Slot, r)
+	sl.Loop.Healer.request(sl.SlotWriter, r)
 }
 
 // Unhealed explains why the slot's orphans or pooled hashes are unresolved, and suggests a remedy.
-func (sl *Slot) Unhealed(now time.Time) string {
+func (sl *Healing) Unhealed(now time.Time) string {
 	resend := `send each system prompt to a vLLM worker once with "vllm_xargs":{"kv_cache_report_mode":"full"}`
 	if sl.Reg.NoFullReports { // a report would be counted as a further physical copy
 		resend = "clear the engine's prefix cache"
@@ -384,7 +386,7 @@ func (sl *Slot) Unhealed(now time.Time) string {
 
 // HashAlong computes the hashes that a model with only Mamba layers omits. It announces every token, but only the
 // hashes of the states that it keeps. No query contains an answer before the next turn is scored.
-func (sl *Slot) HashAlong(ev *event.Event) {
+func (sl *Healing) HashAlong(ev *event.Event) {
 	p := sl.hashProfile()
 	hasAdapter := ev.LoraName != "" || ev.LoraID != 0 || sl.Reg.Lora != ""
 	if !p.Continued || int(ev.BlockSize) != p.BlockSize || hasAdapter {
@@ -400,7 +402,7 @@ func (sl *Slot) HashAlong(ev *event.Event) {
 
 // PlaceWindow uses healing to find the chain that leads to the blocks of a window-only model. A store that is
 // longer than the window lists only the hashes that vLLM retains, without their positions.
-func (sl *Slot) PlaceWindow(ev *event.Event, now time.Time) {
+func (sl *Healing) PlaceWindow(ev *event.Event, now time.Time) {
 	// A query that omits the prompt's last token may not contain the last block.
 	for _, h := range slices.Backward(ev.Hashes[max(0, len(ev.Hashes)-2):]) {
 		if sl.Tr.Lookup(h) == translate.HashHeld {
@@ -414,4 +416,4 @@ func (sl *Slot) PlaceWindow(ev *event.Event, now time.Time) {
 }
 
 // Unplaced reports whether the blocks of a window-only model wait for the first query that reproduces its hashes.
-func (sl *Slot) Unplaced() bool { return sl.WindowOnly() && len(sl.proofs) > 0 && sl.scheme == 0 }
+func (sl *Healing) Unplaced() bool { return sl.WindowOnly() && len(sl.proofs) > 0 && sl.scheme == 0 }

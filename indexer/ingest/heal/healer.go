@@ -41,8 +41,8 @@ type Prompt struct {
 	Lora, Salt string
 }
 
-// Deps is stream.HealDeps, with the node's latest view.
-type Deps struct {
+// HealDeps is stream.HealDeps, with the node's latest view.
+type HealDeps struct {
 	Prompts  func(context.Context, []indexer.GroupID) []Prompt
 	DumpSlot func(context.Context, indexer.GroupID, indexer.Slot, uint64, func(indexer.Extent) error) error
 	View     func() *catalog.View
@@ -58,9 +58,9 @@ type Healer struct {
 
 	mu struct {
 		sync.Mutex
-		requests map[*write.Slot]chainRequest // each slot's latest request; the healer never dereferences the key
-		prompts  map[indexer.GroupID]uint64   // number of prompts hashed so far
-		seeds    map[indexer.GroupID]string   // the PYTHONHASHSEED that an engine has last revealed
+		requests map[*write.SlotWriter]chainRequest // each slot's latest request; the healer never dereferences the key
+		prompts  map[indexer.GroupID]uint64         // number of prompts hashed so far
+		seeds    map[indexer.GroupID]string         // the PYTHONHASHSEED that an engine has last revealed
 	}
 }
 
@@ -91,13 +91,13 @@ func NewHealer() *Healer {
 	for i := range h.wake {
 		h.wake[i] = make(chan struct{}, 1)
 	}
-	h.mu.requests = map[*write.Slot]chainRequest{}
+	h.mu.requests = map[*write.SlotWriter]chainRequest{}
 	h.mu.prompts = map[indexer.GroupID]uint64{}
 	h.mu.seeds = map[indexer.GroupID]string{}
 	return h
 }
 
-func (h *Healer) request(sl *write.Slot, r chainRequest) {
+func (h *Healer) request(sl *write.SlotWriter, r chainRequest) {
 	if !h.running.Load() {
 		return
 	}
@@ -133,9 +133,9 @@ func (h *Healer) promptsOf(g indexer.GroupID) uint64 {
 // next waits for the next round that has valid requests and returns them. It frees the directory after
 // For without requests. It returns nil when ctx is done.
 func (h *Healer) next(ctx context.Context, wake <-chan struct{}) []chainRequest {
-	for delay := healEvery; ; delay = For {
+	for delay := healEvery; ; delay = HealFor {
 		var woken <-chan struct{}
-		if delay == For {
+		if delay == HealFor {
 			woken = wake
 		}
 		idle := false
@@ -144,10 +144,10 @@ func (h *Healer) next(ctx context.Context, wake <-chan struct{}) []chainRequest 
 			return nil
 		case <-woken:
 		case <-time.After(delay):
-			idle = delay == For
+			idle = delay == HealFor
 		}
 		h.mu.Lock()
-		maps.DeleteFunc(h.mu.requests, func(_ *write.Slot, r chainRequest) bool { return time.Since(r.at) > requestLifetime })
+		maps.DeleteFunc(h.mu.requests, func(_ *write.SlotWriter, r chainRequest) bool { return time.Since(r.at) > requestLifetime })
 		requests := slices.Collect(maps.Values(h.mu.requests))
 		h.mu.Unlock()
 		if len(requests) > 0 {
@@ -160,7 +160,7 @@ func (h *Healer) next(ctx context.Context, wake <-chan struct{}) []chainRequest 
 }
 
 // Run serves the slots until ctx is done.
-func (h *Healer) Run(ctx context.Context, deps Deps) {
+func (h *Healer) Run(ctx context.Context, deps HealDeps) {
 	h.running.Store(true)
 	defer h.running.Store(false)
 	var wg sync.WaitGroup
@@ -181,7 +181,7 @@ func (h *Healer) Run(ctx context.Context, deps Deps) {
 	}
 }
 
-func (h *Healer) readDump(ctx context.Context, deps Deps, r dumpRequest) *ancestry.Dump {
+func (h *Healer) readDump(ctx context.Context, deps HealDeps, r dumpRequest) *ancestry.Dump {
 	ctx, cancel := context.WithDeadline(ctx, r.deadline)
 	defer cancel()
 	dump := h.chains.NewDump(r.group)
@@ -199,7 +199,7 @@ func (h *Healer) readDump(ctx context.Context, deps Deps, r dumpRequest) *ancest
 }
 
 // hashPrompts hashes recently queried prompts into the directory while any slot is healing.
-func (h *Healer) hashPrompts(ctx context.Context, deps Deps) {
+func (h *Healer) hashPrompts(ctx context.Context, deps HealDeps) {
 	for requests := h.next(ctx, h.wake[0]); requests != nil; requests = h.next(ctx, h.wake[0]) {
 		profiles := map[indexer.GroupID]map[ancestry.Profile]ancestry.Schemes{}
 		for _, r := range requests {
@@ -244,7 +244,7 @@ func (b *backoff) wait(succeeded bool) {
 }
 
 // dumpPeers searches the other slots of a group for the wanted hashes, by dumping one slot at a time.
-func (h *Healer) dumpPeers(ctx context.Context, deps Deps) {
+func (h *Healer) dumpPeers(ctx context.Context, deps HealDeps) {
 	schedules := map[uint64]backoff{}
 	turns := map[indexer.GroupID]int{}
 	for requests := h.next(ctx, h.wake[1]); requests != nil; requests = h.next(ctx, h.wake[1]) {
@@ -303,7 +303,7 @@ func peersOf(view *catalog.View, g indexer.GroupID, except uint32) (peers []cata
 // Salvage makes the healer read the chains of an ended incarnation into the directory, because the engine may
 // still hold most of them. inherited is the slot's content if an adoption has dumped it, or else nil. If Salvage
 // returns true, the healer's goroutine calls done when the dump has ended.
-func (sl *Slot) Salvage(inherited []translate.Inherited, done func()) bool {
+func (sl *Healing) Salvage(inherited []translate.Inherited, done func()) bool {
 	h := sl.Loop.Healer
 	if !h.running.Load() {
 		return false

@@ -45,18 +45,18 @@ type arrival struct {
 }
 
 // SetPool makes the incarnation a pool's. wake may be called from any goroutine, when ClaimPooled has work.
-func (sl *Slot) SetPool(inv *pool.Inventory, wake func()) {
+func (sl *Healing) SetPool(inv *pool.Inventory, wake func()) {
 	scope, _ := sl.poolScope()
 	sl.pool = pooled{Inventory: inv, survey: &survey{wake: wake, scope: scope}, awaited: map[uint64]arrival{}}
 }
 
-func (sl *Slot) poolScope() (scope ancestry.Scope, lora uint64) {
+func (sl *Healing) poolScope() (scope ancestry.Scope, lora uint64) {
 	lora, _ = blockhash.Namespace(sl.Reg.Lora, "")
 	return sl.scope(lora), lora
 }
 
 // poolSchemes returns the schemes that may have made the hashes in the pool's keys.
-func (sl *Slot) poolSchemes() (schemes ancestry.Schemes) {
+func (sl *Healing) poolSchemes() (schemes ancestry.Schemes) {
 	families := sl.pool.Families()
 	for family, possible := range map[pool.Family]ancestry.Schemes{
 		pool.Plain:  ancestry.AllSchemes,
@@ -79,7 +79,7 @@ func (sl *Slot) poolSchemes() (schemes ancestry.Schemes) {
 
 // SyncPooled gives a block the tiers from which it is loadable. It drops only those in mayLack, because the inventory
 // need not know an inherited block. The caller must have begun a translator batch.
-func (sl *Slot) SyncPooled(hash uint64, tiers, mayLack indexer.TierMask, now time.Time) {
+func (sl *Healing) SyncPooled(hash uint64, tiers, mayLack indexer.TierMask, now time.Time) {
 	p := &sl.pool
 	if sl.Tr.Lookup(hash) == translate.HashUnknown {
 		if tiers != 0 {
@@ -102,7 +102,7 @@ func (p *pooled) propose(hash uint64) {
 }
 
 // retier adds tiers before it drops others, so that the block stays mapped.
-func (sl *Slot) retier(hash uint64, tiers, mayLack indexer.TierMask) {
+func (sl *Healing) retier(hash uint64, tiers, mayLack indexer.TierMask) {
 	one := sl.Loop.hash[:]
 	one[0] = hash
 	for tier := range indexer.Tier(indexer.NumTiers) {
@@ -119,7 +119,7 @@ func (sl *Slot) retier(hash uint64, tiers, mayLack indexer.TierMask) {
 }
 
 // ReviewPooled compares about limit blocks of the inventory with the claims. The caller must have begun a translator batch.
-func (sl *Slot) ReviewPooled(limit int) {
+func (sl *Healing) ReviewPooled(limit int) {
 	p := &sl.pool
 	scope, _ := sl.poolScope()
 	chains := &sl.Loop.Healer.chains
@@ -141,13 +141,13 @@ func (sl *Slot) ReviewPooled(limit int) {
 }
 
 // MayClaimPooled reports whether ClaimPooled can add blocks now. A pool's hashes are no sign of use, so a full node adds none.
-func (sl *Slot) MayClaimPooled(now time.Time) bool { return sl.mayRestore(now) && !sl.full(now) }
+func (sl *Healing) MayClaimPooled(now time.Time) bool { return sl.mayRestore(now) && !sl.full(now) }
 
 // ClaimPooled claims loadable blocks whose chains are known, and visits about limit blocks. It reports whether it has
 // more to do. Unless claim is true, it only passes a survey's sample to the inventory.
-func (sl *Slot) ClaimPooled(limit int, claim bool) (more bool) {
+func (sl *Healing) ClaimPooled(limit int, claim bool) (more bool) {
 	p := &sl.pool
-	c := poolClaim{Slot: sl, steps: limit}
+	c := poolClaim{Healing: sl, steps: limit}
 	c.scope, c.lora = sl.poolScope()
 	if claim {
 		p.tips, p.tipCursor = sl.Loop.Healer.chains.Tips(p.tips, c.scope, p.tipCursor)
@@ -164,7 +164,7 @@ func (sl *Slot) ClaimPooled(limit int, claim bool) (more bool) {
 
 // poolClaim is the state of one call of ClaimPooled.
 type poolClaim struct {
-	*Slot
+	*Healing
 	scope ancestry.Scope
 	lora  uint64
 	steps int  // that are left
@@ -206,7 +206,7 @@ func (c *poolClaim) claimAnnounced() {
 }
 
 // lacks reports whether a block is loadable and not claimed.
-func (sl *Slot) lacks(hash uint64) bool {
+func (sl *Healing) lacks(hash uint64) bool {
 	return sl.Tr.Lookup(hash) != translate.HashHeld && sl.pool.Tiers(hash) != 0
 }
 
@@ -303,7 +303,7 @@ func (c *poolClaim) unclaimed(chain []uint64) []uint64 {
 }
 
 // Unresolved returns the number of loadable blocks that are not claimed.
-func (sl *Slot) Unresolved() uint64 {
+func (sl *Healing) Unresolved() uint64 {
 	if sl.pool.Inventory == nil || sl.Tr == nil {
 		return 0
 	}
@@ -312,7 +312,7 @@ func (sl *Slot) Unresolved() uint64 {
 }
 
 // Overdue reports whether some Unresolved block is not merely recent.
-func (sl *Slot) Overdue(now time.Time) bool {
+func (sl *Healing) Overdue(now time.Time) bool {
 	p := &sl.pool
 	maps.DeleteFunc(p.awaited, func(hash uint64, a arrival) bool {
 		return now.Sub(a.at) >= resolveWithin || sl.Tr == nil || !sl.lacks(hash)
@@ -322,7 +322,7 @@ func (sl *Slot) Overdue(now time.Time) bool {
 }
 
 // NextOverdue returns the time at which Overdue can next become true without an event, or the zero time.
-func (sl *Slot) NextOverdue() (next time.Time) {
+func (sl *Healing) NextOverdue() (next time.Time) {
 	for _, a := range sl.pool.awaited {
 		if due := a.at.Add(resolveWithin); next.IsZero() || due.Before(next) {
 			next = due
@@ -332,10 +332,10 @@ func (sl *Slot) NextOverdue() (next time.Time) {
 }
 
 // HasCandidates reports whether ClaimPooled has new blocks to try.
-func (sl *Slot) HasCandidates() bool { return len(sl.pool.candidates) > 0 }
+func (sl *Healing) HasCandidates() bool { return len(sl.pool.candidates) > 0 }
 
 // Resolved lowers a batch of the slot to one whose blocks, and all earlier ones, are claimed or Overdue.
-func (sl *Slot) Resolved(seq uint64, now time.Time) uint64 {
+func (sl *Healing) Resolved(seq uint64, now time.Time) uint64 {
 	p := &sl.pool
 	if len(p.candidates) > 0 && now.Sub(p.proposed.at) < resolveWithin {
 		seq = min(seq, p.proposed.after)
@@ -347,7 +347,7 @@ func (sl *Slot) Resolved(seq uint64, now time.Time) uint64 {
 }
 
 // BeginSurvey has the healer read all engines of the group without its usual delays.
-func (sl *Slot) BeginSurvey(now time.Time) {
+func (sl *Healing) BeginSurvey(now time.Time) {
 	if sl.needsSurvey() && sl.Loop.Healer.running.Load() {
 		sl.pool.survey.hurry()
 		sl.requestChains(now)
@@ -355,9 +355,9 @@ func (sl *Slot) BeginSurvey(now time.Time) {
 }
 
 // Surveying reports whether the round of BeginSurvey is still in progress.
-func (sl *Slot) Surveying() bool { return sl.needsSurvey() && sl.pool.survey.hurried() }
+func (sl *Healing) Surveying() bool { return sl.needsSurvey() && sl.pool.survey.hurried() }
 
-func (sl *Slot) needsSurvey() bool {
+func (sl *Healing) needsSurvey() bool {
 	if sl.pool.Inventory == nil {
 		return false
 	}
@@ -365,4 +365,4 @@ func (sl *Slot) needsSurvey() bool {
 }
 
 // WantSurvey shortens the delay before the next engine is read.
-func (sl *Slot) WantSurvey() { sl.pool.survey.wanted.Store(true) }
+func (sl *Healing) WantSurvey() { sl.pool.survey.wanted.Store(true) }

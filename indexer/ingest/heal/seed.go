@@ -17,8 +17,8 @@ import (
 // root store. If it then lacks chains, the healer tries small numbers on that store and on queried prompts.
 
 const (
-	// DefaultSeed is Loop.Seed unless the user has named one.
-	DefaultSeed = "0"
+	// DefaultHashSeed is Loop.Seed unless the user has named one.
+	DefaultHashSeed = "0"
 	// hashesPerTrial covers 4,096 seeds on a root store, and takes about 10 ms.
 	hashesPerTrial = 1 << 14
 	// maxTrialBlocks bounds the trial of the common seeds on a long prompt.
@@ -41,7 +41,7 @@ func (s *seedSearch) result() string {
 	return *s.found.Load()
 }
 
-func (sl *Slot) seedSearch() *seedSearch {
+func (sl *Healing) seedSearch() *seedSearch {
 	if sl.search == nil {
 		sl.search = new(seedSearch)
 	}
@@ -49,15 +49,15 @@ func (sl *Slot) seedSearch() *seedSearch {
 }
 
 // seed returns the most likely seed. A pool has no stores with tokens, so it takes that of its group's engines.
-func (sl *Slot) seed() string {
-	if sl.pool.Inventory != nil && sl.Loop.Seed == DefaultSeed {
-		return cmp.Or(sl.Reg.HashSeed, sl.Loop.Healer.seedOf(sl.group()), DefaultSeed)
+func (sl *Healing) seed() string {
+	if sl.pool.Inventory != nil && sl.Loop.Seed == DefaultHashSeed {
+		return cmp.Or(sl.Reg.HashSeed, sl.Loop.Healer.seedOf(sl.group()), DefaultHashSeed)
 	}
 	return cmp.Or(sl.search.result(), sl.Reg.HashSeed, sl.Loop.Seed)
 }
 
 // testRoot tries the common seeds on a root store, if its first hash covers nothing but its first tokens.
-func (sl *Slot) testRoot(ev *event.Event) {
+func (sl *Healing) testRoot(ev *event.Event) {
 	size := int(ev.BlockSize)
 	dense := size > 0 && len(ev.Hashes) > 0 && len(ev.Tokens) == size*len(ev.Hashes)
 	keyed := ev.LoraName != "" || ev.LoraID != 0 || ev.Salt != "" || len(ev.Extra) > 0

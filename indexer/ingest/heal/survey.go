@@ -70,7 +70,7 @@ func (s *survey) due() bool {
 }
 
 // surveyEngines serves the pools' surveys.
-func (h *Healer) surveyEngines(ctx context.Context, deps Deps) {
+func (h *Healer) surveyEngines(ctx context.Context, deps HealDeps) {
 	for requests := h.next(ctx, h.wake[2]); requests != nil; requests = h.next(ctx, h.wake[2]) {
 		for _, r := range requests {
 			if r.survey != nil && r.survey.due() {
@@ -81,7 +81,7 @@ func (h *Healer) surveyEngines(ctx context.Context, deps Deps) {
 }
 
 // surveyNext dumps the next engine for a pool.
-func (h *Healer) surveyNext(ctx context.Context, deps Deps, r chainRequest) {
+func (h *Healer) surveyNext(ctx context.Context, deps HealDeps, r chainRequest) {
 	s := r.survey
 	began := time.Now()
 	s.last = began

@@ -28,7 +28,7 @@ func TestDesignListsEveryTransition(t *testing.T) {
 	documented := regexp.MustCompile("(?m)^\\| `\\w+` \\| [^|]+ \\| \\w+ \\|").FindAllString(string(page), -1)
 	var implemented []string
 	for i, name := range eventNames(t)[1:] {
-		row := transitions[i+1]
+		row := streamTransitions[i+1]
 		from := strings.ReplaceAll(strings.Trim(fmt.Sprint(row.from), "[]"), " ", ", ")
 		if from == "" {
 			from = "any"

@@ -50,29 +50,31 @@ type move struct {
 }
 
 func canPublish(m *model) bool { return m.next < m.batches }
-func canRequest(m *model) bool { return m.Phase == Live && !m.noEndpoint }
+func canRequest(m *model) bool { return m.Phase == StreamLive && !m.noEndpoint }
 func canFetch(m *model) bool   { return m.dumps && canRequest(m) && m.NeedsDump() && m.next > 0 }
 
 // work lists the moves that happen without faults or new input, in the order in which quiesce tries them.
 var work = []move{
 	{"deliver live", false, func(m *model) bool { return m.live.n > 0 }, (*model).deliverLive},
-	{"connect", false, func(m *model) bool { return m.Phase == Idle && !m.reachable }, (*model).connect},
-	{"resume", false, func(m *model) bool { return m.Phase == Waiting }, func(m *model) { m.become(Started) }},
+	{"connect", false, func(m *model) bool { return m.Phase == StreamIdle && !m.reachable }, (*model).connect},
+	{"resume", false, func(m *model) bool { return m.Phase == StreamWaiting }, func(m *model) { m.become(EventStarted) }},
 	{"respond", false, func(m *model) bool { return m.request.Set && !m.silent }, (*model).respond},
 	{"deliver reply", false, func(m *model) bool { return m.replies.n > 0 }, (*model).deliverReply},
-	{"time out", false, func(m *model) bool { return m.Phase >= Probing && m.replies.n == 0 && (m.silent || !m.request.Set) }, (*model).timeout},
-	{"fetch", false, canFetch, func(m *model) { m.become(Fetched) }},
-	{"check", false, func(m *model) bool { return canRequest(m) && !canFetch(m) && m.NeedsCheck() }, func(m *model) { m.hurried = false; m.become(Checked) }},
+	{"time out", false, func(m *model) bool {
+		return m.Phase >= StreamProbing && m.replies.n == 0 && (m.silent || !m.request.Set)
+	}, (*model).timeout},
+	{"fetch", false, canFetch, func(m *model) { m.become(EventFetched) }},
+	{"check", false, func(m *model) bool { return canRequest(m) && !canFetch(m) && m.NeedsCheck() }, func(m *model) { m.hurried = false; m.become(EventChecked) }},
 }
 
 var moves = append(slices.Clip(work), []move{
 	{"publish", false, canPublish, func(m *model) { m.publish(whole, false) }},
-	{"probe", false, func(m *model) bool { return canRequest(m) && m.Cursor.Set && !m.NeedsCheck() }, func(m *model) { m.hurried = false; m.become(Probed) }},
-	{"pause", false, func(m *model) bool { return m.freezes && m.Phase.Current() }, func(m *model) { m.become(Held) }},
+	{"probe", false, func(m *model) bool { return canRequest(m) && m.Cursor.Set && !m.NeedsCheck() }, func(m *model) { m.hurried = false; m.become(EventProbed) }},
+	{"pause", false, func(m *model) bool { return m.freezes && m.Phase.Current() }, func(m *model) { m.become(EventHeld) }},
 	{"end silence", false, func(m *model) bool { return m.silent }, func(m *model) { m.silent = false }},
 
 	{"lose a batch", true, func(m *model) bool { return m.loses && canPublish(m) }, func(m *model) { m.publish(whole, true) }},
-	{"lose a reply", true, func(m *model) bool { return m.loses && m.replies.n > 0 && m.Answer.Stage > Unheard }, func(m *model) { m.replies.remove(0); m.lostReplies++ }},
+	{"lose a reply", true, func(m *model) bool { return m.loses && m.replies.n > 0 && m.Answer.Stage > ReplayUnheard }, func(m *model) { m.replies.remove(0); m.lostReplies++ }},
 	{"lose the response", true, func(m *model) bool { return m.loses && m.replies.n > 0 }, func(m *model) { m.replies = queue{} }},
 	{"disconnect", true, func(m *model) bool { return m.loses && m.reachable }, (*model).disconnect},
 	{"repeat a batch", true, func(m *model) bool { return m.repeats && m.live.n > 0 && m.live.items[0].kind != closed }, func(m *model) { m.live.insert(0, m.live.items[0]) }},
@@ -80,7 +82,7 @@ var moves = append(slices.Clip(work), []move{
 	{"publish oversized", true, func(m *model) bool { return m.oversize && canPublish(m) }, func(m *model) { m.publish(oversized, false) }},
 	{"publish garbage", true, func(m *model) bool { return m.garbles && canPublish(m) }, func(m *model) { m.publish(garbage, false) }},
 	{"fall silent", true, func(m *model) bool { return m.silence && !m.silent }, func(m *model) { m.silent = true }},
-	{"respond late", true, func(m *model) bool { return m.silence && m.Phase >= Probing }, (*model).timeout},
+	{"respond late", true, func(m *model) bool { return m.silence && m.Phase >= StreamProbing }, (*model).timeout},
 	{"roll the buffer", true, func(m *model) bool { return m.rolls && m.oldest+1 < m.next }, func(m *model) { m.oldest = m.next - 1 }},
 	{"restart", true, func(m *model) bool { return m.restarts && m.run == 0 }, (*model).restart},
 }...)
@@ -94,7 +96,7 @@ func (m *model) take(x *move) {
 	if m.inexact && !m.Gapped {
 		m.fail("the slot lacks a batch, unmarked")
 	}
-	if m.Endpoint == Silent && m.Phase.Replays() {
+	if m.Endpoint == EndpointSilent && m.Phase.Replays() {
 		m.fail("the stream waits for an endpoint that is known to be silent")
 	}
 }
@@ -125,7 +127,7 @@ func (m *model) quiesce() {
 	}
 	switch {
 	case m.err != nil:
-	case m.Phase != Live || !m.Cursor.Set || m.Cursor.Seq != uint64(m.next-1):
+	case m.Phase != StreamLive || !m.Cursor.Set || m.Cursor.Seq != uint64(m.next-1):
 		m.fail("at rest the stream is %v at %+v, and the engine at %d", m.Phase, m.Cursor, m.next-1)
 	case slices.ContainsFunc(m.runs[m.lowest:m.next], func(run uint8) bool { return run != m.run }):
 		m.fail("at rest the slot has batches of the runs %v", m.runs)
@@ -197,7 +199,7 @@ func TestExplore(t *testing.T) {
 		return
 	}
 	for e, name := range eventNames(t) {
-		if pushed := Event(e) == Collided || Event(e) == Parted; e > 0 && !pushed && !slices.Contains(taken[e][:], true) {
+		if pushed := StreamEvent(e) == EventCollided || StreamEvent(e) == EventParted; e > 0 && !pushed && !slices.Contains(taken[e][:], true) {
 			t.Errorf("no scenario has the event %s", name)
 		}
 	}

@@ -8,87 +8,87 @@ package sequence
 
 import "slices"
 
-// Phase is the state of a stream's state machine.
-type Phase uint8
+// StreamPhase is the state of a stream's state machine.
+type StreamPhase uint8
 
 // The phases. Probing and all later ones have exactly one replay request open.
 const (
-	Idle       Phase = iota // not connected
-	Waiting                 // buffers until a handover or failover lets it resume
-	Conflicted              // two publishers share its topic and rank; drops their batches
-	Live                    // applies batches as they arrive
-	Probing                 // live, and requests the batches after the cursor from an idle engine (rule T5)
-	Fetching                // live, and requests a dump
-	Checking                // live, and tests the replay endpoint without applying its replies
-	Joining                 // buffers, and replays the engine's history
-	Recovering              // buffers, and replays a gap
-	Proving                 // buffers, and replays from the cursor to prove the engine run (rule T3)
+	StreamIdle       StreamPhase = iota // not connected
+	StreamWaiting                       // buffers until a handover or failover lets it resume
+	StreamConflicted                    // two publishers share its topic and rank; drops their batches
+	StreamLive                          // applies batches as they arrive
+	StreamProbing                       // live, and requests the batches after the cursor from an idle engine (rule T5)
+	StreamFetching                      // live, and requests a dump
+	StreamChecking                      // live, and tests the replay endpoint without applying its replies
+	StreamJoining                       // buffers, and replays the engine's history
+	StreamRecovering                    // buffers, and replays a gap
+	StreamProving                       // buffers, and replays from the cursor to prove the engine run (rule T3)
 )
 
-func (p Phase) String() string {
+func (p StreamPhase) String() string {
 	return [...]string{"idle", "waiting", "conflicted", "live", "probing", "fetching", "checking", "joining", "recovering", "proving"}[p]
 }
 
 // Current reports whether the stream is connected and handles live batches without buffering them.
-func (p Phase) Current() bool { return p >= Conflicted && p <= Checking }
+func (p StreamPhase) Current() bool { return p >= StreamConflicted && p <= StreamChecking }
 
 // Replays reports whether live batches wait for a replay.
-func (p Phase) Replays() bool { return p >= Joining }
+func (p StreamPhase) Replays() bool { return p >= StreamJoining }
 
-// Event is a cause for a stream to change its phase. 0 is none.
-type Event uint8
+// StreamEvent is a cause for a stream to change its phase. 0 is none.
+type StreamEvent uint8
 
 // The events. DESIGN.md describes each.
 const (
-	Stopped Event = iota + 1
-	Cleared
-	Held
-	Started
-	Joined
-	Skipped
-	Doubted
-	Probed
-	Fetched
-	Checked
-	Dismissed
-	Finished
-	Abandoned
-	Collided
-	Parted
+	EventStopped StreamEvent = iota + 1
+	EventCleared
+	EventHeld
+	EventStarted
+	EventJoined
+	EventSkipped
+	EventDoubted
+	EventProbed
+	EventFetched
+	EventChecked
+	EventDismissed
+	EventFinished
+	EventAbandoned
+	EventCollided
+	EventParted
 )
 
-// transitions lists the phases that accept each event, and the resulting phase. An empty from allows every phase.
-var transitions = [...]struct {
-	from []Phase
-	to   Phase
+// streamTransitions lists the phases that accept each event, and the resulting phase. An empty from allows every phase.
+var streamTransitions = [...]struct {
+	from []StreamPhase
+	to   StreamPhase
 }{
-	Stopped:   {nil, Idle},
-	Cleared:   {[]Phase{Idle, Waiting, Live, Probing, Fetching, Checking, Joining, Recovering, Proving}, Idle},
-	Held:      {[]Phase{Idle, Waiting, Live, Probing, Fetching, Checking}, Waiting},
-	Started:   {[]Phase{Idle, Waiting}, Live},
-	Joined:    {[]Phase{Idle, Waiting, Live, Fetching, Checking}, Joining},
-	Skipped:   {[]Phase{Live, Probing, Fetching, Checking}, Recovering},
-	Doubted:   {[]Phase{Idle, Waiting, Live, Fetching, Checking}, Proving},
-	Probed:    {[]Phase{Live}, Probing},
-	Fetched:   {[]Phase{Live}, Fetching},
-	Checked:   {[]Phase{Live}, Checking},
-	Dismissed: {[]Phase{Probing, Fetching, Checking}, Live},
-	Finished:  {[]Phase{Probing, Joining, Recovering, Proving}, Live},
-	Abandoned: {[]Phase{Joining, Recovering, Proving}, Live},
-	Collided:  {[]Phase{Live, Fetching, Checking}, Conflicted},
-	Parted:    {[]Phase{Conflicted}, Idle},
+	EventStopped:   {nil, StreamIdle},
+	EventCleared:   {[]StreamPhase{StreamIdle, StreamWaiting, StreamLive, StreamProbing, StreamFetching, StreamChecking, StreamJoining, StreamRecovering, StreamProving}, StreamIdle},
+	EventHeld:      {[]StreamPhase{StreamIdle, StreamWaiting, StreamLive, StreamProbing, StreamFetching, StreamChecking}, StreamWaiting},
+	EventStarted:   {[]StreamPhase{StreamIdle, StreamWaiting}, StreamLive},
+	EventJoined:    {[]StreamPhase{StreamIdle, StreamWaiting, StreamLive, StreamFetching, StreamChecking}, StreamJoining},
+	EventSkipped:   {[]StreamPhase{StreamLive, StreamProbing, StreamFetching, StreamChecking}, StreamRecovering},
+	EventDoubted:   {[]StreamPhase{StreamIdle, StreamWaiting, StreamLive, StreamFetching, StreamChecking}, StreamProving},
+	EventProbed:    {[]StreamPhase{StreamLive}, StreamProbing},
+	EventFetched:   {[]StreamPhase{StreamLive}, StreamFetching},
+	EventChecked:   {[]StreamPhase{StreamLive}, StreamChecking},
+	EventDismissed: {[]StreamPhase{StreamProbing, StreamFetching, StreamChecking}, StreamLive},
+	EventFinished:  {[]StreamPhase{StreamProbing, StreamJoining, StreamRecovering, StreamProving}, StreamLive},
+	EventAbandoned: {[]StreamPhase{StreamJoining, StreamRecovering, StreamProving}, StreamLive},
+	EventCollided:  {[]StreamPhase{StreamLive, StreamFetching, StreamChecking}, StreamConflicted},
+	EventParted:    {[]StreamPhase{StreamConflicted}, StreamIdle},
 }
 
 // Become is the only function that changes the phase. It returns an empty Step if the phase ignores the event.
-func (s *Stream) Become(e Event) Step {
-	t := transitions[e]
+func (s *Sequencer) Become(e StreamEvent) Step {
+	t := streamTransitions[e]
 	if t.from != nil && !slices.Contains(t.from, s.Phase) {
 		return Step{}
 	}
 	s.Phase = t.to
-	s.Answer = Answer{}
-	if s.Phase == Live {
+	s.Answer = ReplayProgress{}
+	if s.Phase == StreamLive {
 		s.attempts = 0
 	}
-	return Step{Event: e, Ask: s.Phase >= Probing}
+	return Step{Event: e, Ask: s.Phase >= StreamProbing}
 }

@@ -56,9 +56,9 @@ type world struct {
 	reachable         bool // the subscription has a connection, as the engine sees it
 
 	live, replies queue
-	request       Mark // sent, and not yet seen by the engine
+	request       OptionalSeq // sent, and not yet seen by the engine
 
-	Stream
+	Sequencer
 	held    queue
 	hurried bool
 	// The slot holds the batches from lowest to the cursor; runs has the run of each.
@@ -76,7 +76,7 @@ type world struct {
 	spent                uint8 // faults injected so far
 }
 
-type transitionSet [len(transitions)][Proving + 1]bool
+type transitionSet [len(streamTransitions)][StreamProving + 1]bool
 
 // model runs a world under a scenario, and records the transitions that it takes.
 type model struct {
@@ -88,21 +88,21 @@ type model struct {
 
 func (m *model) fail(format string, args ...any) { m.err = fmt.Errorf(format, args...) }
 
-func (m *model) facts() Facts {
+func (m *model) facts() StreamFacts {
 	front := m.held.items[0]
-	return Facts{Endpoint: !m.noEndpoint, Dumps: m.dumps, Attempts: 2, Hurried: m.hurried, Held: Mark{m.held.n > 0, uint64(front.seq)}, Overflowed: front.overflow}
+	return StreamFacts{Endpoint: !m.noEndpoint, Dumps: m.dumps, Attempts: 2, Hurried: m.hurried, Held: OptionalSeq{m.held.n > 0, uint64(front.seq)}, Overflowed: front.overflow}
 }
 
 // do decides and carries out one step.
-func (m *model) do(decide func(Facts) Step) Step {
-	before := m.Stream
+func (m *model) do(decide func(StreamFacts) Step) Step {
+	before := m.Sequencer
 	step := decide(m.facts())
 	m.taken[step.Event][before.Phase] = true
 	if step.Event != 0 || step.Ask {
-		m.request, m.replies = Mark{}, queue{}
+		m.request, m.replies = OptionalSeq{}, queue{}
 	}
 	if step.Ask {
-		m.request = Mark{true, min(m.RequestFrom(), maxBatches)}
+		m.request = OptionalSeq{true, min(m.RequestFrom(), maxBatches)}
 	}
 	if step.Why == "" {
 		if step.Failed && step.Event == 0 {
@@ -113,13 +113,13 @@ func (m *model) do(decide func(Facts) Step) Step {
 	for seq := m.lowest; before.Cursor.Set && uint64(seq) <= before.Cursor.Seq; seq++ {
 		m.dropped[seq] = m.dropped[seq] || m.runs[seq] == m.run
 	}
-	if step.Cause == Restart && m.run == 0 && !m.repeats && m.oldest < m.next {
+	if step.Cause == CauseRestart && m.run == 0 && !m.repeats && m.oldest < m.next {
 		m.fail("a restart that did not happen: %s", step.Why)
 	}
 	if m.spent == 0 {
 		m.fail("cleared without a fault: %s", step.Why)
 	}
-	m.reported = m.reported || step.Cause != Refill
+	m.reported = m.reported || step.Cause != CauseRefill
 	m.lowest, m.runs, m.hurried = 0, [maxBatches]uint8{}, true
 	for m.held.n > 0 && uint64(m.held.items[0].seq) < step.Next && !m.held.items[0].back {
 		m.held.remove(0)
@@ -132,8 +132,8 @@ func (m *model) do(decide func(Facts) Step) Step {
 	return step
 }
 
-func (m *model) become(e Event) { m.do(func(Facts) Step { return m.Become(e) }) }
-func (m *model) start()         { m.do(func(f Facts) Step { return m.Start(f, false) }) }
+func (m *model) become(e StreamEvent) { m.do(func(StreamFacts) Step { return m.Become(e) }) }
+func (m *model) start()               { m.do(func(f StreamFacts) Step { return m.Start(f, false) }) }
 
 func (m *model) connect() {
 	m.reachable, m.connectedRun = true, m.run
@@ -147,7 +147,7 @@ func (m *model) connect() {
 func (m *model) apply(b message, live bool) {
 	switch seq := uint64(b.seq); {
 	case b.kind == garbage:
-		m.do(func(f Facts) Step { return m.OnUnreadable(f, seq, live) })
+		m.do(func(f StreamFacts) Step { return m.OnUnreadable(f, seq, live) })
 		return
 	case !m.Cursor.Set:
 		m.lowest = b.seq
@@ -163,15 +163,15 @@ func (m *model) apply(b message, live bool) {
 func (m *model) deliverLive() {
 	b := m.live.remove(0)
 	if b.kind == closed {
-		m.do(func(Facts) Step { return m.OnDisconnect(m.Cursor.Set) })
+		m.do(func(StreamFacts) Step { return m.OnDisconnect(m.Cursor.Set) })
 		m.held = queue{}
 		return
 	}
 	if b.back = m.Arrive(uint64(b.seq)); b.back {
 		m.held = queue{}
 	}
-	if m.Phase == Probing {
-		m.become(Dismissed)
+	if m.Phase == StreamProbing {
+		m.become(EventDismissed)
 	}
 	if m.held.n == 2 {
 		b.back, b.overflow = m.held.items[0].back, true
@@ -186,12 +186,12 @@ func (m *model) deliverReply() {
 	case cache:
 		if m.OnCache(uint64(b.seq)) {
 			m.replies.push(message{kind: firstPiece, seq: b.seq})
-		} else if step := m.do(func(f Facts) Step { return m.OnDump(f, uint64(b.seq), 0) }); step.Event == 0 && !step.Ask {
+		} else if step := m.do(func(f StreamFacts) Step { return m.OnDump(f, uint64(b.seq), 0) }); step.Event == 0 && !step.Ask {
 			m.do(m.OnEnd)
 		}
 	case firstPiece:
 		if m.Cursor.Seq > uint64(b.seq) && (m.inexact || m.lowest > b.seq+1) { // the applied batches may not continue it
-			m.become(Dismissed)
+			m.become(EventDismissed)
 			return
 		}
 		m.OnLoad(max(m.Cursor.Seq, uint64(b.seq)), 0)
@@ -203,9 +203,9 @@ func (m *model) deliverReply() {
 	case marker:
 		m.do(m.OnEnd)
 	case oversized:
-		m.do(func(f Facts) Step { return m.OnOversize(f, uint64(b.seq)) })
+		m.do(func(f StreamFacts) Step { return m.OnOversize(f, uint64(b.seq)) })
 	default:
-		if m.do(func(f Facts) Step { return m.OnReply(f, uint64(b.seq), b.digest()) }).Fate == Apply {
+		if m.do(func(f StreamFacts) Step { return m.OnReply(f, uint64(b.seq), b.digest()) }).Fate == FateApply {
 			m.apply(b, false)
 		}
 		m.do(m.Merge)
@@ -221,13 +221,13 @@ func (m *model) settle() {
 		}
 		b := m.held.remove(0)
 		known := b.seq >= m.lowest && !m.forgets
-		step := m.do(func(f Facts) Step {
-			return m.OnBatch(f, Batch{Seq: uint64(b.seq), Back: b.back, Repeated: m.dumps || known && m.runs[b.seq] == b.run, Overtaken: !known})
+		step := m.do(func(f StreamFacts) Step {
+			return m.OnBatch(f, LiveBatch{Seq: uint64(b.seq), Back: b.back, Repeated: m.dumps || known && m.runs[b.seq] == b.run, Overtaken: !known})
 		})
 		switch b.back = false; step.Fate {
-		case Apply:
+		case FateApply:
 			m.apply(b, true)
-		case Postpone:
+		case FatePostpone:
 			m.held.insert(0, b)
 		}
 	}
@@ -262,7 +262,7 @@ func (m *model) restart() {
 func (m *model) respond() {
 	if m.dumps && m.next > 0 && uint8(m.request.Seq) < max(m.oldest, 1) {
 		m.replies.push(message{kind: cache, seq: m.next - 1})
-		m.request = Mark{}
+		m.request = OptionalSeq{}
 		return
 	}
 	if m.run != m.connectedRun && !m.Cursor.Set && !m.pings() {
@@ -272,10 +272,10 @@ func (m *model) respond() {
 		m.replies.push(message{kind: m.kinds[seq], run: m.run, seq: seq})
 	}
 	m.replies.push(message{kind: marker})
-	m.request = Mark{}
+	m.request = OptionalSeq{}
 }
 
 func (m *model) timeout() {
 	m.hurried = false
-	m.do(func(f Facts) Step { return m.OnTimeout(f, false) })
+	m.do(func(f StreamFacts) Step { return m.OnTimeout(f, false) })
 }

@@ -19,94 +19,96 @@ type Cursor struct {
 }
 
 const (
-	unsound = 0xffff // no other ingest node may continue the incarnation
-	gapped  = 0xfffe // see sequence.Stream.Gapped
-	missed  = 0x8000 // the slot is not complete
+	noteUnsound = 0xffff // no other ingest node may continue the incarnation
+	noteGapped  = 0xfffe // see sequence.Sequencer.Gapped
+	noteMissed  = 0x8000 // the slot is not complete
 
 	// Before protocol 15, these would be read as part of the group's number.
-	disordered = 0x4000 // Incarnation.Disordered
-	repeats    = 0x2000 // Incarnation.Repeats
-	doubted    = 0x1000 // see flagDoubts
-	reported   = 0x0800 // Incarnation.DoubtsCommitted; only with missed
-	unproved   = 0x0400 // see flagDoubts
+	noteDisordered = 0x4000 // Incarnation.Disordered
+	noteRepeats    = 0x2000 // Incarnation.Repeats
+	noteDoubted    = 0x1000 // see flagDoubts
+	noteReported   = 0x0800 // Incarnation.DoubtsCommitted; only with missed
+	noteUnproved   = 0x0400 // see flagDoubts
 )
 
 // Unsound reports whether no other ingest node may continue the incarnation.
-func (c Cursor) Unsound() bool { return uint16(c.Digest) == unsound }
+func (c Cursor) Unsound() bool { return uint16(c.Digest) == noteUnsound }
 
 // Gapped reports whether the slot has kept its blocks across missing batches.
-func (c Cursor) Gapped() bool { return uint16(c.Digest) == gapped }
+func (c Cursor) Gapped() bool { return uint16(c.Digest) == noteGapped }
 
 // Missed reports whether the slot was not Complete. If its engine can dump, it reports Incarnation.Lacks.
-func (c Cursor) Missed() bool { return c.Digest&missed != 0 }
+func (c Cursor) Missed() bool { return c.Digest&noteMissed != 0 }
 
 // MissedUnreported reports whether the slot was not Complete, and the catalog may lack the doubt that says so.
-func (c Cursor) MissedUnreported() bool { return c.Missed() && (c.Gapped() || c.Digest&reported == 0) }
+func (c Cursor) MissedUnreported() bool {
+	return c.Missed() && (c.Gapped() || c.Digest&noteReported == 0)
+}
 
 // Disordered reports whether the engine was seen to break the prefix order.
-func (c Cursor) Disordered() bool { return !c.Gapped() && c.Digest&disordered != 0 }
+func (c Cursor) Disordered() bool { return !c.Gapped() && c.Digest&noteDisordered != 0 }
 
 // Repeats reports whether the engine may hold second copies that were not counted.
-func (c Cursor) Repeats() bool { return !c.Gapped() && c.Digest&repeats != 0 }
+func (c Cursor) Repeats() bool { return !c.Gapped() && c.Digest&noteRepeats != 0 }
 
 // Doubted reports whether the frames after the cursor may lack blocks for a reason that the catalog did not have yet.
-func (c Cursor) Doubted() bool { return !c.Gapped() && c.Digest&doubted != 0 }
+func (c Cursor) Doubted() bool { return !c.Gapped() && c.Digest&noteDoubted != 0 }
 
 // AdapterUnproved reports whether a batch after the cursor has reloaded an adapter, and the catalog did not have that doubt yet.
-func (c Cursor) AdapterUnproved() bool { return !c.Gapped() && c.Digest&unproved != 0 }
+func (c Cursor) AdapterUnproved() bool { return !c.Gapped() && c.Digest&noteUnproved != 0 }
 
 // CacheGroup returns the indexed cache group, or -1 if none was chosen.
 func (c Cursor) CacheGroup() int64 {
 	if c.Gapped() {
 		return -1
 	}
-	return int64(uint16(c.Digest)&^(missed|disordered|repeats|doubted|reported|unproved)) - 1
+	return int64(uint16(c.Digest)&^(noteMissed|noteDisordered|noteRepeats|noteDoubted|noteReported|noteUnproved)) - 1
 }
 
 // note returns the note for the slot's current state. Here and below, group is as in Cursor.CacheGroup.
-func (s *Slot) note(group int64, sound bool) uint16 {
+func (s *SlotWriter) note(group int64, sound bool) uint16 {
 	switch {
 	case !sound || s.sent.voided || s.Degraded != "":
-		return unsound
-	case group >= unproved-3: // it does not fit into the note
-		return unsound
+		return noteUnsound
+	case group >= noteUnproved-3: // it does not fit into the note
+		return noteUnsound
 	case s.loaded != nil:
-		return unsound
+		return noteUnsound
 	case s.gapped():
-		return gapped
+		return noteGapped
 	}
 	note := uint16(group + 1)
 	if s.incomplete() {
-		note |= missed
+		note |= noteMissed
 	}
 	if s.incomplete() && s.DoubtsCommitted {
-		note |= reported
+		note |= noteReported
 	}
 	if s.Disordered && s.Out.Protocol15() {
-		note |= disordered
+		note |= noteDisordered
 	}
 	if s.Repeats && s.Out.Protocol15() {
-		note |= repeats
+		note |= noteRepeats
 	}
 	return note
 }
 
 // incomplete reports whether a successor would lack blocks that the engine holds.
-func (s *Slot) incomplete() bool {
+func (s *SlotWriter) incomplete() bool {
 	if s.Dumps {
 		return s.Lacks
 	}
 	return s.MissedStores() || s.Tr != nil && !s.Tr.Inheritable()
 }
 
-func (s *Slot) active() bool { return s.Tr != nil && s.Phase == Active }
+func (s *SlotWriter) active() bool { return s.Tr != nil && s.Phase == SlotActive }
 
-func (s *Slot) gapped() bool { return s.Stream != nil && s.Stream.Gapped }
+func (s *SlotWriter) gapped() bool { return s.Stream != nil && s.Stream.Gapped }
 
 // Continuable reports whether a successor can rebuild the slot's state from its replicas, and continue its stream
 // without marks. A renumbered slot fails over instead.
-func (s *Slot) Continuable(group int64) bool {
-	return s.Tr != nil && !s.numbering.own && s.note(group, s.Tr.Sound()) != unsound
+func (s *SlotWriter) Continuable(group int64) bool {
+	return s.Tr != nil && !s.numbering.own && s.note(group, s.Tr.Sound()) != noteUnsound
 }
 
 // sentCursor records which Cursor of an incarnation was last sent to the owners.
@@ -123,11 +125,13 @@ type sentCursor struct {
 const resendIntervals = 10
 
 // CursorSent reports whether the owners were sent the cursor of the slot's stream.
-func (s *Slot) CursorSent() bool { return s.Stream.Cursor.Set && s.sent.next == s.Stream.Cursor.Seq+1 }
+func (s *SlotWriter) CursorSent() bool {
+	return s.Stream.Cursor.Set && s.sent.next == s.Stream.Cursor.Seq+1
+}
 
 // TickCursor sends the slot's cursor to the owners if it has changed or is due to be resent. It waits until the
 // catalog has the slot's doubts, so that a successor replays the batches that have caused them.
-func (s *Slot) TickCursor(now time.Time, group int64) {
+func (s *SlotWriter) TickCursor(now time.Time, group int64) {
 	if !now.Before(s.sent.due) && s.uncommitted(s.Doubts.All()) == 0 {
 		s.sent.due = s.Out.NextCursors
 		s.sendCursor(now, group)
@@ -135,7 +139,7 @@ func (s *Slot) TickCursor(now time.Time, group int64) {
 }
 
 // uncommitted returns those of some doubts that a successor would not inherit yet. That of a pool reloads it.
-func (s *Slot) uncommitted(d catalog.Doubts) catalog.Doubts {
+func (s *SlotWriter) uncommitted(d catalog.Doubts) catalog.Doubts {
 	d &^= s.Reg.Reported | catalog.DoubtJoining
 	if s.Reg.Reported&catalog.DoubtEventsLost != 0 {
 		d &^= catalog.DoubtMissedStores
@@ -147,21 +151,21 @@ func (s *Slot) uncommitted(d catalog.Doubts) catalog.Doubts {
 }
 
 // InheritCursor records the cursor that the owners have after an adoption. flagDoubts repeats it until the slot has its own.
-func (s *Slot) InheritCursor(c Cursor) { s.sent.last = c }
+func (s *SlotWriter) InheritCursor(c Cursor) { s.sent.last = c }
 
 // flagDoubts repeats the latest cursor with flags for the doubts that the catalog lacks, and that a replay would not
 // show. A successor does not see the blocks that were dropped, an adapter's earlier lora_id, or whether the device held
 // a stored block before. The flags must precede the batch's frames.
-func (s *Slot) flagDoubts() {
+func (s *SlotWriter) flagDoubts() {
 	var flags uint16
 	if s.uncommitted(s.Doubts.Losses()) != 0 {
-		flags |= doubted
+		flags |= noteDoubted
 	}
 	if s.uncommitted(s.Doubts.All()&catalog.DoubtAdapterUnproved) != 0 {
-		flags |= unproved
+		flags |= noteUnproved
 	}
 	if s.Repeats && s.Out.Protocol15() {
-		flags |= repeats
+		flags |= noteRepeats
 	}
 	last := s.sent.last
 	note := uint16(last.Digest)
@@ -175,11 +179,11 @@ func (s *Slot) flagDoubts() {
 
 // FinalCursor sends the cursor at which a handover has stopped the stream. It is exact unless the successor is to
 // replay orphans.
-func (s *Slot) FinalCursor(now time.Time, group int64, replaysOrphans bool) {
+func (s *SlotWriter) FinalCursor(now time.Time, group int64, replaysOrphans bool) {
 	s.sent.next = 0
 	if c := s.Stream.Cursor; replaysOrphans {
 		s.sendCursor(now, group)
-	} else if c.Set && !c.Inherited && s.Phase == Active {
+	} else if c.Set && !c.Inherited && s.Phase == SlotActive {
 		s.send(indexer.Sequence(c.Seq, 0), c.Digest, s.note(group, true))
 	}
 }
@@ -187,7 +191,7 @@ func (s *Slot) FinalCursor(now time.Time, group int64, replaysOrphans bool) {
 // sendCursor keeps the cursor before the batch that brought the oldest orphan, as long as Seen has that earlier
 // batch, because dumps do not contain orphans. A successor that replays from there receives them again (rule N9).
 // Partitions that are further ahead skip those batches (rule T4).
-func (s *Slot) sendCursor(now time.Time, group int64) {
+func (s *SlotWriter) sendCursor(now time.Time, group int64) {
 	st := s.Stream
 	if s.Out.Cursor == nil || !s.active() || s.Inheriting() {
 		return
@@ -200,7 +204,7 @@ func (s *Slot) sendCursor(now time.Time, group int64) {
 		return
 	}
 	hasOwnCursor := st != nil && st.Cursor.Set && !st.Cursor.Inherited
-	if !hasOwnCursor || st.Phase == sequence.Conflicted {
+	if !hasOwnCursor || st.Phase == sequence.StreamConflicted {
 		return
 	}
 	seq := st.Cursor.Seq
@@ -224,12 +228,12 @@ func (s *Slot) sendCursor(now time.Time, group int64) {
 
 // void sends an unsound cursor, so that no other ingest node continues this incarnation. It must precede
 // any frame that makes the incarnation unsound.
-func (s *Slot) void(at uint64) {
+func (s *SlotWriter) void(at uint64) {
 	s.sent.voided = true
-	s.send(at, 0, unsound)
+	s.send(at, 0, noteUnsound)
 }
 
-func (s *Slot) send(at, digest uint64, note uint16) {
+func (s *SlotWriter) send(at, digest uint64, note uint16) {
 	if s.Out.Cursor != nil {
 		s.sent.last = Cursor{
 			Group:           indexer.GroupID(s.Source.Group.ID),
@@ -256,7 +260,7 @@ type Acknowledged struct {
 
 // TickAcknowledged completes the pending acknowledgement if possible, and reports that. It then waits for the
 // latest batch.
-func (s *Slot) TickAcknowledged(w sink.Writer) (advanced bool) {
+func (s *SlotWriter) TickAcknowledged(w sink.Writer) (advanced bool) {
 	a := &s.Acked
 	// An inherited batch has no frame of this node, so its mark may have passed before the adoption.
 	advanced = a.Waits && w.Applied() >= a.mark && (a.Has || !w.Holding())

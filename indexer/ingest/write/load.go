@@ -10,7 +10,7 @@ import (
 // to a position of its own, and the slot can be continued again.
 
 // BeginLoad begins the batch for the first piece of a dump as of batch seq.
-func (s *Slot) BeginLoad(seq uint64) {
+func (s *SlotWriter) BeginLoad(seq uint64) {
 	written := s.HasSeq && seq == s.Seq
 	if !written {
 		s.Advance(seq)
@@ -33,24 +33,24 @@ func (s *Slot) BeginLoad(seq uint64) {
 }
 
 // ContinueLoad must precede the End of every piece but the last.
-func (s *Slot) ContinueLoad() {
+func (s *SlotWriter) ContinueLoad() {
 	if s.loaded == nil {
 		s.loaded = map[indexer.PartitionID]indexer.Header{}
-		s.send(s.position(), 0, unsound)
+		s.send(s.position(), 0, noteUnsound)
 	}
 }
 
 // Loading reports whether the slot has only some pieces of its latest batch.
-func (s *Slot) Loading() bool { return s.loaded != nil }
+func (s *SlotWriter) Loading() bool { return s.loaded != nil }
 
-func (s *Slot) emitPiece(f indexer.Frame) error {
+func (s *SlotWriter) emitPiece(f indexer.Frame) error {
 	h := f.Header()
 	s.loaded[h.Partition] = h
 	return s.Out.Emit(f)
 }
 
 // EndLoad follows the last piece, even if the dump is incomplete.
-func (s *Slot) EndLoad() {
+func (s *SlotWriter) EndLoad() {
 	if s.loaded != nil && s.Tr != nil {
 		s.since = min(s.since+1, indexer.MaxSince)
 		var b indexer.FrameBuilder
@@ -66,7 +66,7 @@ func (s *Slot) EndLoad() {
 
 // noteShed reports whether a memory limit has dropped blocks since the previous call, and puts the slot in doubt if so.
 // The counter also grows when it is carried over from another epoch.
-func (s *Slot) noteShed() bool {
+func (s *SlotWriter) noteShed() bool {
 	changed := s.N.Shed != s.shedSeen
 	s.shedSeen = s.N.Shed
 	if !changed || s.Tr.Stats().Shed == 0 {
@@ -77,7 +77,7 @@ func (s *Slot) noteShed() bool {
 }
 
 // Announce sends the cursor at once, because a successor must know whether the slot needs a dump.
-func (s *Slot) Announce() {
+func (s *SlotWriter) Announce() {
 	st := s.Stream
 	atCursor := st != nil && st.Cursor.Set && st.Cursor.Seq == s.Seq
 	if atCursor && s.active() {

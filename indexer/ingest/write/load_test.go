@@ -15,7 +15,7 @@ func TestDumpBeginsAfterTheInheritedReplicas(t *testing.T) {
 		if _, _, err := tr.Inherit([]translate.Inherited{{Cursor: last}}); err != nil {
 			t.Fatal(err)
 		}
-		s := Slot{HasSeq: true, Seq: 7}
+		s := SlotWriter{HasSeq: true, Seq: 7}
 		s.SetTranslator(tr)
 		s.BeginLoad(9)
 		tr.Store(translate.Store{Engines: []uint64{1}, Content: blockhash.Content{Locals: []uint64{1}}})

@@ -13,13 +13,13 @@ type numbering struct {
 }
 
 // Renumber makes the slot number its batches itself.
-func (s *Slot) Renumber() {
+func (s *SlotWriter) Renumber() {
 	s.numbering.own = true
 	s.SkipTo(0)
 }
 
 // SkipTo gives a renumbered slot at least this batch number, without a batch of its stream.
-func (s *Slot) SkipTo(seq uint64) {
+func (s *SlotWriter) SkipTo(seq uint64) {
 	s.advance(max(seq, s.Seq))
 	s.numbering.since = 0
 }
@@ -34,7 +34,7 @@ func (n *numbering) next(seq, previous uint64) uint64 {
 }
 
 // Original returns the stream's number for an optional batch number of a renumbered slot, if that is still known.
-func (s *Slot) Original(has bool, seq uint64) (bool, uint64) {
+func (s *SlotWriter) Original(has bool, seq uint64) (bool, uint64) {
 	n := &s.numbering
 	if !has || n.since == 0 || seq < n.since {
 		return false, 0
@@ -43,7 +43,7 @@ func (s *Slot) Original(has bool, seq uint64) (bool, uint64) {
 }
 
 // sendOwnCursor is sendCursor for a renumbered slot.
-func (s *Slot) sendOwnCursor(group int64) {
+func (s *SlotWriter) sendOwnCursor(group int64) {
 	s.sent.next = s.Seq + 1
 	s.send(indexer.Sequence(s.Seq, 0), 0, s.note(group, s.Tr.Sound()))
 }

@@ -12,12 +12,12 @@ import (
 const maxExpiring = 1 << 17
 
 // Size estimates the slot's blocks in the partitions for which in returns true (nil = all).
-func (s *Slot) Size(in func(indexer.PartitionID) bool) uint64 {
+func (s *SlotWriter) Size(in func(indexer.PartitionID) bool) uint64 {
 	return s.Tr.Size(in)
 }
 
 // Economize frees the translator's spare memory, and reports whether there was any.
-func (s *Slot) Economize() bool {
+func (s *SlotWriter) Economize() bool {
 	if s.Tr == nil || !s.Phase.Writes() {
 		return false
 	}
@@ -28,8 +28,8 @@ func (s *Slot) Economize() bool {
 
 // Shed drops a share of the slot's blocks in the partitions for which in returns true (nil = all). Those that expire
 // go first and are no loss, because the engine may have evicted them long ago.
-func (s *Slot) Shed(share float64, in func(indexer.PartitionID) bool) (dropped bool) {
-	if s.Phase != Active {
+func (s *SlotWriter) Shed(share float64, in func(indexer.PartitionID) bool) (dropped bool) {
+	if s.Phase != SlotActive {
 		return false
 	}
 	size := float64(s.Size(in))
@@ -49,8 +49,8 @@ func (s *Slot) Shed(share float64, in func(indexer.PartitionID) bool) (dropped b
 
 // Expire keeps a host tier that announces no removals within maxExpiring blocks, and reports whether it dropped any.
 // Such a tier would otherwise fill every node.
-func (s *Slot) Expire() (dropped bool) {
-	if !s.Expires || s.Tr == nil || s.Phase != Active {
+func (s *SlotWriter) Expire() (dropped bool) {
+	if !s.Expires || s.Tr == nil || s.Phase != SlotActive {
 		return false
 	}
 	held := int(s.Tr.Stats().Held[indexer.Host])
@@ -63,7 +63,7 @@ func (s *Slot) Expire() (dropped bool) {
 }
 
 // expire removes at least n blocks from host memory, and returns the number of them that no other tier holds.
-func (s *Slot) expire(n int, in func(indexer.PartitionID) bool) (freed uint64) {
+func (s *SlotWriter) expire(n int, in func(indexer.PartitionID) bool) (freed uint64) {
 	before := s.Tr.Stats().Mapped
 	if expired := s.Tr.Expire(indexer.Host, n, in).Dropped; expired > 0 {
 		s.N.Expired += uint64(expired)
@@ -73,7 +73,7 @@ func (s *Slot) expire(n int, in func(indexer.PartitionID) bool) (freed uint64) {
 }
 
 // beginDrop begins a synthetic batch, unless that would keep a successor from continuing the slot.
-func (s *Slot) beginDrop() bool {
+func (s *SlotWriter) beginDrop() bool {
 	s.endReplay()
 	if s.Inheriting() {
 		return false
@@ -83,7 +83,7 @@ func (s *Slot) beginDrop() bool {
 }
 
 // endReplay ends Inheriting once the slot has reached its owners' position. An idle engine sends no batch that would.
-func (s *Slot) endReplay() {
+func (s *SlotWriter) endReplay() {
 	if !s.Inheriting() || !s.HasSeq {
 		return
 	}

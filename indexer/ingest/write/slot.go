@@ -28,20 +28,20 @@ type Output struct {
 	Err        error // the first one of Emit: the index is closed or broken
 }
 
-// Slot is the indexed content of one rank, across its incarnations.
-type Slot struct {
+// SlotWriter is the indexed content of one rank, across its incarnations.
+type SlotWriter struct {
 	Out    *Output
-	Source *catalog.Source   // in the latest view
-	Epoch  uint64            // the source's assignment epoch
-	Stream *sequence.Stream  // read-only; nil until the engine has pushed something
-	Seen   *sequence.Digests // of that stream
-	Reg    catalog.Rank      // the rank in the latest view; Incarnation 0 = no slot ID yet
-	Phase  SlotPhase         // changed only by ingest's slot.become
+	Source *catalog.Source     // in the latest view
+	Epoch  uint64              // the source's assignment epoch
+	Stream *sequence.Sequencer // read-only; nil until the engine has pushed something
+	Seen   *sequence.Digests   // of that stream
+	Reg    catalog.Rank        // the rank in the latest view; Incarnation 0 = no slot ID yet
+	Phase  SlotPhase           // changed only by ingest's slot.become
 	Incarnation
 
-	N         Counters
-	Facts     Facts
-	Dumps     bool   // see wire.Kind
+	N         RankCounters
+	Facts     EngineFacts
+	Dumps     bool   // see wire.StreamKind
 	HasSeq    bool   // Seq is set
 	Missed    bool   // batches were lost to this slot alone, or possibly before its failover
 	Listed    bool   // a pool's master lists its keys
@@ -53,8 +53,8 @@ type Slot struct {
 	ShedAt    time.Time // when a memory limit last dropped blocks
 }
 
-// Facts is stream.EngineFacts.
-type Facts struct {
+// EngineFacts is stream.EngineFacts.
+type EngineFacts struct {
 	Unused, UntrackedGroups bool
 	Capacity                uint32
 }
@@ -72,7 +72,7 @@ type Incarnation struct {
 	// Disordered is set once the engine has stored a block below one that it had evicted. Its stores then prove
 	// nothing about their ancestors.
 	Disordered      bool
-	Doubts          doubt.Ledger
+	Doubts          doubt.DoubtLedger
 	DoubtsCommitted bool // the catalog has all of them, which needs protocol 15
 	Acked           Acknowledged
 	sent            sentCursor
@@ -80,7 +80,7 @@ type Incarnation struct {
 }
 
 // SetTranslator closes the slot's translator, without changing the index, and replaces it. tr may be nil.
-func (s *Slot) SetTranslator(tr *translate.Translator) {
+func (s *SlotWriter) SetTranslator(tr *translate.Translator) {
 	if s.Tr != nil {
 		s.Tr.Close()
 	}
@@ -88,14 +88,14 @@ func (s *Slot) SetTranslator(tr *translate.Translator) {
 }
 
 // Advance makes seq the slot's latest batch.
-func (s *Slot) Advance(seq uint64) {
+func (s *SlotWriter) Advance(seq uint64) {
 	if s.numbering.own {
 		seq = s.numbering.next(seq, s.Seq)
 	}
 	s.advance(seq)
 }
 
-func (s *Slot) advance(seq uint64) {
+func (s *SlotWriter) advance(seq uint64) {
 	s.HasSeq = true
 	s.Seq = seq
 	s.since = 0
@@ -103,7 +103,7 @@ func (s *Slot) advance(seq uint64) {
 }
 
 // position returns the applied position of the latest batch, which may be synthetic.
-func (s *Slot) position() uint64 {
+func (s *SlotWriter) position() uint64 {
 	if !s.HasSeq {
 		return 0
 	}
@@ -111,14 +111,14 @@ func (s *Slot) position() uint64 {
 }
 
 // Begin begins the translation of the latest batch.
-func (s *Slot) Begin() {
+func (s *SlotWriter) Begin() {
 	s.Used = true
 	s.Tr.Begin(s.position())
 }
 
 // End writes the frames of the latest batch. If the batch has made the translator unsound, the incarnation is
 // voided first, so that no owner has those frames without the unsound cursor.
-func (s *Slot) End() {
+func (s *SlotWriter) End() {
 	if !s.sent.voided && !s.Tr.Sound() {
 		s.void(indexer.Sequence(s.Seq-1, 0))
 	}
@@ -126,7 +126,7 @@ func (s *Slot) End() {
 }
 
 // Flush ends the translator's batch and writes its frames.
-func (s *Slot) Flush() {
+func (s *SlotWriter) Flush() {
 	shed := s.noteShed()
 	s.flagDoubts()
 	if s.loaded == nil {
@@ -140,7 +140,7 @@ func (s *Slot) Flush() {
 	}
 }
 
-func (s *Slot) noteError(err error) {
+func (s *SlotWriter) noteError(err error) {
 	if err != nil && s.Out.Err == nil {
 		s.Out.Err = err
 		s.Out.Log.Error("writing frames failed", "error", err)
@@ -149,7 +149,7 @@ func (s *Slot) noteError(err error) {
 
 // BeginSynthetic begins a batch of changes that no engine batch caused, such as shedding and healing. Flush ends
 // it. Each such batch gets its own applied position, until the last one repeats.
-func (s *Slot) BeginSynthetic() {
+func (s *SlotWriter) BeginSynthetic() {
 	if s.loaded == nil { // otherwise it shares the position of a dump's pieces
 		s.since = min(s.since+1, indexer.MaxSince)
 	}
@@ -158,10 +158,10 @@ func (s *Slot) BeginSynthetic() {
 
 // Inheriting reports whether the slot replays batches that owners already have. A synthetic batch has no valid
 // applied position then.
-func (s *Slot) Inheriting() bool { return s.Tr != nil && s.Tr.Inheriting() }
+func (s *SlotWriter) Inheriting() bool { return s.Tr != nil && s.Tr.Inheriting() }
 
 // Wipe clears the slot's blocks in the index and closes its translator.
-func (s *Slot) Wipe() {
+func (s *SlotWriter) Wipe() {
 	if s.Tr == nil {
 		return
 	}
@@ -175,7 +175,7 @@ func (s *Slot) Wipe() {
 }
 
 // Degrade marks the slot's blocks as possibly different from the engine's, and reports whether that is new.
-func (s *Slot) Degrade(why string) bool {
+func (s *SlotWriter) Degrade(why string) bool {
 	s.Emptied = false
 	if !s.Used || s.Degraded != "" {
 		return false
@@ -188,18 +188,18 @@ func (s *Slot) Degrade(why string) bool {
 
 // Short reports whether the slot's stream began late and may still start over to replay older batches. Only
 // a handover can pass that state on, so a failover must not continue the slot.
-func (s *Slot) Short() bool { return s.Stream != nil && s.Stream.Provisional() }
+func (s *SlotWriter) Short() bool { return s.Stream != nil && s.Stream.Provisional() }
 
 // MissedBatches reports whether the engine may hold blocks whose stores this incarnation never saw. It is
 // conservative: it is also true for an inherited incarnation.
-func (s *Slot) MissedBatches() bool {
+func (s *SlotWriter) MissedBatches() bool {
 	missed := s.Missed || s.Stream != nil && s.Stream.Missed()
 	return missed && !s.Emptied
 }
 
 // MissedStores reports whether the engine may hold blocks that no ingest node of this
 // incarnation has indexed. Unlike MissedBatches, it is false after an exact failover.
-func (s *Slot) MissedStores() bool {
+func (s *SlotWriter) MissedStores() bool {
 	if s.MissedBatches() && !s.Exact {
 		return true
 	}
@@ -207,10 +207,10 @@ func (s *Slot) MissedStores() bool {
 }
 
 // Complete reports whether the index has every physical copy of a block that the engine holds.
-func (s *Slot) Complete() bool { return !s.MissedStores() && (s.Tr == nil || s.Tr.Complete()) }
+func (s *SlotWriter) Complete() bool { return !s.MissedStores() && (s.Tr == nil || s.Tr.Complete()) }
 
 // WindowOnly reports whether the model has no full-attention group.
-func (s *Slot) WindowOnly() (only bool) {
+func (s *SlotWriter) WindowOnly() (only bool) {
 	if s.Tr != nil {
 		_, only = s.Tr.Hybrid()
 	}
@@ -219,7 +219,7 @@ func (s *Slot) WindowOnly() (only bool) {
 
 // Lora returns the adapter that an event names. One that is known only by the engine's numeric ID gets a namespace
 // that no query can name, which keeps its blocks apart from those of the base model.
-func (s *Slot) Lora(ev *event.Event) string {
+func (s *SlotWriter) Lora(ev *event.Event) string {
 	if ev.LoraName == "" && ev.LoraID != 0 && s.Reg.Lora == "" {
 		return "\x00lora_id:" + strconv.FormatInt(ev.LoraID, 10)
 	}

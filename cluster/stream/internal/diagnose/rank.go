@@ -41,8 +41,8 @@ type Rank struct {
 	LastBatch, LastEvent time.Time // see stream.RankStatus, as for Lag
 	Lag                  time.Duration
 	// An in-order batch uses none of the fields from here on.
-	*write.Slot
-	Events    *ingest.Slot
+	*write.SlotWriter
+	Events    *ingest.Interpreter
 	Error     Message // of the incarnation
 	Failover  Failover
 	UnknownAt time.Time // when a Dynamo event of an unknown kind or tier was last skipped
@@ -133,7 +133,7 @@ func (f *Failover) note(phase write.SlotPhase, now time.Time) string {
 	switch {
 	case !f.Recent || now.Sub(f.Begun) > ReportedFor:
 		return ""
-	case phase == write.Adopting:
+	case phase == write.SlotAdopting:
 		return from + "asking the owners for its blocks"
 	case !f.Resumed && f.Kept != nil:
 		return fmt.Sprintf("%s%d blocks kept, asking the engine what came since", from, *f.Kept)

@@ -18,7 +18,7 @@ const conditionGrace = 100 * time.Millisecond
 // Connection is what a rank's condition needs from its source and stream.
 type Connection struct {
 	Paused, Connected, CanReplay bool
-	Proved                       bool          // see sequence.Stream.Proved
+	Proved                       bool          // see sequence.Sequencer.Proved
 	Overloaded                   bool          // this node may be the cause of a missing connection
 	DeadAfter                    time.Duration // see stream.Config
 }
@@ -41,7 +41,7 @@ func (r *Rank) observedCondition(c Connection) (condition catalog.Condition, ok 
 	// A pool's Gap marks every response, so it must end with the connection even if the slot is empty.
 	markedPool := r.Reg.MayBeReloaded() && !r.Reg.Condition.Follows()
 	switch {
-	case r.Phase == write.Salvaging && !r.Reg.CatchingUp:
+	case r.Phase == write.SlotSalvaging && !r.Reg.CatchingUp:
 		return catalog.Gap, true
 	case r.Phase.Writes() && r.liveWithGap():
 		return catalog.Gap, true
@@ -59,7 +59,7 @@ func (r *Rank) observedCondition(c Connection) (condition catalog.Condition, ok 
 		return catalog.Disconnected, true
 	case st == nil:
 		return 0, false
-	case st.Phase == sequence.Joining:
+	case st.Phase == sequence.StreamJoining:
 		return catalog.Replaying, true
 	case st.Phase.Replays():
 		return catalog.Gap, true
@@ -91,7 +91,7 @@ func (r *Rank) Condition(c Connection, now time.Time) (condition catalog.Conditi
 		r.dead = admission.NewDeadline(now, c.DeadAfter)
 	}
 	r.seen = seen
-	immediate := seen == catalog.Replaying || seen == catalog.Paused || r.Phase == write.Salvaging || r.Reloading
+	immediate := seen == catalog.Replaying || seen == catalog.Paused || r.Phase == write.SlotSalvaging || r.Reloading
 	switch {
 	case seen == catalog.Current && have != catalog.Current:
 		return seen, true

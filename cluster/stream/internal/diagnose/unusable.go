@@ -12,17 +12,17 @@ import (
 
 // dropCauses has the diagnosis for a tier whose stores are mostly dropped.
 var dropCauses = map[ingest.DropCause]string{
-	ingest.Malformed:      skipCauses[event.SkipMalformed],
-	ingest.TokenCount:     skipCauses[event.SkipTokenCount],
-	ingest.UnknownMedium:  "they name an unknown storage medium; upgrade kvcluster, or turn off that tier's events",
-	ingest.UnknownBackend: "they belong to an unknown storage backend; upgrade kvcluster, or turn off that backend's events",
-	ingest.WrongSize:      "their block size does not fit the registered one; register the engine's, and make chunks a multiple of it",
-	ingest.Contradiction:  "their hashes contradict earlier events; check that only one engine publishes at this endpoint, and restart it",
-	ingest.UnknownNamespace: "the connector omits the cache salt or LoRA name of their prompts; " +
+	ingest.DropMalformed:      skipCauses[event.SkipMalformed],
+	ingest.DropTokenCount:     skipCauses[event.SkipTokenCount],
+	ingest.DropUnknownMedium:  "they name an unknown storage medium; upgrade kvcluster, or turn off that tier's events",
+	ingest.DropUnknownBackend: "they belong to an unknown storage backend; upgrade kvcluster, or turn off that backend's events",
+	ingest.DropWrongSize:      "their block size does not fit the registered one; register the engine's, and make chunks a multiple of it",
+	ingest.DropContradiction:  "their hashes contradict earlier events; check that only one engine publishes at this endpoint, and restart it",
+	ingest.DropUnknownNamespace: "the connector omits the cache salt or LoRA name of their prompts; " +
 		"such prompts are scored on the device only",
-	ingest.UnknownParent: "they continue prompts whose beginning was not indexed; " +
+	ingest.DropUnknownParent: "they continue prompts whose beginning was not indexed; " +
 		"if its announcement was missed, restart the engine and the cache that holds them",
-	ingest.UnknownHashes: "they have no tokens, and the device does not hold their hashes; make the connector publish tokens",
+	ingest.DropUnknownHashes: "they have no tokens, and the device does not hold their hashes; make the connector publish tokens",
 }
 
 var tierNames = [indexer.NumTiers]string{
@@ -51,8 +51,8 @@ func (r *Rank) addUnusable(d *Diagnosis, f *Facts, now time.Time) {
 			continue
 		}
 		cause := dropCauses[drops.Cause]
-		switch orphaned := drops.Cause == ingest.UnknownParent; {
-		case empty && drops.Cause == ingest.WrongSize: // reported as a wrong registration
+		switch orphaned := drops.Cause == ingest.DropUnknownParent; {
+		case empty && drops.Cause == ingest.DropWrongSize: // reported as a wrong registration
 			continue
 		case orphaned && now.Sub(r.ShedAt) < ReportedFor: // reported as a memory limit
 			continue
@@ -74,7 +74,7 @@ func (r *Rank) unusableEvents(f *Facts) uint64 {
 	n += f.Counters.Malformed + f.Counters.Undecodable + f.Counters.NoRank
 	if !f.Mooncake {
 		stores := &r.N.Events[event.Stored]
-		n += stores[write.Applied] + stores[write.OtherGroup]
+		n += stores[write.ResultApplied] + stores[write.ResultOtherGroup]
 	}
 	return n
 }

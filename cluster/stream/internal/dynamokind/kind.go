@@ -1,4 +1,4 @@
-// Package dynamokind is the wire.Kind of a rank on Dynamo's event plane.
+// Package dynamokind is the wire.StreamKind of a rank on Dynamo's event plane.
 //
 // Each event is a batch, and its ID is the sequence. Recovery encodes events anew, so the digest covers only the
 // publisher ID and the event ID. That proves the engine run, because a restarted rank has a new publisher ID and
@@ -23,15 +23,15 @@ import (
 	"github.com/kvcluster/kvcluster/transport/dynamo"
 )
 
-// Caller is dynamo.Caller, or an in-memory fake.
-type Caller interface {
+// DynamoCaller is dynamo.Caller, or an in-memory fake.
+type DynamoCaller interface {
 	Call(context.Context, dynamo.Call) ([]byte, error)
 }
 
-// Shared is what the sources of one loop share.
-type Shared struct {
+// DynamoLoop is what the sources of one loop share.
+type DynamoLoop struct {
 	Loop   transport.Loop
-	Caller Caller // nil = lost events cannot be recovered
+	Caller DynamoCaller // nil = lost events cannot be recovered
 	Pool   *dump.Pool
 
 	// parsing lets one response at a time use a CPU. Many would delay the loop in the scheduler.
@@ -46,7 +46,7 @@ type Shared struct {
 }
 
 // Rest releases the memory of large batches.
-func (s *Shared) Rest() {
+func (s *DynamoLoop) Rest() {
 	clear(s.events)
 	s.decoded = nil
 	s.live.Rest()
@@ -54,21 +54,21 @@ func (s *Shared) Rest() {
 }
 
 // Kind returns the kind of a source, whose only rank has a DynamoPublisher.
-func (s *Shared) Kind(source catalog.Source) wire.Kind {
+func (s *DynamoLoop) Kind(source catalog.Source) wire.StreamKind {
 	r := &source.Ranks[0]
 	worker, _ := catalog.DynamoWorkerID(source.Worker) // checked by the catalog
-	return &kind{
-		Shared:    s,
-		publisher: r.DynamoPublisher,
-		worker:    worker,
-		rank:      r.Rank,
-		blockSize: source.Group.BlockSize,
-		path:      r.DynamoRecoveryPath,
+	return &dynamoKind{
+		DynamoLoop: s,
+		publisher:  r.DynamoPublisher,
+		worker:     worker,
+		rank:       r.Rank,
+		blockSize:  source.Group.BlockSize,
+		path:       r.DynamoRecoveryPath,
 	}
 }
 
-type kind struct {
-	*Shared
+type dynamoKind struct {
+	*DynamoLoop
 	publisher, worker uint64
 	rank, blockSize   uint32
 	path              string // of the recovery endpoint
@@ -76,19 +76,19 @@ type kind struct {
 	published, stamped float64 // the time of the latest message, and that of its latest batch
 }
 
-func (k *kind) batchOf(id uint64, payload []byte) wire.Batch {
+func (k *dynamoKind) batchOf(id uint64, payload []byte) wire.RawBatch {
 	var b [8]byte
 	binary.LittleEndian.PutUint64(b[:], id)
-	return wire.Batch{Seq: id, Digest: xxh3.HashSeed(b[:], k.publisher), Payload: payload}
+	return wire.RawBatch{Seq: id, Digest: xxh3.HashSeed(b[:], k.publisher), Payload: payload}
 }
 
-var topic = []byte(dynamo.Topic)
+var dynamoTopic = []byte(dynamo.Topic)
 
-// Dumps implements wire.Kind.
-func (*kind) Dumps() bool { return true }
+// Dumps implements wire.StreamKind.
+func (*dynamoKind) Dumps() bool { return true }
 
-// Split implements wire.Kind. It rejects a message whole, so that the next one shows a gap.
-func (k *kind) Split(dst []wire.Batch, frames [][]byte) ([]byte, []wire.Batch, error) {
+// Split implements wire.StreamKind. It rejects a message whole, so that the next one shows a gap.
+func (k *dynamoKind) Split(dst []wire.RawBatch, frames [][]byte) ([]byte, []wire.RawBatch, error) {
 	m, err := dynamo.ParseMessage(frames)
 	if err != nil {
 		return nil, dst, err
@@ -111,12 +111,12 @@ func (k *kind) Split(dst []wire.Batch, frames [][]byte) ([]byte, []wire.Batch, e
 		dst = append(dst, b)
 	}
 	k.decoded = k.events
-	return topic, dst, nil
+	return dynamoTopic, dst, nil
 }
 
 // stamp returns the time of a batch. Admission takes equal times for a clock that has stopped, and would then ping
 // the worker. The events of one millisecond are therefore a microsecond apart.
-func (k *kind) stamp(published float64) float64 {
+func (k *dynamoKind) stamp(published float64) float64 {
 	if published == k.published && published != 0 {
 		k.stamped += 1e-6
 	} else {
@@ -126,8 +126,8 @@ func (k *kind) stamp(published float64) float64 {
 	return k.stamped
 }
 
-// Decode implements wire.Kind.
-func (k *kind) Decode(b wire.Batch) (_ *event.Batch, err error) {
+// Decode implements wire.StreamKind.
+func (k *dynamoKind) Decode(b wire.RawBatch) (_ *event.Batch, err error) {
 	if len(k.decoded) > 0 && len(b.Payload) > 0 && &k.decoded[0].Payload[0] == &b.Payload[0] {
 		k.batch = k.decoded[0].Batch
 		k.decoded = k.decoded[1:]

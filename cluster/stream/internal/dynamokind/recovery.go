@@ -22,34 +22,34 @@ const (
 	deliverBytes = 1 << 20
 )
 
-// recovery is one request to a rank's recovery endpoint.
-type recovery struct {
-	kind     *kind // its constant fields may be read by any goroutine
+// dynamoRecovery is one request to a rank's recovery endpoint.
+type dynamoRecovery struct {
+	kind     *dynamoKind // its constant fields may be read by any goroutine
 	address  string
-	receiver wire.Receiver
+	receiver wire.ReplayReceiver
 	ctx      context.Context // ends with Close
 	cancel   context.CancelFunc
 	progress atomic.Bool // bytes have arrived since the last call of Idle
 	delayed  atomic.Bool // the response waits for this node
 }
 
-// OpenReplay implements wire.Kind. The message limit does not apply, because a response is read while it arrives.
-func (k *kind) OpenReplay(endpoint string, _ int64, receiver wire.Receiver) (transport.ReplaySocket, error) {
+// OpenReplay implements wire.StreamKind. The message limit does not apply, because a response is read while it arrives.
+func (k *dynamoKind) OpenReplay(endpoint string, _ int64, receiver wire.ReplayReceiver) (transport.ReplaySocket, error) {
 	if k.Caller == nil {
 		return nil, errors.New("this node has no caller for Dynamo's request plane")
 	}
-	r := &recovery{kind: k, address: strings.TrimPrefix(endpoint, "tcp://"), receiver: receiver}
+	r := &dynamoRecovery{kind: k, address: strings.TrimPrefix(endpoint, "tcp://"), receiver: receiver}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.post(receiver.OnConnect) // a request begins only while the subscription is connected
 	return r, nil
 }
 
-func (r *recovery) Close() { r.cancel() }
+func (r *dynamoRecovery) Close() { r.cancel() }
 
 // Idle reports a response that is still arriving as pending, so that a large dump does not time out.
-func (r *recovery) Idle() bool { return !r.progress.Swap(false) && !r.delayed.Load() }
+func (r *dynamoRecovery) Idle() bool { return !r.progress.Swap(false) && !r.delayed.Load() }
 
-func (r *recovery) post(fn func()) {
+func (r *dynamoRecovery) post(fn func()) {
 	posted := r.kind.Loop.Post(func() {
 		if r.ctx.Err() == nil {
 			fn()
@@ -60,7 +60,7 @@ func (r *recovery) post(fn func()) {
 	}
 }
 
-func (r *recovery) Request(start uint64) error {
+func (r *dynamoRecovery) Request(start uint64) error {
 	go func() {
 		defer time.AfterFunc(maxRecovery, r.cancel).Stop()
 		replies, err := r.fetch(start)
@@ -77,17 +77,17 @@ func (r *recovery) Request(start uint64) error {
 	return nil
 }
 
-func (r *recovery) fail(err error) {
-	reply := wire.Reply{Type: wire.Malformed, Err: fmt.Errorf("recovery from %s: %w", r.address, err)}
+func (r *dynamoRecovery) fail(err error) {
+	reply := wire.ReplayReply{Type: wire.ReplyMalformed, Err: fmt.Errorf("recovery from %s: %w", r.address, err)}
 	if errors.Is(err, dynamo.ErrBusy) {
-		reply.Type = wire.Busy
+		reply.Type = wire.ReplyBusy
 	}
 	r.progress.Store(false)
 	r.receiver.OnReply(reply)
 	r.receiver.OnDisconnect()
 }
 
-func (r *recovery) deliver(replies []wire.Reply) {
+func (r *dynamoRecovery) deliver(replies []wire.ReplayReply) {
 	for _, reply := range replies {
 		if r.ctx.Err() == nil {
 			r.receiver.OnReply(reply)
@@ -99,9 +99,9 @@ func (r *recovery) deliver(replies []wire.Reply) {
 var errIncomplete = errors.New("the events are not consecutive")
 
 // fetch makes a request, and returns the replies that it has not delivered yet.
-func (r *recovery) fetch(start uint64) ([]wire.Reply, error) {
+func (r *dynamoRecovery) fetch(start uint64) ([]wire.ReplayReply, error) {
 	k := r.kind
-	x := response{recovery: r, next: start}
+	x := recoveryResponse{dynamoRecovery: r, next: start}
 	whole, err := k.Caller.Call(r.ctx, dynamo.Call{
 		Address:    r.address,
 		Path:       k.path,
@@ -118,45 +118,45 @@ func (r *recovery) fetch(start uint64) ([]wire.Reply, error) {
 	case err != nil:
 		return nil, err
 	case x.cache != nil:
-		return []wire.Reply{{Type: wire.Dump, Batch: k.batchOf(x.last, nil), Cache: x.cache}}, nil
+		return []wire.ReplayReply{{Type: wire.ReplyDump, RawBatch: k.batchOf(x.last, nil), Cache: x.cache}}, nil
 	case start == 0:
 		return nil, errors.New("the worker sent no dump")
 	}
-	return append(x.replies, wire.Reply{Type: wire.End}), nil
+	return append(x.replies, wire.ReplayReply{Type: wire.ReplyEnd}), nil
 }
 
-// response collects the response to one call, on the request's goroutine.
-type response struct {
-	*recovery
+// recoveryResponse collects the response to one call, on the request's goroutine.
+type recoveryResponse struct {
+	*dynamoRecovery
 	cache      *dump.Cache // nil unless it is a dump
-	replies    []wire.Reply
+	replies    []wire.ReplayReply
 	bytes      int    // of those replies
 	next, last uint64 // the expected event ID, and the worker's latest
 	parsing    bool   // it holds Shared.parsing
 }
 
-func (x *response) read(from *dynamo.Response) (err error) {
+func (x *recoveryResponse) read(from *dynamo.Response) (err error) {
 	defer x.yield()
 	from.BeforeRead = x.yield
 	x.last, err = from.ReadRecovery(dynamo.RecoveryHandler{OnDump: x.onDump, OnEvent: x.onEvent})
 	return err
 }
 
-func (x *response) yield() {
+func (x *recoveryResponse) yield() {
 	if x.parsing {
 		x.parsing = false
 		x.kind.parsing.Unlock()
 	}
 }
 
-func (x *response) onDump(blocks uint64) (err error) {
+func (x *recoveryResponse) onDump(blocks uint64) (err error) {
 	x.delayed.Store(true)
 	defer x.delayed.Store(false)
 	x.cache, err = x.kind.Pool.Open(x.ctx, blocks)
 	return err
 }
 
-func (x *response) onEvent(ev *dynamo.Event) error {
+func (x *recoveryResponse) onEvent(ev *dynamo.Event) error {
 	if !x.parsing {
 		x.delayed.Store(true)
 		x.kind.parsing.Lock()
@@ -167,10 +167,10 @@ func (x *response) onEvent(ev *dynamo.Event) error {
 		x.cache.Add(&ev.Batch)
 		return nil
 	}
-	reply := wire.Reply{Batch: x.kind.batchOf(ev.ID, bytes.Clone(ev.Payload))}
+	reply := wire.ReplayReply{RawBatch: x.kind.batchOf(ev.ID, bytes.Clone(ev.Payload))}
 	switch {
 	case x.next > 0 && ev.ID > x.next && ev.Resets(): // a worker omits the events before a clear
-		reply.Type = wire.Dump
+		reply.Type = wire.ReplyDump
 	case ev.ID != x.next:
 		return errIncomplete
 	}

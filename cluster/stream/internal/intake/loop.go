@@ -24,26 +24,26 @@ const (
 	maxPingBurst = silentAfter
 )
 
-// Config connects a Loop to its event loop.
-type Config struct {
+// IntakeConfig connects a Loop to its event loop.
+type IntakeConfig struct {
 	Transport transport.Loop
 	Node      *admission.Node
-	Loops     int               // the node's event loops
-	Streams   iter.Seq[*Stream] // all that the loop ingests
-	Sources   func() int        // counts their sources
+	Loops     int             // the node's event loops
+	Streams   iter.Seq[*Flow] // all that the loop ingests
+	Sources   func() int      // counts their sources
 	// Frames returns how many frames the loop has written, and how many of them all replicas have applied.
 	Frames func() (written, applied uint64)
 	// Publish is called after each step with the streams whose lag must mark responses. It must not keep the slice.
-	Publish func(now time.Time, late []Late)
+	Publish func(now time.Time, late []LateFlow)
 }
 
-// Loop is the admission state of one event loop.
-type Loop struct {
-	cfg      Config
+// IntakeLoop is the admission state of one event loop.
+type IntakeLoop struct {
+	cfg      IntakeConfig
 	origin   time.Time // of the times in package admission
 	queue    admission.Queue
-	watches  []*watch
-	late     []Late              // as last published
+	watches  []*flowWatch
+	late     []LateFlow          // as last published
 	queued   []*admission.Stream // reused argument of Queue.Step
 	stepping bool                // a step is scheduled
 	counted  int                 // see countStreams
@@ -55,22 +55,22 @@ type Loop struct {
 	pingsUsed time.Duration // the time up to which its pings have used their spacing
 }
 
-// NewLoop returns a Loop without late streams.
-func NewLoop(cfg Config) *Loop {
-	return &Loop{cfg: cfg, origin: cfg.Node.Origin()}
+// NewIntakeLoop returns a Loop without late streams.
+func NewIntakeLoop(cfg IntakeConfig) *IntakeLoop {
+	return &IntakeLoop{cfg: cfg, origin: cfg.Node.Origin()}
 }
 
-func (l *Loop) clock(now time.Time) time.Duration { return now.Sub(l.origin) }
+func (l *IntakeLoop) clock(now time.Time) time.Duration { return now.Sub(l.origin) }
 
 // countStreams updates this loop's part of the node's streams, and returns their sum.
-func (l *Loop) countStreams() int {
+func (l *IntakeLoop) countStreams() int {
 	before := l.counted
 	l.counted = l.cfg.Sources()
 	return int(l.cfg.Node.Streams.Add(int64(l.counted - before)))
 }
 
 // Tick adapts the loop to the node's congestion.
-func (l *Loop) Tick(now time.Time) {
+func (l *IntakeLoop) Tick(now time.Time) {
 	at := l.clock(now)
 	p := l.cfg.Node.Pressure()
 	congested := p.Cause == admission.Network
@@ -85,12 +85,12 @@ func (l *Loop) Tick(now time.Time) {
 
 // suspectsLoss reports whether a recent batch seemed late for no known reason. Packet loss stalls some connections at
 // once, and can take seconds to delay another for long enough to confirm the congestion.
-func (l *Loop) suspectsLoss(now time.Duration, p admission.Pressure) bool {
+func (l *IntakeLoop) suspectsLoss(now time.Duration, p admission.Pressure) bool {
 	return now-l.lateAt < admission.MarkFrom && p.Cause == "" && !p.Unread
 }
 
 // verifySilent pings the silent streams. If they are too many, each waits longer, so that all have their turn.
-func (l *Loop) verifySilent(now time.Duration) {
+func (l *IntakeLoop) verifySilent(now time.Duration) {
 	due := max(silentAfter, time.Duration(l.silent)*pingSpacing)
 	l.pingsUsed = max(l.pingsUsed, now-maxPingBurst)
 	l.silent = 0
@@ -107,7 +107,7 @@ func (l *Loop) verifySilent(now time.Duration) {
 	}
 }
 
-func (l *Loop) scheduleStep() {
+func (l *IntakeLoop) scheduleStep() {
 	if !l.stepping && (len(l.watches)+len(l.late) > 0 || l.cfg.Node.Pressure().Level == admission.Starved) {
 		l.stepping = true
 		l.cfg.Transport.AfterFunc(admission.StepEvery, l.step)
@@ -115,12 +115,12 @@ func (l *Loop) scheduleStep() {
 }
 
 // step pauses and resumes the watched streams, and publishes those that are behind.
-func (l *Loop) step() {
+func (l *IntakeLoop) step() {
 	now := l.cfg.Transport.Now()
 	node := l.cfg.Node
 	at := l.clock(now)
 	p := node.Pressure()
-	l.watches = slices.DeleteFunc(l.watches, func(w *watch) bool {
+	l.watches = slices.DeleteFunc(l.watches, func(w *flowWatch) bool {
 		if w.stream.watch == w {
 			w.observe(at, p)
 		}
@@ -128,7 +128,7 @@ func (l *Loop) step() {
 	})
 	unpaced := false // a late stream that cannot be paused
 	for _, w := range l.watches {
-		if w.sock != nil && w.stream.owner.Move() != Frozen {
+		if w.sock != nil && w.stream.owner.Move() != FlowFrozen {
 			l.queued = append(l.queued, &w.Stream)
 		}
 		unpaced = unpaced || w.sock == nil && w.Late(at)
@@ -162,14 +162,14 @@ func (l *Loop) step() {
 }
 
 // yieldToLinks pauses some current streams.
-func (l *Loop) yieldToLinks(now time.Duration) {
+func (l *IntakeLoop) yieldToLinks(now time.Duration) {
 	all := l.cfg.Sources()
 	left := l.queue.Spare(all-len(l.watches), all)
 	for s := range l.cfg.Streams {
 		if left == 0 {
 			return
 		}
-		if s.watch != nil || s.owner.Move() != Staying {
+		if s.watch != nil || s.owner.Move() != FlowStaying {
 			continue
 		}
 		s.verify(now)

@@ -19,29 +19,29 @@ func (idleLoop) AfterFunc(time.Duration, func()) transport.Timer { return nil }
 
 // idleEngine records its pings.
 type idleEngine struct {
-	Owner
-	socket
+	FlowOwner
+	pingedSocket
 }
 
-type socket struct {
+type pingedSocket struct {
 	transport.Socket
 	pings []time.Time
 }
 
-func (s *socket) Ping()                            { s.pings = append(s.pings, time.Now()) }
-func (e *idleEngine) FlowSocket() transport.Socket { return &e.socket }
-func (e *idleEngine) Move() Move                   { return Staying }
+func (s *pingedSocket) Ping()                      { s.pings = append(s.pings, time.Now()) }
+func (e *idleEngine) FlowSocket() transport.Socket { return &e.pingedSocket }
+func (e *idleEngine) Move() FlowMove               { return FlowStaying }
 
 func TestCongestionPingsIdleStreamsAtABoundedRate(t *testing.T) {
 	const tick, run = 200 * time.Millisecond, 20 * time.Second
 	for count, longestGap := range map[int]time.Duration{500: silentAfter, 1000: time.Second + tick, 5000: 6 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
 			var node admission.Node
-			streams := make([]*Stream, count)
+			streams := make([]*Flow, count)
 			engines := make([]idleEngine, count)
-			l := NewLoop(Config{Transport: idleLoop{}, Node: &node, Loops: 1, Streams: slices.Values(streams), Sources: func() int { return count }})
+			l := NewIntakeLoop(IntakeConfig{Transport: idleLoop{}, Node: &node, Loops: 1, Streams: slices.Values(streams), Sources: func() int { return count }})
 			for i := range streams {
-				streams[i] = new(l.NewStream(&engines[i]))
+				streams[i] = new(l.NewFlow(&engines[i]))
 			}
 			for range run / tick {
 				node.Observe(admission.Sample{Late: true})

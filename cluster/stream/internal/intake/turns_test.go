@@ -12,8 +12,8 @@ import (
 // backloggedEngine never responds to a ping, so its stream stays behind.
 type backloggedEngine struct{ idleEngine }
 
-func (*backloggedEngine) OnLag(bool) {}
-func (*socket) SetIntake(bool, bool) {}
+func (*backloggedEngine) OnLag(bool)       {}
+func (*pingedSocket) SetIntake(bool, bool) {}
 
 // All 400 streams of a congested node are paused. However many loops they are on, the same few are read.
 func TestLoopsShareTheTurnsOfTheirNode(t *testing.T) {
@@ -22,25 +22,25 @@ func TestLoopsShareTheTurnsOfTheirNode(t *testing.T) {
 		for _, loops := range []int{1, 4, 40} {
 			synctest.Test(t, func(t *testing.T) {
 				var node admission.Node
-				all := make([]*Stream, streams)
+				all := make([]*Flow, streams)
 				var steps []func()
 				for own := range slices.Chunk(all, streams/loops) {
-					l := NewLoop(Config{
+					l := NewIntakeLoop(IntakeConfig{
 						Transport: idleLoop{},
 						Node:      &node,
 						Loops:     loops,
 						Streams:   slices.Values(own),
 						Sources:   func() int { return len(own) },
-						Publish:   func(time.Time, []Late) {},
+						Publish:   func(time.Time, []LateFlow) {},
 						Frames:    func() (written, applied uint64) { return 0, 0 },
 					})
 					for i := range own {
-						own[i] = new(l.NewStream(new(backloggedEngine)))
+						own[i] = new(l.NewFlow(new(backloggedEngine)))
 					}
 					steps = append(steps, l.step)
 				}
 				// The backlogs begin in an order that jumps between the loops.
-				byAge := make([]*Stream, streams)
+				byAge := make([]*Flow, streams)
 				for i := range byAge {
 					s := all[i*37%streams]
 					byAge[i] = s
@@ -58,7 +58,7 @@ func TestLoopsShareTheTurnsOfTheirNode(t *testing.T) {
 					}
 					time.Sleep(admission.StepEvery)
 				}
-				read := slices.DeleteFunc(slices.Clone(byAge), func(s *Stream) bool { return s.watch.State == admission.Paused })
+				read := slices.DeleteFunc(slices.Clone(byAge), func(s *Flow) bool { return s.watch.State == admission.Paused })
 				if !slices.Equal(read, byAge[streams-want:]) {
 					t.Errorf("%v, %d loops: %d streams are read, want the %d smallest backlogs", level, loops, len(read), want)
 				}

@@ -11,10 +11,10 @@ import (
 // high-water mark. Buffering the others would only cost CPU.
 const fastStream = 100
 
-// watch is the state of a stream that is not known to be current. It has ended once stream.watch differs.
-type watch struct {
+// flowWatch is the state of a stream that is not known to be current. It has ended once stream.watch differs.
+type flowWatch struct {
 	admission.Stream
-	stream   *Stream
+	stream   *Flow
 	sock     transport.Socket // nil if the stream cannot be pinged, and therefore is never paused
 	trend    admission.Trend  // replaces pings if sock is nil
 	paused   bool             // sock is paused
@@ -25,7 +25,7 @@ type watch struct {
 	firstAt  time.Duration    // when it arrived
 }
 
-func (w *watch) onBatch() {
+func (w *flowWatch) onBatch() {
 	s := w.stream
 	if w.batches == 0 {
 		w.firstAt = s.arrived
@@ -38,14 +38,14 @@ func (w *watch) onBatch() {
 }
 
 // lag returns the stream's backlog in the network and the sockets. Without pings, only timestamps show it.
-func (w *watch) lag(now time.Duration) time.Duration {
+func (w *flowWatch) lag(now time.Duration) time.Duration {
 	if w.sock == nil {
 		return w.stream.meter.Age()
 	}
 	return w.stream.meter.Lag(now)
 }
 
-func (w *watch) endIfCurrent(now time.Duration) {
+func (w *flowWatch) endIfCurrent(now time.Duration) {
 	s := w.stream
 	switch {
 	case w.sock == nil && w.trend.Steady(now):
@@ -61,12 +61,12 @@ func (w *watch) endIfCurrent(now time.Duration) {
 }
 
 // observe updates the inputs of a step, or ends the watch.
-func (w *watch) observe(now time.Duration, p admission.Pressure) {
+func (w *flowWatch) observe(now time.Duration, p admission.Pressure) {
 	s := w.stream
 	w.endIfCurrent(now)
 	s.owner.OnLag(false)
 	w.Lag = w.lag(now)
-	w.Urgent = s.owner.Move() != Staying
+	w.Urgent = s.owner.Move() != FlowStaying
 	w.FailsOver = p.Sidelined && s.owner.CanFailOver()
 	// The time to recover counts from the first batch, because a watch can begin with a ping long before it.
 	flowing := w.batches > 0 && now-w.firstAt >= admission.ConfirmAfter && now-s.arrived < admission.MarkFrom
@@ -81,7 +81,7 @@ func (w *watch) observe(now time.Duration, p admission.Pressure) {
 }
 
 // carryOut makes the socket follow the stream's state.
-func (w *watch) carryOut(now time.Duration, p admission.Pressure) {
+func (w *flowWatch) carryOut(now time.Duration, p admission.Pressure) {
 	w.behind = w.behind || w.State != admission.Admitted
 	if paused := w.State == admission.Paused; paused != w.paused {
 		w.paused = paused
@@ -97,11 +97,11 @@ func (w *watch) carryOut(now time.Duration, p admission.Pressure) {
 
 // ping keeps one ping in flight. A node with unread input saves those of admitted streams, because it knows why
 // they are late.
-func (w *watch) ping(now time.Duration, p admission.Pressure) {
+func (w *flowWatch) ping(now time.Duration, p admission.Pressure) {
 	if w.pingedAt != 0 {
 		return
 	}
-	ordinary := w.State == admission.Admitted && w.stream.owner.Move() == Staying && w.stream.meter.Timed()
+	ordinary := w.State == admission.Admitted && w.stream.owner.Move() == FlowStaying && w.stream.meter.Timed()
 	if !ordinary || !p.Unread {
 		w.sock.Ping()
 		w.pingedAt = now
