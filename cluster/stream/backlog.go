@@ -5,12 +5,11 @@ import (
 	"slices"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
-	"github.com/kvcluster/kvcluster/cluster/stream/internal/wire"
 )
 
 // bufferedBatch is an undecoded batch in a backlog.
 type bufferedBatch struct {
-	wire.RawBatch
+	RawBatch
 	back      bool // Seq is not above that of the previous batch on the same connection
 	afterDrop bool // the backlog overflowed and dropped the batches before this one
 }

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
-	"github.com/kvcluster/kvcluster/cluster/stream/internal/intake"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/transport"
 )
@@ -88,7 +87,7 @@ func (l *loop) noteBacklog(late []transport.Backlog) {
 }
 
 // publishLagging publishes the watched streams that are too far behind their engines.
-func (l *loop) publishLagging(now time.Time, late []intake.LateFlow) {
+func (l *loop) publishLagging(now time.Time, late []LateFlow) {
 	var groups behindGroups
 	p := l.cfg.Admission.Pressure()
 	workers := map[indexer.GroupID][]string{}

@@ -3,8 +3,7 @@ package stream
 import (
 	"slices"
 
-	"github.com/kvcluster/kvcluster/cluster/stream/internal/wire"
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
@@ -131,7 +130,7 @@ func (s *source) admitTopic(topic []byte) bool {
 	case !k.held || k.topic == string(topic):
 	case s.bound.disconnects > k.disconnects:
 		for _, st := range s.streams {
-			st.do(st.Clear(st.facts(), sequence.CauseRestart, 0, "another publisher took over the endpoint"))
+			st.do(st.Clear(st.facts(), ingest.CauseRestart, 0, "another publisher took over the endpoint"))
 		}
 	default:
 		s.n.OtherTopic++
@@ -148,7 +147,7 @@ func (s *source) admitTopic(topic []byte) bool {
 
 // pushed handles one batch from a pushing engine. Each rank has its own stream, and only the payload
 // names the rank, so the batch is decoded before its sequence is checked.
-func (s *source) pushed(in wire.RawBatch) {
+func (s *source) pushed(in RawBatch) {
 	s.connected = true
 	b, err := s.decode(in, s.sole)
 	if err != nil {
@@ -177,7 +176,7 @@ func (s *source) pushed(in wire.RawBatch) {
 		s.fail(tooManyRanks, rank, len(s.streams))
 		return
 	}
-	if st.Phase == sequence.StreamIdle { // it is new, or was paused
+	if st.Phase == ingest.StreamIdle { // it is new, or was paused
 		st.onConnect()
 	}
 	st.onLive(in, b)

@@ -10,9 +10,8 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
-	"github.com/kvcluster/kvcluster/cluster/stream/internal/dynamokind"
 	"github.com/kvcluster/kvcluster/indexer/budget"
-	"github.com/kvcluster/kvcluster/indexer/ingest/heal"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/shard"
 )
 
@@ -101,7 +100,7 @@ type Config struct {
 	IndexLimit uint64
 
 	// DynamoCaller recovers events from Dynamo's workers. It is normally a *dynamo.Caller; nil = none.
-	DynamoCaller dynamokind.DynamoCaller
+	DynamoCaller DynamoCaller
 	// PoolTransport reaches the HTTP addresses of Mooncake masters; nil = direct connections.
 	PoolTransport http.RoundTripper
 	// PoolPort is tried on the host of a master that is registered without its HTTP address; 0 = none is.
@@ -138,7 +137,7 @@ func (c *Config) complete() error {
 	c.RestartBackoffMax = cmp.Or(c.RestartBackoffMax, 60*time.Second)
 	c.RetryMax = cmp.Or(c.RetryMax, 30*time.Second)
 	c.DeadAfter = cmp.Or(c.DeadAfter, 30*time.Second)
-	c.HashSeed = cmp.Or(c.HashSeed, heal.DefaultHashSeed)
+	c.HashSeed = cmp.Or(c.HashSeed, ingest.DefaultHashSeed)
 	c.Admission = cmp.Or(c.Admission, new(admission.Node))
 	errs := []error{
 		positive("Loops", &c.Loops, 1),

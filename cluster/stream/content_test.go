@@ -9,7 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -148,7 +148,7 @@ func TestCacheGroupClears(t *testing.T) {
 				}
 				w.settle()
 				rank := w.source("w1").Ranks[0]
-				equal(t, "clears", rank.Counters.Clears[sequence.CauseCacheGroups], c.clears)
+				equal(t, "clears", rank.Counters.Clears[ingest.CauseCacheGroups], c.clears)
 				equal(t, "clear events", rank.Counters.Events[event.Cleared][Applied], 0)
 				equal(t, "reported as cleared", !rank.LastCleared.IsZero(), c.clears > 0)
 				equal(t, "explained", strings.Contains(rank.LastError, "cache group"), c.clears > 0)
@@ -170,7 +170,7 @@ func TestRefusalIsACountedClear(t *testing.T) {
 		e.publish(batch(store("", "cd")))
 		w.want("ab", 0, "cd", 0)
 		rank := w.source("w1").Ranks[0]
-		equal(t, "clears", rank.Counters.Clears, [sequence.NumClearCauses]uint64{sequence.CauseRefused: 1})
+		equal(t, "clears", rank.Counters.Clears, [ingest.NumClearCauses]uint64{ingest.CauseRefused: 1})
 		equal(t, "reported as refused", rank.Translator.Refused, true)
 	})
 }

@@ -10,10 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/stream/internal/wire"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/indexer/sink"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 	"github.com/kvcluster/kvcluster/shard"
@@ -325,7 +324,7 @@ func TestBacklog(t *testing.T) {
 	b := backlog{shared: shared, maxItems: 6, maxBytes: 1 << 20}
 	other := backlog{shared: shared, maxItems: 100, maxBytes: 1 << 20}
 	push := func(b *backlog, seq uint64, n int) int {
-		return b.push(bufferedBatch{RawBatch: wire.RawBatch{Seq: seq, Payload: make([]byte, n)}})
+		return b.push(bufferedBatch{RawBatch: RawBatch{Seq: seq, Payload: make([]byte, n)}})
 	}
 	for i := range uint64(6) {
 		equal(t, "dropped", push(&b, i, 100), 0)
@@ -344,7 +343,7 @@ func TestBacklog(t *testing.T) {
 	for i := range uint64(9) {
 		equal(t, "order", other.pop().Seq, i)
 	}
-	other.unpop(bufferedBatch{RawBatch: wire.RawBatch{Seq: 42}})
+	other.unpop(bufferedBatch{RawBatch: RawBatch{Seq: 42}})
 	equal(t, "into an empty one", other.pop().Seq, 42)
 	equal(t, "shared", shared.used, 0)
 	for i := range uint64(1000) { // the queue's memory must not grow with the number of batches that pass through
@@ -359,7 +358,7 @@ func TestBacklog(t *testing.T) {
 }
 
 func TestDigests(t *testing.T) {
-	var d sequence.Digests
+	var d ingest.Digests
 	if _, ok := d.Get(0); ok {
 		t.Error("an empty one knows something")
 	}
@@ -369,7 +368,7 @@ func TestDigests(t *testing.T) {
 	for _, c := range []struct {
 		seq uint64
 		ok  bool
-	}{{999, true}, {1000 - sequence.DigestWindow, true}, {1000 - sequence.DigestWindow - 1, false}, {1000, false}, {0, false}, {1 << 63, false}} {
+	}{{999, true}, {1000 - ingest.DigestWindow, true}, {1000 - ingest.DigestWindow - 1, false}, {1000, false}, {0, false}, {1 << 63, false}} {
 		v, ok := d.Get(c.seq)
 		if ok != c.ok || ok && v != c.seq*7 {
 			t.Errorf("get %d: %d, %v", c.seq, v, ok)

@@ -10,7 +10,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/budget"
 	"github.com/kvcluster/kvcluster/indexer/event"
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/indexer/sink"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -52,7 +52,7 @@ type Cursor struct {
 }
 
 // Unsound reports whether the cursor forbids other ingest nodes to continue its incarnation.
-func (c Cursor) Unsound() bool { return write.Cursor(c).Unsound() }
+func (c Cursor) Unsound() bool { return ingest.Cursor(c).Unsound() }
 
 // Failover fetches the owners' replicas of a slot in a failover or handover. The slot was written by another
 // ingest node, or by an earlier process of this one (rules T1, T2).

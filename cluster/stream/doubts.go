@@ -6,7 +6,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event"
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -29,7 +29,7 @@ func (sl *slot) tickDoubts(now time.Time) {
 		return
 	}
 	want := sl.Reg.Reported
-	if sl.Phase != write.SlotAdopting && sl.Phase != write.SlotUnproved {
+	if sl.Phase != ingest.SlotAdopting && sl.Phase != ingest.SlotUnproved {
 		want = sl.report.ReviewDoubts(sl.hasReplayEndpoint(), now)
 		sl.DoubtsCommitted = l.m.deps.commitsDoubts() && want&^sl.Reg.Reported == 0
 	}
@@ -59,7 +59,7 @@ func (sl *slot) hastenDoubts() {
 // doubts would only delay the one that begins it.
 func (sl *slot) justEnded(now time.Time) bool {
 	d := &sl.doubts
-	if sl.Phase.Writes() || sl.Phase == write.SlotAdopting {
+	if sl.Phase.Writes() || sl.Phase == ingest.SlotAdopting {
 		d.endedAt = time.Time{}
 		return false
 	}

@@ -12,8 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/cluster/stream/internal/diagnose"
 	"github.com/kvcluster/kvcluster/indexer"
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -24,7 +23,7 @@ import (
 // adoption is the state of a slot in the phases Adopting and Unproved. Every phase change resets it.
 type adoption struct {
 	deadline admission.Deadline    // Adopting: for the owners' response
-	proof    sequence.StreamCursor // Unproved: the batch that the engine must send again to prove the same run
+	proof    ingest.StreamCursor   // Unproved: the batch that the engine must send again to prove the same run
 	base     uint64                // Unproved: the handover's Loss.Base, because the stream may resume after its end
 	dump     []translate.Inherited // Unproved: the replicas, for healing if the proof fails
 	memory   *buffers.Buffer       // Unproved: of dump
@@ -64,7 +63,7 @@ func (sl *slot) inherit(r catalog.Rank) {
 			l.tl.Post(func() {
 				defer l.m.heirs.discard(h)
 				l.adopted = l.tl.Now()
-				if sl.Phase == write.SlotAdopting && sl.Reg.Incarnation == r.Incarnation {
+				if sl.Phase == ingest.SlotAdopting && sl.Reg.Incarnation == r.Incarnation {
 					sl.adopt(h)
 				}
 			})
@@ -76,7 +75,7 @@ func (sl *slot) inherit(r catalog.Rank) {
 // that no other adoption has completed, advanced or waited for a stopped owner within the timeout.
 func (sl *slot) tickAdoption(now time.Time) {
 	l := sl.src.loop
-	if sl.Phase != write.SlotAdopting {
+	if sl.Phase != ingest.SlotAdopting {
 		return
 	}
 	if awaits := l.m.deps.AwaitsOwners; awaits != nil && awaits() {
@@ -114,7 +113,7 @@ func (sl *slot) adopt(h *heir) {
 	default:
 		// During a handover the replicas count in scores even while they are unproved.
 		sl.Used = handover && !empty
-		if sl.reloader() != nil && sl.Phase == write.SlotUnproved {
+		if sl.reloader() != nil && sl.Phase == ingest.SlotUnproved {
 			sl.continuePool()
 		}
 		s.loop.rounds.noteAdoption(h.kept)
@@ -130,7 +129,7 @@ func (sl *slot) startOver(why string) {
 	sl.own = sl.own && !s.loop.m.disown(incarnationOf(sl.src.spec, sl.Reg))
 	sl.report.Failover.Why = why
 	sl.report.Failover.Owners = now
-	sl.report.NoteDiscard(sequence.CauseFailover, now)
+	sl.report.NoteDiscard(ingest.CauseFailover, now)
 	sl.become(transfer.AdoptionFailed)
 	sl.tick(now)
 	s.logWarning("failover: the slot starts over", "rank", sl.rank, "slot", sl.Reg.Slot, "life", sl.Reg.Incarnation, "tenure", s.epoch, "why", why)
@@ -176,7 +175,7 @@ func (sl *slot) rebuild(h *heir) error {
 	sl.SetTranslator(l.m.heirs.take(h))
 	sl.Tr.InheritOrderOfUse(l.m.deps.Succession.Take(sl.orderKey()))
 	sl.become(transfer.Adopted)
-	proof := sequence.StreamCursor{Set: true, Seq: uint64(indexer.LastBatch(low.Sequence)), Digest: low.Digest, Inherited: true}
+	proof := ingest.StreamCursor{Set: true, Seq: uint64(indexer.LastBatch(low.Sequence)), Digest: low.Digest, Inherited: true}
 	sl.adoption = adoption{dump: in.Parts, proof: proof}
 	if sl.src.hand.phase.Successor() {
 		sl.adoption.base = sl.src.hand.Loss.Base
@@ -186,28 +185,28 @@ func (sl *slot) rebuild(h *heir) error {
 		sl.adoption.dump = []translate.Inherited{}
 	}
 	sl.report.Failover.Kept = &kept
-	sl.InheritCursor(write.Cursor(low))
-	sl.events.Restart(write.Cursor(low).CacheGroup())
-	anyCursor := func(has func(write.Cursor) bool) bool {
-		return slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return has(write.Cursor(c)) })
+	sl.InheritCursor(ingest.Cursor(low))
+	sl.events.Restart(ingest.Cursor(low).CacheGroup())
+	anyCursor := func(has func(ingest.Cursor) bool) bool {
+		return slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return has(ingest.Cursor(c)) })
 	}
-	sl.Exact = sl.Reg.Condition != catalog.Untracked && !anyCursor(write.Cursor.Missed)
-	sl.Disordered = anyCursor(write.Cursor.Disordered)
+	sl.Exact = sl.Reg.Condition != catalog.Untracked && !anyCursor(ingest.Cursor.Missed)
+	sl.Disordered = anyCursor(ingest.Cursor.Disordered)
 	for _, c := range in.Cursors {
-		if c := write.Cursor(c); sl.Dumps && sl.stream != nil {
+		if c := ingest.Cursor(c); sl.Dumps && sl.stream != nil {
 			sl.Lacks = sl.Lacks || c.Missed() || loose > 0 // a dump stores loose blocks again
 			sl.stream.Gapped = sl.stream.Gapped || c.Gapped()
 		}
 	}
 	// The predecessor may have ended before the protocol rose, or before its report was committed.
-	unreported := anyCursor(write.Cursor.MissedUnreported)
+	unreported := anyCursor(ingest.Cursor.MissedUnreported)
 	sl.DoubtsCommitted = l.m.deps.commitsDoubts() && !unreported
 	sl.report.InheritDoubts(sl.DoubtsCommitted)
-	sl.events.InheritCopies(anyCursor(write.Cursor.Repeats))
-	if anyCursor(write.Cursor.Doubted) {
+	sl.events.InheritCopies(anyCursor(ingest.Cursor.Repeats))
+	if anyCursor(ingest.Cursor.Doubted) {
 		sl.report.InheritLoss()
 	}
-	if anyCursor(write.Cursor.AdapterUnproved) {
+	if anyCursor(ingest.Cursor.AdapterUnproved) {
 		sl.Doubts.Raise(catalog.DoubtAdapterUnproved, indexer.AllTiers.Mask())
 	}
 	sl.N.Inherited += uint64(kept)
@@ -228,8 +227,8 @@ func (st *stream) heldBySlot() bool {
 // send the proof batch.
 func (st *stream) disprove(why string) {
 	for _, sl := range st.slots {
-		if sl.Phase == write.SlotUnproved {
-			sl.clear(sequence.CauseFailover, cmp.Or(why, fmt.Sprintf("the engine does not know batch %d", sl.adoption.proof.Seq)))
+		if sl.Phase == ingest.SlotUnproved {
+			sl.clear(ingest.CauseFailover, cmp.Or(why, fmt.Sprintf("the engine does not know batch %d", sl.adoption.proof.Seq)))
 		}
 	}
 }
@@ -240,7 +239,7 @@ func (st *stream) resumeAtProof() {
 	switch {
 	case st.Cursor.Set || st.heldBySlot():
 		return
-	case st.hasSlot(func(sl *slot) bool { return sl.report.Failover.Recent && sl.Phase != write.SlotUnproved }):
+	case st.hasSlot(func(sl *slot) bool { return sl.report.Failover.Recent && sl.Phase != ingest.SlotUnproved }):
 		st.disprove("another rank of its stream starts over")
 	case !st.CanReplay(st.facts()):
 		st.disprove("no replay")
@@ -250,7 +249,7 @@ func (st *stream) resumeAtProof() {
 			st.Cursor = p
 		}
 		if sl.adoption.base > 0 {
-			st.History = sequence.HistoryShort
+			st.History = ingest.HistoryShort
 			st.Base = sl.adoption.base
 		}
 	}
@@ -272,7 +271,7 @@ func (st *stream) verify(seq, digest uint64) {
 			sl.Advance(seq)
 			sl.Used = true
 		default:
-			sl.clear(sequence.CauseRestart, fmt.Sprintf("batch %d has other content than before: the engine restarted", seq))
+			sl.clear(ingest.CauseRestart, fmt.Sprintf("batch %d has other content than before: the engine restarted", seq))
 		}
 	}
 }
@@ -291,11 +290,11 @@ func (sl *slot) pollCatchUp(now time.Time, excused bool) {
 		sl.catchUpBy = admission.NewDeadline(now, l.cfg.CatchUpTimeout)
 	}
 	overdue := sl.catchUpBy.Expired(now, excused)
-	disconnected := sl.stream == nil || sl.stream.Phase == sequence.StreamIdle
-	if sl.Phase == write.SlotUnproved && overdue && disconnected {
-		sl.clear(sequence.CauseFailover, "its engine is gone, and its evictions since then are unknown")
+	disconnected := sl.stream == nil || sl.stream.Phase == ingest.StreamIdle
+	if sl.Phase == ingest.SlotUnproved && overdue && disconnected {
+		sl.clear(ingest.CauseFailover, "its engine is gone, and its evictions since then are unknown")
 	}
-	if sl.Phase != write.SlotActive || !sl.historyReplayed(overdue) {
+	if sl.Phase != ingest.SlotActive || !sl.historyReplayed(overdue) {
 		sl.catchUpApplied = nil
 		return
 	}
@@ -338,14 +337,14 @@ func (sl *slot) historyReplayed(overdue bool) bool {
 	case st.Gapped && sl.Reg.Condition.Follows(): // one mark must begin before the other ends
 		return false
 	default:
-		mayReplayOlder := st.Provisional() || st.Endpoint == sequence.EndpointSpared
-		return st.Phase.Current() && (st.Endpoint == sequence.EndpointSilent || !mayReplayOlder)
+		mayReplayOlder := st.Provisional() || st.Endpoint == ingest.EndpointSpared
+		return st.Phase.Current() && (st.Endpoint == ingest.EndpointSilent || !mayReplayOlder)
 	}
 }
 
 // replayAdvances reports whether the stream's replay has moved its cursor, or only waits for its turn.
 func (st *stream) replayAdvances() bool {
-	return st.Phase.Replays() && (st.Answer.Stage == sequence.ReplayProgressed || st.rep.turn == waitsForTurn)
+	return st.Phase.Replays() && (st.Answer.Stage == ingest.ReplayProgressed || st.rep.turn == waitsForTurn)
 }
 
 // hasReplayEndpoint reports whether the slot's stream, which need not exist yet, can be replayed.

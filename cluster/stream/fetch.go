@@ -3,11 +3,10 @@ package stream
 import (
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/stream/internal/wire"
 	"github.com/kvcluster/kvcluster/indexer/budget"
 	"github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/indexer/ingest/dump"
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
 )
 
 // No loss is permanent if the engine can dump its cache. If its recovery fails, or a memory limit drops its blocks,
@@ -62,7 +61,7 @@ func (st *stream) tickFetch(now time.Time) {
 		f.at = time.Time{}
 		f.last = now
 		refills := !st.NeedsDump()
-		st.do(st.Become(sequence.EventFetched))
+		st.do(st.Become(ingest.EventFetched))
 		if st.rep != nil {
 			st.rep.refills = refills
 		}
@@ -120,7 +119,7 @@ func (r *replay) admitFetched(now time.Time) bool {
 			}
 			b.Skipped = event.SkipCounts{} // counted already
 			d.cache.Add(b)
-			d.RawBatch = wire.RawBatch{Seq: in.Seq, Digest: in.Digest}
+			d.RawBatch = RawBatch{Seq: in.Seq, Digest: in.Digest}
 		}
 	}
 	st.fetch.size = d.cache.Blocks()
@@ -149,7 +148,7 @@ func (r *replay) admitFetched(now time.Time) bool {
 func (st *stream) fetchFailed() {
 	st.fetch.failures++
 	if st.Gapped && st.fetch.failures >= dumpAttempts {
-		st.do(st.Clear(st.facts(), sequence.CauseGap, 0, "events are missing, and %d requests for a dump have failed", dumpAttempts))
+		st.do(st.Clear(st.facts(), ingest.CauseGap, 0, "events are missing, and %d requests for a dump have failed", dumpAttempts))
 	}
 }
 

@@ -7,8 +7,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/cluster/state"
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -126,7 +125,7 @@ func (s *source) lossForSuccessor() (loss state.Loss) {
 	for _, sl := range s.slots {
 		sl.report.AddLoss(&loss, state.RankBit(sl.rank), s.loop.tl.Now())
 	}
-	loss.Silent = st.Endpoint == sequence.EndpointSilent && s.connected
+	loss.Silent = st.Endpoint == ingest.EndpointSilent && s.connected
 	if st.Provisional() {
 		loss.Base = st.Base
 	}
@@ -146,7 +145,7 @@ func (s *source) progress(now time.Time) transfer.Progress {
 		Settled:     min(now.Sub(s.opened), now.Sub(s.lastConn)) >= subscribeSettle,
 		Quiet:       wasQuiet && h.wasQuiet,
 		Live:        st.liveForHandover(),
-		Waiting:     st.Phase == sequence.StreamWaiting || st.heldBySlot(),
+		Waiting:     st.Phase == ingest.StreamWaiting || st.heldBySlot(),
 		Applied:     !slices.ContainsFunc(h.applied, func(applied func() bool) bool { return !applied() }),
 		Cursor:      st.position(),
 		Continuable: s.continuable(),
@@ -170,7 +169,7 @@ func (s *source) progress(now time.Time) transfer.Progress {
 	}
 	for _, sl := range s.slots {
 		x.Busy = x.Busy || !sl.Phase.Writes() || sl.Reg.CatchingUp
-		x.Stranded = x.Stranded || sl.Phase == write.SlotStranded
+		x.Stranded = x.Stranded || sl.Phase == ingest.SlotStranded
 	}
 	return x
 }
@@ -179,7 +178,7 @@ func (s *source) progress(now time.Time) transfer.Progress {
 // seems usable must end first, and so must a probe that delays such a check.
 func (st *stream) liveForHandover() bool {
 	caughtUp := st.Phase.Current() && !st.Broken && st.held.len() == 0
-	checking := st.Phase == sequence.StreamChecking || st.Phase == sequence.StreamProbing && st.src.hand.checkDue
+	checking := st.Phase == ingest.StreamChecking || st.Phase == ingest.StreamProbing && st.src.hand.checkDue
 	return caughtUp && (!checking || st.NeedsCheck())
 }
 
@@ -189,7 +188,7 @@ func (s *source) continuable() bool {
 	if st.hasSlot(func(sl *slot) bool { return !sl.Continuable(sl.events.IndexedGroup()) }) {
 		return false
 	}
-	return !st.Provisional() || st.History == sequence.HistoryShort && s.connected
+	return !st.Provisional() || st.History == ingest.HistoryShort && s.connected
 }
 
 // movable reports whether a handover that began now would keep the source's blocks.
@@ -206,7 +205,7 @@ func (st *stream) position() state.Position {
 func (s *source) freeze() {
 	st := s.streams[0]
 	if st.Phase.Current() {
-		st.do(st.Become(sequence.EventHeld))
+		st.do(st.Become(ingest.EventHeld))
 		s.hand.position = st.position()
 	}
 	for _, sl := range s.slots {
@@ -220,8 +219,8 @@ func (s *source) freeze() {
 // thaw processes what was buffered while the source was frozen.
 func (s *source) thaw() {
 	switch st := s.streams[0]; {
-	case st.Phase == sequence.StreamWaiting:
-		st.do(st.Become(sequence.EventStarted))
+	case st.Phase == ingest.StreamWaiting:
+		st.do(st.Become(ingest.EventStarted))
 		st.settle()
 	case s.connected:
 		st.onConnect()
@@ -264,7 +263,7 @@ func (st *stream) splice() transfer.Splice {
 			held.pop()
 		}
 		st.advance(at.Sequence, at.Digest)
-		st.History = sequence.HistoryComplete // each slot inherits its own record of missed batches
+		st.History = ingest.HistoryComplete // each slot inherits its own record of missed batches
 		st.lastActivity = s.loop.tl.Now()
 	}
 	return outcome

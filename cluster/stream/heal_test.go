@@ -12,7 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
 	"github.com/kvcluster/kvcluster/indexer/event/enginehash"
-	"github.com/kvcluster/kvcluster/indexer/ingest/heal"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -285,7 +285,7 @@ func TestPoolIsCreditedFromHashes(t *testing.T) {
 
 		worker.publish(batch(store("", "xyz")))
 		master.publish(batch(pooled(hash("x")), pooled(hash("xy")), pooled(hash("xyz")), on("cpu", remove("xyz"))))
-		w.wait(heal.MaxDumpDelay)
+		w.wait(ingest.MaxDumpDelay)
 		equal(t, "through another worker", w.tier("xyz", indexer.Host), 2)
 	})
 }

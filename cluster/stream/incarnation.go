@@ -6,9 +6,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/cluster/stream/internal/diagnose"
-	"github.com/kvcluster/kvcluster/indexer/ingest/heal"
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -45,7 +43,7 @@ func (sl *slot) begin(r catalog.Rank) {
 	unproposed := sl.Phase.Writes() // by this node
 	healing := sl.heal.Active()
 	if unproposed && sl.Used {
-		sl.report.NoteDiscard(sequence.CauseFailover, now)
+		sl.report.NoteDiscard(ingest.CauseFailover, now)
 	}
 	if sl.Reg.Incarnation != 0 {
 		sl.Wipe()
@@ -62,16 +60,16 @@ func (sl *slot) begin(r catalog.Rank) {
 	sl.drain()
 	// If a previous ingest node proposed the incarnation, it lacks the batches that were applied here.
 	if st := sl.stream; unproposed && st != nil {
-		st.do(st.Clear(st.facts(), sequence.CauseRestart, 0, "another node ended the incarnation"))
+		st.do(st.Clear(st.facts(), ingest.CauseRestart, 0, "another node ended the incarnation"))
 	}
 }
 
 // clear ends the incarnation because its blocks can no longer be trusted. It counts the cause, clears the blocks
 // and proposes a new incarnation (rule G1). If the engine may still hold the blocks, their chains are first
 // salvaged for healing. Under KeepOnLoss, a loss only degrades the slot. An unused slot keeps its incarnation.
-func (sl *slot) clear(cause sequence.ClearCause, why string) {
+func (sl *slot) clear(cause ingest.ClearCause, why string) {
 	now := sl.src.loop.tl.Now()
-	held := sl.Used && sl.Phase.Writes() || sl.Phase == write.SlotUnproved
+	held := sl.Used && sl.Phase.Writes() || sl.Phase == ingest.SlotUnproved
 	switch {
 	case sl.reloader().keepBlocks():
 		return
@@ -84,7 +82,7 @@ func (sl *slot) clear(cause sequence.ClearCause, why string) {
 	case cause.Loss():
 		sl.N.Degraded++
 		sl.N.Clears[cause]++
-	case held && cause == sequence.CauseRefill:
+	case held && cause == ingest.CauseRefill:
 		sl.N.Clears[cause]++
 	case held:
 		sl.report.NoteDiscard(cause, now)
@@ -92,7 +90,7 @@ func (sl *slot) clear(cause sequence.ClearCause, why string) {
 	switch {
 	case !sl.Phase.Writes():
 		sl.queue.clear()
-	case sl.Phase == write.SlotActive && !sl.Used:
+	case sl.Phase == ingest.SlotActive && !sl.Used:
 		sl.Degraded = ""
 	default:
 		sl.endIncarnation(cause, why, now)
@@ -100,10 +98,10 @@ func (sl *slot) clear(cause sequence.ClearCause, why string) {
 }
 
 // endIncarnation salvages or clears the blocks of a slot that writes, and schedules its next incarnation.
-func (sl *slot) endIncarnation(cause sequence.ClearCause, why string, now time.Time) {
+func (sl *slot) endIncarnation(cause ingest.ClearCause, why string, now time.Time) {
 	event := transfer.Ended
 	f := &sl.report.Failover
-	f.Recent = sl.Phase == write.SlotUnproved
+	f.Recent = sl.Phase == ingest.SlotUnproved
 	if f.Recent {
 		event = transfer.Disproved
 		f.Why = why
@@ -111,7 +109,7 @@ func (sl *slot) endIncarnation(cause sequence.ClearCause, why string, now time.T
 		resumed := sl.stream != nil && sl.stream.Cursor.Set
 		sl.Missed = sl.Missed && (resumed || cause.Loss())
 	}
-	if cause >= sequence.CauseUnproved {
+	if cause >= ingest.CauseUnproved {
 		if sl.salvage() {
 			event = transfer.Lost
 		}
@@ -133,7 +131,7 @@ func (sl *slot) salvage() bool {
 	l := sl.src.loop
 	incarnation := sl.Reg.Incarnation
 	finish := func() {
-		if sl.Reg.Incarnation == incarnation && sl.Phase == write.SlotSalvaging {
+		if sl.Reg.Incarnation == incarnation && sl.Phase == ingest.SlotSalvaging {
 			sl.become(transfer.Salvaged)
 			sl.Wipe()
 			sl.tick(l.tl.Now())
@@ -142,7 +140,7 @@ func (sl *slot) salvage() bool {
 	if !sl.heal.Salvage(sl.adoption.dump, func() { l.tl.Post(finish) }) {
 		return false
 	}
-	l.tl.AfterFunc(heal.SalvageTimeout, finish)
+	l.tl.AfterFunc(ingest.SalvageTimeout, finish)
 	return sl.adoption.dump == nil
 }
 
@@ -172,16 +170,16 @@ func (sl *slot) proposeIncarnation() {
 	send := func(done func(error)) {
 		l.m.deps.Log.NewIncarnation(s.spec.Worker, sl.rank, sl.Reg.Incarnation, s.epoch, done)
 	}
-	if sl.Phase == write.SlotUnassigned {
+	if sl.Phase == ingest.SlotUnassigned {
 		what = "slot for discovered rank"
 		send = func(done func(error)) { l.m.deps.Log.Discover(s.spec.ID, sl.rank, done) }
 	}
 	l.propose(&sl.renewal, nil, l.cfg.RetryMax, send, func(err error) {
-		if err == nil || sl.Phase == write.SlotGone {
+		if err == nil || sl.Phase == ingest.SlotGone {
 			return
 		}
 		sl.fail("%s: %v", what, err)
-		if sl.Phase == write.SlotReplacing { // the other ranks of the stream do not wait for it
+		if sl.Phase == ingest.SlotReplacing { // the other ranks of the stream do not wait for it
 			sl.become(transfer.RenewalRefused)
 			s.resumeStreams()
 		}

@@ -12,7 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/indexer/sink"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -217,7 +217,7 @@ func TestInheritShed(t *testing.T) {
 // Dumps do not contain orphans. The cursor stays before the oldest orphan's batch, so that the successor replays
 // them. That works only within sequence.DigestWindow batches.
 func TestInheritOrphans(t *testing.T) {
-	for back, kept := range map[int]bool{0: true, 3: true, sequence.DigestWindow - 3: true, sequence.DigestWindow - 2: false} {
+	for back, kept := range map[int]bool{0: true, 3: true, ingest.DigestWindow - 3: true, ingest.DigestWindow - 2: false} {
 		runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 			e := w.engine("e1", true)
 			w.register("w1", e)

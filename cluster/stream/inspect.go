@@ -4,7 +4,7 @@ import (
 	"net/url"
 	"time"
 
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -66,7 +66,7 @@ func (sl *slot) followConnection() {
 	}
 	// The subscription must be in effect first, or a prompt could fall between the response and the first batch.
 	sl.inspection = inspection{connection: s.n.Connects, server: sl.ownServer(), retryAt: s.lastConn.Add(s.loop.cfg.Tick)}
-	sl.Facts = write.EngineFacts{}
+	sl.Facts = ingest.EngineFacts{}
 }
 
 // inheritUnused follows the handover of a stream without batches. Only the engine's response can have ended the
@@ -92,7 +92,7 @@ func (sl *slot) onInspection(facts EngineFacts, err error) {
 	}
 	in.server = nil
 	facts.Unused = facts.Unused && sl.report.LastBatch.Before(s.lastConn)
-	sl.Facts = write.EngineFacts(facts)
+	sl.Facts = ingest.EngineFacts(facts)
 	s.markDirty()
 }
 

@@ -4,21 +4,20 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
-	"github.com/kvcluster/kvcluster/cluster/stream/internal/intake"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
 // Package intake pauses and resumes late streams. A stream is its intake.FlowOwner.
 
-func (l *loop) newIntake() *intake.IntakeLoop {
-	return intake.NewIntakeLoop(intake.IntakeConfig{
+func (l *loop) newIntake() *IntakeLoop {
+	return NewIntakeLoop(IntakeConfig{
 		Transport: l.tl,
 		Node:      l.cfg.Admission,
 		Loops:     l.cfg.Loops,
 		Publish:   l.publishLagging,
 		Sources:   func() int { return len(l.sources) },
 		Frames:    func() (written, applied uint64) { return l.w.Written(), l.w.Applied() },
-		Streams: func(yield func(*intake.Flow) bool) {
+		Streams: func(yield func(*Flow) bool) {
 			for _, s := range l.sources {
 				if s.sock != nil && !yield(&s.streams[0].flow) {
 					return
@@ -37,14 +36,14 @@ func (st *stream) FlowSocket() transport.Socket {
 }
 
 // Move implements intake.FlowOwner.
-func (st *stream) Move() intake.FlowMove {
+func (st *stream) Move() FlowMove {
 	switch st.src.hand.phase {
 	case transfer.Steady:
-		return intake.FlowStaying
+		return FlowStaying
 	case transfer.Frozen:
-		return intake.FlowFrozen
+		return FlowFrozen
 	}
-	return intake.FlowMoving
+	return FlowMoving
 }
 
 // CanFailOver implements intake.FlowOwner.

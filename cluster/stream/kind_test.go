@@ -6,7 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/stream/internal/wire"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
 	"github.com/kvcluster/kvcluster/transport"
 )
@@ -14,7 +13,7 @@ import (
 // dumpingKind is a kind whose messages hold several events, with IDs from 1. Recovery uses no socket, encodes the
 // events anew, and responds with a dump unless the request begins among the last few events.
 type dumpingKind struct {
-	wire.StreamKind
+	StreamKind
 	loop   transport.Loop
 	e      *mockEngine
 	events []encode.Event // by ID minus 1
@@ -31,11 +30,11 @@ func (w *world) dumpingEngine() *dumpingKind {
 	return k
 }
 
-func eventBatch(id uint64, payload []byte) wire.RawBatch {
-	return wire.RawBatch{Seq: id, Digest: id << 16, Payload: payload}
+func eventBatch(id uint64, payload []byte) RawBatch {
+	return RawBatch{Seq: id, Digest: id << 16, Payload: payload}
 }
 
-func (k *dumpingKind) Split(dst []wire.RawBatch, frames [][]byte) ([]byte, []wire.RawBatch, error) {
+func (k *dumpingKind) Split(dst []RawBatch, frames [][]byte) ([]byte, []RawBatch, error) {
 	for i, payload := range frames[1:] {
 		dst = append(dst, eventBatch(binary.BigEndian.Uint64(frames[0])+uint64(i), payload))
 	}
@@ -55,11 +54,11 @@ func (k *dumpingKind) publish(events ...encode.Event) {
 
 type dumpingRequest struct {
 	k      *dumpingKind
-	r      wire.ReplayReceiver
+	r      ReplayReceiver
 	closed bool
 }
 
-func (k *dumpingKind) OpenReplay(_ string, _ int64, r wire.ReplayReceiver) (transport.ReplaySocket, error) {
+func (k *dumpingKind) OpenReplay(_ string, _ int64, r ReplayReceiver) (transport.ReplaySocket, error) {
 	q := &dumpingRequest{k: k, r: r}
 	q.post(r.OnConnect)
 	return q, nil
@@ -78,16 +77,16 @@ func (q *dumpingRequest) post(fn func()) {
 
 func (q *dumpingRequest) Request(start uint64) error {
 	k, last := q.k, uint64(len(q.k.events))
-	reply := func(r wire.ReplayReply) { q.post(func() { q.r.OnReply(r) }) }
+	reply := func(r ReplayReply) { q.post(func() { q.r.OnReply(r) }) }
 	if start == 0 || start+dumpingKindBuffer <= last {
 		k.dumps++
-		reply(wire.ReplayReply{Type: wire.ReplyDump, RawBatch: eventBatch(last, batch(slices.Insert(slices.Clone(k.cache), 0, cleared())...))})
+		reply(ReplayReply{Type: ReplyDump, RawBatch: eventBatch(last, batch(slices.Insert(slices.Clone(k.cache), 0, cleared())...))})
 	} else {
 		for id := start; id <= last; id++ {
-			reply(wire.ReplayReply{RawBatch: eventBatch(id, batch(k.events[id-1]))})
+			reply(ReplayReply{RawBatch: eventBatch(id, batch(k.events[id-1]))})
 		}
 	}
-	reply(wire.ReplayReply{Type: wire.ReplyEnd})
+	reply(ReplayReply{Type: ReplyEnd})
 	return nil
 }
 

@@ -4,12 +4,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/stream/internal/wire"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/budget"
 	"github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/indexer/ingest/dump"
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -43,21 +42,21 @@ type loader struct {
 
 // load is a dump that has arrived.
 type load struct {
-	wire.RawBatch // without a payload
-	cache         *dump.Cache
-	tr            *translate.Translator // that it is being loaded into; nil = not begun
-	restricted    bool                  // only the blocks in demand are loaded
-	uncompared    int                   // see translate.Translator.Retain
+	RawBatch   // without a payload
+	cache      *dump.Cache
+	tr         *translate.Translator // that it is being loaded into; nil = not begun
+	restricted bool                  // only the blocks in demand are loaded
+	uncompared int                   // see translate.Translator.Retain
 }
 
 // onCache queues a dump, unless the stream has all of it.
-func (r *replay) onCache(reply wire.ReplayReply) {
+func (r *replay) onCache(reply ReplayReply) {
 	st := r.st
 	l := st.src.loop
 	r.bytes += int64(reply.Cache.Blocks() * dump.BlockBytes)
 	if !st.OnCache(reply.Seq) {
 		r.dump(reply.RawBatch)
-		r.OnReply(wire.ReplayReply{Type: wire.ReplyEnd})
+		r.OnReply(ReplayReply{Type: ReplyEnd})
 		return
 	}
 	st.acceptRun()
@@ -81,7 +80,7 @@ func (m *Manager) Loading() bool {
 }
 
 func (r *replay) noteLoading(now time.Time) {
-	if r.st.Phase == sequence.StreamJoining || r.refills {
+	if r.st.Phase == ingest.StreamJoining || r.refills {
 		r.st.src.loop.m.loadedAt.Store(new(now))
 	}
 }
@@ -156,10 +155,10 @@ func (r *replay) loadPiece(now time.Time) (steps int) {
 	case d.tr == sl.Tr:
 		sl.Begin()
 	case d.tr != nil: // the incarnation has been replaced
-		st.do(st.Become(sequence.EventAbandoned))
+		st.do(st.Become(ingest.EventAbandoned))
 		return 0
-	case st.Phase == sequence.StreamFetching && !r.admitFetched(now):
-		st.do(st.Become(sequence.EventDismissed))
+	case st.Phase == ingest.StreamFetching && !r.admitFetched(now):
+		st.do(st.Become(ingest.EventDismissed))
 		return 0
 	default:
 		r.beginLoad(now)

@@ -9,14 +9,9 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/stream/internal/diagnose"
-	"github.com/kvcluster/kvcluster/cluster/stream/internal/dynamokind"
-	"github.com/kvcluster/kvcluster/cluster/stream/internal/intake"
-	"github.com/kvcluster/kvcluster/cluster/stream/internal/wire"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/ingest"
-	"github.com/kvcluster/kvcluster/indexer/ingest/heal"
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
 	"github.com/kvcluster/kvcluster/indexer/sink"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -27,44 +22,44 @@ import (
 // which are constant once Manager.Run has set w, and may use behind, lagging and the atomic fields of lag
 // and uncommitted. All other fields, and the sources that they refer to, belong to the loop goroutine.
 type loop struct {
-	m           *Manager              // the owner of this loop
-	cfg         *Config               // points to Manager.cfg
-	index       int                   // in Manager.loops
-	tl          transport.Loop        // runs the goroutine, its sockets and its timers
-	w           sink.Writer           // receives the frames of all slots of this loop
-	dec         Decoder               // of engines
-	engines     wire.StreamKind       // see kindOf
-	dynamo      dynamokind.DynamoLoop // see kindOf
-	batches     []wire.RawBatch       // buffer for those of one message
-	log         *slog.Logger          // has the loop index as an attribute
-	rnd         *rand.Rand            // for jitter
-	sources     map[uint64]*source    // by ID; excludes sources on standby for a handover
-	schedule    schedule              // schedules the sources' ticks
+	m           *Manager           // the owner of this loop
+	cfg         *Config            // points to Manager.cfg
+	index       int                // in Manager.loops
+	tl          transport.Loop     // runs the goroutine, its sockets and its timers
+	w           sink.Writer        // receives the frames of all slots of this loop
+	dec         Decoder            // of engines
+	engines     StreamKind         // see kindOf
+	dynamo      DynamoLoop         // see kindOf
+	batches     []RawBatch         // buffer for those of one message
+	log         *slog.Logger       // has the loop index as an attribute
+	rnd         *rand.Rand         // for jitter
+	sources     map[uint64]*source // by ID; excludes sources on standby for a handover
+	schedule    schedule           // schedules the sources' ticks
 	rounds      handoverRounds
-	watched     map[*source]bool   // sources that poll visits; see watch
-	pollDue     time.Time          // time of the next poll; zero = none is scheduled
-	attempts    uint64             // ID of the latest proposal attempt
-	bound       map[string]*bound  // listening sockets, by endpoint
-	purges      []*purge           // retired slots whose Purged command has not succeeded yet
-	buffers     bufferLimit        // memory limit of all backlogs
-	replays     replayQueue        // admission of replays
-	loader      loader             // of dumps
-	intake      *intake.IntakeLoop // admission of late streams
-	lag         diagnose.LagMeter  // lag histogram
-	lagTick     bool               // settleLag is scheduled
-	tickDue     time.Time          // time of the next tick
-	probes      int                // probes and checks begun in this tick
-	adopted     time.Time          // when the latest adoption got its response
-	stalled     bool               // the latest tick was late, so the time before it counts towards no deadline
-	slow        slowResponse       // see replay.excused
-	uncommitted uncommittedDoubts  // see Manager.AppendCleared
-	out         write.Output       // after its first error the sources have the state Failed, so no frame is dropped silently
+	watched     map[*source]bool  // sources that poll visits; see watch
+	pollDue     time.Time         // time of the next poll; zero = none is scheduled
+	attempts    uint64            // ID of the latest proposal attempt
+	bound       map[string]*bound // listening sockets, by endpoint
+	purges      []*purge          // retired slots whose Purged command has not succeeded yet
+	buffers     bufferLimit       // memory limit of all backlogs
+	replays     replayQueue       // admission of replays
+	loader      loader            // of dumps
+	intake      *IntakeLoop       // admission of late streams
+	lag         diagnose.LagMeter // lag histogram
+	lagTick     bool              // settleLag is scheduled
+	tickDue     time.Time         // time of the next tick
+	probes      int               // probes and checks begun in this tick
+	adopted     time.Time         // when the latest adoption got its response
+	stalled     bool              // the latest tick was late, so the time before it counts towards no deadline
+	slow        slowResponse      // see replay.excused
+	uncommitted uncommittedDoubts // see Manager.AppendCleared
+	out         ingest.Output     // after its first error the sources have the state Failed, so no frame is dropped silently
 	// flush sends the messages that the writer has batched.
 	flush       func()
 	flushPosted bool               // flushBatch has been posted and has not run yet
 	trimmed     time.Time          // when loop 0 last trimmed the translators' memory
 	scratch     ingest.Scratch     // buffers for translating events
-	healing     heal.HealLoop      // shared by its slots
+	healing     ingest.HealLoop    // shared by its slots
 	decoding    *slot              // slot of the payload that is being decoded; nil = unknown
 	prefetched  int                // blocks of that payload that the slot's translator has prefetched
 	shared      *translate.Scratch // shared by the loop's translators, whose batches never overlap
@@ -142,7 +137,7 @@ func (l *loop) tick() {
 const maxPrefetched = 2048
 
 // kindOf returns the kind of a source's streams.
-func (l *loop) kindOf(s catalog.Source) wire.StreamKind {
+func (l *loop) kindOf(s catalog.Source) StreamKind {
 	if s.IsDynamo() {
 		return l.dynamo.Kind(s)
 	}
@@ -152,7 +147,7 @@ func (l *loop) kindOf(s catalog.Source) wire.StreamKind {
 // decode decodes a batch for slot sl, which is nil if only the payload can identify the slot. Meanwhile the
 // slot's translator prefetches the table entries for the events' hashes. Decoding the tokens takes long enough
 // to hide that memory latency.
-func (s *source) decode(in wire.RawBatch, sl *slot) (*event.Batch, error) {
+func (s *source) decode(in RawBatch, sl *slot) (*event.Batch, error) {
 	l := s.loop
 	l.decoding = sl
 	l.prefetched = 0

@@ -12,13 +12,11 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/cluster/stream/internal/diagnose"
-	"github.com/kvcluster/kvcluster/cluster/stream/internal/wire"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/budget"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/indexer/ingest/dump"
-	"github.com/kvcluster/kvcluster/indexer/ingest/heal"
 	"github.com/kvcluster/kvcluster/indexer/ingest/pool"
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
 	"github.com/kvcluster/kvcluster/indexer/losses"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -43,7 +41,7 @@ type Manager struct {
 	pools   pool.Headroom       // synchronizes itself
 	totals  diagnose.Totals     // has its own lock
 	losses  losses.Table        // has its own lock
-	healer  *heal.Healer        // has its own lock
+	healer  *ingest.Healer      // has its own lock
 
 	usage         atomic.Pointer[budget.Usage] // see Usage
 	usageMeasured chan struct{}                // wakes SampleUses
@@ -110,7 +108,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 		cfg:           cfg,
 		deps:          deps,
 		network:       deps.Network,
-		healer:        heal.NewHealer(),
+		healer:        ingest.NewHealer(),
 		memory:        translate.NewMemory(),
 		orphans:       translate.NewHeadroom(cfg.AllOrphanBytes, nil),
 		usageMeasured: make(chan struct{}, 1),
@@ -158,19 +156,19 @@ func (m *Manager) newLoop(index int, tl transport.Loop) *loop {
 		shared:  translate.NewScratch(),
 		replays: replayQueue{node: &m.replays, post: tl.Post},
 	}
-	l.out = write.Output{Emit: l.emit, CursorEvery: cfg.CursorEvery, Log: l.log}
+	l.out = ingest.Output{Emit: l.emit, CursorEvery: cfg.CursorEvery, Log: l.log}
 	l.out.Protocol15 = deps.commitsDoubts
 	if deps.Cursor != nil {
-		l.out.Cursor = func(c write.Cursor) {
+		l.out.Cursor = func(c ingest.Cursor) {
 			l.flushSoon()
 			deps.Cursor(Cursor(c))
 		}
 	}
-	l.healing = heal.HealLoop{Healer: m.healer, Seed: cfg.HashSeed}
+	l.healing = ingest.HealLoop{Healer: m.healer, Seed: cfg.HashSeed}
 	l.schedule.sources = map[int64][]*source{}
 	l.uncommitted.sources = map[*source]sourceDoubts{}
 	l.intake = l.newIntake()
-	l.engines = &wire.EngineKind{Loop: tl, Decoder: l.dec}
+	l.engines = &EngineKind{Loop: tl, Decoder: l.dec}
 	l.dynamo.Loop = tl
 	l.dynamo.Caller = cfg.DynamoCaller
 	l.dynamo.Pool = &m.dumps
@@ -231,13 +229,13 @@ func (m *Manager) closeLoop(l *loop) {
 // Heal lets slots recover blocks whose announcements they missed, until ctx is done. Without
 // it, such blocks count only when the engine announces them again. Call it at most once.
 func (m *Manager) Heal(ctx context.Context, deps HealDeps) {
-	prompts := func(ctx context.Context, groups []indexer.GroupID) (out []heal.Prompt) {
+	prompts := func(ctx context.Context, groups []indexer.GroupID) (out []ingest.Prompt) {
 		for _, p := range deps.Prompts(ctx, groups) {
-			out = append(out, heal.Prompt(p))
+			out = append(out, ingest.Prompt(p))
 		}
 		return out
 	}
-	m.healer.Run(ctx, heal.HealDeps{Prompts: prompts, DumpSlot: deps.DumpSlot, View: m.view})
+	m.healer.Run(ctx, ingest.HealDeps{Prompts: prompts, DumpSlot: deps.DumpSlot, View: m.view})
 }
 
 func (m *Manager) view() *catalog.View {

@@ -2,7 +2,7 @@ package stream
 
 import (
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 )
 
 // In a handover, the successor gets a slot's orphans by replaying their batches (rule N9). If that replay fails, the
@@ -10,7 +10,7 @@ import (
 
 // orphanReach is the number of batches that the engine must be able to replay. The successor goes back by at most
 // half of them. The other half may leave the buffer during the handover.
-const orphanReach = 2 * sequence.DigestWindow
+const orphanReach = 2 * ingest.DigestWindow
 
 // replaysOrphans reports whether the successor should replay from before the slot's orphans.
 func (sl *slot) replaysOrphans() bool {
@@ -23,15 +23,15 @@ func (sl *slot) replaysOrphans() bool {
 
 // checkForOrphans begins the check as soon as the stream has no other request open.
 func (st *stream) checkForOrphans() {
-	if st.Phase == sequence.StreamLive {
+	if st.Phase == ingest.StreamLive {
 		st.src.hand.checkDue = false
-		st.do(st.Become(sequence.EventChecked))
+		st.do(st.Become(ingest.EventChecked))
 	}
 }
 
 // measuresBuffer reports whether the next request should reach back by orphanReach. An engine that dumps makes up
 // for a short buffer.
 func (st *stream) measuresBuffer() bool {
-	checksOffer := st.Phase == sequence.StreamChecking && st.src.hand.phase == transfer.Offering
+	checksOffer := st.Phase == ingest.StreamChecking && st.src.hand.phase == transfer.Offering
 	return checksOffer && !st.NeedsCheck() && !st.src.dumps()
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/indexer/ingest/pool"
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -334,7 +334,7 @@ func (sl *slot) workOnPool() {
 }
 
 func (sl *slot) mayWorkOnPool() bool {
-	return sl.Phase == write.SlotActive && sl.Tr != nil && sl.src.hand.phase != transfer.Frozen
+	return sl.Phase == ingest.SlotActive && sl.Tr != nil && sl.src.hand.phase != transfer.Frozen
 }
 
 func (sl *slot) schedulePool() {

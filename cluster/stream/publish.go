@@ -7,7 +7,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/cluster/stream/internal/diagnose"
 	"github.com/kvcluster/kvcluster/indexer"
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/indexer/losses"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -175,9 +175,9 @@ func (s *source) state(sl *slot) State {
 	for _, x := range s.streams {
 		switch {
 		case sl != nil && x != sl.stream:
-		case x.Phase == sequence.StreamConflicted:
+		case x.Phase == ingest.StreamConflicted:
 			return Failed
-		case x.Phase.Replays() || x.Phase == sequence.StreamWaiting || x.awaitsDump():
+		case x.Phase.Replays() || x.Phase == ingest.StreamWaiting || x.awaitsDump():
 			st = CatchingUp
 		case x.Phase.Current() && st == Pending:
 			st = Active

@@ -7,9 +7,8 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/indexer/ingest/pool"
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
 )
 
 // A pool whose master lists its keys keeps its claims across gaps, restarts of the master and failovers, because
@@ -127,7 +126,7 @@ func (r *reload) startOver() {
 
 // keepBlocks requests a reload in place of a clear, unless the master does not respond. r may be nil.
 func (r *reload) keepBlocks() bool {
-	if !r.responds() || r.sl.Phase != write.SlotActive {
+	if !r.responds() || r.sl.Phase != ingest.SlotActive {
 		return false
 	}
 	r.stale = true
@@ -193,7 +192,7 @@ func (r *reload) tick(now time.Time) {
 		r.last = 0
 		r.startOver()
 	}
-	live := s.connected && sl.stream != nil && sl.stream.Phase.Current() && sl.Phase == write.SlotActive
+	live := s.connected && sl.stream != nil && sl.stream.Phase.Current() && sl.Phase == ingest.SlotActive
 	switch {
 	case r.cancel != nil, r.stage != reloadIdle:
 	case r.leaderInDoubt(now):
@@ -378,7 +377,7 @@ func (r *reload) onList(state pool.State, err, probeErr error, repairs bool) {
 func (r *reload) giveUp(why string) {
 	r.stale = false
 	r.sl.Missed = true
-	r.sl.clear(sequence.CauseGap, why)
+	r.sl.clear(ingest.CauseGap, why)
 }
 
 func (r *reload) endListing(complete bool) {

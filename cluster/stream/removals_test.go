@@ -9,7 +9,6 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/engines/recorded"
 	"github.com/kvcluster/kvcluster/chaos/testtier"
-	"github.com/kvcluster/kvcluster/cluster/stream/internal/wire"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
@@ -89,7 +88,7 @@ func (w *claimWriter) claims() map[blockClaim]int {
 func compareMerging(t *testing.T, blockSize uint32, stride int, payloads [][]byte) {
 	mergedIndex, plainIndex := newClaimWriter(), newClaimWriter()
 	merged, plain := benchStream(t, mergedIndex, blockSize), benchStream(t, plainIndex, blockSize)
-	plain.src.kind.(*wire.EngineKind).Decoder = event.NewDecoder(event.DecoderConfig{KeepSparse: true})
+	plain.src.kind.(*EngineKind).Decoder = event.NewDecoder(event.DecoderConfig{KeepSparse: true})
 	for seq, payload := range payloads {
 		merged.receive(uint64(seq), payload)
 		plain.receive(uint64(seq), payload)
@@ -172,11 +171,11 @@ func TestMergedRemovalsOfRandomStreams(t *testing.T) {
 
 // removalCounter counts the decoded removals, each of which is one call of the translator.
 type removalCounter struct {
-	wire.StreamKind
+	StreamKind
 	removals int
 }
 
-func (c *removalCounter) Decode(in wire.RawBatch) (*event.Batch, error) {
+func (c *removalCounter) Decode(in RawBatch) (*event.Batch, error) {
 	b, err := c.StreamKind.Decode(in)
 	for i := 0; err == nil && i < len(b.Events); i++ {
 		if b.Events[i].Kind == event.Removed {

@@ -5,8 +5,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/stream/internal/diagnose"
-	"github.com/kvcluster/kvcluster/cluster/stream/internal/wire"
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
@@ -50,7 +49,7 @@ func (st *stream) begin() {
 	r.extend(r.requestedAt)
 	st.rep = r
 	s.n.Replays++
-	if !st.Phase.Replays() && st.Phase != sequence.StreamFetching {
+	if !st.Phase.Replays() && st.Phase != ingest.StreamFetching {
 		s.n.Probes++
 	}
 	sock, err := s.kind.OpenReplay(s.replayEndpoint(st.rank), l.cfg.MaxMessage, r)
@@ -71,7 +70,7 @@ func (st *stream) begin() {
 func (r *replay) mustQueue() bool {
 	st := r.st
 	responds := !st.Endpoint.Mute()
-	full := st.Phase == sequence.StreamJoining || !st.Cursor.Set || r.start != st.Cursor.Seq && !r.measures
+	full := st.Phase == ingest.StreamJoining || !st.Cursor.Set || r.start != st.Cursor.Seq && !r.measures
 	switch {
 	case responds && full:
 		return true
@@ -132,7 +131,7 @@ func (r *replay) tick(now time.Time) {
 	expired := r.deadline.Expired(now, r.excused(now))
 	switch {
 	case expired && isShortage(r.err):
-		st.do(sequence.Step{Ask: true})
+		st.do(ingest.Step{Ask: true})
 	case expired:
 		r.expire()
 	case r.turn == hasTurn && r.turnExpired(now):
@@ -154,8 +153,8 @@ func (r *replay) turnExpired(now time.Time) bool {
 func (r *replay) expire() {
 	st := r.st
 	f := st.facts()
-	fetching := st.Phase == sequence.StreamFetching
-	if !st.Phase.Replays() && !fetching && st.Answer.Stage < sequence.ReplayBegun {
+	fetching := st.Phase == ingest.StreamFetching
+	if !st.Phase.Replays() && !fetching && st.Answer.Stage < ingest.ReplayBegun {
 		st.src.n.ProbesSilent++
 	}
 	if f.Dumps && !r.stuck { // live batches have waited for dumpTimeout
@@ -211,23 +210,23 @@ func (st *stream) noteOversize(limit int64) {
 }
 
 // OnReply implements wire.ReplayReceiver.
-func (r *replay) OnReply(reply wire.ReplayReply) {
+func (r *replay) OnReply(reply ReplayReply) {
 	st := r.st
 	s := st.src
 	switch {
 	case st.rep != r:
-	case reply.Type == wire.ReplyMalformed:
+	case reply.Type == ReplyMalformed:
 		r.stuck = true
 		s.n.Malformed++
 		s.fail("%v", reply.Err)
-	case reply.Type == wire.ReplyBusy:
+	case reply.Type == ReplyBusy:
 		r.stuck = true
 		r.busy = true
 		st.OnBusy()
 		s.lastNote = s.message("%v", reply.Err)
 	case reply.Cache != nil:
 		r.onCache(reply)
-	case reply.Type == wire.ReplyTooLarge:
+	case reply.Type == ReplyTooLarge:
 		st.noteOversize(reply.Limit)
 		st.do(st.OnOversize(st.facts(), reply.Seq))
 		st.settle()
@@ -237,7 +236,7 @@ func (r *replay) OnReply(reply wire.ReplayReply) {
 }
 
 // receive handles a batch, a dump or the end marker.
-func (r *replay) receive(reply wire.ReplayReply) {
+func (r *replay) receive(reply ReplayReply) {
 	st := r.st
 	s := st.src
 	if r.bytes == 0 {
@@ -245,7 +244,7 @@ func (r *replay) receive(reply wire.ReplayReply) {
 	}
 	s.markDirty()
 	r.bytes += int64(len(reply.Payload))
-	r.ended = reply.Type == wire.ReplyEnd
+	r.ended = reply.Type == ReplyEnd
 	r.stuck = true
 	before := st.Answer
 	switch {
@@ -253,13 +252,13 @@ func (r *replay) receive(reply wire.ReplayReply) {
 		st.do(st.OnEnd(st.facts()))
 	case reply.HasTopic && !s.acceptsTopic(reply.Topic):
 		st.onOtherTopic(reply.Topic)
-	case reply.Type == wire.ReplyDump:
+	case reply.Type == ReplyDump:
 		r.dump(reply.RawBatch)
 	default:
 		r.batch(reply.RawBatch)
 	}
 	// Only progress extends the deadline: a response that repeats itself must not block the live batches.
-	if st.rep == r && st.Answer != before && st.Answer.Stage >= sequence.ReplayBegun {
+	if st.rep == r && st.Answer != before && st.Answer.Stage >= ingest.ReplayBegun {
 		r.stuck = false
 		r.extend(s.loop.tl.Now())
 	}
@@ -267,7 +266,7 @@ func (r *replay) receive(reply wire.ReplayReply) {
 }
 
 // batch passes a replayed batch to package sequence, and applies it or uses it as proof.
-func (r *replay) batch(in wire.RawBatch) {
+func (r *replay) batch(in RawBatch) {
 	st := r.st
 	seq := in.Seq
 	digest := in.Digest
@@ -280,12 +279,12 @@ func (r *replay) batch(in wire.RawBatch) {
 	step := st.Sequencer.OnReply(st.facts(), seq, digest)
 	st.do(step)
 	switch {
-	case step.Fate == sequence.FateProof && cursor.Inherited:
+	case step.Fate == ingest.FateProof && cursor.Inherited:
 		st.seen.Add(seq, digest)
 		fallthrough
-	case step.Fate == sequence.FateProof:
+	case step.Fate == ingest.FateProof:
 		st.verify(seq, digest)
-	case step.Fate == sequence.FateApply:
+	case step.Fate == ingest.FateApply:
 		if !cursor.Set {
 			st.oldest = 0
 			if beganLate {
@@ -299,11 +298,11 @@ func (r *replay) batch(in wire.RawBatch) {
 }
 
 // dump replaces the content of the stream's slots as one batch, so their incarnations continue.
-func (r *replay) dump(in wire.RawBatch) {
+func (r *replay) dump(in RawBatch) {
 	st := r.st
 	step := st.OnDump(st.facts(), in.Seq, in.Digest)
 	st.do(step)
-	if step.Fate == sequence.FatePostpone {
+	if step.Fate == ingest.FatePostpone {
 		return
 	}
 	for _, sl := range st.slots { // whatever they inherited is about to be replaced, or is as of this batch
@@ -312,7 +311,7 @@ func (r *replay) dump(in wire.RawBatch) {
 		}
 	}
 	st.dropHeldBefore(in.Seq + 1)
-	if step.Fate == sequence.FateApply {
+	if step.Fate == ingest.FateApply {
 		st.src.n.ReplayedBatches++
 		st.process(in, nil, true)
 	}

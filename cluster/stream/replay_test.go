@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 )
 
 // replayFault is a misbehavior of a replay endpoint, with its expected outcome.
@@ -254,7 +254,7 @@ func TestReplayOvertakesLive(t *testing.T) {
 func TestLongOverlapIsNoRestart(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)
-		for range 3 * sequence.DigestWindow {
+		for range 3 * ingest.DigestWindow {
 			e.record(batch())
 		}
 		e.record(batch(store("", "ab")))

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 )
 
 // replayQueue is a loop's admission queue for full replays, which request an engine's whole buffer. A node that starts
@@ -49,7 +49,7 @@ func (t *replayQueue) limit() int {
 // wait queues a replay. Its request is sent when it gets a turn, which may be immediately.
 func (t *replayQueue) wait(r *replay) {
 	r.turn = waitsForTurn
-	if r.st.Phase == sequence.StreamJoining && r.st.Cursor.Set { // it continues an earlier response, and is usually short
+	if r.st.Phase == ingest.StreamJoining && r.st.Cursor.Set { // it continues an earlier response, and is usually short
 		t.waiting = slices.Insert(t.waiting, 0, r)
 	} else {
 		t.waiting = append(t.waiting, r)

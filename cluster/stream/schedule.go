@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
@@ -131,7 +131,7 @@ func (s *source) steady() bool {
 		proposing := !sl.report.ConditionSettled() || !sl.doubtsSettled()
 		return !sl.Phase.Writes() || sl.heal.Active() || proposing
 	}
-	recovering := func(st *stream) bool { return st.Phase != sequence.StreamLive }
+	recovering := func(st *stream) bool { return st.Phase != ingest.StreamLive }
 	return !slices.ContainsFunc(s.slots, unsettled) && !slices.ContainsFunc(s.streams, recovering)
 }
 

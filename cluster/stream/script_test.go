@@ -88,7 +88,7 @@ func newScriptCluster(t *testing.T) *scriptCluster {
 	c.cursors, c.positions = map[indexer.Slot]Cursor{}, map[replicaKey]indexer.Header{}
 	c.w = &world{t: t, model: "m"}
 	c.w.index = reference.New(reference.Config{OnFault: func(h indexer.Header, err error) { t.Errorf("frame %+v: %v", h, err) }})
-	c.commit(state.Command{Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 8, Replicas: 2}, Protocol: state.Protocol15})
+	c.commit(state.Command{Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 8, Replicas: 2}, Protocol: state.Protocol14})
 	ctx, cancel := context.WithCancel(t.Context())
 	c.stop = func() {
 		cancel()
@@ -102,15 +102,17 @@ func newScriptCluster(t *testing.T) *scriptCluster {
 		n, net := &scriptNode{c: c, name: name}, newScriptNet()
 		n.engine = &mockEngine{net: net, endpoint: "tcp://e:1", replay: "tcp://e:2"}
 		net.engines[n.engine.endpoint], net.replays[n.engine.replay] = n.engine, n.engine
-		var err error
-		n.m, err = New(Config{Layout: shard.Layout{Partitions: 8}, ProbeAfter: -1}, currentProtocol(Deps{
+		deps := currentProtocol(Deps{
 			Network: net, Log: n, Failover: n, Cursor: c.cursor,
 			NewWriter: func() sink.Writer {
 				return scriptWriter{positionChecker{sink.Local{Writer: c.w.index.NewWriter()}, &c.fakeOwners}, n}
 			},
 			Ready:  n.ready,
 			Logger: slog.New(phaseHandler{n}),
-		}))
+		})
+		deps.Supports = func(protocol int) bool { return protocol <= state.Protocol14 } // the scripts show no doubts
+		var err error
+		n.m, err = New(Config{Layout: shard.Layout{Partitions: 8}, ProbeAfter: -1}, deps)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -7,14 +7,10 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/stream/internal/diagnose"
-	"github.com/kvcluster/kvcluster/cluster/stream/internal/wire"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/cpucache"
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/ingest"
-	"github.com/kvcluster/kvcluster/indexer/ingest/heal"
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -25,9 +21,9 @@ type slot struct {
 	src    *source // constant
 	rank   uint32  // constant
 	stream *stream // that feeds the slot; nil until its engine has pushed something
-	write.SlotWriter
+	ingest.SlotWriter
 	events    ingest.Interpreter
-	heal      heal.Healing
+	heal      ingest.Healing
 	pool      *poolState         // nil unless the publisher is a Mooncake master
 	adoption  adoption           // reset at every phase change
 	footprint cpucache.Footprint // see noteFootprint
@@ -54,7 +50,7 @@ type incarnation struct {
 
 func newSlot(s *source, rank uint32) *slot {
 	sl := &slot{src: s, rank: rank, queue: s.loop.newBacklog()}
-	sl.SlotWriter = write.SlotWriter{Out: &s.loop.out, Source: &s.spec, Epoch: s.epoch, Dumps: s.kind.Dumps()}
+	sl.SlotWriter = ingest.SlotWriter{Out: &s.loop.out, Source: &s.spec, Epoch: s.epoch, Dumps: s.kind.Dumps()}
 	sl.events = ingest.Interpreter{SlotWriter: &sl.SlotWriter, Heal: &sl.heal, Scratch: &s.loop.scratch}
 	sl.report = diagnose.Rank{SlotWriter: &sl.SlotWriter, Events: &sl.events}
 	sl.setIncarnation(catalog.Rank{}, false)
@@ -68,9 +64,9 @@ func newSlot(s *source, rank uint32) *slot {
 func (sl *slot) setIncarnation(r catalog.Rank, own bool) {
 	sl.SetTranslator(nil)
 	sl.Reg = r
-	sl.Incarnation = write.Incarnation{}
+	sl.Incarnation = ingest.Incarnation{}
 	sl.incarnation = incarnation{own: own}
-	sl.heal = heal.Healing{SlotWriter: &sl.SlotWriter, Loop: &sl.src.loop.healing}
+	sl.heal = ingest.Healing{SlotWriter: &sl.SlotWriter, Loop: &sl.src.loop.healing}
 	sl.events.Restart(-1)
 	sl.report.Error = diagnose.Message{}
 	sl.report.Failover.Kept = nil
@@ -132,7 +128,7 @@ func (sl *slot) drain() {
 
 // deliver applies a batch, or queues it until the slot has an incarnation. A full queue drops the older
 // batches. That is safe because a new incarnation is empty and can begin at any batch.
-func (sl *slot) deliver(in wire.RawBatch, b *event.Batch) {
+func (sl *slot) deliver(in RawBatch, b *event.Batch) {
 	if sl.Phase.Writes() {
 		sl.apply(in.Seq, b)
 		return
@@ -210,7 +206,7 @@ func (sl *slot) apply(seq uint64, b *event.Batch) {
 	if b.LostRemovals > 0 {
 		sl.N.LostRemoval += uint64(b.LostRemovals)
 		sl.Missed = true
-		sl.clear(sequence.CauseUnreadable, fmt.Sprintf("batch %d has %d unreadable events that may be removals", seq, b.LostRemovals))
+		sl.clear(ingest.CauseUnreadable, fmt.Sprintf("batch %d has %d unreadable events that may be removals", seq, b.LostRemovals))
 	}
 	sl.hastenDoubts()
 }

@@ -8,10 +8,9 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/cluster/stream/internal/diagnose"
-	"github.com/kvcluster/kvcluster/cluster/stream/internal/wire"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event"
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
@@ -24,10 +23,10 @@ type source struct {
 	flowed  bool  // counters or positions have changed since then
 	dueTick int64 // see schedule; 0 = none
 
-	loop     *loop           // constant
-	kind     wire.StreamKind // constant
-	spec     catalog.Source  // from the latest view
-	mooncake bool            // the engine type is a Mooncake master
+	loop     *loop          // constant
+	kind     StreamKind     // constant
+	spec     catalog.Source // from the latest view
+	mooncake bool           // the engine type is a Mooncake master
 
 	sock    transport.Socket // the dialing socket; nil while closed, and if engines push
 	bound   *bound           // the listening socket if engines push; nil while closed
@@ -186,7 +185,7 @@ func (s *source) update(spec catalog.Source, foreign []uint32) {
 // resumeStreams starts the streams that no longer need to wait, and processes their buffered batches.
 func (s *source) resumeStreams() {
 	for _, st := range s.streams {
-		if st.Phase == sequence.StreamWaiting {
+		if st.Phase == ingest.StreamWaiting {
 			st.join()
 		}
 		st.settle()
@@ -331,7 +330,7 @@ func (s *source) resume() {
 	s.lastError = diagnose.Message{}
 	s.markDirty()
 	for _, st := range s.streams {
-		st.do(st.Become(sequence.EventParted))
+		st.do(st.Become(ingest.EventParted))
 	}
 	if s.sock == nil && s.bound == nil {
 		s.open()

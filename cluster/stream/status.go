@@ -5,8 +5,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/stream/internal/diagnose"
 	"github.com/kvcluster/kvcluster/indexer"
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
@@ -44,21 +43,21 @@ const (
 )
 
 // String is the metric label.
-func (r ReplayEnd) String() string { return sequence.ReplayFailure(r).String() }
+func (r ReplayEnd) String() string { return ingest.ReplayFailure(r).String() }
 
 // Result is the outcome of one event.
 type Result uint8
 
 // The results, in the order of RankCounters.Events.
 const (
-	Applied        Result = write.ResultApplied        // it changed the slot, or repeated known blocks
-	Orphaned       Result = write.ResultOrphaned       // its parent is unknown, so its blocks wait and do not count yet
-	UnknownBlock   Result = write.ResultUnknownBlock   // it removes only blocks that the slot does not hold
-	Rejected       Result = write.ResultRejected       // it contradicts earlier events with the same hashes
-	Refused        Result = write.ResultRefused        // the slot's engine hashes do not identify prefixes
-	OtherGroup     Result = write.ResultOtherGroup     // it belongs to a cache group that is not indexed
-	WrongBlockSize Result = write.ResultWrongBlockSize // its block size differs from the index group's
-	NumResults            = write.NumResults
+	Applied        Result = ingest.ResultApplied        // it changed the slot, or repeated known blocks
+	Orphaned       Result = ingest.ResultOrphaned       // its parent is unknown, so its blocks wait and do not count yet
+	UnknownBlock   Result = ingest.ResultUnknownBlock   // it removes only blocks that the slot does not hold
+	Rejected       Result = ingest.ResultRejected       // it contradicts earlier events with the same hashes
+	Refused        Result = ingest.ResultRefused        // the slot's engine hashes do not identify prefixes
+	OtherGroup     Result = ingest.ResultOtherGroup     // it belongs to a cache group that is not indexed
+	WrongBlockSize Result = ingest.ResultWrongBlockSize // its block size differs from the index group's
+	NumResults            = ingest.NumResults
 )
 
 // String is the metric label.
@@ -78,7 +77,7 @@ func (r Result) String() string {
 type SourceCounters diagnose.SourceCounters
 
 // RankCounters are the counters of one rank since this node opened its source.
-type RankCounters write.RankCounters
+type RankCounters ingest.RankCounters
 
 // RankStatus is a snapshot of one (instance, rank).
 type RankStatus struct {

@@ -6,27 +6,24 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/cluster/stream/internal/diagnose"
-	"github.com/kvcluster/kvcluster/cluster/stream/internal/intake"
-	"github.com/kvcluster/kvcluster/cluster/stream/internal/wire"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event"
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // stream is one sequence of batches: all messages of a dialing socket, or those of one rank of a pushing source.
 // The embedded sequence.Sequencer makes the decisions; stream supplies its inputs and carries out each Step.
 type stream struct {
-	sequence.Sequencer
-	src   *source          // constant
-	rank  int64            // the rank of a pushing engine; -1 = the stream carries all ranks of a dialing source
-	slots []*slot          // that it feeds; see source.setSlots
-	seen  sequence.Digests // of the latest applied batches
-	held  backlog          // live batches that wait for a replay, an adoption or a handover
-	rep   *replay          // the open replay request; nil = none
+	ingest.Sequencer
+	src   *source        // constant
+	rank  int64          // the rank of a pushing engine; -1 = the stream carries all ranks of a dialing source
+	slots []*slot        // that it feeds; see source.setSlots
+	seen  ingest.Digests // of the latest applied batches
+	held  backlog        // live batches that wait for a replay, an adoption or a handover
+	rep   *replay        // the open replay request; nil = none
 
-	flow intake.Flow // the lag of the current connection
+	flow Flow // the lag of the current connection
 
 	// The connection counts of a pushing source at the cursor's batch, at the latest live batch, and at a conflict.
 	cursorConns, arrivedConns, conflictConns connCounts
@@ -60,10 +57,10 @@ func (s *source) addStream(rank int64) *stream {
 // used reports whether any slot of the stream may hold blocks.
 func (st *stream) used() bool { return st.hasSlot(func(sl *slot) bool { return sl.Used }) }
 
-func (st *stream) facts() sequence.StreamFacts {
+func (st *stream) facts() ingest.StreamFacts {
 	s := st.src
 	cfg := s.loop.cfg
-	f := sequence.StreamFacts{
+	f := ingest.StreamFacts{
 		Endpoint: s.replayEndpoint(st.rank) != "",
 		Attempts: cfg.ReplayAttempts,
 		Keep:     cfg.OnLoss == KeepOnLoss,
@@ -74,17 +71,17 @@ func (st *stream) facts() sequence.StreamFacts {
 		Replaced: s.replaced(st.cursorConns),
 	}
 	if st.held.len() > 0 {
-		f.Held = sequence.OptionalSeq{Set: true, Seq: st.held.front().Seq}
+		f.Held = ingest.OptionalSeq{Set: true, Seq: st.held.front().Seq}
 		f.Overflowed = st.held.front().afterDrop
 	}
 	return f
 }
 
 // do carries out a step. The caller handles step.Fate.
-func (st *stream) do(step sequence.Step) {
+func (st *stream) do(step ingest.Step) {
 	s := st.src
 	r := st.rep
-	if step == (sequence.Step{Fate: step.Fate}) {
+	if step == (ingest.Step{Fate: step.Fate}) {
 		return
 	}
 	s.markDirty()
@@ -95,17 +92,17 @@ func (st *stream) do(step sequence.Step) {
 		st.acceptRun()
 		s.sole.Announce()
 	}
-	if step.Failure == sequence.FailureTooLarge {
+	if step.Failure == ingest.FailureTooLarge {
 		s.n.ReplayOversized++
 	} else if step.Failed {
 		s.n.ReplayFailed[step.Failure]++
 	}
 	switch step.Event {
-	case sequence.EventStarted:
+	case ingest.EventStarted:
 		s.noteResumed()
-	case sequence.EventJoined, sequence.EventAbandoned:
+	case ingest.EventJoined, ingest.EventAbandoned:
 		st.updateCondition()
-	case sequence.EventFinished:
+	case ingest.EventFinished:
 		st.updateCondition()
 		if st.oldest != 0 && st.Cursor.Seq >= st.oldest {
 			st.depth = st.Cursor.Seq - st.oldest + 1
@@ -147,7 +144,7 @@ func (st *stream) onConnect() {
 // reconnect continues a Broken stream. A successor that lost its connection before the splice has no cursor yet,
 // but its adopted slots have a proof.
 func (st *stream) reconnect() {
-	if st.CanReplay(st.facts()) && st.hasSlot(func(sl *slot) bool { return sl.Phase == write.SlotUnproved }) {
+	if st.CanReplay(st.facts()) && st.hasSlot(func(sl *slot) bool { return sl.Phase == ingest.SlotUnproved }) {
 		st.resumeAtProof()
 	}
 	st.do(st.OnReconnect(st.facts()))
@@ -164,24 +161,24 @@ func (st *stream) join() {
 	waits := h.phase.Buffers() || outcome == transfer.SpliceWait
 	needsProof := h.Position.Set && !proved // by a replay, so the endpoint is tried again
 	if h.phase.Successor() && h.Loss.Silent && !needsProof {
-		st.Endpoint = sequence.EndpointSilent
+		st.Endpoint = ingest.EndpointSilent
 	}
 	if !waits && !proved {
 		st.resumeAtProof()
 	}
 	if h.phase.Successor() && h.Loss.Base > 0 && st.Cursor.Set {
-		st.History = sequence.HistoryShort
+		st.History = ingest.HistoryShort
 		st.Base = h.Loss.Base
 	}
 	if waits || st.heldBySlot() {
-		st.do(st.Become(sequence.EventHeld))
+		st.do(st.Become(ingest.EventHeld))
 	} else {
 		st.do(st.Start(st.facts(), proved))
 	}
 }
 
 // onLive handles a batch from the subscription. b is its content if already decoded.
-func (st *stream) onLive(in wire.RawBatch, b *event.Batch) {
+func (st *stream) onLive(in RawBatch, b *event.Batch) {
 	s := st.src
 	seq := in.Seq
 	st.lastActivity = s.lastMsg
@@ -191,14 +188,14 @@ func (st *stream) onLive(in wire.RawBatch, b *event.Batch) {
 	back := st.Arrive(seq)
 	st.arrivedConns = s.connCounts()
 	switch {
-	case st.Phase == sequence.StreamProbing:
-		st.do(st.Become(sequence.EventDismissed))
-	case st.Phase != sequence.StreamConflicted:
+	case st.Phase == ingest.StreamProbing:
+		st.do(st.Become(ingest.EventDismissed))
+	case st.Phase != ingest.StreamConflicted:
 	case s.connCounts() == st.conflictConns:
 		s.n.Conflicts++
 		return
 	default: // a publisher came or went
-		st.do(st.Become(sequence.EventParted))
+		st.do(st.Become(ingest.EventParted))
 		st.join()
 	}
 	if st.Phase.Current() && st.held.len() == 0 {
@@ -254,7 +251,7 @@ func (st *stream) settle() {
 			r.back = false
 			st.held.unpop(r)
 		}
-		if st.Phase == sequence.StreamConflicted {
+		if st.Phase == ingest.StreamConflicted {
 			st.src.n.Conflicts += uint64(st.held.clear())
 		}
 	}
@@ -262,7 +259,7 @@ func (st *stream) settle() {
 
 // handle checks the sequence of one live batch, and applies or drops the batch. It returns false if the caller
 // must buffer the batch and retry it after the phase has changed.
-func (st *stream) handle(in wire.RawBatch, back bool, b *event.Batch) bool {
+func (st *stream) handle(in RawBatch, back bool, b *event.Batch) bool {
 	s := st.src
 	seq := in.Seq
 	if !back && st.Continues(seq) && !s.replaced(st.cursorConns) {
@@ -271,23 +268,23 @@ func (st *stream) handle(in wire.RawBatch, back bool, b *event.Batch) bool {
 	}
 	known, ok := st.seen.Get(seq) // a source that is one run needs no digest to show a repeat
 	before := st.Cursor.Seq
-	step := st.OnBatch(st.facts(), sequence.LiveBatch{
+	step := st.OnBatch(st.facts(), ingest.LiveBatch{
 		Seq:       seq,
 		Back:      back,
 		Repeated:  ok && known == in.Digest || s.kind.Dumps(),
 		Overtaken: !ok && s.loop.tl.Now().Before(st.overlap),
 	})
-	if step.Event == sequence.EventSkipped || step.Bypassed || step.Cause == sequence.CauseGap {
+	if step.Event == ingest.EventSkipped || step.Bypassed || step.Cause == ingest.CauseGap {
 		s.n.Gaps++
 		s.fail("gap: batch %d came after %d", seq, before)
 	}
 	st.do(step)
 	switch {
-	case step.Fate == sequence.FateApply:
+	case step.Fate == ingest.FateApply:
 		st.process(in, b, false)
-	case step.Fate == sequence.FateRepeat:
+	case step.Fate == ingest.FateRepeat:
 		s.n.Duplicates++
-	case step.Event == sequence.EventCollided:
+	case step.Event == ingest.EventCollided:
 		s.n.Conflicts++
 		st.conflictConns = s.connCounts()
 		s.fail("two publishers send as rank %d on %s; give each its own topic", st.rank, s.spec.Endpoint)
@@ -298,7 +295,7 @@ func (st *stream) handle(in wire.RawBatch, back bool, b *event.Batch) bool {
 }
 
 // process decodes and delivers the stream's first batch, or the one that follows its cursor.
-func (st *stream) process(in wire.RawBatch, b *event.Batch, fromReplay bool) {
+func (st *stream) process(in RawBatch, b *event.Batch, fromReplay bool) {
 	s := st.src
 	seq := in.Seq
 	var err error
@@ -329,7 +326,7 @@ func (st *stream) process(in wire.RawBatch, b *event.Batch, fromReplay bool) {
 		s.fail("batch %d names no rank, and %d are registered", seq, len(s.spec.Ranks))
 		removes := b.LostRemovals > 0 || slices.ContainsFunc(b.Events, func(ev event.Event) bool { return ev.Kind != event.Stored })
 		if removes && st.used() {
-			st.do(st.Clear(st.facts(), sequence.CauseUnreadable, seq+1, "a batch with removals names no rank"))
+			st.do(st.Clear(st.facts(), ingest.CauseUnreadable, seq+1, "a batch with removals names no rank"))
 			return
 		}
 		for _, each := range st.slots {
@@ -337,7 +334,7 @@ func (st *stream) process(in wire.RawBatch, b *event.Batch, fromReplay bool) {
 		}
 	}
 	st.advance(seq, in.Digest)
-	if st.Phase == sequence.StreamFetching && st.rep.turn != waitsForTurn {
+	if st.Phase == ingest.StreamFetching && st.rep.turn != waitsForTurn {
 		st.rep.applied.push(bufferedBatch{RawBatch: in})
 	}
 	if sl != nil {
@@ -350,7 +347,7 @@ func (st *stream) advance(seq, digest uint64) {
 	st.Advance(seq, digest)
 	st.seen.Add(seq, digest)
 	st.cursorConns = st.src.connCounts()
-	if st.Phase.Replays() || st.Phase == sequence.StreamProbing {
+	if st.Phase.Replays() || st.Phase == ingest.StreamProbing {
 		st.cursorConns = st.rep.connCounts
 	}
 	st.verify(seq, digest)
@@ -358,7 +355,7 @@ func (st *stream) advance(seq, digest uint64) {
 
 // rebase carries out a step that breaks the stream's continuity. Its slots begin new incarnations. They are
 // only marked as degraded if the engine run is provably the same and the policy is KeepOnLoss.
-func (st *stream) rebase(step sequence.Step) {
+func (st *stream) rebase(step ingest.Step) {
 	s := st.src
 	cause := step.Cause
 	why := step.Why
@@ -376,10 +373,10 @@ func (st *stream) rebase(step sequence.Step) {
 		if s.loop.cfg.OnLoss != KeepOnLoss {
 			s.lastError.Text += ": what the worker held before does not count any more"
 		}
-	case cause == sequence.CauseUnproved:
+	case cause == ingest.CauseUnproved:
 		s.n.Restarts++
 		s.fail("%s", why)
-	case cause == sequence.CauseRefill:
+	case cause == ingest.CauseRefill:
 		s.n.Refills++
 		s.lastNote = s.message("%s", why)
 	default: // earlier errors concern the previous engine run
@@ -394,7 +391,7 @@ func (st *stream) rebase(step sequence.Step) {
 	st.dropHeldBefore(step.Next)
 	st.seen.Reset()
 	st.rebased = s.loop.tl.Now()
-	if s.engineMayBeUp() && st.Phase == sequence.StreamIdle {
+	if s.engineMayBeUp() && st.Phase == ingest.StreamIdle {
 		st.join()
 	}
 }

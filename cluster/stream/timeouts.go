@@ -8,7 +8,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/stream/internal/diagnose"
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 )
 
 // A replay timeout can clear a worker's blocks, so it must indicate a slow engine and not an overloaded node.
@@ -74,7 +74,7 @@ func (r *replay) responded(since time.Time) {
 // due returns when the stream next needs a tick. The zero time means that it has no timer.
 func (st *stream) due(now time.Time) time.Time {
 	due := st.requestDue(now)
-	if st.Phase != sequence.StreamLive || !st.wantsDump() {
+	if st.Phase != ingest.StreamLive || !st.wantsDump() {
 		return due
 	}
 	if at := cmp.Or(st.fetch.at, now); due.IsZero() || at.Before(due) {
@@ -88,7 +88,7 @@ func (st *stream) requestDue(now time.Time) time.Time {
 	switch s := st.src; {
 	case st.rep != nil:
 		return now
-	case st.Phase != sequence.StreamLive || !s.engineMayBeUp() || s.replayEndpoint(st.rank) == "":
+	case st.Phase != ingest.StreamLive || !s.engineMayBeUp() || s.replayEndpoint(st.rank) == "":
 		return time.Time{}
 	case s.dumps() && st.NeedsDump(): // see tickFetch
 		return time.Time{}
@@ -107,11 +107,11 @@ func (st *stream) requestDue(now time.Time) time.Time {
 func (st *stream) tick(now time.Time) {
 	l := st.src.loop
 	cfg := l.cfg
-	if st.Phase == sequence.StreamLive && !st.NeedsCheck() {
+	if st.Phase == ingest.StreamLive && !st.NeedsCheck() {
 		st.checkWait = 0
 		st.checkAt = time.Time{}
 	}
-	if st.Phase == sequence.StreamLive && st.wantsDump() {
+	if st.Phase == ingest.StreamLive && st.wantsDump() {
 		st.tickFetch(now)
 	}
 	switch due := st.requestDue(now); {
@@ -128,11 +128,11 @@ func (st *stream) tick(now time.Time) {
 	case st.NeedsCheck():
 		l.probes++
 		st.checkAt = time.Time{}
-		st.do(st.Become(sequence.EventChecked))
+		st.do(st.Become(ingest.EventChecked))
 	default:
 		l.probes++
 		st.lastActivity = now
 		st.probeDelay = l.jitter(l.idleProbeWait())
-		st.do(st.Become(sequence.EventProbed))
+		st.do(st.Become(ingest.EventProbed))
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 )
 
 func wantLosses(w *world, losses uint64) {
@@ -50,7 +50,7 @@ func TestReconnectionWithoutReplayIsALoss(t *testing.T) {
 			e.connect()
 			e.publish(batch(store("", "xy")))
 			wantLosses(w, c.losses)
-			equal(t, "clears", w.source("w1").Ranks[0].Counters.Clears[sequence.CauseUnproved], 1)
+			equal(t, "clears", w.source("w1").Ranks[0].Counters.Clears[ingest.CauseUnproved], 1)
 		})
 	}
 }

@@ -7,7 +7,6 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event"
-	"github.com/kvcluster/kvcluster/indexer/ingest/heal"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -32,10 +31,10 @@ const (
 	maxAdapters = 1 << 12
 	// oldRequestsFor is how long requests that began before a reload are expected to store blocks. Their orphans
 	// must be refused for as long as healing could bring their discarded prefixes back.
-	oldRequestsFor = heal.HealFor
+	oldRequestsFor = HealFor
 	// salvageGap limits the dumps for an adapter whose first sign recurs with every new extra_key. Each has ended
 	// before the next begins.
-	salvageGap = 2 * heal.SalvageTimeout
+	salvageGap = 2 * SalvageTimeout
 )
 
 // adapter is what the stores have shown of one name.

@@ -5,7 +5,6 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event"
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
@@ -124,7 +123,7 @@ func (sl *Interpreter) dropChunk(ev *event.Event, now time.Time) {
 	cause := sl.chunks.cause
 	sl.N.UnplacedChunks++
 	sl.N.Uncredited += uint64(ev.BlockSize / sl.Source.Group.BlockSize)
-	sl.N.Events[event.Stored][write.ResultOrphaned]++
+	sl.N.Events[event.Stored][ResultOrphaned]++
 	sl.dropStores(ev.Tier, 1, cause, now)
 	sl.noteChunk(ev, cause)
 }

@@ -14,9 +14,6 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/event/enginehash"
-	"github.com/kvcluster/kvcluster/indexer/ingest/heal"
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -48,8 +45,8 @@ type Findings struct {
 
 // Interpreter interprets the events of one rank.
 type Interpreter struct {
-	*write.SlotWriter
-	Heal    *heal.Healing // observes every event
+	*SlotWriter
+	Heal    *Healing // observes every event
 	Scratch *Scratch
 	// WrongSize is the latest block size in an event that differs from the group's; 0 = none.
 	WrongSize  uint32
@@ -112,7 +109,7 @@ func (sl *Interpreter) Apply(events []event.Event, now time.Time) *Findings {
 		orphaned := n.Orphaned
 		unknown := n.Unknown
 		sl.event(ev, &b)
-		effect := heal.EventEffect{
+		effect := EventEffect{
 			Stored:   n.Stored+n.Claimed+n.Orphaned > stored,
 			Orphaned: n.Orphaned > orphaned,
 			Unknown:  n.Unknown > unknown,
@@ -133,7 +130,7 @@ func (sl *Interpreter) applyWaiting(b *batchState) {
 	sc := sl.Scratch
 	for i, w := range sc.waiting {
 		sl.stateEvent(w.event, w.count, b.now)
-		sl.Heal.Observe(w.event, heal.EventEffect{}, b.now)
+		sl.Heal.Observe(w.event, EventEffect{}, b.now)
 		sc.waiting[i].event = nil // it would keep the batch in memory
 	}
 	sc.waiting = sc.waiting[:0]
@@ -212,12 +209,12 @@ func (sl *Interpreter) store(ev *event.Event, b *batchState) {
 		fallthrough
 	case otherGroup:
 		sl.N.OtherGroupBlocks += uint64(len(ev.Hashes))
-		sl.N.Events[event.Stored][write.ResultOtherGroup]++
+		sl.N.Events[event.Stored][ResultOtherGroup]++
 		return
 	case wrongSize:
 		sl.WrongSize = ev.BlockSize
 		sl.N.WrongSizeBlocks += uint64(len(ev.Hashes))
-		sl.N.Events[event.Stored][write.ResultWrongBlockSize]++
+		sl.N.Events[event.Stored][ResultWrongBlockSize]++
 		sl.dropStores(ev.Tier, 1, DropWrongSize, b.now)
 		return
 	}
@@ -342,20 +339,20 @@ func (sl *Interpreter) extraKeys(ev *event.Event, st *translate.Store) []blockha
 func (sl *Interpreter) count(kind event.Kind, out translate.Outcome) {
 	sl.countBlocks(&out)
 	n := &sl.N
-	r := write.ResultApplied
+	r := ResultApplied
 	switch {
 	case errors.Is(out.Err, translate.ErrRefused):
-		r = write.ResultRefused
+		r = ResultRefused
 	case out.Err != nil:
-		r = write.ResultRejected
+		r = ResultRejected
 	case out.Orphaned > 0:
-		r = write.ResultOrphaned
+		r = ResultOrphaned
 	case kind == event.Removed && out.Dropped == 0 && out.Unknown > 0:
-		r = write.ResultUnknownBlock
+		r = ResultUnknownBlock
 	}
 	n.Events[kind][r]++
 	if out.Refusal { // the status reports the refusal until the incarnation ends
-		n.Clears[sequence.CauseRefused]++
+		n.Clears[CauseRefused]++
 		sl.Doubts.Set(catalog.DoubtUnusableStores, true)
 		sl.Scratch.found.Cleared = append(sl.Scratch.found.Cleared, out.Err.Error())
 	}

@@ -8,7 +8,6 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event"
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -139,7 +138,7 @@ func (sl *Interpreter) noteLoss(why string) {
 	sl.Missed = true // the engine still holds the blocks
 	sl.Exact = false
 	sl.Emptied = false
-	sl.N.Clears[sequence.CauseCacheGroups]++
+	sl.N.Clears[CauseCacheGroups]++
 	f.Cleared = append(f.Cleared, why)
 	f.Lost = true
 	f.Error = "blocks cleared: " + why

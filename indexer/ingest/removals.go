@@ -5,7 +5,6 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event"
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
@@ -28,7 +27,7 @@ func (sl *Interpreter) remove(ev *event.Event, b *batchState) {
 	switch {
 	case !sl.groups.remove(ev):
 		sl.N.OtherGroupBlocks += uint64(len(ev.Hashes))
-		sl.N.Events[event.Removed][write.ResultOtherGroup] += sentEvents(ev)
+		sl.N.Events[event.Removed][ResultOtherGroup] += sentEvents(ev)
 	case ev.Tier == indexer.Device:
 		if b.offloads != nil {
 			sl.claimOffloads(ev.Hashes, b)
@@ -67,6 +66,6 @@ func (sl *Interpreter) countRemoval(ev *event.Event, out translate.Outcome) {
 	}
 	sl.countBlocks(&out)
 	results := &sl.N.Events[event.Removed]
-	results[write.ResultUnknownBlock] += uint64(out.Unknown)
-	results[write.ResultApplied] += uint64(len(ev.Hashes) - out.Unknown)
+	results[ResultUnknownBlock] += uint64(out.Unknown)
+	results[ResultApplied] += uint64(len(ev.Hashes) - out.Unknown)
 }

@@ -2,14 +2,14 @@ package transfer
 
 import (
 	"github.com/kvcluster/kvcluster/cluster/state"
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 )
 
 // node is an ingest node with one source of one slot.
 type node struct {
 	view               logID
 	source             SourcePhase
-	slot               write.SlotPhase
+	slot               ingest.SlotPhase
 	incarnation, epoch uint8 // 0 = it does not have the source
 	cursor             batch // the latest that it applied, or the proof of an unproved slot
 	released           batch // where it froze
@@ -62,7 +62,7 @@ func (m *model) nodeSteps(w *world, try stepper) {
 			incarnation, epoch := uint64(n.incarnation), uint64(n.epoch)
 			if n.slot.Proposes() {
 				w.log = m.raft.commit(w.log, command{newIncarnation: state.NewIncarnation{Worker: "w", Incarnation: incarnation, AssignmentEpoch: epoch}})
-			} else if n.slot == write.SlotActive && n.connected && w.applied(i) {
+			} else if n.slot == ingest.SlotActive && n.connected && w.applied(i) {
 				w.log = m.raft.commit(w.log, command{caughtUp: state.CaughtUp{Worker: "w", Incarnation: incarnation, AssignmentEpoch: epoch}})
 			}
 		})
@@ -131,7 +131,7 @@ func (m *model) poll(w *world, i int) {
 			Connected: n.connected, Settled: true, Quiet: w.drained(), Ready: true, Continuable: true,
 			Live:    n.connected && !n.broken && n.held == n.read,
 			Waiting: n.slot.HoldsStream() || n.connected && n.source == Lagging,
-			Busy:    !n.slot.Writes() || v.catchingUp, Stranded: n.slot == write.SlotStranded, Applied: w.applied(i), Cursor: n.cursor.position(),
+			Busy:    !n.slot.Writes() || v.catchingUp, Stranded: n.slot == ingest.SlotStranded, Applied: w.applied(i), Cursor: n.cursor.position(),
 		}
 		if n.source == Frozen {
 			p.Cursor = n.released.position()
@@ -158,7 +158,7 @@ func (m *model) pump(w *world, i int) {
 	if n.incarnation == 0 || !n.connected || n.source.Buffers() || !n.slot.Writes() || n.source.Compares() && !m.splice(w, i) {
 		return
 	}
-	if n.slot == write.SlotUnproved || n.broken {
+	if n.slot == ingest.SlotUnproved || n.broken {
 		if !m.replay || n.cursor.run != w.next.run {
 			m.end(w, i)
 			return
@@ -188,7 +188,7 @@ func (m *model) pump(w *world, i int) {
 func (m *model) splice(w *world, i int) bool {
 	n := &w.nodes[i]
 	at := m.view(n.view).Handover.Position
-	o := Overlap{Restarted: n.restarted, Reconnected: n.reconnected, OwnersAgree: n.slot == write.SlotUnproved && n.cursor.position() == at}
+	o := Overlap{Restarted: n.restarted, Reconnected: n.reconnected, OwnersAgree: n.slot == ingest.SlotUnproved && n.cursor.position() == at}
 	for _, held := range w.published[n.held:n.read] {
 		o.Add(held.position(), at)
 	}
@@ -210,7 +210,7 @@ func (m *model) splice(w *world, i int) bool {
 // end ends the incarnation. Its engine run must be over, unless nothing could have proved the run.
 func (m *model) end(w *world, i int) {
 	n := &w.nodes[i]
-	unprovable := !m.replay && n.slot == write.SlotUnproved && !n.provable && (w.next.run == 2 || m.partition || m.timeout)
+	unprovable := !m.replay && n.slot == ingest.SlotUnproved && !n.provable && (w.next.run == 2 || m.partition || m.timeout)
 	if n.cursor.run == w.next.run && !unprovable {
 		w.fault = needlessEnd
 	}

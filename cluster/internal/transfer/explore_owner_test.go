@@ -1,6 +1,6 @@
 package transfer
 
-import "github.com/kvcluster/kvcluster/indexer/ingest/write"
+import "github.com/kvcluster/kvcluster/indexer/ingest"
 
 // owner has one replica of the slot.
 type owner struct {
@@ -71,7 +71,7 @@ func (m *model) ownerSteps(w *world, try stepper) {
 			l.down, l.silent = false, l.queue[0].kind != 0
 		})
 	}
-	adopting := w.nodes[b].slot == write.SlotAdopting
+	adopting := w.nodes[b].slot == ingest.SlotAdopting
 	try("b adopts", adopting, func(w *world) { m.adopt(w, true) })
 	try("b adopts, and takes x for dead", adopting && w.wasPartitioned, func(w *world) { m.adopt(w, false) })
 }
@@ -230,7 +230,7 @@ func (m *model) acknowledge(w *world) {
 	}
 	head := m.view(w.log)
 	for i := range w.nodes {
-		if n := &w.nodes[i]; uint64(n.epoch) == head.AssignmentEpoch && n.slot == write.SlotActive && n.holds == [2]Hold{} && w.applied(i) {
+		if n := &w.nodes[i]; uint64(n.epoch) == head.AssignmentEpoch && n.slot == ingest.SlotActive && n.holds == [2]Hold{} && w.applied(i) {
 			w.acked, w.ackedIncarnation = n.cursor, n.incarnation
 		}
 	}

@@ -3,7 +3,7 @@ package transfer
 import (
 	"slices"
 
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 )
 
 // transition lists the phases that accept an event, and the resulting phase. An empty from allows every phase.
@@ -39,23 +39,23 @@ const (
 	Left
 )
 
-var slotTransitions = [...]transition[write.SlotPhase]{
-	Inherited:      {nil, write.SlotAdopting},
-	Begun:          {nil, write.SlotActive},
-	Adopted:        {[]write.SlotPhase{write.SlotAdopting}, write.SlotUnproved},
-	AdoptedEmpty:   {[]write.SlotPhase{write.SlotAdopting}, write.SlotActive},
-	AdoptionFailed: {[]write.SlotPhase{write.SlotAdopting}, write.SlotReplacing},
-	HandoverFailed: {[]write.SlotPhase{write.SlotAdopting}, write.SlotStranded},
-	Proved:         {[]write.SlotPhase{write.SlotUnproved}, write.SlotActive},
-	Disproved:      {[]write.SlotPhase{write.SlotUnproved}, write.SlotReplacing},
-	Ended:          {[]write.SlotPhase{write.SlotActive}, write.SlotRenewing},
-	Lost:           {[]write.SlotPhase{write.SlotActive}, write.SlotSalvaging},
-	Salvaged:       {[]write.SlotPhase{write.SlotSalvaging}, write.SlotRenewing},
-	RenewalRefused: {[]write.SlotPhase{write.SlotReplacing}, write.SlotRenewing},
-	Left:           {nil, write.SlotGone},
+var slotTransitions = [...]transition[ingest.SlotPhase]{
+	Inherited:      {nil, ingest.SlotAdopting},
+	Begun:          {nil, ingest.SlotActive},
+	Adopted:        {[]ingest.SlotPhase{ingest.SlotAdopting}, ingest.SlotUnproved},
+	AdoptedEmpty:   {[]ingest.SlotPhase{ingest.SlotAdopting}, ingest.SlotActive},
+	AdoptionFailed: {[]ingest.SlotPhase{ingest.SlotAdopting}, ingest.SlotReplacing},
+	HandoverFailed: {[]ingest.SlotPhase{ingest.SlotAdopting}, ingest.SlotStranded},
+	Proved:         {[]ingest.SlotPhase{ingest.SlotUnproved}, ingest.SlotActive},
+	Disproved:      {[]ingest.SlotPhase{ingest.SlotUnproved}, ingest.SlotReplacing},
+	Ended:          {[]ingest.SlotPhase{ingest.SlotActive}, ingest.SlotRenewing},
+	Lost:           {[]ingest.SlotPhase{ingest.SlotActive}, ingest.SlotSalvaging},
+	Salvaged:       {[]ingest.SlotPhase{ingest.SlotSalvaging}, ingest.SlotRenewing},
+	RenewalRefused: {[]ingest.SlotPhase{ingest.SlotReplacing}, ingest.SlotRenewing},
+	Left:           {nil, ingest.SlotGone},
 }
 
 // After returns the phase that follows the event, and false if the phase ignores it.
-func (e SlotEvent) After(p write.SlotPhase) (write.SlotPhase, bool) {
+func (e SlotEvent) After(p ingest.SlotPhase) (ingest.SlotPhase, bool) {
 	return slotTransitions[e].apply(p)
 }

@@ -5,14 +5,13 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 )
 
 // History is a rank's record of counters and losses across incarnations.
 type History struct {
-	accounted write.RankCounters // the part of the slot's counters that is already in the Totals
-	ClearedAt time.Time          // when a loss last cleared the slot
+	accounted ingest.RankCounters // the part of the slot's counters that is already in the Totals
+	ClearedAt time.Time           // when a loss last cleared the slot
 	// Discarded is true if blocks or queued batches were discarded, and the next incarnation has not yet shown
 	// whether the stream can still deliver everything that the engine holds.
 	Discarded   bool
@@ -21,7 +20,7 @@ type History struct {
 }
 
 // NoteDiscard counts a clear that a replay may still recover from.
-func (r *Rank) NoteDiscard(cause sequence.ClearCause, now time.Time) {
+func (r *Rank) NoteDiscard(cause ingest.ClearCause, now time.Time) {
 	r.N.Clears[cause]++
 	r.Discarded = true
 	r.discardedAt = now
@@ -45,7 +44,7 @@ func (r *Rank) LastCleared(canReplay bool) time.Time {
 // Account adds the rank's counter increments to total, and dates its losses. It counts a loss if the slot's blocks
 // were discarded in a failover, a reconnection or a restart, and the stream then resumed after the engine's first
 // batch. keep is true if a loss only degrades a slot.
-func (r *Rank) Account(total *write.RankCounters, keep bool, now time.Time) {
+func (r *Rank) Account(total *ingest.RankCounters, keep bool, now time.Time) {
 	if r.N.Degraded > r.accounted.Degraded && !keep {
 		r.ClearedAt = now
 	}
@@ -67,7 +66,7 @@ func (r *Rank) Account(total *write.RankCounters, keep bool, now time.Time) {
 
 // Continue carries over the counters and losses of the same rank under an earlier assignment epoch.
 func (r *Rank) Continue(old *Rank) {
-	AddGrowth(&r.N, &write.RankCounters{}, &old.accounted)
+	AddGrowth(&r.N, &ingest.RankCounters{}, &old.accounted)
 	own := r.History
 	r.History = old.History
 	r.ShedAt = old.ShedAt

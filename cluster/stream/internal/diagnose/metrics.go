@@ -4,8 +4,7 @@ import (
 	"sync"
 	"unsafe"
 
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/indexer/metric"
 )
 
@@ -22,12 +21,12 @@ type SourceCounters struct {
 	Gaps            uint64 // forward jumps of the sequence
 	Overflow        uint64 // batches dropped from a full backlog, to be replayed
 
-	Replays         uint64                           // requests sent
-	ReplayedBatches uint64                           // batches applied from replays
-	ReplayFailed    [sequence.FailureTooLarge]uint64 // by stream.ReplayEnd
-	ReplayOversized uint64                           // replays that ended at a batch above Config.MaxMessage
-	Probes          uint64                           // the subset of Replays that probed an idle engine or checked a failed endpoint
-	ProbesSilent    uint64                           // probes without a response
+	Replays         uint64                         // requests sent
+	ReplayedBatches uint64                         // batches applied from replays
+	ReplayFailed    [ingest.FailureTooLarge]uint64 // by stream.ReplayEnd
+	ReplayOversized uint64                         // replays that ended at a batch above Config.MaxMessage
+	Probes          uint64                         // the subset of Replays that probed an idle engine or checked a failed endpoint
+	ProbesSilent    uint64                         // probes without a response
 
 	Connects, Disconnects uint64
 	Restarts              uint64 // the engine restarted, or its continuity could not be proved
@@ -40,12 +39,12 @@ type SourceCounters struct {
 type Totals struct {
 	sync.Mutex
 	Sources SourceCounters
-	Ranks   write.RankCounters
+	Ranks   ingest.RankCounters
 }
 
 // AddGrowth adds now minus before to sum, field by field. Both types consist of uint64 alone
 // (TestCountersAreWords), so a new counter cannot be left out.
-func AddGrowth[T SourceCounters | write.RankCounters](sum, before, now *T) {
+func AddGrowth[T SourceCounters | ingest.RankCounters](sum, before, now *T) {
 	words := func(c *T) []uint64 { return unsafe.Slice((*uint64)(unsafe.Pointer(c)), unsafe.Sizeof(*c)/8) }
 	to := words(sum)
 	from := words(before)
@@ -80,7 +79,7 @@ func (t *Totals) Collect(out metric.Sink, skewed uint64) {
 	out.Counter("kvcluster_ingest_replayed_batches_total", "Batches applied from replays.", s.ReplayedBatches)
 	for reason, n := range append(s.ReplayFailed[:], s.ReplayOversized) {
 		out.Counter("kvcluster_ingest_replay_failures_total", "Replays that did not recover the requested batches.",
-			n, "reason", sequence.ReplayFailure(reason).String())
+			n, "reason", ingest.ReplayFailure(reason).String())
 	}
 	out.Counter("kvcluster_ingest_probes_total", "Replay requests sent to idle engines or for older batches.", s.Probes)
 	out.Counter("kvcluster_ingest_probe_timeouts_total", "Probes without a response.", s.ProbesSilent)
@@ -90,7 +89,7 @@ func (t *Totals) Collect(out metric.Sink, skewed uint64) {
 		out.Counter("kvcluster_ingest_stream_resets_total", "Times a stream lost its continuity.", n, "reason", reason)
 	}
 	for cause, n := range r.Clears {
-		out.Counter("kvcluster_ingest_rank_clears_total", "Times a rank's blocks were cleared.", n, "cause", sequence.ClearCause(cause).String())
+		out.Counter("kvcluster_ingest_rank_clears_total", "Times a rank's blocks were cleared.", n, "cause", ingest.ClearCause(cause).String())
 	}
 	out.Counter("kvcluster_ingest_rank_losses_total", "Times a rank was cleared or marked degraded because events were lost.", r.Degraded)
 	out.Counter("kvcluster_ingest_stored_blocks_total", "Blocks added to the index.", r.Stored)

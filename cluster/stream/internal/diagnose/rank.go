@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer/ingest"
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
 	"github.com/kvcluster/kvcluster/indexer/losses"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -41,7 +40,7 @@ type Rank struct {
 	LastBatch, LastEvent time.Time // see stream.RankStatus, as for Lag
 	Lag                  time.Duration
 	// An in-order batch uses none of the fields from here on.
-	*write.SlotWriter
+	*ingest.SlotWriter
 	Events    *ingest.Interpreter
 	Error     Message // of the incarnation
 	Failover  Failover
@@ -128,12 +127,12 @@ type Failover struct {
 }
 
 // note describes a recent failover, or returns "".
-func (f *Failover) note(phase write.SlotPhase, now time.Time) string {
+func (f *Failover) note(phase ingest.SlotPhase, now time.Time) string {
 	const from = "taken over from another node: "
 	switch {
 	case !f.Recent || now.Sub(f.Begun) > ReportedFor:
 		return ""
-	case phase == write.SlotAdopting:
+	case phase == ingest.SlotAdopting:
 		return from + "asking the owners for its blocks"
 	case !f.Resumed && f.Kept != nil:
 		return fmt.Sprintf("%s%d blocks kept, asking the engine what came since", from, *f.Kept)

@@ -4,8 +4,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
-	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -41,7 +40,7 @@ func (r *Rank) observedCondition(c Connection) (condition catalog.Condition, ok 
 	// A pool's Gap marks every response, so it must end with the connection even if the slot is empty.
 	markedPool := r.Reg.MayBeReloaded() && !r.Reg.Condition.Follows()
 	switch {
-	case r.Phase == write.SlotSalvaging && !r.Reg.CatchingUp:
+	case r.Phase == ingest.SlotSalvaging && !r.Reg.CatchingUp:
 		return catalog.Gap, true
 	case r.Phase.Writes() && r.liveWithGap():
 		return catalog.Gap, true
@@ -59,7 +58,7 @@ func (r *Rank) observedCondition(c Connection) (condition catalog.Condition, ok 
 		return catalog.Disconnected, true
 	case st == nil:
 		return 0, false
-	case st.Phase == sequence.StreamJoining:
+	case st.Phase == ingest.StreamJoining:
 		return catalog.Replaying, true
 	case st.Phase.Replays():
 		return catalog.Gap, true
@@ -91,7 +90,7 @@ func (r *Rank) Condition(c Connection, now time.Time) (condition catalog.Conditi
 		r.dead = admission.NewDeadline(now, c.DeadAfter)
 	}
 	r.seen = seen
-	immediate := seen == catalog.Replaying || seen == catalog.Paused || r.Phase == write.SlotSalvaging || r.Reloading
+	immediate := seen == catalog.Replaying || seen == catalog.Paused || r.Phase == ingest.SlotSalvaging || r.Reloading
 	switch {
 	case seen == catalog.Current && have != catalog.Current:
 		return seen, true

@@ -7,7 +7,6 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/ingest"
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
 )
 
 // dropCauses has the diagnosis for a tier whose stores are mostly dropped.
@@ -74,7 +73,7 @@ func (r *Rank) unusableEvents(f *Facts) uint64 {
 	n += f.Counters.Malformed + f.Counters.Undecodable + f.Counters.NoRank
 	if !f.Mooncake {
 		stores := &r.N.Events[event.Stored]
-		n += stores[write.ResultApplied] + stores[write.ResultOtherGroup]
+		n += stores[ingest.ResultApplied] + stores[ingest.ResultOtherGroup]
 	}
 	return n
 }

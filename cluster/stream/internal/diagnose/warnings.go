@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer/event"
-	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -93,11 +93,11 @@ func (r *Rank) whyNothingStored(f *Facts) string {
 	source := f.Counters
 	stores := &r.N.Events[event.Stored]
 	switch most := slices.Max(r.N.Skipped[:]); {
-	case stores[write.ResultWrongBlockSize] > 0:
+	case stores[ingest.ResultWrongBlockSize] > 0:
 		return ""
-	case stores[write.ResultOtherGroup] > 0:
+	case stores[ingest.ResultOtherGroup] > 0:
 		return "all stores belong to cache groups that cannot be indexed"
-	case stores[write.ResultApplied] > 0 && r.N.Unknown > 0 && !r.Events.Heal.Active():
+	case stores[ingest.ResultApplied] > 0 && r.N.Unknown > 0 && !r.Events.Heal.Active():
 		return `its stores have hashes and no tokens; register a Mooncake master with type "Mooncake", and otherwise the engine's own publisher`
 	case most > 0:
 		return skipCauses[event.SkipReason(slices.Index(r.N.Skipped[:], most))]

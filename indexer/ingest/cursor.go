@@ -1,0 +1,279 @@
+package ingest
+
+import (
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/sink"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// Cursor is stream.Cursor. The upper 48 bits of Digest come from the digest of the batch. The low 16 bits are the
+// note: slot state as of that batch that a dump does not contain. The note is unsound, gapped, or the indexed
+// cache group's number plus 1, with the flags missed, disordered, repeats, doubted, reported and unproved.
+type Cursor struct {
+	Group                                          indexer.GroupID
+	Slot                                           indexer.Slot
+	Incarnation, AssignmentEpoch, Sequence, Digest uint64
+}
+
+const (
+	noteUnsound = 0xffff // no other ingest node may continue the incarnation
+	noteGapped  = 0xfffe // see sequence.Sequencer.Gapped
+	noteMissed  = 0x8000 // the slot is not complete
+
+	// Before protocol 15, these would be read as part of the group's number.
+	noteDisordered = 0x4000 // Incarnation.Disordered
+	noteRepeats    = 0x2000 // Incarnation.Repeats
+	noteDoubted    = 0x1000 // see flagDoubts
+	noteReported   = 0x0800 // Incarnation.DoubtsCommitted; only with missed
+	noteUnproved   = 0x0400 // see flagDoubts
+)
+
+// Unsound reports whether no other ingest node may continue the incarnation.
+func (c Cursor) Unsound() bool { return uint16(c.Digest) == noteUnsound }
+
+// Gapped reports whether the slot has kept its blocks across missing batches.
+func (c Cursor) Gapped() bool { return uint16(c.Digest) == noteGapped }
+
+// Missed reports whether the slot was not Complete. If its engine can dump, it reports Incarnation.Lacks.
+func (c Cursor) Missed() bool { return c.Digest&noteMissed != 0 }
+
+// MissedUnreported reports whether the slot was not Complete, and the catalog may lack the doubt that says so.
+func (c Cursor) MissedUnreported() bool {
+	return c.Missed() && (c.Gapped() || c.Digest&noteReported == 0)
+}
+
+// Disordered reports whether the engine was seen to break the prefix order.
+func (c Cursor) Disordered() bool { return !c.Gapped() && c.Digest&noteDisordered != 0 }
+
+// Repeats reports whether the engine may hold second copies that were not counted.
+func (c Cursor) Repeats() bool { return !c.Gapped() && c.Digest&noteRepeats != 0 }
+
+// Doubted reports whether the frames after the cursor may lack blocks for a reason that the catalog did not have yet.
+func (c Cursor) Doubted() bool { return !c.Gapped() && c.Digest&noteDoubted != 0 }
+
+// AdapterUnproved reports whether a batch after the cursor has reloaded an adapter, and the catalog did not have that doubt yet.
+func (c Cursor) AdapterUnproved() bool { return !c.Gapped() && c.Digest&noteUnproved != 0 }
+
+// CacheGroup returns the indexed cache group, or -1 if none was chosen.
+func (c Cursor) CacheGroup() int64 {
+	if c.Gapped() {
+		return -1
+	}
+	return int64(uint16(c.Digest)&^(noteMissed|noteDisordered|noteRepeats|noteDoubted|noteReported|noteUnproved)) - 1
+}
+
+// note returns the note for the slot's current state. Here and below, group is as in Cursor.CacheGroup.
+func (s *SlotWriter) note(group int64, sound bool) uint16 {
+	switch {
+	case !sound || s.sent.voided || s.Degraded != "":
+		return noteUnsound
+	case group >= noteUnproved-3: // it does not fit into the note
+		return noteUnsound
+	case s.loaded != nil:
+		return noteUnsound
+	case s.gapped():
+		return noteGapped
+	}
+	note := uint16(group + 1)
+	if s.incomplete() {
+		note |= noteMissed
+	}
+	if s.incomplete() && s.DoubtsCommitted {
+		note |= noteReported
+	}
+	if s.Disordered && s.Out.Protocol15() {
+		note |= noteDisordered
+	}
+	if s.Repeats && s.Out.Protocol15() {
+		note |= noteRepeats
+	}
+	return note
+}
+
+// incomplete reports whether a successor would lack blocks that the engine holds.
+func (s *SlotWriter) incomplete() bool {
+	if s.Dumps {
+		return s.Lacks
+	}
+	return s.MissedStores() || s.Tr != nil && !s.Tr.Inheritable()
+}
+
+func (s *SlotWriter) active() bool { return s.Tr != nil && s.Phase == SlotActive }
+
+func (s *SlotWriter) gapped() bool { return s.Stream != nil && s.Stream.Gapped }
+
+// Continuable reports whether a successor can rebuild the slot's state from its replicas, and continue its stream
+// without marks. A renumbered slot fails over instead.
+func (s *SlotWriter) Continuable(group int64) bool {
+	return s.Tr != nil && !s.numbering.own && s.note(group, s.Tr.Sound()) != noteUnsound
+}
+
+// sentCursor records which Cursor of an incarnation was last sent to the owners.
+type sentCursor struct {
+	next    uint64    // batch number of the latest Cursor plus 1; 0 = none
+	note    uint16    // of that Cursor
+	last    Cursor    // the latest one of any kind, or the inherited one
+	voided  bool      // an unsound Cursor was sent, so no other node may continue the incarnation
+	at, due time.Time // when sendCursor last sent a Cursor, and when TickCursor next calls it
+}
+
+// resendIntervals is the number of CursorEvery intervals after which an unchanged cursor is resent.
+// Owners that were added in the meantime do not have it yet.
+const resendIntervals = 10
+
+// CursorSent reports whether the owners were sent the cursor of the slot's stream.
+func (s *SlotWriter) CursorSent() bool {
+	return s.Stream.Cursor.Set && s.sent.next == s.Stream.Cursor.Seq+1
+}
+
+// TickCursor sends the slot's cursor to the owners if it has changed or is due to be resent. It waits until the
+// catalog has the slot's doubts, so that a successor replays the batches that have caused them.
+func (s *SlotWriter) TickCursor(now time.Time, group int64) {
+	if !now.Before(s.sent.due) && s.uncommitted(s.Doubts.All()) == 0 {
+		s.sent.due = s.Out.NextCursors
+		s.sendCursor(now, group)
+	}
+}
+
+// uncommitted returns those of some doubts that a successor would not inherit yet. That of a pool reloads it.
+func (s *SlotWriter) uncommitted(d catalog.Doubts) catalog.Doubts {
+	d &^= s.Reg.Reported | catalog.DoubtJoining
+	if s.Reg.Reported&catalog.DoubtEventsLost != 0 {
+		d &^= catalog.DoubtMissedStores
+	}
+	if d == 0 || s.Reg.IsPool() || !s.Out.Protocol15() {
+		return 0
+	}
+	return d
+}
+
+// InheritCursor records the cursor that the owners have after an adoption. flagDoubts repeats it until the slot has its own.
+func (s *SlotWriter) InheritCursor(c Cursor) { s.sent.last = c }
+
+// flagDoubts repeats the latest cursor with flags for the doubts that the catalog lacks, and that a replay would not
+// show. A successor does not see the blocks that were dropped, an adapter's earlier lora_id, or whether the device held
+// a stored block before. The flags must precede the batch's frames.
+func (s *SlotWriter) flagDoubts() {
+	var flags uint16
+	if s.uncommitted(s.Doubts.Losses()) != 0 {
+		flags |= noteDoubted
+	}
+	if s.uncommitted(s.Doubts.All()&catalog.DoubtAdapterUnproved) != 0 {
+		flags |= noteUnproved
+	}
+	if s.Repeats && s.Out.Protocol15() {
+		flags |= noteRepeats
+	}
+	last := s.sent.last
+	note := uint16(last.Digest)
+	if note&flags == flags || last.Incarnation == 0 || !s.active() {
+		return
+	}
+	s.sent.note |= flags
+	s.sent.due = time.Time{}
+	s.send(last.Sequence, last.Digest, note|flags)
+}
+
+// FinalCursor sends the cursor at which a handover has stopped the stream. It is exact unless the successor is to
+// replay orphans.
+func (s *SlotWriter) FinalCursor(now time.Time, group int64, replaysOrphans bool) {
+	s.sent.next = 0
+	if c := s.Stream.Cursor; replaysOrphans {
+		s.sendCursor(now, group)
+	} else if c.Set && !c.Inherited && s.Phase == SlotActive {
+		s.send(indexer.Sequence(c.Seq, 0), c.Digest, s.note(group, true))
+	}
+}
+
+// sendCursor keeps the cursor before the batch that brought the oldest orphan, as long as Seen has that earlier
+// batch, because dumps do not contain orphans. A successor that replays from there receives them again (rule N9).
+// Partitions that are further ahead skip those batches (rule T4).
+func (s *SlotWriter) sendCursor(now time.Time, group int64) {
+	st := s.Stream
+	if s.Out.Cursor == nil || !s.active() || s.Inheriting() {
+		return
+	}
+	if s.numbering.own {
+		if s.Seq+1 != s.sent.next || now.Sub(s.sent.at) >= resendIntervals*s.Out.CursorEvery {
+			s.sent.at = now
+			s.sendOwnCursor(group)
+		}
+		return
+	}
+	hasOwnCursor := st != nil && st.Cursor.Set && !st.Cursor.Inherited
+	if !hasOwnCursor || st.Phase == StreamConflicted {
+		return
+	}
+	seq := st.Cursor.Seq
+	digest := st.Cursor.Digest
+	if at, waits := s.Tr.Orphaned(); waits {
+		first := uint64(indexer.LastBatch(at))
+		if d, ok := s.Seen.Get(first - 1); ok && first > 0 && first <= seq {
+			seq = first - 1
+			digest = d
+		}
+	}
+	note := s.note(group, s.Tr.Sound() && !s.Short())
+	changed := seq+1 != s.sent.next || note != s.sent.note
+	if changed || now.Sub(s.sent.at) >= resendIntervals*s.Out.CursorEvery {
+		s.sent.next = seq + 1
+		s.sent.note = note
+		s.sent.at = now
+		s.send(indexer.Sequence(seq, 0), digest, note)
+	}
+}
+
+// void sends an unsound cursor, so that no other ingest node continues this incarnation. It must precede
+// any frame that makes the incarnation unsound.
+func (s *SlotWriter) void(at uint64) {
+	s.sent.voided = true
+	s.send(at, 0, noteUnsound)
+}
+
+func (s *SlotWriter) send(at, digest uint64, note uint16) {
+	if s.Out.Cursor != nil {
+		s.sent.last = Cursor{
+			Group:           indexer.GroupID(s.Source.Group.ID),
+			Slot:            indexer.Slot(s.Reg.Slot),
+			Incarnation:     s.Reg.Incarnation,
+			AssignmentEpoch: s.Epoch,
+			Sequence:        at,
+			Digest:          digest&^0xffff | uint64(note),
+		}
+		s.Out.Cursor(s.sent.last)
+	}
+}
+
+// Acknowledged tracks the latest batch of an incarnation that all owners have applied (invariant I5). It
+// waits for one batch at a time.
+type Acknowledged struct {
+	Has    bool   // Seq is set
+	Seq    uint64 // the latest acknowledged batch
+	behind bool   // a batch newer than next has been applied here
+	// While Waits is true, batch next is acknowledged once the writer's Applied count reaches mark.
+	Waits      bool
+	next, mark uint64
+}
+
+// TickAcknowledged completes the pending acknowledgement if possible, and reports that. It then waits for the
+// latest batch.
+func (s *SlotWriter) TickAcknowledged(w sink.Writer) (advanced bool) {
+	a := &s.Acked
+	// An inherited batch has no frame of this node, so its mark may have passed before the adoption.
+	advanced = a.Waits && w.Applied() >= a.mark && (a.Has || !w.Holding())
+	if advanced {
+		a.Has = true
+		a.Seq = a.next
+		a.Waits = false
+	}
+	hasNext := !a.Waits && a.behind
+	if hasNext && s.Phase.Writes() && !s.gapped() {
+		a.Waits = true
+		a.behind = false
+		a.next = s.Seq
+		a.mark = w.Written()
+	}
+	return advanced
+}

@@ -1,0 +1,309 @@
+package ingest
+
+import "math"
+
+// RequestFrom returns the first batch to request.
+func (s *Sequencer) RequestFrom() uint64 {
+	switch {
+	case s.Phase == StreamFetching:
+		return 0
+	case s.pings() && !s.Cursor.Set:
+		return math.MaxInt64 // only the end marker
+	case !s.Cursor.Set:
+		return s.from
+	case s.Phase == StreamChecking && s.Provisional() && !s.pings():
+		return s.floor
+	}
+	return s.Cursor.Seq
+}
+
+// NeedsCheck reports whether the stream is waiting for its replay endpoint to recover. The caller then calls
+// Become(Checked), with growing delays.
+func (s *Sequencer) NeedsCheck() bool { return s.Provisional() || s.Endpoint != EndpointUsable }
+
+// pings reports whether the open request is a ping: a check that only tests whether the endpoint responds.
+func (s *Sequencer) pings() bool { return s.Phase == StreamChecking && s.Endpoint.Mute() }
+
+// heard records a reply of any kind, and reports whether it responds to a ping. The real check then follows.
+func (s *Sequencer) heard() (pinged bool) {
+	pinged = s.pings()
+	s.Answer.Stage = max(s.Answer.Stage, ReplayHeard)
+	switch {
+	case s.Cursor.Set || s.Endpoint == EndpointUnanswered:
+		s.Endpoint = EndpointUsable
+	case s.Endpoint == EndpointSilent: // its history has yet to be replayed
+		s.Endpoint = EndpointFailed
+	}
+	return pinged
+}
+
+// OnReply decides on a replayed batch. The caller applies it if the Fate is Apply, and then calls Merge.
+func (s *Sequencer) OnReply(f StreamFacts, seq, digest uint64) Step {
+	pinged := s.heard()
+	a := &s.Answer
+	c := &s.Cursor
+	switch {
+	case pinged:
+		return s.again()
+	case s.Phase == StreamChecking:
+		return s.check(seq)
+	case a.Stage >= ReplayBegun && seq <= a.last:
+		return Step{}
+	case a.Stage < ReplayBegun && c.Set && seq < c.Seq:
+		return Step{}
+	case a.Stage >= ReplayBegun && seq > a.last+1:
+		return s.jumped(f, seq)
+	case a.Stage >= ReplayBegun:
+	case !c.Set && f.Held.Set && f.Held.Seq < seq: // the engine's buffer has rolled past the live batches
+		s.requestedAgain = true
+		return s.finish()
+	case !c.Set && s.History == HistoryRefilling && seq > s.Base:
+		return s.refillFailed(f)
+	case !c.Set: // a late start is normal
+	case seq > c.Seq:
+		return s.unverified(f, CauseUnproved, "replay begins at %d, after batch %d", seq, c.Seq).failed(FailureStartedLate)
+	case !c.Is(digest):
+		return s.otherRun(f, CauseRestart, "batch %d has other content than before: the engine restarted", seq).failed(FailureOtherContent)
+	default:
+		*a = ReplayProgress{Stage: ReplayBegun, last: seq}
+		*c = StreamCursor{Set: true, Seq: seq, Digest: digest}
+		return Step{Fate: FateProof}
+	}
+	s.Answer = ReplayProgress{Stage: ReplayProgressed, last: seq}
+	s.attempts = 0
+	return Step{Fate: FateApply}
+}
+
+// OnDump decides on a reply with the engine's whole cache as of batch seq. One that is ahead of the cursor
+// needs no proof, and leaves nothing missed.
+func (s *Sequencer) OnDump(f StreamFacts, seq, digest uint64) Step {
+	switch {
+	case s.Phase == StreamChecking: // it has the effects of the oldest batches
+		return s.OnReply(f, 0, digest)
+	case s.Cursor.Set && seq <= s.Cursor.Seq:
+		return s.OnReply(f, seq, digest)
+	}
+	s.heard()
+	s.Cursor = StreamCursor{Set: true, Seq: seq, Digest: digest}
+	s.History = HistoryComplete
+	s.Gapped = false
+	s.Answer = ReplayProgress{Stage: ReplayProgressed, last: seq}
+	s.attempts = 0
+	s.requestedAgain = false
+	return Step{Fate: FateApply}
+}
+
+// jumped handles a jump inside a response. Replies get lost, so only a second jump at the same place is a loss.
+func (s *Sequencer) jumped(f StreamFacts, seq uint64) Step {
+	if here := (OptionalSeq{true, s.Cursor.Seq}); s.hole != here {
+		s.hole = here
+		return s.again()
+	}
+	return s.Clear(f, CauseGap, seq, "batches %d to %d are missing in the replay", s.Cursor.Seq+1, seq-1).failed(FailureHole)
+}
+
+// check handles a reply to a check, which is never applied. The stream starts over only after a complete response
+// with older batches, so that a failing endpoint costs no blocks.
+func (s *Sequencer) check(seq uint64) Step {
+	older := s.Provisional() && seq < s.Base
+	if s.Answer.Stage < ReplayBegun && s.Cursor.Set && !older {
+		return s.nothingOlder()
+	}
+	s.Answer = ReplayProgress{Stage: ReplayBegun, last: max(s.Answer.last, seq)}
+	return Step{}
+}
+
+func (s *Sequencer) nothingOlder() Step {
+	if s.Provisional() {
+		s.History = HistoryLate
+	}
+	return s.Become(EventDismissed)
+}
+
+func (s *Sequencer) refillFailed(f StreamFacts) Step {
+	return s.Clear(f, CauseGap, 0, "the stream started over for older batches, but cannot replay batch %d again", s.Base)
+}
+
+// OnEnd handles the end marker.
+func (s *Sequencer) OnEnd(f StreamFacts) Step {
+	pinged := s.heard()
+	switch stage := s.Answer.Stage; {
+	case pinged:
+		return s.again()
+	case s.Phase == StreamChecking && s.Provisional() && stage == ReplayBegun:
+		return s.Clear(f, CauseRefill, 0, "batches before %d can be replayed now", s.Base)
+	case s.Phase == StreamChecking && s.Cursor.Set:
+		return s.nothingOlder()
+	case s.Phase == StreamChecking:
+		s.Endpoint = EndpointUsable
+		return s.Become(EventJoined)
+	case s.Cursor.Set && stage < ReplayBegun && f.Dumps: // its recovery lags behind its events
+		return s.retry(f, FailureEmpty)
+	case s.Cursor.Set && stage < ReplayBegun:
+		step := s.unverified(f, CauseRestart, "replay has nothing from batch %d on", s.Cursor.Seq)
+		if step.Cause.Loss() {
+			s.Endpoint = EndpointFailed
+		}
+		return step.failed(FailureEmpty)
+	case s.Phase == StreamProbing, !s.Cursor.Set, s.caughtUp(f):
+		return s.finish()
+	case stage == ReplayProgressed: // batches were published meanwhile
+		return s.again()
+	}
+	return s.retry(f, FailureEndedEarly)
+}
+
+// OnOversize handles a reply above the message limit, which ends the response. Later requests begin after it.
+func (s *Sequencer) OnOversize(f StreamFacts, seq uint64) Step {
+	const why = "batch %d exceeds --max-message"
+	pinged := s.heard()
+	switch c := s.Cursor; {
+	case pinged:
+		return s.again()
+	case s.Phase == StreamChecking:
+		if !c.Set || s.Provisional() {
+			s.floor = max(s.floor, seq+1)
+			s.from = max(s.from, seq+1)
+		}
+		return s.giveUp(f, FailureTooLarge)
+	case seq < s.RequestFrom(): // the endpoint ignores what is requested
+		return s.giveUp(f, FailureTooLarge)
+	case c.Set && s.Answer.Stage < ReplayBegun:
+		return s.unverified(f, CauseUnproved, why, seq).failed(FailureTooLarge)
+	}
+	return s.Clear(f, CauseOversized, seq+1, why, seq).failed(FailureTooLarge)
+}
+
+// OnOtherTopic handles a reply with another engine's topic. replaced is true if the registered engine has replied
+// before.
+func (s *Sequencer) OnOtherTopic(f StreamFacts, replaced bool) Step {
+	s.heard()
+	if s.Phase == StreamProbing && replaced {
+		s.Endpoint = EndpointFailed
+		return s.Clear(f, CauseRestart, 0, "another engine answers at the replay endpoint").failed(FailureOtherContent)
+	}
+	return s.giveUp(f, FailureOtherContent)
+}
+
+// OnTimeout handles a response that has stalled, or a request that could not be sent. A publisher drops the end
+// marker along with replies if they are read too slowly, so a stalled response never counts as complete.
+func (s *Sequencer) OnTimeout(f StreamFacts, unsent bool) Step {
+	stage := s.Answer.Stage
+	switch {
+	case stage == ReplayUnheard && s.CanReplay(f):
+		s.Endpoint = EndpointUnanswered
+	case stage == ReplayUnheard:
+		s.Endpoint = EndpointSilent
+	}
+	if s.Phase == StreamChecking && s.History == HistoryDeferred {
+		s.History = HistoryShort
+	}
+	switch {
+	case unsent:
+		return s.giveUp(f, FailureUnreachable)
+	case s.Phase == StreamProbing && stage == ReplayProgressed: // the stream was behind, and may still be
+		return s.Become(EventSkipped)
+	case !s.Phase.Replays():
+		return s.Become(EventDismissed)
+	case stage == ReplayProgressed:
+		return s.again()
+	case stage == ReplayBegun:
+		return s.retry(f, FailureEndedEarly)
+	}
+	return s.retry(f, FailureNoReply)
+}
+
+// Merge ends a replay that has reached the buffered live batches.
+func (s *Sequencer) Merge(f StreamFacts) Step {
+	if s.Phase.Replays() && s.Answer.Stage >= ReplayBegun && s.reachedHeld(f) {
+		return s.finish()
+	}
+	return Step{}
+}
+
+// caughtUp reports whether the buffered batches, or the next live one, continue the cursor.
+func (s *Sequencer) caughtUp(f StreamFacts) bool {
+	if s.unread.Set && s.Cursor.Seq < s.unread.Seq {
+		return false
+	}
+	return !f.Held.Set || f.Held.Seq <= s.Cursor.Seq+1
+}
+
+// reachedHeld reports whether batches are buffered, and continue the cursor.
+func (s *Sequencer) reachedHeld(f StreamFacts) bool { return f.Held.Set && s.caughtUp(f) }
+
+func (s *Sequencer) finish() Step {
+	s.Broken = false
+	s.hole = OptionalSeq{}
+	s.unread = OptionalSeq{}
+	return s.Become(EventFinished)
+}
+
+// again repeats the request without counting an attempt.
+func (s *Sequencer) again() Step {
+	s.Answer = ReplayProgress{}
+	return Step{Ask: true}
+}
+
+// retry counts an attempt without progress, and repeats the request or gives up.
+func (s *Sequencer) retry(f StreamFacts, failure ReplayFailure) Step {
+	s.attempts++
+	if s.attempts < f.Attempts {
+		return s.again()
+	}
+	return s.giveUp(f, failure)
+}
+
+// giveUp ends a failed replay. The stream continues as if it had no replay endpoint.
+func (s *Sequencer) giveUp(f StreamFacts, failure ReplayFailure) (step Step) {
+	if !s.Phase.Replays() {
+		return s.Become(EventDismissed).failed(failure)
+	}
+	if s.Endpoint == EndpointUnanswered {
+		s.Endpoint = EndpointSilent
+	} else {
+		s.Endpoint = EndpointFailed
+	}
+	const why = "replay failed (%v)"
+	switch {
+	case f.Dumps && s.Cursor.Set:
+		step = s.bypass(s.Become(EventAbandoned))
+	case f.Dumps:
+		step = s.Become(EventAbandoned)
+	case s.History == HistoryRefilling:
+		step = s.refillFailed(f)
+	case !s.Cursor.Set && !f.Overflowed:
+		step = s.Become(EventAbandoned)
+	case s.Cursor.Set && s.Phase != StreamProving && s.reachedHeld(f):
+		step = s.Become(EventAbandoned)
+	case s.unread.Set:
+		step = s.Clear(f, CauseUnreadable, s.unread.Seq+1, why, failure)
+	case s.Answer.Stage >= ReplayBegun, s.Phase != StreamProving && s.Proved(f):
+		step = s.Clear(f, CauseGap, 0, why, failure)
+	default:
+		step = s.Clear(f, CauseUnproved, 0, why, failure)
+	}
+	return step.failed(failure)
+}
+
+// unverified handles a response that lacks the cursor's batch. If live batches are waiting on an unbroken
+// connection, the engine run is still the same and this is a gap. If not, it starts over with the given cause.
+func (s *Sequencer) unverified(f StreamFacts, otherwise ClearCause, format string, args ...any) Step {
+	joinedLate := s.Phase == StreamJoining && f.Held.Set && otherwise == CauseUnproved
+	if s.Proved(f) && (s.Phase == StreamRecovering || joinedLate) {
+		return s.Clear(f, CauseGap, 0, format, args...)
+	}
+	return s.otherRun(f, otherwise, format, args...)
+}
+
+// otherRun starts over because a replay may have come from another engine run. The subscription can still hold
+// batches of the old run with matching sequences, so it is reopened. A socket that engines push to is shared and
+// stays open. There, lower sequences are expected next, and must not count as a second restart.
+func (s *Sequencer) otherRun(f StreamFacts, cause ClearCause, format string, args ...any) Step {
+	if !f.Pushed || !f.Held.Set {
+		s.Arrived = OptionalSeq{}
+	}
+	step := s.Clear(f, cause, 0, format, args...)
+	step.Resubscribe = !f.Pushed
+	return step
+}
