@@ -6,6 +6,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer/ingest"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 func wantLosses(w *world, losses uint64) {
@@ -15,6 +16,9 @@ func wantLosses(w *world, losses uint64) {
 	equal(w.t, "losses", rank.Counters.Degraded, losses)
 	equal(w.t, "reported as cleared", !rank.LastCleared.IsZero(), losses > 0)
 	marked := 0
+	if w.doubts()&catalog.DoubtEventsLost != 0 {
+		marked++
+	}
 	for _, c := range w.m.AppendCleared(nil) {
 		marked += c.Ranks
 	}
