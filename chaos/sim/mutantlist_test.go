@@ -136,8 +136,8 @@ var mutants = []mutant{
 		{"cluster/search/plan.go", "s.current.Store(p)", `for i := range p.segments {
 			if old := s.current.Load(); MUTANT && old != nil && p.segments[i].striped { p.segments[i].here |= old.segment(indexer.PartitionID(i)).here }
 		}; OLD`}}},
-	{name: "ingest.noGaps", in: Schedule, edits: []edit{{"indexer/ingest/sequence/live.go", "seq == s.Cursor.Seq+1", "(OLD || MUTANT && seq > s.Cursor.Seq)"}}},
-	{name: "ingest.noDigest", in: Failovers, edits: []edit{{"indexer/ingest/sequence/state.go", "c.Digest == digest", "OLD || MUTANT"}}},
+	{name: "ingest.noGaps", in: Schedule, edits: []edit{{"indexer/ingest/sequencelive.go", "seq == s.Cursor.Seq+1", "(OLD || MUTANT && seq > s.Cursor.Seq)"}}},
+	{name: "ingest.noDigest", in: Failovers, edits: []edit{{"indexer/ingest/sequence.go", "c.Digest == digest", "OLD || MUTANT"}}},
 	{name: "ingest.restartTwice", in: restartInHandover, wantFailure: "without cause", edits: []edit{
 		{"cluster/stream/backlog.go", "b.items[i].back = false", "if !MUTANT { OLD }"},
 		{"cluster/internal/transfer/source.go", "o.Restarted, o.Reconnected = false, false", "if !MUTANT { OLD }"}}},

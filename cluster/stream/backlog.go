@@ -9,7 +9,7 @@ import (
 
 // bufferedBatch is an undecoded batch in a backlog.
 type bufferedBatch struct {
-	RawBatch
+	rawBatch
 	back      bool // Seq is not above that of the previous batch on the same connection
 	afterDrop bool // the backlog overflowed and dropped the batches before this one
 }

@@ -87,7 +87,7 @@ func (l *loop) noteBacklog(late []transport.Backlog) {
 }
 
 // publishLagging publishes the watched streams that are too far behind their engines.
-func (l *loop) publishLagging(now time.Time, late []LateFlow) {
+func (l *loop) publishLagging(now time.Time, late []lateFlow) {
 	var groups behindGroups
 	p := l.cfg.Admission.Pressure()
 	workers := map[indexer.GroupID][]string{}

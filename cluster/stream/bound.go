@@ -147,7 +147,7 @@ func (s *source) admitTopic(topic []byte) bool {
 
 // pushed handles one batch from a pushing engine. Each rank has its own stream, and only the payload
 // names the rank, so the batch is decoded before its sequence is checked.
-func (s *source) pushed(in RawBatch) {
+func (s *source) pushed(in rawBatch) {
 	s.connected = true
 	b, err := s.decode(in, s.sole)
 	if err != nil {

@@ -324,7 +324,7 @@ func TestBacklog(t *testing.T) {
 	b := backlog{shared: shared, maxItems: 6, maxBytes: 1 << 20}
 	other := backlog{shared: shared, maxItems: 100, maxBytes: 1 << 20}
 	push := func(b *backlog, seq uint64, n int) int {
-		return b.push(bufferedBatch{RawBatch: RawBatch{Seq: seq, Payload: make([]byte, n)}})
+		return b.push(bufferedBatch{rawBatch: rawBatch{Seq: seq, Payload: make([]byte, n)}})
 	}
 	for i := range uint64(6) {
 		equal(t, "dropped", push(&b, i, 100), 0)
@@ -343,7 +343,7 @@ func TestBacklog(t *testing.T) {
 	for i := range uint64(9) {
 		equal(t, "order", other.pop().Seq, i)
 	}
-	other.unpop(bufferedBatch{RawBatch: RawBatch{Seq: 42}})
+	other.unpop(bufferedBatch{rawBatch: rawBatch{Seq: 42}})
 	equal(t, "into an empty one", other.pop().Seq, 42)
 	equal(t, "shared", shared.used, 0)
 	for i := range uint64(1000) { // the queue's memory must not grow with the number of batches that pass through

@@ -25,15 +25,15 @@ const (
 type dynamoRecovery struct {
 	kind     *dynamoKind // its constant fields may be read by any goroutine
 	address  string
-	receiver ReplayReceiver
+	receiver replayReceiver
 	ctx      context.Context // ends with Close
 	cancel   context.CancelFunc
 	progress atomic.Bool // bytes have arrived since the last call of Idle
 	delayed  atomic.Bool // the response waits for this node
 }
 
-// OpenReplay implements wire.StreamKind. The message limit does not apply, because a response is read while it arrives.
-func (k *dynamoKind) OpenReplay(endpoint string, _ int64, receiver ReplayReceiver) (transport.ReplaySocket, error) {
+// OpenReplay implements streamKind. The message limit does not apply, because a response is read while it arrives.
+func (k *dynamoKind) OpenReplay(endpoint string, _ int64, receiver replayReceiver) (transport.ReplaySocket, error) {
 	if k.Caller == nil {
 		return nil, errors.New("this node has no caller for Dynamo's request plane")
 	}
@@ -77,16 +77,16 @@ func (r *dynamoRecovery) Request(start uint64) error {
 }
 
 func (r *dynamoRecovery) fail(err error) {
-	reply := ReplayReply{Type: ReplyMalformed, Err: fmt.Errorf("recovery from %s: %w", r.address, err)}
+	reply := replayReply{Type: replyMalformed, Err: fmt.Errorf("recovery from %s: %w", r.address, err)}
 	if errors.Is(err, dynamo.ErrBusy) {
-		reply.Type = ReplyBusy
+		reply.Type = replyBusy
 	}
 	r.progress.Store(false)
 	r.receiver.OnReply(reply)
 	r.receiver.OnDisconnect()
 }
 
-func (r *dynamoRecovery) deliver(replies []ReplayReply) {
+func (r *dynamoRecovery) deliver(replies []replayReply) {
 	for _, reply := range replies {
 		if r.ctx.Err() == nil {
 			r.receiver.OnReply(reply)
@@ -98,7 +98,7 @@ func (r *dynamoRecovery) deliver(replies []ReplayReply) {
 var errIncomplete = errors.New("the events are not consecutive")
 
 // fetch makes a request, and returns the replies that it has not delivered yet.
-func (r *dynamoRecovery) fetch(start uint64) ([]ReplayReply, error) {
+func (r *dynamoRecovery) fetch(start uint64) ([]replayReply, error) {
 	k := r.kind
 	x := recoveryResponse{dynamoRecovery: r, next: start}
 	whole, err := k.Caller.Call(r.ctx, dynamo.Call{
@@ -117,21 +117,21 @@ func (r *dynamoRecovery) fetch(start uint64) ([]ReplayReply, error) {
 	case err != nil:
 		return nil, err
 	case x.cache != nil:
-		return []ReplayReply{{Type: ReplyDump, RawBatch: k.batchOf(x.last, nil), Cache: x.cache}}, nil
+		return []replayReply{{Type: replyDump, rawBatch: k.batchOf(x.last, nil), Cache: x.cache}}, nil
 	case start == 0:
 		return nil, errors.New("the worker sent no dump")
 	}
-	return append(x.replies, ReplayReply{Type: ReplyEnd}), nil
+	return append(x.replies, replayReply{Type: replyEnd}), nil
 }
 
 // recoveryResponse collects the response to one call, on the request's goroutine.
 type recoveryResponse struct {
 	*dynamoRecovery
 	cache      *dump.Cache // nil unless it is a dump
-	replies    []ReplayReply
+	replies    []replayReply
 	bytes      int    // of those replies
 	next, last uint64 // the expected event ID, and the worker's latest
-	parsing    bool   // it holds Shared.parsing
+	parsing    bool   // it holds dynamoLoop.parsing
 }
 
 func (x *recoveryResponse) read(from *dynamo.Response) (err error) {
@@ -166,10 +166,10 @@ func (x *recoveryResponse) onEvent(ev *dynamo.Event) error {
 		x.cache.Add(&ev.Batch)
 		return nil
 	}
-	reply := ReplayReply{RawBatch: x.kind.batchOf(ev.ID, bytes.Clone(ev.Payload))}
+	reply := replayReply{rawBatch: x.kind.batchOf(ev.ID, bytes.Clone(ev.Payload))}
 	switch {
 	case x.next > 0 && ev.ID > x.next && ev.Resets(): // a worker omits the events before a clear
-		reply.Type = ReplyDump
+		reply.Type = replyDump
 	case ev.ID != x.next:
 		return errIncomplete
 	}

@@ -113,13 +113,13 @@ func (r *replay) admitFetched(now time.Time) bool {
 	expected := st.fetch.size
 	for r.applied.len() > 0 {
 		if in := r.applied.pop(); in.Seq == d.Seq+1 {
-			b, err := st.src.decode(in.RawBatch, nil)
+			b, err := st.src.decode(in.rawBatch, nil)
 			if err != nil { // unexpected: it was decoded before
 				return false
 			}
 			b.Skipped = event.SkipCounts{} // counted already
 			d.cache.Add(b)
-			d.RawBatch = RawBatch{Seq: in.Seq, Digest: in.Digest}
+			d.rawBatch = rawBatch{Seq: in.Seq, Digest: in.Digest}
 		}
 	}
 	st.fetch.size = d.cache.Blocks()

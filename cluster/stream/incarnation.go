@@ -126,7 +126,7 @@ func (sl *slot) endIncarnation(cause ingest.ClearCause, why string, now time.Tim
 }
 
 // salvage lets healing read the ended incarnation. It returns true if the slot must be dumped first. The slot is
-// then cleared when the dump ends or heal.SalvageTimeout expires.
+// then cleared when the dump ends or ingest.SalvageTimeout expires.
 func (sl *slot) salvage() bool {
 	l := sl.src.loop
 	incarnation := sl.Reg.Incarnation

@@ -215,7 +215,7 @@ func TestInheritShed(t *testing.T) {
 }
 
 // Dumps do not contain orphans. The cursor stays before the oldest orphan's batch, so that the successor replays
-// them. That works only within sequence.DigestWindow batches.
+// them. That works only within ingest.DigestWindow batches.
 func TestInheritOrphans(t *testing.T) {
 	for back, kept := range map[int]bool{0: true, 3: true, ingest.DigestWindow - 3: true, ingest.DigestWindow - 2: false} {
 		runWithOwners(t, nil, func(w *world, x *fakeOwners) {

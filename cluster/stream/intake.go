@@ -7,17 +7,15 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// Package intake pauses and resumes late streams. A stream is its intake.FlowOwner.
-
-func (l *loop) newIntake() *IntakeLoop {
-	return NewIntakeLoop(IntakeConfig{
+func (l *loop) newIntake() *intakeLoop {
+	return newIntakeLoop(intakeConfig{
 		Transport: l.tl,
 		Node:      l.cfg.Admission,
 		Loops:     l.cfg.Loops,
 		Publish:   l.publishLagging,
 		Sources:   func() int { return len(l.sources) },
 		Frames:    func() (written, applied uint64) { return l.w.Written(), l.w.Applied() },
-		Streams: func(yield func(*Flow) bool) {
+		Streams: func(yield func(*flow) bool) {
 			for _, s := range l.sources {
 				if s.sock != nil && !yield(&s.streams[0].flow) {
 					return
@@ -27,7 +25,7 @@ func (l *loop) newIntake() *IntakeLoop {
 	})
 }
 
-// FlowSocket implements intake.FlowOwner.
+// FlowSocket implements flowOwner.
 func (st *stream) FlowSocket() transport.Socket {
 	if sock := st.src.sock; sock != nil && sock.CanPing() {
 		return sock
@@ -35,21 +33,21 @@ func (st *stream) FlowSocket() transport.Socket {
 	return nil
 }
 
-// Move implements intake.FlowOwner.
-func (st *stream) Move() FlowMove {
+// Move implements flowOwner.
+func (st *stream) Move() flowMove {
 	switch st.src.hand.phase {
 	case transfer.Steady:
-		return FlowStaying
+		return flowStaying
 	case transfer.Frozen:
-		return FlowFrozen
+		return flowFrozen
 	}
-	return FlowMoving
+	return flowMoving
 }
 
-// CanFailOver implements intake.FlowOwner.
+// CanFailOver implements flowOwner.
 func (st *stream) CanFailOver() bool { return st.src.spec.ReplayEndpoint != "" && !st.Endpoint.Mute() }
 
-// OnLag implements intake.FlowOwner.
+// OnLag implements flowOwner.
 func (st *stream) OnLag(changed bool) {
 	l := st.src.loop
 	if now := l.tl.Now(); now.Before(st.overlap) { // the batches that a replay has overtaken are still to come
@@ -60,7 +58,7 @@ func (st *stream) OnLag(changed bool) {
 	}
 }
 
-// DropBacklog implements intake.FlowOwner.
+// DropBacklog implements flowOwner.
 func (st *stream) DropBacklog(lag time.Duration) {
 	s := st.src
 	s.logWarning("dropping a backlog that this node cannot read; see kvcluster status", "lag", lag.Round(time.Second))

@@ -1,8 +1,3 @@
-// Package intake is the only code that pauses streams. It measures each stream's lag, supplies the inputs of package
-// admission and carries out its decisions.
-//
-// A current stream costs one timestamp per batch. Any other is watched: pinged, and visited at each step. The
-// loop's goroutine calls every method.
 package stream
 
 import (
@@ -24,26 +19,28 @@ const (
 	maxPingBurst = silentAfter
 )
 
-// IntakeConfig connects a Loop to its event loop.
-type IntakeConfig struct {
+// intakeConfig connects an intakeLoop to its event loop.
+type intakeConfig struct {
 	Transport transport.Loop
 	Node      *admission.Node
 	Loops     int             // the node's event loops
-	Streams   iter.Seq[*Flow] // all that the loop ingests
+	Streams   iter.Seq[*flow] // all that the loop ingests
 	Sources   func() int      // counts their sources
 	// Frames returns how many frames the loop has written, and how many of them all replicas have applied.
 	Frames func() (written, applied uint64)
 	// Publish is called after each step with the streams whose lag must mark responses. It must not keep the slice.
-	Publish func(now time.Time, late []LateFlow)
+	Publish func(now time.Time, late []lateFlow)
 }
 
-// IntakeLoop is the admission state of one event loop.
-type IntakeLoop struct {
-	cfg      IntakeConfig
+// intakeLoop is the only code that pauses the streams of a loop. It measures each stream's lag, supplies the inputs of
+// package admission and carries out its decisions. A current stream costs one timestamp per batch. Any other is
+// watched: pinged, and visited at each step. The loop's goroutine calls every method.
+type intakeLoop struct {
+	cfg      intakeConfig
 	origin   time.Time // of the times in package admission
 	queue    admission.Queue
 	watches  []*flowWatch
-	late     []LateFlow          // as last published
+	late     []lateFlow          // as last published
 	queued   []*admission.Stream // reused argument of Queue.Step
 	stepping bool                // a step is scheduled
 	counted  int                 // see countStreams
@@ -55,22 +52,22 @@ type IntakeLoop struct {
 	pingsUsed time.Duration // the time up to which its pings have used their spacing
 }
 
-// NewIntakeLoop returns a Loop without late streams.
-func NewIntakeLoop(cfg IntakeConfig) *IntakeLoop {
-	return &IntakeLoop{cfg: cfg, origin: cfg.Node.Origin()}
+// newIntakeLoop returns an intakeLoop without late streams.
+func newIntakeLoop(cfg intakeConfig) *intakeLoop {
+	return &intakeLoop{cfg: cfg, origin: cfg.Node.Origin()}
 }
 
-func (l *IntakeLoop) clock(now time.Time) time.Duration { return now.Sub(l.origin) }
+func (l *intakeLoop) clock(now time.Time) time.Duration { return now.Sub(l.origin) }
 
 // countStreams updates this loop's part of the node's streams, and returns their sum.
-func (l *IntakeLoop) countStreams() int {
+func (l *intakeLoop) countStreams() int {
 	before := l.counted
 	l.counted = l.cfg.Sources()
 	return int(l.cfg.Node.Streams.Add(int64(l.counted - before)))
 }
 
 // Tick adapts the loop to the node's congestion.
-func (l *IntakeLoop) Tick(now time.Time) {
+func (l *intakeLoop) Tick(now time.Time) {
 	at := l.clock(now)
 	p := l.cfg.Node.Pressure()
 	congested := p.Cause == admission.Network
@@ -85,12 +82,12 @@ func (l *IntakeLoop) Tick(now time.Time) {
 
 // suspectsLoss reports whether a recent batch seemed late for no known reason. Packet loss stalls some connections at
 // once, and can take seconds to delay another for long enough to confirm the congestion.
-func (l *IntakeLoop) suspectsLoss(now time.Duration, p admission.Pressure) bool {
+func (l *intakeLoop) suspectsLoss(now time.Duration, p admission.Pressure) bool {
 	return now-l.lateAt < admission.MarkFrom && p.Cause == "" && !p.Unread
 }
 
 // verifySilent pings the silent streams. If they are too many, each waits longer, so that all have their turn.
-func (l *IntakeLoop) verifySilent(now time.Duration) {
+func (l *intakeLoop) verifySilent(now time.Duration) {
 	due := max(silentAfter, time.Duration(l.silent)*pingSpacing)
 	l.pingsUsed = max(l.pingsUsed, now-maxPingBurst)
 	l.silent = 0
@@ -107,7 +104,7 @@ func (l *IntakeLoop) verifySilent(now time.Duration) {
 	}
 }
 
-func (l *IntakeLoop) scheduleStep() {
+func (l *intakeLoop) scheduleStep() {
 	if !l.stepping && (len(l.watches)+len(l.late) > 0 || l.cfg.Node.Pressure().Level == admission.Starved) {
 		l.stepping = true
 		l.cfg.Transport.AfterFunc(admission.StepEvery, l.step)
@@ -115,7 +112,7 @@ func (l *IntakeLoop) scheduleStep() {
 }
 
 // step pauses and resumes the watched streams, and publishes those that are behind.
-func (l *IntakeLoop) step() {
+func (l *intakeLoop) step() {
 	now := l.cfg.Transport.Now()
 	node := l.cfg.Node
 	at := l.clock(now)
@@ -128,7 +125,7 @@ func (l *IntakeLoop) step() {
 	})
 	unpaced := false // a late stream that cannot be paused
 	for _, w := range l.watches {
-		if w.sock != nil && w.stream.owner.Move() != FlowFrozen {
+		if w.sock != nil && w.stream.owner.Move() != flowFrozen {
 			l.queued = append(l.queued, &w.Stream)
 		}
 		unpaced = unpaced || w.sock == nil && w.Late(at)
@@ -162,14 +159,14 @@ func (l *IntakeLoop) step() {
 }
 
 // yieldToLinks pauses some current streams.
-func (l *IntakeLoop) yieldToLinks(now time.Duration) {
+func (l *intakeLoop) yieldToLinks(now time.Duration) {
 	all := l.cfg.Sources()
 	left := l.queue.Spare(all-len(l.watches), all)
 	for s := range l.cfg.Streams {
 		if left == 0 {
 			return
 		}
-		if s.watch != nil || s.owner.Move() != FlowStaying {
+		if s.watch != nil || s.owner.Move() != flowStaying {
 			continue
 		}
 		s.verify(now)
@@ -178,4 +175,44 @@ func (l *IntakeLoop) yieldToLinks(now time.Duration) {
 			left--
 		}
 	}
+}
+
+// applyWithin bounds the wait for the replicas. One that takes longer reports its own backlog.
+const applyWithin = 2 * admission.MarkFrom
+
+// lateFlow is a stream that is too far behind its engine, here or at a replica.
+type lateFlow struct {
+	Owner  flowOwner
+	Lag    time.Duration
+	Paused bool
+
+	stream   *flow
+	caughtUp time.Duration // when it was first seen not to be behind here; 0 = it is
+	written  uint64        // the loop's frames at that time
+}
+
+// updateLate lists the streams that are behind, and those whose backlog is still on its way to the replicas. A stream
+// catches up faster than its engine publishes, so a short delay of its frames can hide much older events.
+func (l *intakeLoop) updateLate(now time.Duration) {
+	kept := l.late[:0]
+	if len(l.late) > 0 {
+		written, applied := l.cfg.Frames()
+		for _, x := range l.late {
+			if x.caughtUp == 0 {
+				x.caughtUp = now
+				x.written = written
+				x.Paused = false
+			}
+			if !x.stream.Behind() && applied < x.written && now-x.caughtUp < applyWithin {
+				kept = append(kept, x)
+			}
+		}
+	}
+	clear(l.late[len(kept):])
+	for _, w := range l.watches {
+		if w.behind {
+			kept = append(kept, lateFlow{Owner: w.stream.owner, Lag: w.Lag, Paused: w.paused, stream: w.stream})
+		}
+	}
+	l.late = kept
 }

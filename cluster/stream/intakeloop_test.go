@@ -19,7 +19,7 @@ func (idleLoop) AfterFunc(time.Duration, func()) transport.Timer { return nil }
 
 // idleEngine records its pings.
 type idleEngine struct {
-	FlowOwner
+	flowOwner
 	pingedSocket
 }
 
@@ -30,16 +30,16 @@ type pingedSocket struct {
 
 func (s *pingedSocket) Ping()                      { s.pings = append(s.pings, time.Now()) }
 func (e *idleEngine) FlowSocket() transport.Socket { return &e.pingedSocket }
-func (e *idleEngine) Move() FlowMove               { return FlowStaying }
+func (e *idleEngine) Move() flowMove               { return flowStaying }
 
 func TestCongestionPingsIdleStreamsAtABoundedRate(t *testing.T) {
 	const tick, run = 200 * time.Millisecond, 20 * time.Second
 	for count, longestGap := range map[int]time.Duration{500: silentAfter, 1000: time.Second + tick, 5000: 6 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
 			var node admission.Node
-			streams := make([]*Flow, count)
+			streams := make([]*flow, count)
 			engines := make([]idleEngine, count)
-			l := NewIntakeLoop(IntakeConfig{Transport: idleLoop{}, Node: &node, Loops: 1, Streams: slices.Values(streams), Sources: func() int { return count }})
+			l := newIntakeLoop(intakeConfig{Transport: idleLoop{}, Node: &node, Loops: 1, Streams: slices.Values(streams), Sources: func() int { return count }})
 			for i := range streams {
 				streams[i] = new(l.NewFlow(&engines[i]))
 			}

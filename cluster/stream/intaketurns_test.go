@@ -22,16 +22,16 @@ func TestLoopsShareTheTurnsOfTheirNode(t *testing.T) {
 		for _, loops := range []int{1, 4, 40} {
 			synctest.Test(t, func(t *testing.T) {
 				var node admission.Node
-				all := make([]*Flow, streams)
+				all := make([]*flow, streams)
 				var steps []func()
 				for own := range slices.Chunk(all, streams/loops) {
-					l := NewIntakeLoop(IntakeConfig{
+					l := newIntakeLoop(intakeConfig{
 						Transport: idleLoop{},
 						Node:      &node,
 						Loops:     loops,
 						Streams:   slices.Values(own),
 						Sources:   func() int { return len(own) },
-						Publish:   func(time.Time, []LateFlow) {},
+						Publish:   func(time.Time, []lateFlow) {},
 						Frames:    func() (written, applied uint64) { return 0, 0 },
 					})
 					for i := range own {
@@ -40,7 +40,7 @@ func TestLoopsShareTheTurnsOfTheirNode(t *testing.T) {
 					steps = append(steps, l.step)
 				}
 				// The backlogs begin in an order that jumps between the loops.
-				byAge := make([]*Flow, streams)
+				byAge := make([]*flow, streams)
 				for i := range byAge {
 					s := all[i*37%streams]
 					byAge[i] = s
@@ -58,7 +58,7 @@ func TestLoopsShareTheTurnsOfTheirNode(t *testing.T) {
 					}
 					time.Sleep(admission.StepEvery)
 				}
-				read := slices.DeleteFunc(slices.Clone(byAge), func(s *Flow) bool { return s.watch.State == admission.Paused })
+				read := slices.DeleteFunc(slices.Clone(byAge), func(s *flow) bool { return s.watch.State == admission.Paused })
 				if !slices.Equal(read, byAge[streams-want:]) {
 					t.Errorf("%v, %d loops: %d streams are read, want the %d smallest backlogs", level, loops, len(read), want)
 				}

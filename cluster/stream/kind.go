@@ -1,29 +1,33 @@
-// Package wire holds what is particular to a kind of stream: how its messages are framed, what its cursor is,
-// and how missed batches are fetched. Sequences, ownership and admission are the same for all kinds.
 package stream
 
 import (
+	"slices"
+
+	"github.com/zeebo/xxh3"
+
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/ingest/dump"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// StreamKind reads one kind of stream. Only the goroutine of its loop uses it.
-type StreamKind interface {
+// streamKind holds what is particular to a kind of stream: how its messages are framed, what its cursor is, and how
+// missed batches are fetched. Sequences, ownership and admission are the same for all kinds. Only the goroutine of
+// its loop uses it.
+type streamKind interface {
 	// Split appends the batches of a live message to dst, in order. The results may alias frames.
-	Split(dst []RawBatch, frames [][]byte) (topic []byte, batches []RawBatch, err error)
+	Split(dst []rawBatch, frames [][]byte) (topic []byte, batches []rawBatch, err error)
 	// Decode returns the events of a batch. They are valid until the next call on the loop.
-	Decode(RawBatch) (*event.Batch, error)
+	Decode(rawBatch) (*event.Batch, error)
 	// OpenReplay prepares one request for missed batches, and limits each reply to maxMessage bytes. It calls r
 	// on the loop, but neither from within a method of the kind or the socket, nor after Close.
-	OpenReplay(endpoint string, maxMessage int64, r ReplayReceiver) (transport.ReplaySocket, error)
-	// Dumps reports whether a source is one run of one rank, which responds with a Dump to a request from
+	OpenReplay(endpoint string, maxMessage int64, r replayReceiver) (transport.ReplaySocket, error)
+	// Dumps reports whether a source is one run of one rank, which responds with a dump to a request from
 	// batch 0, or from a batch that it no longer has.
 	Dumps() bool
 }
 
-// RawBatch is the undecoded unit of a stream. It is applied atomically.
-type RawBatch struct {
+// rawBatch is the undecoded unit of a stream. It is applied atomically.
+type rawBatch struct {
 	Seq uint64 // the cursor: consecutive within an engine run, and below 2^61-1
 	// Digest proves the engine run (rule T3). It must be the same live and in a replay, and its upper 48 bits
 	// must differ in another run.
@@ -32,38 +36,91 @@ type RawBatch struct {
 	Payload []byte  // for Decode
 }
 
-// ReplayReceiver gets the response to a replay request.
-type ReplayReceiver interface {
+// replayReceiver gets the response to a replay request.
+type replayReceiver interface {
 	OnConnect() // the endpoint is reachable; a full replay is requested only after that
 	OnConnectFailure(err error)
-	OnReply(ReplayReply)
+	OnReply(replayReply)
 	OnDisconnect() // no further reply will come
 }
 
-// ReplayReply is a part of a response. A response has the batches from the requested one on, or a Dump, and then End.
+// replayReply is a part of a response. A response has the batches from the requested one on, or a dump, and then replyEnd.
 // Its slices are valid only during OnReply.
-type ReplayReply struct {
-	Type ReplyType
-	RawBatch
+type replayReply struct {
+	Type replyType
+	rawBatch
 	HasTopic bool // older engines send none
 	Topic    []byte
-	Limit    int64 // that a ReplyTooLarge reply has exceeded, in bytes
-	Err      error // of a Malformed or Busy reply
-	// Cache, if set, replaces the payload of a Dump and the End. It is valid until the socket is closed.
+	Limit    int64 // that a replyTooLarge reply has exceeded, in bytes
+	Err      error // of replyMalformed and replyBusy
+	// Cache, if set, replaces the payload of a replyDump, and the replyEnd. It is valid until the socket is closed.
 	Cache *dump.Cache
 }
 
-// ReplyType says what a Reply holds.
-type ReplyType uint8
+// replyType says what a replayReply holds.
+type replyType uint8
 
 // The types.
 const (
-	ReplyNext ReplyType = iota // the next batch
-	// ReplyDump is the engine's whole cache as of batch Seq, with that batch's digest. Its events begin with a clear
+	replyNext replyType = iota // the next batch
+	// replyDump is the engine's whole cache as of batch Seq, with that batch's digest. Its events begin with a clear
 	// of all tiers, and have parents first. It needs no proof, so it must come from the source's only engine run.
-	ReplyDump
-	ReplyEnd
-	ReplyTooLarge // batch Seq exceeds the limit, which ends the response
-	ReplyMalformed
-	ReplyBusy // the engine has refused the request because of its load
+	replyDump
+	replyEnd
+	replyTooLarge // batch Seq exceeds the limit, which ends the response
+	replyMalformed
+	replyBusy // the engine has refused the request because of its load
 )
+
+// engineKind is the streamKind of vLLM, SGLang and the publishers that imitate them. A message is one batch, its sequence
+// frame is the cursor, and the digest covers the payload, which a ZeroMQ replay socket sends again unchanged.
+type engineKind struct {
+	Loop    transport.Loop
+	Decoder interface {
+		Decode(payload []byte) (*event.Batch, error)
+	}
+}
+
+func engineBatch(seq uint64, payload []byte) rawBatch {
+	return rawBatch{Seq: seq, Digest: xxh3.Hash(payload), Time: event.PeekTime(payload), Payload: payload}
+}
+
+// Split implements streamKind.
+func (*engineKind) Split(dst []rawBatch, frames [][]byte) ([]byte, []rawBatch, error) {
+	topic, seq, payload, err := event.ParseLive(frames)
+	if err != nil {
+		return nil, dst, err
+	}
+	return topic, append(dst, engineBatch(seq, payload)), nil
+}
+
+// Dumps implements streamKind.
+func (*engineKind) Dumps() bool { return false }
+
+// Decode implements streamKind.
+func (k *engineKind) Decode(b rawBatch) (*event.Batch, error) { return k.Decoder.Decode(b.Payload) }
+
+// OpenReplay implements streamKind.
+func (k *engineKind) OpenReplay(endpoint string, maxMessage int64, r replayReceiver) (transport.ReplaySocket, error) {
+	return k.Loop.OpenReplay(endpoint, maxMessage, replyParser{r})
+}
+
+// replyParser is the transport.ReplayHandler of a replay socket.
+type replyParser struct{ replayReceiver }
+
+func (p replyParser) OnReply(frames [][]byte) {
+	switch topic, seq, payload, end, err := event.ParseReplay(frames); {
+	case err != nil:
+		p.replayReceiver.OnReply(replayReply{Type: replyMalformed, Err: err})
+	case end:
+		p.replayReceiver.OnReply(replayReply{Type: replyEnd})
+	default:
+		p.replayReceiver.OnReply(replayReply{rawBatch: engineBatch(seq, payload), HasTopic: len(frames) > 2, Topic: topic})
+	}
+}
+
+func (p replyParser) OnOversize(frames [][]byte, limit int64) {
+	if _, seq, _, _, err := event.ParseReplay(append(slices.Clip(frames), []byte{0})); err == nil {
+		p.replayReceiver.OnReply(replayReply{Type: replyTooLarge, rawBatch: rawBatch{Seq: seq}, Limit: limit})
+	}
+}

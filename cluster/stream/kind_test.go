@@ -13,7 +13,7 @@ import (
 // dumpingKind is a kind whose messages hold several events, with IDs from 1. Recovery uses no socket, encodes the
 // events anew, and responds with a dump unless the request begins among the last few events.
 type dumpingKind struct {
-	StreamKind
+	streamKind
 	loop   transport.Loop
 	e      *mockEngine
 	events []encode.Event // by ID minus 1
@@ -25,16 +25,16 @@ const dumpingKindBuffer = 3
 
 func (w *world) dumpingEngine() *dumpingKind {
 	l := w.m.loops[0]
-	k := &dumpingKind{StreamKind: l.engines, loop: l.tl, e: w.engine("e1", true)}
+	k := &dumpingKind{streamKind: l.engines, loop: l.tl, e: w.engine("e1", true)}
 	l.engines = k
 	return k
 }
 
-func eventBatch(id uint64, payload []byte) RawBatch {
-	return RawBatch{Seq: id, Digest: id << 16, Payload: payload}
+func eventBatch(id uint64, payload []byte) rawBatch {
+	return rawBatch{Seq: id, Digest: id << 16, Payload: payload}
 }
 
-func (k *dumpingKind) Split(dst []RawBatch, frames [][]byte) ([]byte, []RawBatch, error) {
+func (k *dumpingKind) Split(dst []rawBatch, frames [][]byte) ([]byte, []rawBatch, error) {
 	for i, payload := range frames[1:] {
 		dst = append(dst, eventBatch(binary.BigEndian.Uint64(frames[0])+uint64(i), payload))
 	}
@@ -54,11 +54,11 @@ func (k *dumpingKind) publish(events ...encode.Event) {
 
 type dumpingRequest struct {
 	k      *dumpingKind
-	r      ReplayReceiver
+	r      replayReceiver
 	closed bool
 }
 
-func (k *dumpingKind) OpenReplay(_ string, _ int64, r ReplayReceiver) (transport.ReplaySocket, error) {
+func (k *dumpingKind) OpenReplay(_ string, _ int64, r replayReceiver) (transport.ReplaySocket, error) {
 	q := &dumpingRequest{k: k, r: r}
 	q.post(r.OnConnect)
 	return q, nil
@@ -77,16 +77,16 @@ func (q *dumpingRequest) post(fn func()) {
 
 func (q *dumpingRequest) Request(start uint64) error {
 	k, last := q.k, uint64(len(q.k.events))
-	reply := func(r ReplayReply) { q.post(func() { q.r.OnReply(r) }) }
+	reply := func(r replayReply) { q.post(func() { q.r.OnReply(r) }) }
 	if start == 0 || start+dumpingKindBuffer <= last {
 		k.dumps++
-		reply(ReplayReply{Type: ReplyDump, RawBatch: eventBatch(last, batch(slices.Insert(slices.Clone(k.cache), 0, cleared())...))})
+		reply(replayReply{Type: replyDump, rawBatch: eventBatch(last, batch(slices.Insert(slices.Clone(k.cache), 0, cleared())...))})
 	} else {
 		for id := start; id <= last; id++ {
-			reply(ReplayReply{RawBatch: eventBatch(id, batch(k.events[id-1]))})
+			reply(replayReply{rawBatch: eventBatch(id, batch(k.events[id-1]))})
 		}
 	}
-	reply(ReplayReply{Type: ReplyEnd})
+	reply(replayReply{Type: replyEnd})
 	return nil
 }
 

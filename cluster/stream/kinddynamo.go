@@ -1,10 +1,3 @@
-// Package dynamokind is the wire.StreamKind of a rank on Dynamo's event plane.
-//
-// Each event is a batch, and its ID is the sequence. Recovery encodes events anew, so the digest covers only the
-// publisher ID and the event ID. That proves the engine run, because a restarted rank has a new publisher ID and
-// is registered as a new source.
-//
-// All types belong to the goroutine of their loop. Only a recovery request runs on a goroutine of its own.
 package stream
 
 import (
@@ -27,8 +20,8 @@ type DynamoCaller interface {
 	Call(context.Context, dynamo.Call) ([]byte, error)
 }
 
-// DynamoLoop is what the sources of one loop share.
-type DynamoLoop struct {
+// dynamoLoop is what the Dynamo sources of one loop share. Only a recovery request runs outside the loop.
+type dynamoLoop struct {
 	Loop   transport.Loop
 	Caller DynamoCaller // nil = lost events cannot be recovered
 	Pool   *dump.Pool
@@ -45,7 +38,7 @@ type DynamoLoop struct {
 }
 
 // Rest releases the memory of large batches.
-func (s *DynamoLoop) Rest() {
+func (s *dynamoLoop) Rest() {
 	clear(s.events)
 	s.decoded = nil
 	s.live.Rest()
@@ -53,11 +46,11 @@ func (s *DynamoLoop) Rest() {
 }
 
 // Kind returns the kind of a source, whose only rank has a DynamoPublisher.
-func (s *DynamoLoop) Kind(source catalog.Source) StreamKind {
+func (s *dynamoLoop) Kind(source catalog.Source) streamKind {
 	r := &source.Ranks[0]
 	worker, _ := catalog.DynamoWorkerID(source.Worker) // checked by the catalog
 	return &dynamoKind{
-		DynamoLoop: s,
+		dynamoLoop: s,
 		publisher:  r.DynamoPublisher,
 		worker:     worker,
 		rank:       r.Rank,
@@ -66,8 +59,13 @@ func (s *DynamoLoop) Kind(source catalog.Source) StreamKind {
 	}
 }
 
+// dynamoKind is the streamKind of a rank on Dynamo's event plane.
+//
+// Each event is a batch, and its ID is the sequence. Recovery encodes events anew, so the digest covers only the
+// publisher ID and the event ID. That proves the engine run, because a restarted rank has a new publisher ID and
+// is registered as a new source.
 type dynamoKind struct {
-	*DynamoLoop
+	*dynamoLoop
 	publisher, worker uint64
 	rank, blockSize   uint32
 	path              string // of the recovery endpoint
@@ -75,19 +73,19 @@ type dynamoKind struct {
 	published, stamped float64 // the time of the latest message, and that of its latest batch
 }
 
-func (k *dynamoKind) batchOf(id uint64, payload []byte) RawBatch {
+func (k *dynamoKind) batchOf(id uint64, payload []byte) rawBatch {
 	var b [8]byte
 	binary.LittleEndian.PutUint64(b[:], id)
-	return RawBatch{Seq: id, Digest: xxh3.HashSeed(b[:], k.publisher), Payload: payload}
+	return rawBatch{Seq: id, Digest: xxh3.HashSeed(b[:], k.publisher), Payload: payload}
 }
 
 var dynamoTopic = []byte(dynamo.Topic)
 
-// Dumps implements wire.StreamKind.
+// Dumps implements streamKind.
 func (*dynamoKind) Dumps() bool { return true }
 
-// Split implements wire.StreamKind. It rejects a message whole, so that the next one shows a gap.
-func (k *dynamoKind) Split(dst []RawBatch, frames [][]byte) ([]byte, []RawBatch, error) {
+// Split implements streamKind. It rejects a message whole, so that the next one shows a gap.
+func (k *dynamoKind) Split(dst []rawBatch, frames [][]byte) ([]byte, []rawBatch, error) {
 	m, err := dynamo.ParseMessage(frames)
 	if err != nil {
 		return nil, dst, err
@@ -125,8 +123,8 @@ func (k *dynamoKind) stamp(published float64) float64 {
 	return k.stamped
 }
 
-// Decode implements wire.StreamKind.
-func (k *dynamoKind) Decode(b RawBatch) (_ *event.Batch, err error) {
+// Decode implements streamKind.
+func (k *dynamoKind) Decode(b rawBatch) (_ *event.Batch, err error) {
 	if len(k.decoded) > 0 && len(b.Payload) > 0 && &k.decoded[0].Payload[0] == &b.Payload[0] {
 		k.batch = k.decoded[0].Batch
 		k.decoded = k.decoded[1:]

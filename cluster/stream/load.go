@@ -42,7 +42,7 @@ type loader struct {
 
 // load is a dump that has arrived.
 type load struct {
-	RawBatch   // without a payload
+	rawBatch   // without a payload
 	cache      *dump.Cache
 	tr         *translate.Translator // that it is being loaded into; nil = not begun
 	restricted bool                  // only the blocks in demand are loaded
@@ -50,18 +50,18 @@ type load struct {
 }
 
 // onCache queues a dump, unless the stream has all of it.
-func (r *replay) onCache(reply ReplayReply) {
+func (r *replay) onCache(reply replayReply) {
 	st := r.st
 	l := st.src.loop
 	r.bytes += int64(reply.Cache.Blocks() * dump.BlockBytes)
 	if !st.OnCache(reply.Seq) {
-		r.dump(reply.RawBatch)
-		r.OnReply(ReplayReply{Type: ReplyEnd})
+		r.dump(reply.rawBatch)
+		r.OnReply(replayReply{Type: replyEnd})
 		return
 	}
 	st.acceptRun()
 	r.ended = true
-	r.load = &load{RawBatch: reply.RawBatch, cache: reply.Cache}
+	r.load = &load{rawBatch: reply.rawBatch, cache: reply.Cache}
 	if len(l.loader.queue) == 0 {
 		l.m.loadingLoops.Add(1)
 	}

@@ -28,9 +28,9 @@ type loop struct {
 	tl          transport.Loop     // runs the goroutine, its sockets and its timers
 	w           sink.Writer        // receives the frames of all slots of this loop
 	dec         Decoder            // of engines
-	engines     StreamKind         // see kindOf
-	dynamo      DynamoLoop         // see kindOf
-	batches     []RawBatch         // buffer for those of one message
+	engines     streamKind         // see kindOf
+	dynamo      dynamoLoop         // see kindOf
+	batches     []rawBatch         // buffer for those of one message
 	log         *slog.Logger       // has the loop index as an attribute
 	rnd         *rand.Rand         // for jitter
 	sources     map[uint64]*source // by ID; excludes sources on standby for a handover
@@ -44,7 +44,7 @@ type loop struct {
 	buffers     bufferLimit       // memory limit of all backlogs
 	replays     replayQueue       // admission of replays
 	loader      loader            // of dumps
-	intake      *IntakeLoop       // admission of late streams
+	intake      *intakeLoop       // admission of late streams
 	lag         diagnose.LagMeter // lag histogram
 	lagTick     bool              // settleLag is scheduled
 	tickDue     time.Time         // time of the next tick
@@ -137,7 +137,7 @@ func (l *loop) tick() {
 const maxPrefetched = 2048
 
 // kindOf returns the kind of a source's streams.
-func (l *loop) kindOf(s catalog.Source) StreamKind {
+func (l *loop) kindOf(s catalog.Source) streamKind {
 	if s.IsDynamo() {
 		return l.dynamo.Kind(s)
 	}
@@ -147,7 +147,7 @@ func (l *loop) kindOf(s catalog.Source) StreamKind {
 // decode decodes a batch for slot sl, which is nil if only the payload can identify the slot. Meanwhile the
 // slot's translator prefetches the table entries for the events' hashes. Decoding the tokens takes long enough
 // to hide that memory latency.
-func (s *source) decode(in RawBatch, sl *slot) (*event.Batch, error) {
+func (s *source) decode(in rawBatch, sl *slot) (*event.Batch, error) {
 	l := s.loop
 	l.decoding = sl
 	l.prefetched = 0

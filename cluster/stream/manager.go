@@ -168,7 +168,7 @@ func (m *Manager) newLoop(index int, tl transport.Loop) *loop {
 	l.schedule.sources = map[int64][]*source{}
 	l.uncommitted.sources = map[*source]sourceDoubts{}
 	l.intake = l.newIntake()
-	l.engines = &EngineKind{Loop: tl, Decoder: l.dec}
+	l.engines = &engineKind{Loop: tl, Decoder: l.dec}
 	l.dynamo.Loop = tl
 	l.dynamo.Caller = cfg.DynamoCaller
 	l.dynamo.Pool = &m.dumps

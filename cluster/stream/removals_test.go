@@ -88,7 +88,7 @@ func (w *claimWriter) claims() map[blockClaim]int {
 func compareMerging(t *testing.T, blockSize uint32, stride int, payloads [][]byte) {
 	mergedIndex, plainIndex := newClaimWriter(), newClaimWriter()
 	merged, plain := benchStream(t, mergedIndex, blockSize), benchStream(t, plainIndex, blockSize)
-	plain.src.kind.(*EngineKind).Decoder = event.NewDecoder(event.DecoderConfig{KeepSparse: true})
+	plain.src.kind.(*engineKind).Decoder = event.NewDecoder(event.DecoderConfig{KeepSparse: true})
 	for seq, payload := range payloads {
 		merged.receive(uint64(seq), payload)
 		plain.receive(uint64(seq), payload)
@@ -171,12 +171,12 @@ func TestMergedRemovalsOfRandomStreams(t *testing.T) {
 
 // removalCounter counts the decoded removals, each of which is one call of the translator.
 type removalCounter struct {
-	StreamKind
+	streamKind
 	removals int
 }
 
-func (c *removalCounter) Decode(in RawBatch) (*event.Batch, error) {
-	b, err := c.StreamKind.Decode(in)
+func (c *removalCounter) Decode(in rawBatch) (*event.Batch, error) {
+	b, err := c.streamKind.Decode(in)
 	for i := 0; err == nil && i < len(b.Events); i++ {
 		if b.Events[i].Kind == event.Removed {
 			c.removals++
@@ -194,7 +194,7 @@ func TestWorkOfEvictionsDoesNotGrowWithTheirEvents(t *testing.T) {
 			w := newClaimWriter()
 			st := load.streams(t, w, 1)[0]
 			sl := st.src.slots[0]
-			decoded := &removalCounter{StreamKind: st.src.kind}
+			decoded := &removalCounter{streamKind: st.src.kind}
 			st.src.kind = decoded
 			worker := load.worker(0, capacity)
 			for range batches {

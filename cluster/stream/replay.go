@@ -193,7 +193,7 @@ func (r *replay) OnConnect() {
 	}
 }
 
-// OnConnectFailure implements wire.ReplayReceiver.
+// OnConnectFailure implements replayReceiver.
 func (r *replay) OnConnectFailure(err error) {
 	if s := r.st.src; r.st.replayFailure.Note(err, errorKind(err), s.loop.tl.Now()) {
 		s.markDirty()
@@ -209,24 +209,24 @@ func (st *stream) noteOversize(limit int64) {
 	st.oversized = st.src.message("a batch exceeds --max-message (%d bytes), so its events are lost; raise the limit", limit)
 }
 
-// OnReply implements wire.ReplayReceiver.
-func (r *replay) OnReply(reply ReplayReply) {
+// OnReply implements replayReceiver.
+func (r *replay) OnReply(reply replayReply) {
 	st := r.st
 	s := st.src
 	switch {
 	case st.rep != r:
-	case reply.Type == ReplyMalformed:
+	case reply.Type == replyMalformed:
 		r.stuck = true
 		s.n.Malformed++
 		s.fail("%v", reply.Err)
-	case reply.Type == ReplyBusy:
+	case reply.Type == replyBusy:
 		r.stuck = true
 		r.busy = true
 		st.OnBusy()
 		s.lastNote = s.message("%v", reply.Err)
 	case reply.Cache != nil:
 		r.onCache(reply)
-	case reply.Type == ReplyTooLarge:
+	case reply.Type == replyTooLarge:
 		st.noteOversize(reply.Limit)
 		st.do(st.OnOversize(st.facts(), reply.Seq))
 		st.settle()
@@ -236,7 +236,7 @@ func (r *replay) OnReply(reply ReplayReply) {
 }
 
 // receive handles a batch, a dump or the end marker.
-func (r *replay) receive(reply ReplayReply) {
+func (r *replay) receive(reply replayReply) {
 	st := r.st
 	s := st.src
 	if r.bytes == 0 {
@@ -244,7 +244,7 @@ func (r *replay) receive(reply ReplayReply) {
 	}
 	s.markDirty()
 	r.bytes += int64(len(reply.Payload))
-	r.ended = reply.Type == ReplyEnd
+	r.ended = reply.Type == replyEnd
 	r.stuck = true
 	before := st.Answer
 	switch {
@@ -252,10 +252,10 @@ func (r *replay) receive(reply ReplayReply) {
 		st.do(st.OnEnd(st.facts()))
 	case reply.HasTopic && !s.acceptsTopic(reply.Topic):
 		st.onOtherTopic(reply.Topic)
-	case reply.Type == ReplyDump:
-		r.dump(reply.RawBatch)
+	case reply.Type == replyDump:
+		r.dump(reply.rawBatch)
 	default:
-		r.batch(reply.RawBatch)
+		r.batch(reply.rawBatch)
 	}
 	// Only progress extends the deadline: a response that repeats itself must not block the live batches.
 	if st.rep == r && st.Answer != before && st.Answer.Stage >= ingest.ReplayBegun {
@@ -265,8 +265,8 @@ func (r *replay) receive(reply ReplayReply) {
 	st.settle()
 }
 
-// batch passes a replayed batch to package sequence, and applies it or uses it as proof.
-func (r *replay) batch(in RawBatch) {
+// batch passes a replayed batch to the Sequencer, and applies it or uses it as proof.
+func (r *replay) batch(in rawBatch) {
 	st := r.st
 	seq := in.Seq
 	digest := in.Digest
@@ -298,7 +298,7 @@ func (r *replay) batch(in RawBatch) {
 }
 
 // dump replaces the content of the stream's slots as one batch, so their incarnations continue.
-func (r *replay) dump(in RawBatch) {
+func (r *replay) dump(in rawBatch) {
 	st := r.st
 	step := st.OnDump(st.facts(), in.Seq, in.Digest)
 	st.do(step)

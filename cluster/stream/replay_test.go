@@ -250,7 +250,7 @@ func TestReplayOvertakesLive(t *testing.T) {
 	})
 }
 
-// A replay may overtake more live batches than sequence.DigestWindow. They must not be mistaken for a restart.
+// A replay may overtake more live batches than ingest.DigestWindow. They must not be mistaken for a restart.
 func TestLongOverlapIsNoRestart(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)

@@ -117,7 +117,7 @@ func (sl *slot) translatorConfig() translate.Config {
 func (sl *slot) drain() {
 	for sl.Phase.Writes() && sl.queue.len() > 0 {
 		r := sl.queue.pop()
-		b, err := sl.src.decode(r.RawBatch, sl)
+		b, err := sl.src.decode(r.rawBatch, sl)
 		if err != nil { // unexpected: it was decoded successfully before it was queued
 			sl.fail("batch %d: %v", r.Seq, err)
 			continue
@@ -128,12 +128,12 @@ func (sl *slot) drain() {
 
 // deliver applies a batch, or queues it until the slot has an incarnation. A full queue drops the older
 // batches. That is safe because a new incarnation is empty and can begin at any batch.
-func (sl *slot) deliver(in RawBatch, b *event.Batch) {
+func (sl *slot) deliver(in rawBatch, b *event.Batch) {
 	if sl.Phase.Writes() {
 		sl.apply(in.Seq, b)
 		return
 	}
-	dropped := sl.queue.push(bufferedBatch{RawBatch: in})
+	dropped := sl.queue.push(bufferedBatch{rawBatch: in})
 	sl.N.DroppedWait += uint64(dropped)
 	if dropped > 0 {
 		sl.Missed = true

@@ -24,7 +24,7 @@ type source struct {
 	dueTick int64 // see schedule; 0 = none
 
 	loop     *loop          // constant
-	kind     StreamKind     // constant
+	kind     streamKind     // constant
 	spec     catalog.Source // from the latest view
 	mooncake bool           // the engine type is a Mooncake master
 

@@ -30,7 +30,7 @@ func (s State) String() string {
 // ReplayEnd is the reason why a replay did not deliver the requested batches.
 type ReplayEnd uint8
 
-// The reasons, in the order of SourceCounters.ReplayFailed and sequence.ReplayFailure.
+// The reasons, in the order of SourceCounters.ReplayFailed and ingest.ReplayFailure.
 const (
 	ReplaySilent       ReplayEnd = iota // no response, or the response stopped midway
 	ReplayEmpty                         // the engine has no batch at or after the cursor

@@ -13,7 +13,7 @@ import (
 )
 
 // stream is one sequence of batches: all messages of a dialing socket, or those of one rank of a pushing source.
-// The embedded sequence.Sequencer makes the decisions; stream supplies its inputs and carries out each Step.
+// The embedded ingest.Sequencer makes the decisions; stream supplies its inputs and carries out each Step.
 type stream struct {
 	ingest.Sequencer
 	src   *source        // constant
@@ -23,7 +23,7 @@ type stream struct {
 	held  backlog        // live batches that wait for a replay, an adoption or a handover
 	rep   *replay        // the open replay request; nil = none
 
-	flow Flow // the lag of the current connection
+	flow flow // the lag of the current connection
 
 	// The connection counts of a pushing source at the cursor's batch, at the latest live batch, and at a conflict.
 	cursorConns, arrivedConns, conflictConns connCounts
@@ -178,7 +178,7 @@ func (st *stream) join() {
 }
 
 // onLive handles a batch from the subscription. b is its content if already decoded.
-func (st *stream) onLive(in RawBatch, b *event.Batch) {
+func (st *stream) onLive(in rawBatch, b *event.Batch) {
 	s := st.src
 	seq := in.Seq
 	st.lastActivity = s.lastMsg
@@ -221,7 +221,7 @@ func (st *stream) onLive(in RawBatch, b *event.Batch) {
 			st.held.clear()
 		}
 	}
-	s.n.Overflow += uint64(st.held.push(bufferedBatch{RawBatch: in, back: back}))
+	s.n.Overflow += uint64(st.held.push(bufferedBatch{rawBatch: in, back: back}))
 	st.do(st.Merge(st.facts()))
 	st.settle()
 }
@@ -247,7 +247,7 @@ func (st *stream) settle() {
 	st.forgetOldRun()
 	for st.Phase.Current() && st.held.len() > 0 {
 		r := st.held.pop()
-		if !st.handle(r.RawBatch, r.back, nil) {
+		if !st.handle(r.rawBatch, r.back, nil) {
 			r.back = false
 			st.held.unpop(r)
 		}
@@ -259,7 +259,7 @@ func (st *stream) settle() {
 
 // handle checks the sequence of one live batch, and applies or drops the batch. It returns false if the caller
 // must buffer the batch and retry it after the phase has changed.
-func (st *stream) handle(in RawBatch, back bool, b *event.Batch) bool {
+func (st *stream) handle(in rawBatch, back bool, b *event.Batch) bool {
 	s := st.src
 	seq := in.Seq
 	if !back && st.Continues(seq) && !s.replaced(st.cursorConns) {
@@ -295,7 +295,7 @@ func (st *stream) handle(in RawBatch, back bool, b *event.Batch) bool {
 }
 
 // process decodes and delivers the stream's first batch, or the one that follows its cursor.
-func (st *stream) process(in RawBatch, b *event.Batch, fromReplay bool) {
+func (st *stream) process(in rawBatch, b *event.Batch, fromReplay bool) {
 	s := st.src
 	seq := in.Seq
 	var err error
@@ -335,7 +335,7 @@ func (st *stream) process(in RawBatch, b *event.Batch, fromReplay bool) {
 	}
 	st.advance(seq, in.Digest)
 	if st.Phase == ingest.StreamFetching && st.rep.turn != waitsForTurn {
-		st.rep.applied.push(bufferedBatch{RawBatch: in})
+		st.rep.applied.push(bufferedBatch{rawBatch: in})
 	}
 	if sl != nil {
 		sl.deliver(in, b)

@@ -101,7 +101,7 @@ func errorKind(err error) string {
 func (c subscriber) OnOversize(_ [][]byte, limit int64) { c.s.streams[0].noteOversize(limit) }
 
 // split returns the batches of a live message, in the loop's buffer, and counts it.
-func (s *source) split(frames [][]byte) (topic []byte, batches []RawBatch, ok bool) {
+func (s *source) split(frames [][]byte) (topic []byte, batches []rawBatch, ok bool) {
 	s.markFlow()
 	s.lastMsg = s.loop.tl.Now()
 	s.n.Messages++

@@ -54,7 +54,7 @@ race-virtual: setup
 
 # These packages start no goroutine, or only uninstrumented processes.
 SEQUENTIAL := . ./chaos/% ./deploy ./shard% ./indexer/reference ./indexer/event% ./chaos/e2e/compat \
-	$(addprefix ./cluster/,replication/wire plan state) ./indexer/translate ./indexer/ingest/sequence \
+	$(addprefix ./cluster/,replication/wire plan state) ./indexer/translate ./indexer/ingest \
 	$(addprefix ./router/routing/,policy scan)
 # The other end-to-end tests measure time or memory, or repeat these paths.
 race-packages: setup

@@ -24,17 +24,17 @@ type RankCounters struct {
 
 	Stored, Claimed, Trimmed, Attached, Orphaned, Dropped uint64 // blocks; see translate.Outcome
 	Unknown, Uncredited, OrphansLost, Shed                uint64 // blocks; see translate.Outcome
-	OtherGroupBlocks, WrongSizeBlocks                     uint64 // blocks of events with the Result ResultOtherGroup or ResultWrongBlockSize
+	OtherGroupBlocks, WrongSizeBlocks                     uint64 // blocks of events with ResultOtherGroup or ResultWrongBlockSize
 	UnknownLower                                          uint64 // the subset of Unknown in tiers below the device
 	UnplacedChunks, PartialChunks                         uint64 // stores of LMCache that lack their parent, or end inside a chunk
-	Expired                                               uint64 // blocks; see Slot.Expire
+	Expired                                               uint64 // blocks; see SlotWriter.Expire
 	DuplicateStores                                       uint64 // events that changed nothing
 
 	Inherited, InheritedLoose uint64 // adopted blocks, and the subset of them below a removed block
 
 	Healed uint64 // blocks claimed by healing instead of their own store event
 
-	Clears [NumClearCauses]uint64 // clears and losses, by sequence.ClearCause
+	Clears [NumClearCauses]uint64 // clears and losses, by ClearCause
 
 	Incarnations uint64 // incarnations that replaced an earlier one on this node
 	Degraded     uint64 // times that a loss degraded or cleared the slot

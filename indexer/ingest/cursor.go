@@ -19,7 +19,7 @@ type Cursor struct {
 
 const (
 	noteUnsound = 0xffff // no other ingest node may continue the incarnation
-	noteGapped  = 0xfffe // see sequence.Sequencer.Gapped
+	noteGapped  = 0xfffe // see Sequencer.Gapped
 	noteMissed  = 0x8000 // the slot is not complete
 
 	// Before protocol 15, these would be read as part of the group's number.

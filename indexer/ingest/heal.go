@@ -1,15 +1,9 @@
-// Package heal recovers blocks whose store events a slot has missed. An engine announces a hot block only once,
-// so the slot would otherwise never index it. However, a device store in a full-attention group proves that
-// all ancestors of its blocks are resident. A slot that has missed batches and sees an orphan therefore starts
-// healing. It looks up each store's parent in the ancestry.Directory, which the node's Healer populates, and
-// claims the missing ancestors. Mooncake's pools and window-only models are indexed in the same way.
-//
-// One loop goroutine uses a Loop and all its slots.
 package ingest
 
 import (
 	"cmp"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -39,7 +33,11 @@ type HealLoop struct {
 	hash   [1]uint64      // buffer for a pooled block
 }
 
-// Healing is the healing state of one incarnation.
+// Healing recovers the blocks of one incarnation whose store events the slot has missed. An engine announces a hot
+// block only once, so the slot would otherwise never index it. However, a device store in a full-attention group
+// proves that all ancestors of its blocks are resident. A slot that has missed batches and sees an orphan therefore
+// starts healing. It looks up each store's parent in the ancestry.Directory, which the node's Healer populates, and
+// claims the missing ancestors. Mooncake's pools and window-only models are indexed in the same way.
 type Healing struct {
 	*SlotWriter
 	Loop *HealLoop
@@ -82,7 +80,7 @@ func (sl *Healing) DropProofs() { sl.proofs = nil }
 
 func (sl *Healing) group() indexer.GroupID { return indexer.GroupID(sl.Source.Group.ID) }
 
-// proof is evidence that the chain ending in parent was on the device. Slot.removals[since:] lists the
+// proof is evidence that the chain ending in parent was on the device. Healing.removals[since:] lists the
 // hashes that have been removed since then.
 type proof struct {
 	parent     uint64 // engine hash of the chain's last block
@@ -265,7 +263,7 @@ func (sl *Healing) restore(p proof, now time.Time) bool {
 	return true
 }
 
-// restoreChain claims each block of Loop.chain in the tiers that proved returns for its hash.
+// restoreChain claims each block of HealLoop.chain in the tiers that proved returns for its hash.
 func (sl *Healing) restoreChain(lora uint64, proved func(uint64) indexer.TierMask) {
 	c := &sl.Loop.chain
 	out := sl.Tr.Restore(translate.Chain{Engines: c.Engines, Locals: c.Locals, Lora: lora, Salt: c.Salt}, proved)
@@ -416,3 +414,51 @@ func (sl *Healing) PlaceWindow(ev *event.Event, now time.Time) {
 
 // Unplaced reports whether the blocks of a window-only model wait for the first query that reproduces its hashes.
 func (sl *Healing) Unplaced() bool { return sl.WindowOnly() && len(sl.proofs) > 0 && sl.scheme == 0 }
+
+// The blocks of a reloaded adapter are discarded, although they may still be valid (adapters.go). The engine never
+// announces them again, so a store below one is an orphan on a stream without losses, and is healed.
+
+// pendingDiscard has the blocks of an adapter that wait until the healer has read their chains.
+type pendingDiscard struct {
+	blocks []uint64
+	read   atomic.Bool
+}
+
+// Discard drops the blocks of an adapter. The caller must have begun a translator batch.
+func (sl *Healing) Discard(blocks []uint64) {
+	sl.discarded = sl.discarded || len(blocks) > 0
+	sl.N.Dropped += uint64(sl.Tr.Discard(blocks).Dropped)
+}
+
+// DiscardUnproved is Discard for blocks that may well be valid. It first salvages their chains, because the hashes of
+// an adapter cannot be computed. The blocks count for at most SalvageTimeout and a tick more.
+func (sl *Healing) DiscardUnproved(lora string, blocks []uint64, now time.Time) {
+	d := &pendingDiscard{blocks: blocks}
+	if len(blocks) == 0 || !sl.Salvage(nil, func() { d.read.Store(true) }) {
+		sl.Discard(blocks)
+		return
+	}
+	if sl.pending == nil {
+		sl.pending = map[string]*pendingDiscard{}
+	}
+	sl.pending[lora] = d // it includes the blocks of an earlier one
+	sl.Start(now)
+}
+
+func (sl *Healing) tickDiscards() {
+	for lora, d := range sl.pending {
+		writes := sl.Tr != nil && sl.Phase == SlotActive && !sl.Inheriting()
+		if writes && d.read.Load() {
+			sl.BeginSynthetic()
+			delete(sl.pending, lora)
+			sl.Discard(d.blocks)
+			sl.Flush()
+			sl.restored = true
+		}
+	}
+}
+
+// mayConcernDiscarded reports whether an event may continue discarded blocks, or remove some that a proof covers.
+func (sl *Healing) mayConcernDiscarded(ev *event.Event) bool {
+	return sl.discarded && (ev.LoraName != "" || ev.Kind == event.Removed && len(sl.proofs) > 0)
+}

@@ -81,7 +81,7 @@ type dumpRequest struct {
 	rank      catalog.Rank
 	inherited []translate.Inherited // the slot's content, if an adoption has already dumped it
 	deadline  time.Time             // for the dump
-	done      func()                // see Slot.Salvage
+	done      func()                // see Healing.Salvage
 }
 
 // NewHealer returns a Healer that ignores all requests until it runs.

@@ -17,7 +17,7 @@ import (
 // root store. If it then lacks chains, the healer tries small numbers on that store and on queried prompts.
 
 const (
-	// DefaultHashSeed is Loop.Seed unless the user has named one.
+	// DefaultHashSeed is HealLoop.Seed unless the user has named one.
 	DefaultHashSeed = "0"
 	// hashesPerTrial covers 4,096 seeds on a root store, and takes about 10 ms.
 	hashesPerTrial = 1 << 14

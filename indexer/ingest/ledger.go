@@ -1,24 +1,3 @@
-// Package doubt keeps the reasons why the scores of one incarnation may be too low or too high.
-//
-// # Adding a cause
-//
-// The reasons are a closed list in shard/catalog/doubts.go, and each has a row in docs/guarantees.md. Every stage of
-// ingest reaches its slot's Ledger as write.SlotWriter.Doubts, on the slot's loop. There are two kinds of cause:
-//
-//   - A condition that the slot's state shows. Derive it in the stage's ReviewDoubts, which runs on each of the slot's
-//     ticks, and pass it to Set whether it holds or not. The doubt then ends with its cause. Skip the call while the
-//     state is unknown, as after a failover.
-//   - A past event that has left blocks wrong, and cannot tell which. Call Raise with their tiers. The doubt ends
-//     when the engine has cleared those tiers or replaced their whole content (see Review), or with Set(d, false).
-//     Replacement does not end a doubt about blocks that only the index has, because no eviction removes them.
-//
-// A stage that applies events without package ingest must call NoteStore, NoteEvicted and NoteClear itself.
-//
-// # Path of a doubt
-//
-// The slot commits every change to the catalog (ingest's doubts.go), where it is catalog.Rank.Reported. All nodes
-// therefore have it, and it survives restarts. catalog.Group.Doubts adds what the rank's condition implies. A new
-// incarnation has an empty Ledger. A successor that continues an incarnation raises the catalog's doubts in its own.
 package ingest
 
 import (
@@ -34,7 +13,23 @@ var lastsUntilClear = catalog.DoubtsOf(catalog.TooHigh) &^ catalog.DoubtAdapterU
 // TierCounts has a number of blocks for each tier.
 type TierCounts = [indexer.NumTiers]uint64
 
-// DoubtLedger holds the doubts of one incarnation. The zero value has none.
+// DoubtLedger keeps the reasons why the scores of one incarnation may be too low or too high. The zero value has none.
+//
+// The reasons are a closed list in shard/catalog/doubts.go, and each has a row in docs/guarantees.md. Every stage
+// reaches the ledger as SlotWriter.Doubts, on the slot's loop. There are two kinds of cause:
+//
+//   - A condition that the slot's state shows. Derive it in the stage's ReviewDoubts, which runs on each of the slot's
+//     ticks, and pass it to Set whether it holds or not. The doubt then ends with its cause. Skip the call while the
+//     state is unknown, as after a failover.
+//   - A past event that has left blocks wrong, and cannot tell which. Call Raise with their tiers. The doubt ends
+//     when the engine has cleared those tiers or replaced their whole content (see Review), or with Set(d, false).
+//     Replacement does not end a doubt about blocks that only the index has, because no eviction removes them.
+//
+// A stage that applies events without the Interpreter must call NoteStore, NoteEvicted and NoteClear itself.
+//
+// The slot commits every change to the catalog (cluster/stream/doubts.go), where it is catalog.Rank.Reported. All nodes
+// therefore have it, and it survives restarts. catalog.Group.Doubts adds what the rank's condition implies. A new
+// incarnation has an empty ledger. A successor that continues an incarnation raises the catalog's doubts in its own.
 type DoubtLedger struct {
 	used    indexer.TierMask // the tiers that the engine is known to have
 	evicted TierCounts       // indexed blocks that the engine has removed
@@ -47,7 +42,7 @@ type raisedDoubt struct {
 	doubt catalog.Doubts
 	tiers indexer.TierMask // that may still have affected blocks
 	fresh indexer.TierMask // raised since the latest Review
-	// Ledger.evicted and the indexed blocks, at the first Review after the tier was last raised.
+	// DoubtLedger.evicted and the indexed blocks, at the first Review after the tier was last raised.
 	evicted, held TierCounts
 }
 

@@ -1,6 +1,14 @@
 package ingest
 
-// Sequencer is the state of one sequence of batches. The zero value is idle. It is not safe for concurrent use.
+import (
+	"github.com/kvcluster/kvcluster/indexer/cpucache"
+)
+
+// Sequencer decides what a stream does with each live batch, replay reply and timeout. It detects gaps, duplicates
+// and engine restarts, and directs the replays that recover from them. The zero value is idle.
+//
+// The caller passes each input to a method, with the StreamFacts that only the caller knows, and carries out the
+// returned Step. A Sequencer is pure: it has no I/O, clocks or locks, and knows no slot. DESIGN.md has its rules.
 type Sequencer struct {
 	Phase    StreamPhase    // changed only by Become
 	Cursor   StreamCursor   // unset before the first batch and after Clear
@@ -11,7 +19,7 @@ type Sequencer struct {
 	Broken bool
 	// Gapped is true if the slots have kept their blocks across missing batches, until a dump is loaded.
 	Gapped bool
-	Base   uint64 // the batch at which the stream began; valid if History is Short, Deferred or Refilling
+	Base   uint64 // the batch at which the stream began; valid if History is short, deferred or refilling
 	// Arrived is the latest live batch of this connection. first is the connection's lowest in this engine run.
 	Arrived OptionalSeq
 	first   uint64
@@ -41,7 +49,7 @@ func (c StreamCursor) Is(digest uint64) bool {
 	return c.Digest == digest || c.Inherited && (c.Digest^digest)>>16 == 0
 }
 
-// EndpointHealth is the health of the replay endpoint. In Silent and all later states, the stream acts as if it had none.
+// EndpointHealth is the health of the replay endpoint. In EndpointSilent and all later states, the stream acts as if it had none.
 type EndpointHealth uint8
 
 // The conditions.
@@ -64,14 +72,14 @@ const (
 	HistoryComplete  History = iota // it began at batch 0
 	HistoryLate                     // the earlier batches are no longer available
 	HistoryShort                    // the replay failed, so the earlier batches may become available later
-	HistoryDeferred                 // the earlier batches will be requested soon; the endpoint was Spared
+	HistoryDeferred                 // the earlier batches will be requested soon; the endpoint was spared
 	HistoryRefilling                // the stream was cleared to replay the earlier batches, and has applied no batch since
 )
 
 // ReplayProgress is the progress of the response to the open replay request.
 type ReplayProgress struct {
 	Stage ReplayStage
-	last  uint64 // the latest batch in the response; valid from Begun on
+	last  uint64 // the latest batch in the response; valid from ReplayBegun on
 }
 
 // ReplayStage is how far a response has progressed.
@@ -108,7 +116,7 @@ func (f ReplayFailure) String() string {
 // ClearCause is the reason why a worker's blocks are cleared.
 type ClearCause uint8
 
-// The causes. For Unproved and all later ones, the engine may still hold the blocks.
+// The causes. For CauseUnproved and all later ones, the engine may still hold the blocks.
 const (
 	CauseRestart     ClearCause = iota // a new engine run was detected
 	CauseConflict                      // two publishers share a topic and rank
@@ -166,7 +174,7 @@ type Step struct {
 	Failure  ReplayFailure
 	Bypassed bool // the stream continues Gapped, which the owners must learn before the next batch
 	// If Why is set, the caller clears the slots for Cause and drops the buffered batches before Next. It
-	// then reopens the subscription if Resubscribe is set, and calls Stream.Start.
+	// then reopens the subscription if Resubscribe is set, and calls Sequencer.Start.
 	Why         string
 	Cause       ClearCause
 	Next        uint64
@@ -177,4 +185,46 @@ func (s Step) failed(f ReplayFailure) Step {
 	s.Failed = true
 	s.Failure = f
 	return s
+}
+
+// DigestWindow is the number of recent batches whose digests a stream keeps, at 2 KiB per stream. Within
+// this window, the content distinguishes a duplicate batch from an engine restart.
+const DigestWindow = 256
+
+// Digests is a ring buffer with the payload digests of a stream's latest consecutive batches.
+type Digests struct {
+	ring []uint64 // indexed by sequence modulo DigestWindow; allocated on first use
+	next uint64   // the latest sequence plus 1
+	n    int      // number of valid entries, which precede next
+}
+
+// Reset forgets all batches.
+func (d *Digests) Reset() { d.n = 0 }
+
+// Add records a batch. A jump of the sequence forgets the earlier ones.
+func (d *Digests) Add(seq, digest uint64) {
+	if d.ring == nil {
+		d.ring = make([]uint64, DigestWindow)
+	}
+	if d.n > 0 && seq != d.next {
+		d.n = 0
+	}
+	d.ring[seq%DigestWindow] = digest
+	d.next = seq + 1
+	d.n = min(d.n+1, DigestWindow)
+}
+
+// Get returns the digest of a recent batch.
+func (d *Digests) Get(seq uint64) (digest uint64, ok bool) {
+	if back := d.next - seq; back == 0 || back > uint64(d.n) {
+		return 0, false
+	}
+	return d.ring[seq%DigestWindow], true
+}
+
+// Prefetch loads the entry that the next Add writes.
+func (d *Digests) Prefetch() {
+	if d.ring != nil {
+		cpucache.Prefetch(&d.ring[d.next%DigestWindow])
+	}
 }

@@ -12,16 +12,16 @@ import (
 
 // eventNames returns the names of the events, by number.
 func eventNames(t *testing.T) []string {
-	source, err := os.ReadFile("phase.go")
+	source, err := os.ReadFile("sequencephase.go")
 	if err != nil {
 		t.Fatal(err)
 	}
-	constants := regexp.MustCompile(`(?s)(\w+) Event = iota \+ 1(.*?)\)`).FindStringSubmatch(string(source))
+	constants := regexp.MustCompile(`(?s)(\w+) StreamEvent = iota \+ 1(.*?)\)`).FindStringSubmatch(string(source))
 	return append([]string{"", constants[1]}, strings.Fields(constants[2])...)
 }
 
 func TestDesignListsEveryTransition(t *testing.T) {
-	page, err := os.ReadFile("../../../cluster/stream/DESIGN.md")
+	page, err := os.ReadFile("../../cluster/stream/DESIGN.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -33,7 +33,7 @@ func TestDesignListsEveryTransition(t *testing.T) {
 		if from == "" {
 			from = "any"
 		}
-		implemented = append(implemented, fmt.Sprintf("| `%s` | %s | %v |", name, from, row.to))
+		implemented = append(implemented, fmt.Sprintf("| `%s` | %s | %v |", strings.TrimPrefix(name, "Event"), from, row.to))
 	}
 	if diff := cmp.Diff(implemented, documented); diff != "" {
 		t.Errorf("DESIGN.md differs from the code (-code +page):\n%s", diff)

@@ -1,9 +1,3 @@
-// Package sequence decides what a stream does with each live batch, replay reply and timeout. It detects
-// gaps, duplicates and engine restarts, and directs the replays that recover from them.
-//
-// The caller passes each input to a method of Stream, with the Facts that only the caller knows, and
-// carries out the returned Step. The package is pure: it has no I/O, clocks or locks, and a Stream
-// belongs to one goroutine. cluster/stream/DESIGN.md has the transition table and the rules.
 package ingest
 
 import "slices"
@@ -11,7 +5,7 @@ import "slices"
 // StreamPhase is the state of a stream's state machine.
 type StreamPhase uint8
 
-// The phases. Probing and all later ones have exactly one replay request open.
+// The phases. StreamProbing and all later ones have exactly one replay request open.
 const (
 	StreamIdle       StreamPhase = iota // not connected
 	StreamWaiting                       // buffers until a handover or failover lets it resume

@@ -1,6 +1,3 @@
-// Package write is the last stage of an event's path. A Slot holds the translator of one rank, writes its frames
-// at increasing applied positions, and records what the index may lack of the engine's cache. It also sends the
-// owners the cursor that a successor needs. One loop goroutine uses an Output and all its slots.
 package ingest
 
 import (
@@ -26,7 +23,9 @@ type Output struct {
 	Err        error // the first one of Emit: the index is closed or broken
 }
 
-// SlotWriter is the indexed content of one rank, across its incarnations.
+// SlotWriter is the last stage of an event's path, for one rank across its incarnations. It holds the translator,
+// writes its frames at increasing applied positions, and records what the index may lack of the engine's cache. It
+// also sends the owners the cursor that a successor needs.
 type SlotWriter struct {
 	Out    *Output
 	Source *catalog.Source // in the latest view
@@ -34,12 +33,12 @@ type SlotWriter struct {
 	Stream *Sequencer      // read-only; nil until the engine has pushed something
 	Seen   *Digests        // of that stream
 	Reg    catalog.Rank    // the rank in the latest view; Incarnation 0 = no slot ID yet
-	Phase  SlotPhase       // changed only by ingest's slot.become
+	Phase  SlotPhase       // changed only by slot.become in cluster/stream
 	Incarnation
 
 	N         RankCounters
 	Facts     EngineFacts
-	Dumps     bool   // see wire.StreamKind
+	Dumps     bool   // its engine can dump its cache
 	HasSeq    bool   // Seq is set
 	Missed    bool   // batches were lost to this slot alone, or possibly before its failover
 	Listed    bool   // a pool's master lists its keys
@@ -57,7 +56,7 @@ type EngineFacts struct {
 	Capacity                uint32
 }
 
-// Incarnation is the part of a Slot that is replaced when it begins or inherits an incarnation.
+// Incarnation is the part of a SlotWriter that is replaced when it begins or inherits an incarnation.
 type Incarnation struct {
 	Tr       *translate.Translator // nil before adoption and once cleared
 	Used     bool                  // the incarnation has seen events, so it may hold blocks
@@ -222,4 +221,83 @@ func (s *SlotWriter) Lora(ev *event.Event) string {
 		return "\x00lora_id:" + strconv.FormatInt(ev.LoraID, 10)
 	}
 	return ev.LoraName
+}
+
+// SlotPhase is the phase of one rank at its ingest node.
+type SlotPhase uint8
+
+// The phases of a slot.
+const (
+	SlotUnassigned SlotPhase = iota // a discovered rank waits for its first incarnation
+	SlotAdopting                    // the owners are being fenced, and their replicas fetched
+	SlotStranded                    // adoption failed in a handover; it waits for a failover, which marks responses
+	SlotUnproved                    // the replicas are adopted, and the engine has yet to send their last batch again
+	SlotActive                      // batches are applied
+	SlotSalvaging                   // the incarnation has ended, and is dumped for healing before it is cleared
+	SlotRenewing                    // it waits for a new incarnation, while its stream continues
+	SlotReplacing                   // the same for an inherited incarnation; its stream waits too
+	SlotGone                        // unregistered, or moved to another node
+)
+
+func (p SlotPhase) String() string {
+	return [...]string{"unassigned", "adopting", "stranded", "unproved", "active", "salvaging", "renewing", "replacing", "gone"}[p]
+}
+
+// Writes reports whether batches reach the slot's translator. Otherwise they are queued.
+func (p SlotPhase) Writes() bool { return p == SlotActive || p == SlotUnproved }
+
+// Proposes reports whether the slot proposes an incarnation to Raft.
+func (p SlotPhase) Proposes() bool {
+	return p == SlotUnassigned || p == SlotRenewing || p == SlotReplacing
+}
+
+// HoldsStream reports whether the slot's stream must wait, because the slot decides where it resumes.
+func (p SlotPhase) HoldsStream() bool {
+	return p == SlotAdopting || p == SlotStranded || p == SlotReplacing
+}
+
+// A pool that is reloaded outlives its master's sequence, which begins again at a restart. Applied positions must rise, so
+// such a slot numbers its batches itself. Its cursor names no batch of the stream, and a successor needs no proof for it.
+
+// numbering relates a slot's own batch numbers to its stream's.
+type numbering struct {
+	own    bool
+	since  uint64 // the first own number with this offset; 0 = no batch has arrived since SkipTo
+	offset uint64 // the own number less the stream's
+}
+
+// Renumber makes the slot number its batches itself.
+func (s *SlotWriter) Renumber() {
+	s.numbering.own = true
+	s.SkipTo(0)
+}
+
+// SkipTo gives a renumbered slot at least this batch number, without a batch of its stream.
+func (s *SlotWriter) SkipTo(seq uint64) {
+	s.advance(max(seq, s.Seq))
+	s.numbering.since = 0
+}
+
+func (n *numbering) next(seq, previous uint64) uint64 {
+	own := max(seq, previous+1)
+	if n.since == 0 || own-seq != n.offset {
+		n.since = own
+		n.offset = own - seq
+	}
+	return own
+}
+
+// Original returns the stream's number for an optional batch number of a renumbered slot, if that is still known.
+func (s *SlotWriter) Original(has bool, seq uint64) (bool, uint64) {
+	n := &s.numbering
+	if !has || n.since == 0 || seq < n.since {
+		return false, 0
+	}
+	return true, seq - n.offset
+}
+
+// sendOwnCursor is sendCursor for a renumbered slot.
+func (s *SlotWriter) sendOwnCursor(group int64) {
+	s.sent.next = s.Seq + 1
+	s.send(indexer.Sequence(s.Seq, 0), 0, s.note(group, s.Tr.Sound()))
 }

@@ -17,6 +17,6 @@
 //	rpc.go        its RPC port, which answers the requests
 //	problems.go   why the choice may be wrong or incomplete, as doubts and warnings
 //
-// The inventory serves no query. Package heal claims its loadable blocks in the index once their tokens are known.
+// The inventory serves no query. Ingest's healing claims its loadable blocks in the index once their tokens are known.
 // One goroutine uses an Inventory.
 package pool

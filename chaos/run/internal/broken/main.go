@@ -31,7 +31,7 @@ type defect struct {
 
 var defects = []defect{
 	// The blocks of an engine's earlier run stay indexed.
-	{check.TooHigh, "engine-restart", "cluster/stream/stream.go", "sl.clear(cause, why)", "if !MUTANT || cause.Loss() || cause == sequence.CauseRefill { OLD }"},
+	{check.TooHigh, "engine-restart", "cluster/stream/stream.go", "sl.clear(cause, why)", "if !MUTANT || cause.Loss() || cause == ingest.CauseRefill { OLD }"},
 	// A handover drops the blocks of a worker without replay.
 	{check.TooLow, "rolling-restart", "cluster/stream/failover.go", "!sl.hasReplayEndpoint() && sl.reloader() == nil && !s.hand.phase.Successor()", "OLD || MUTANT && !sl.hasReplayEndpoint()"},
 	// Some registrations are acknowledged without a Raft commit.

@@ -17,7 +17,7 @@ const conditionGrace = 100 * time.Millisecond
 // Connection is what a rank's condition needs from its source and stream.
 type Connection struct {
 	Paused, Connected, CanReplay bool
-	Proved                       bool          // see sequence.Sequencer.Proved
+	Proved                       bool          // see ingest.Sequencer.Proved
 	Overloaded                   bool          // this node may be the cause of a missing connection
 	DeadAfter                    time.Duration // see stream.Config
 }
