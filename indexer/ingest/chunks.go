@@ -1,6 +1,7 @@
 package ingest
 
 import (
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -32,12 +33,18 @@ const (
 	unplaced                  // the slot lacks its parent
 )
 
-// chunkForm reports whether an event has the form of LMCache's stores. Other connectors can use it too.
-func chunkForm(ev *event.Event) bool {
-	if ev.Tier != indexer.Host || ev.Kind != event.Stored || ev.Group >= 0 {
-		return false
+// findRoots treats a parent hash of 0 as the root, which is how llm-d-inference-sim encodes it. It stops
+// doing so once the stream has stored a block with that hash. LMCache means an unnamed parent; see placeChunk.
+func (sl *Interpreter) findRoots(events []event.Event) {
+	for i := 0; i < len(events) && !sl.storedZero; i++ {
+		ev := &events[i]
+		if ev.HasParent && ev.Parent == 0 {
+			stored := sl.Tr.Lookup(0) != translate.HashUnknown // inherited or healed
+			sl.zeroIsRoot = sl.zeroIsRoot || !stored && deviceStore(ev)
+			ev.HasParent = stored || chunkForm(ev) && !sl.zeroIsRoot
+		}
+		sl.storedZero = ev.Kind == event.Stored && slices.Contains(ev.Hashes, 0)
 	}
-	return len(ev.Hashes) == 1 && len(ev.Tokens) > 0 && len(ev.Tokens) == int(ev.BlockSize)
 }
 
 // unnamedParent reports whether a store of chunkForm continues a prompt without naming the previous chunk.
@@ -45,24 +52,24 @@ func (sl *Interpreter) unnamedParent(ev *event.Event) bool {
 	return ev.HasParent && ev.Parent == 0 && !sl.storedZero
 }
 
-// notePublisher records whether a store of chunkForm shows LMCache in the engine's process.
-func (sl *Interpreter) notePublisher(ev *event.Event) {
+// admitChunk records whether a store of chunkForm shows LMCache in the engine's process. It returns false for the end
+// of a prompt, which LMCache keeps with save_unfull_chunk. Only an equal prompt can load that, so it is not indexed.
+func (sl *Interpreter) admitChunk(ev *event.Event) bool {
 	c := &sl.chunks
 	c.inProcess = c.inProcess || ev.Continued || sl.unnamedParent(ev)
 	sl.Expires = c.inProcess && !c.removes
+	smaller := ev.BlockSize < c.size && !ev.Continued
+	if smaller && c.inProcess && sl.Tr.Lookup(ev.Hashes[0]) == translate.HashUnknown {
+		sl.N.PartialChunks++
+		return false
+	}
+	return true
 }
 
 // noteHostRemoval records that the engine announces its evictions from host memory.
 func (sl *Interpreter) noteHostRemoval() {
 	sl.chunks.removes = true
 	sl.Expires = false
-}
-
-// partialChunk reports whether a store is the end of a prompt, which LMCache keeps with save_unfull_chunk. Only an
-// equal prompt can load it, so it is not indexed.
-func (sl *Interpreter) partialChunk(ev *event.Event) bool {
-	smaller := ev.BlockSize < sl.chunks.size && !ev.Continued
-	return smaller && sl.chunks.inProcess && sl.Tr.Lookup(ev.Hashes[0]) == translate.HashUnknown
 }
 
 // placeChunk gives a store of chunkForm its true parent.

@@ -2,7 +2,6 @@ package ingest
 
 import (
 	"cmp"
-	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/translate"
@@ -81,19 +80,6 @@ func (sl *Interpreter) reviewCapacity() {
 	if limit > 0 && !sl.WindowOnly() && sl.Tr.Stats().Held[indexer.Device] > limit {
 		sl.Doubts.Raise(catalog.DoubtOverCapacity, indexer.Device.Mask())
 	}
-}
-
-// dropStores counts stores that were not indexed, and puts their tier in doubt.
-func (sl *Interpreter) dropStores(tier indexer.Tier, stores uint32, cause DropCause, now time.Time) {
-	sl.usage.drop(tier, stores, cause, now)
-	d := catalog.DoubtUnusableStores
-	switch gaps := sl.Doubts.All() & (catalog.DoubtMemoryLimit | catalog.DoubtMissedStores); {
-	case cause == DropUnknownParent && gaps != 0: // they explain the missing parent
-		d = gaps
-	case sl.Doubts.Has(catalog.DoubtHoles): // a loose block takes no children
-		d = catalog.DoubtMissedStores
-	}
-	sl.Doubts.Raise(d, tier.Mask())
 }
 
 // noteClear ends the doubts about the cleared tiers. vLLM's clear names no tier, although a reset of its prefix cache

@@ -2,7 +2,9 @@ package ingest
 
 import (
 	"fmt"
+	"math"
 	"slices"
+	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event"
@@ -15,7 +17,7 @@ const maxCacheGroups = 256
 // groupFilter decides which KV cache group of an engine is indexed. One hash can occur in several groups, which
 // evict it independently, so exactly one group is indexed: the first prefix-indexable one with the registered
 // block size. Events without a group also belong to it, because some offload connectors name none.
-// hybrid.go handles sliding-window and Mamba groups, and further.go the other full-attention groups.
+// hybrid.go finds the groups that are tracked beside it.
 type groupFilter struct {
 	kinds  map[int64]bool // by group: whether it is prefix-indexable, as learned from stores
 	chosen int64          // the indexed group
@@ -37,22 +39,6 @@ type groupFilter struct {
 
 // indexes reports whether a group has been chosen as the indexed one.
 func (g *groupFilter) indexes(group int64) bool { return g.has && group == g.chosen }
-
-// Restart forgets what the events have shown, for another incarnation. group is its indexed cache group, or -1 if
-// none was chosen.
-func (sl *Interpreter) Restart(group int64) {
-	sl.chunks = chunkState{}
-	sl.usage = usage{}
-	sl.adapters = nil
-	sl.unproved = nil
-	sl.copies = copyState{}
-	sl.sparse = sparseChunks{}
-	sl.looseDropped = 0
-	sl.groups = groupFilter{}
-	if group >= 0 {
-		sl.groups = groupFilter{has: true, chosen: group, kinds: map[int64]bool{group: true}}
-	}
-}
 
 // IndexedGroup returns the indexed cache group, or -1.
 func (sl *Interpreter) IndexedGroup() int64 {
@@ -85,8 +71,55 @@ const (
 	disproved                   // the indexed group has turned out not to be prefix-indexable
 )
 
-// store classifies a store event and records its group's kind, which removals do not carry.
-func (g *groupFilter) store(ev *event.Event, blockSize uint32) verdict {
+// admitGroup reports whether a store belongs to the indexed group and has its block size. It counts all others.
+func (sl *Interpreter) admitGroup(ev *event.Event, now time.Time) bool {
+	switch sl.groups.classify(ev, sl.Source.Group.BlockSize) {
+	case admit:
+		return true
+	case wrongSize:
+		sl.WrongSize = ev.BlockSize
+		sl.N.WrongSizeBlocks += uint64(len(ev.Hashes))
+		sl.N.Events[event.Stored][ResultWrongBlockSize]++
+		sl.dropStores(ev.Tier, 1, DropWrongSize, now)
+		return false
+	case disproved:
+		sl.dropIndexedGroup(fmt.Sprintf("cache group %d is not a full-attention group", ev.Group))
+	case unnamedGroup:
+		sl.untrack(ev, "the engine does not name the kinds of its cache groups: upgrade to vLLM 0.28 or later")
+	}
+	sl.N.OtherGroupBlocks += uint64(len(ev.Hashes))
+	sl.N.Events[event.Stored][ResultOtherGroup]++
+	return false
+}
+
+// admitRemoval reports whether a removal belongs to the indexed group. It counts all others.
+func (sl *Interpreter) admitRemoval(ev *event.Event) bool {
+	if sl.groups.mayIndex(ev) {
+		return true
+	}
+	sl.N.OtherGroupBlocks += uint64(len(ev.Hashes))
+	sl.N.Events[event.Removed][ResultOtherGroup] += sentEvents(ev)
+	return false
+}
+
+// dropIndexedGroup clears the blocks of a group that should not have been chosen.
+func (sl *Interpreter) dropIndexedGroup(why string) {
+	sl.groups.has = false
+	sl.N.Dropped += uint64(sl.Tr.Clear(indexer.AllTiers).Dropped)
+	sl.noteLoss(why)
+}
+
+// stateGroup reports whether an event belongs to a tracked group besides the indexed one.
+func (sl *Interpreter) stateGroup(ev *event.Event) bool {
+	if sl.Tr == nil || ev.Group < 0 || ev.Group > math.MaxUint16 {
+		return false
+	}
+	_, ok := sl.Tr.Group(uint16(ev.Group))
+	return ok
+}
+
+// classify decides on a store event and records its group's kind, which removals do not carry.
+func (g *groupFilter) classify(ev *event.Event, blockSize uint32) verdict {
 	ok, known := ev.SpecKind.PrefixIndexable()
 	if ev.Group < 0 {
 		if known && !ok {
@@ -140,6 +173,12 @@ func (g *groupFilter) partial(ev *event.Event, blockSize uint32) bool {
 	return len(ev.Hashes) == 1 && smaller && blockSize%ev.BlockSize == 0
 }
 
+// resumesInside reports whether the engine uses partial blocks of a size. vLLM does if a Mamba group has larger
+// blocks, and no window has.
+func (g *groupFilter) resumesInside(size uint32) bool {
+	return g.stateSize > size && g.windowSize <= size
+}
+
 func checkBlockSize(ev *event.Event, blockSize uint32) verdict {
 	hasContent := !ev.Placeholder && len(ev.Hashes) > 0
 	if hasContent && ev.BlockSize != blockSize && chunkBlocks(ev, blockSize) == 0 {
@@ -148,9 +187,9 @@ func checkBlockSize(ev *event.Event, blockSize uint32) verdict {
 	return admit
 }
 
-// remove reports whether a removal applies to the index. Until a group is chosen, all removals apply: only
+// mayIndex reports whether a removal applies to the index. Until a group is chosen, all removals apply: only
 // blocks without a group are indexed then, and a removal with a group may refer to them.
-func (g *groupFilter) remove(ev *event.Event) bool {
+func (g *groupFilter) mayIndex(ev *event.Event) bool {
 	return ev.Group < 0 || !g.has || ev.Group == g.chosen
 }
 

@@ -4,9 +4,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"time"
 
-	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -45,16 +43,6 @@ func groupOfStore(ev *event.Event, blockSize uint32, full bool) translate.Group 
 
 func validRatio(small, large uint32) bool {
 	return small > 0 && large%small == 0 && large/small <= maxSizeRatio
-}
-
-// untrack marks the slot's scores as possibly too high. It keeps the first reason.
-func (sl *Interpreter) untrack(ev *event.Event, remedy string) {
-	if sl.groups.untracked == "" {
-		sl.groups.untracked = fmt.Sprintf("cache group %d (block size %d, window %d) is not tracked, "+
-			"so scores can be too high and responses are partial; %s",
-			ev.Group, ev.BlockSize, ev.SlidingWindow, remedy)
-		sl.Scratch.found.Untracked = true
-	}
 }
 
 // findGroups learns the groups that a batch has besides the indexed one before it is applied,
@@ -132,18 +120,6 @@ func (sl *Interpreter) setHybrid(pathOnly bool) {
 	}
 }
 
-// noteLoss counts and reports that blocks no longer score because of the engine's cache groups. The incarnation continues.
-func (sl *Interpreter) noteLoss(why string) {
-	f := &sl.Scratch.found
-	sl.Missed = true // the engine still holds the blocks
-	sl.Exact = false
-	sl.Emptied = false
-	sl.N.Clears[CauseCacheGroups]++
-	f.Cleared = append(f.Cleared, why)
-	f.Lost = true
-	f.Error = "blocks cleared: " + why
-}
-
 // NeedsPrompts reports whether the model has no full attention, so that only queries give its blocks their positions.
 // A query precedes its stores, so the slot must be healing before they arrive. A successor can tell before any batch.
 func (sl *Interpreter) NeedsPrompts() bool {
@@ -154,54 +130,6 @@ func (sl *Interpreter) NeedsPrompts() bool {
 	return hybrid
 }
 
-// stateGroup reports whether an event belongs to a tracked group besides the indexed one.
-func (sl *Interpreter) stateGroup(ev *event.Event) bool {
-	if sl.Tr == nil || ev.Group < 0 || ev.Group > math.MaxUint16 {
-		return false
-	}
-	_, ok := sl.Tr.Group(uint16(ev.Group))
-	return ok
-}
-
-// stateEvent translates a store or removal of such a group.
-func (sl *Interpreter) stateEvent(ev *event.Event, count translate.Counting, now time.Time) {
-	t := sl.Tr
-	id := uint16(ev.Group)
-	hashes := ev.Hashes
-	if len(sl.groups.drafter.witnesses) > 0 && ev.Tier == indexer.Device {
-		sl.groups.drafter.observe(ev, sl.MissedStores())
-	}
-	if ev.Kind == event.Removed {
-		sl.countRemoval(ev, t.RemoveGroup(id, ev.Tier, hashes))
-		return
-	}
-	group, _ := t.Group(id)
-	report := ev.Tier == indexer.Device && count == translate.CountNever
-	switch {
-	case inside(ev, group, sl.Source.Group.BlockSize) && !sl.groups.resumesInside(ev.BlockSize):
-		return
-	case report && sl.groups.drafter.windowOptional() && ev.SlidingWindow > 0:
-		hashes = nil
-	case report:
-		hashes = neededForHit(ev, group)
-		sl.groups.chunked = sl.groups.chunked || len(hashes) < len(ev.Hashes) && group.Window == translate.WholePrefix
-	}
-	out := t.StoreGroup(id, ev.Tier, hashes, count)
-	if sl.WindowOnly() && ev.Tier == indexer.Device {
-		sl.Heal.HashAlong(ev)
-		if hashesEveryBlock(ev) && ev.BlockSize == sl.Source.Group.BlockSize {
-			st := sl.describe(ev, translate.CountNever)
-			if !sl.admitAdapter(ev, &st, now) {
-				sl.count(event.Stored, out)
-				return
-			}
-			out = sl.Tr.Store(st)
-		}
-		sl.Heal.PlaceWindow(ev, now)
-	}
-	sl.count(event.Stored, out)
-}
-
 // placePieces places the blocks of groups with a smaller block size, once the batch's events are applied.
 func (sl *Interpreter) placePieces(events []event.Event) {
 	for i := range events {
@@ -209,4 +137,66 @@ func (sl *Interpreter) placePieces(events []event.Event) {
 			sl.Tr.PlacePieces(uint16(ev.Group), ev.Parent, ev.Hashes)
 		}
 	}
+}
+
+// orderRemovals lets another group's removal overtake the indexed group's. They commute, and a block that no group
+// holds is cheaper to remove.
+func (sl *Interpreter) orderRemovals(first, second *event.Event) {
+	if first.Kind != event.Removed || second.Kind != event.Removed || first.Tier != second.Tier {
+		return
+	}
+	if !sl.stateGroup(first) && sl.stateGroup(second) {
+		*first, *second = *second, *first
+	}
+}
+
+// waits reports whether a store of a tracked group waits for the full-attention store after it. Counting mapped
+// hashes is cheaper.
+func (sl *Interpreter) waits(ev *event.Event) bool {
+	groupStore := sl.groups.hybrid && deviceStore(ev) && sl.stateGroup(ev)
+	return groupStore && !sl.WindowOnly()
+}
+
+// A model can have full-attention groups of several block sizes, as with a drafter. The one with the registered
+// size is indexed. Each further one is tracked like a window that covers the whole prefix. Groups of the indexed
+// one's size need no tracking, because vLLM evicts the first group's block before theirs.
+//
+// vLLM also stores the end of a prompt inside a block. Such a partial store has one hash and the size at which
+// vLLM hashes, which divides all others. It therefore does not show the size of its group.
+
+// findSizes notes the full-attention groups of other sizes, and reports whether the batch has one beside an
+// indexed group.
+func (sl *Interpreter) findSizes(events []event.Event) (further bool) {
+	g := &sl.groups
+	blockSize := sl.Source.Group.BlockSize
+	first := slices.IndexFunc(events, func(ev event.Event) bool { return otherSize(&ev, blockSize) })
+	if first < 0 {
+		return false
+	}
+	several := false
+	for i := range events {
+		ev := &events[i]
+		// The indexed group of a hybrid model may have been chosen by a partial store.
+		if !otherSize(ev, blockSize) || g.indexes(ev.Group) && !sl.Heal.Recurrent {
+			continue
+		}
+		if g.indexes(ev.Group) {
+			sl.dropIndexedGroup(fmt.Sprintf("cache group %d has blocks of %d tokens", ev.Group, ev.BlockSize))
+		}
+		if len(g.otherSizes) < maxCacheGroups && !slices.Contains(g.otherSizes, ev.Group) {
+			g.otherSizes = append(g.otherSizes, ev.Group)
+		}
+		further = true
+		several = several || ev.BlockSize != events[first].BlockSize
+	}
+	indexed := g.has || slices.ContainsFunc(events, func(ev event.Event) bool {
+		return fullStore(&ev) && ev.BlockSize == blockSize && !slices.Contains(g.otherSizes, ev.Group)
+	})
+	if indexed {
+		g.unindexed = 0
+	} else if several && g.unindexed == 0 {
+		g.unindexed = events[first].BlockSize
+		sl.Scratch.found.Untracked = true
+	}
+	return further && indexed
 }

@@ -10,27 +10,11 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// maxChunk limits the number of blocks in an offload chunk.
-const maxChunk = 1 << 14
-
 // The product of these is 1, modulo 2^64.
 const (
 	chunkFactor  = 0xd6e8feb86659fd93
 	chunkInverse = 0xcfee444d8b59a89b
 )
-
-// chunkBlocks returns the number of registered blocks that each hash of a store covers, if the store has
-// chunks larger than a block, as LMCache's do. Otherwise it returns 0.
-func chunkBlocks(ev *event.Event, blockSize uint32) int {
-	n := ev.BlockSize / blockSize
-	if ev.Tier == indexer.Device || ev.Placeholder || len(ev.Tokens) == 0 {
-		return 0
-	}
-	if n < 2 || n > maxChunk || ev.BlockSize%blockSize != 0 {
-		return 0
-	}
-	return int(n)
-}
 
 // chunkName derives an engine hash for the block at distance fromEnd from a chunk's end. The last block also
 // gets a derived hash, because the chunk's hash may equal the engine's own hash of that block.
@@ -40,6 +24,16 @@ func chunkName(chunk uint64, fromEnd int) uint64 {
 
 // chunkOf is the inverse of chunkName for a chunk's last block.
 func chunkOf(name uint64) uint64 { return bits.RotateLeft64(name*chunkInverse-1, -29) }
+
+// findChunks reports the size of a store's chunks as a trait, and splits those that have one hash into blocks.
+func (sl *Interpreter) findChunks(ev *event.Event, st *translate.Store) {
+	if blocks := chunkBlocks(ev, sl.Source.Group.BlockSize); blocks > 0 {
+		sl.splitChunks(st, blocks)
+		sl.reportTraits(catalog.Traits{Chunk: uint32(blocks)})
+	} else if ev.Keyless && len(ev.Hashes) > 1 { // vLLM's offloading sends one event for each chunk
+		sl.reportTraits(catalog.Traits{Chunk: uint32(len(ev.Hashes)), MinLoad: uint32(len(ev.Hashes))})
+	}
+}
 
 // splitChunks rewrites a store of chunks as a store of blocks.
 func (sl *Interpreter) splitChunks(st *translate.Store, blocks int) {
@@ -58,6 +52,26 @@ func (sl *Interpreter) splitChunks(st *translate.Store, blocks int) {
 // isChunk reports whether a hash names a stored chunk.
 func (sl *Interpreter) isChunk(h uint64) bool {
 	return sl.Tr.Lookup(chunkName(h, 0)) != translate.HashUnknown
+}
+
+// removeOffloaded translates and counts a removal from a lower tier, whose hashes may name chunks.
+func (sl *Interpreter) removeOffloaded(ev *event.Event) {
+	switch {
+	case !ev.Merged:
+		sl.count(event.Removed, sl.removeLower(ev.Tier, sl.withChunks(ev.Hashes)))
+	case slices.ContainsFunc(ev.Hashes, sl.isChunk): // each event has several blocks, but one result
+		for hash := range slices.Chunk(ev.Hashes, 1) {
+			sl.count(event.Removed, sl.removeLower(ev.Tier, sl.withChunks(hash)))
+		}
+	default:
+		sl.countRemoval(ev, sl.removeLower(ev.Tier, ev.Hashes))
+	}
+}
+
+func (sl *Interpreter) removeLower(tier indexer.Tier, hashes []uint64) translate.Outcome {
+	out := sl.Tr.Remove(tier, hashes)
+	sl.N.UnknownLower += uint64(out.Unknown)
+	return out
 }
 
 // withChunks returns the hashes of a lower-tier removal with each chunk replaced by its blocks.
@@ -95,7 +109,7 @@ func (sl *Interpreter) findOffloads(events []event.Event) (offloads map[uint64]l
 		if !removed || !incompleteOffload(ev) {
 			continue
 		}
-		if !sl.groups.remove(ev) || sl.stateGroup(ev) || chunkBlocks(ev, sl.Source.Group.BlockSize) > 0 {
+		if !sl.groups.mayIndex(ev) || sl.stateGroup(ev) || chunkBlocks(ev, sl.Source.Group.BlockSize) > 0 {
 			continue
 		}
 		if offloads == nil {
@@ -108,12 +122,6 @@ func (sl *Interpreter) findOffloads(events []event.Event) (offloads map[uint64]l
 		}
 	}
 	return offloads
-}
-
-// incompleteOffload reports whether an event is a lower-tier store without tokens or without its namespace.
-func incompleteOffload(ev *event.Event) bool {
-	lowerStore := ev.Kind == event.Stored && ev.Tier != indexer.Device
-	return lowerStore && (ev.Placeholder || ev.Keyless)
 }
 
 // claimOffloads claims the lower tiers of blocks before their device removal is applied. It marks them in
@@ -135,14 +143,5 @@ func (sl *Interpreter) claimOffloads(hashes []uint64, b *batchState) {
 			b.early = map[uint64]bool{}
 		}
 		b.early[h] = true
-	}
-}
-
-// reportTraits adds traits that the catalog lacks to the findings.
-func (sl *Interpreter) reportTraits(t catalog.Traits) {
-	known := sl.groups.traits.Merge(sl.Source.Group.Traits)
-	if known.Merge(t) != known {
-		sl.groups.traits = known.Merge(t)
-		sl.Scratch.found.Traits = append(sl.Scratch.found.Traits, t)
 	}
 }

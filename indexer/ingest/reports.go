@@ -6,7 +6,6 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/translate"
-	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // vLLM announces and removes every physical copy of a block, so ingest counts its stores. A request with
@@ -17,12 +16,6 @@ import (
 // Mistaking a store for a report lowers a score, and the opposite mistake raises one. A store of this form is
 // therefore counted only if the engine cannot have hit it, because some group lacked a block that the hit needs.
 // That is the usual case: vLLM recomputes a prompt from the root as soon as its window is gone.
-
-func deviceStore(ev *event.Event) bool {
-	return ev.Kind == event.Stored && ev.Tier == indexer.Device
-}
-
-func hashesEveryBlock(ev *event.Event) bool { return len(ev.Tokens) > 0 && !ev.Sparse }
 
 // neededForHit returns the hashes of a root store that its group must hold for a hit at the store's end. They
 // are all that a report proves. Events do not show where the last chunk of chunked local attention begins.
@@ -52,6 +45,12 @@ func (sl *Interpreter) lackingBlock(roots []event.Event, last uint64) (_ groupBl
 		}
 	}
 	return groupBlock{}, false
+}
+
+// mayBeginReport reports whether an event has the form of a full report's first store.
+func (sl *Interpreter) mayBeginReport(ev *event.Event) bool {
+	rootStore := deviceStore(ev) && !ev.HasParent
+	return rootStore && ev.Group >= 0 && !sl.Reg.NoFullReports
 }
 
 // rootStores examines the root stores at the start of events, at most one per cache group. It returns their
@@ -121,85 +120,6 @@ func (sl *Interpreter) extendsHeld(ev *event.Event) bool {
 	return sl.Tr.Lookup(ev.Parent) == translate.HashHeld && sl.Tr.Lookup(ev.Hashes[0]) == translate.HashUnknown
 }
 
-// copyState follows the root stores that were not counted, and may have been second copies.
-//
-// No event tells such a store from a report, but other stores show which of the two an engine's clients cause. With
-// reports alone, every prompt that adds no block would renew the doubt for ever. Each sign counts until the engine has
-// evicted what it held at the time.
-type copyState struct {
-	unproved bool // blocks have lost their claims while such a copy may remain
-	unkept   bool // the translator did not keep one of the stores, so it cannot tell when that ends
-
-	evicted, peak uint64 // device blocks: all that were evicted, and the most that were held
-	// evicted+1 when a request last continued its report, and when a second copy was last proved; 0 = never.
-	reportAt, copyAt uint64
-}
-
-func (c *copyState) recent(at uint64) bool {
-	return at > 0 && c.evicted < at+translate.RepeatTurnovers*c.peak
-}
-
-// onlyReports reports whether the engine has lately sent full reports, and has shown no second copy.
-func (c *copyState) onlyReports() bool { return c.recent(c.reportAt) && !c.recent(c.copyAt) }
-
-func (sl *Interpreter) noteRepeat(root translate.Store) {
-	repeated, kept := sl.Tr.NoteRepeat(root)
-	if sl.copies.onlyReports() {
-		return
-	}
-	sl.Repeats = sl.Repeats || repeated
-	if !kept {
-		sl.copies.unkept = true
-		sl.Doubts.Raise(catalog.DoubtUncertainCopies, indexer.Device.Mask())
-	}
-}
-
-// InheritCopies follows a failover. The predecessor kept the repeated stores, so no later one ends an inherited doubt.
-func (sl *Interpreter) InheritCopies(repeats bool) {
-	if repeats {
-		sl.Doubts.Raise(catalog.DoubtUncertainCopies, indexer.Device.Mask())
-	}
-	sl.copies.unkept = sl.Doubts.Has(catalog.DoubtUncertainCopies)
-}
-
-// noteCopies follows an event that has ended uncertain claims, or has proved second copies.
-func (sl *Interpreter) noteCopies(out *translate.Outcome) {
-	c := &sl.copies
-	c.unproved = c.unproved || out.Uncertain > 0
-	doubt := out.Uncertain > 0 && !c.onlyReports()
-	if out.Copies > 0 {
-		doubt = doubt || c.onlyReports() // the other lost blocks may be copies too
-		c.copyAt = c.evicted + 1
-	}
-	if doubt {
-		sl.Doubts.Raise(catalog.DoubtUncertainCopies, indexer.Device.Mask())
-	}
-}
-
-// proveRepeats restores the repeated blocks above a device store.
-func (sl *Interpreter) proveRepeats(st translate.Store) {
-	st.HasParent = st.HasParent && !sl.Disordered // the store then proves only its own blocks
-	out := sl.Tr.ProveRepeats(st)
-	sl.N.Healed += uint64(out.Stored + out.Claimed)
-	sl.N.Attached += uint64(out.Attached)
-	sl.N.Shed += uint64(out.Shed)
-	sl.noteCopies(&out)
-}
-
-// reviewCopies ends the doubt early once every lost block is proved or gone. No store proves a window's copies, so
-// a hybrid model waits until its cache is replaced.
-func (sl *Interpreter) reviewCopies(stats *translate.Stats) {
-	sl.copies.peak = max(sl.copies.peak, stats.Held[indexer.Device])
-	sl.Repeats = stats.Repeated > 0 && !sl.copies.onlyReports()
-	sl.copies.unkept = sl.copies.unkept && sl.Doubts.All()&catalog.DoubtUncertainCopies != 0
-	if sl.copies.unproved && stats.Unproved == 0 {
-		sl.copies.unproved = false
-		if !sl.copies.unkept && !sl.groups.hybrid {
-			sl.Doubts.Set(catalog.DoubtUncertainCopies, false)
-		}
-	}
-}
-
 // endsLoad reports whether ev shows that the root stores, which end in the hash last, are a load from a lower tier.
 // A load stores the whole prefix again, but the store of a window or Mamba group begins at the last window. A report
 // would list that group from the root too. The store's hashes say nothing, because it names only the blocks that
@@ -218,4 +138,17 @@ func (sl *Interpreter) partial(ev *event.Event) bool {
 	}
 	g, _ := sl.Tr.Group(uint16(ev.Group))
 	return inside(ev, g, sl.Source.Group.BlockSize)
+}
+
+// provedHashes returns the hashes that a store of a tracked group proves to be held.
+func (sl *Interpreter) provedHashes(ev *event.Event, group translate.Group, count translate.Counting) []uint64 {
+	if report := ev.Tier == indexer.Device && count == translate.CountNever; !report {
+		return ev.Hashes
+	}
+	if sl.groups.drafter.windowOptional() && ev.SlidingWindow > 0 {
+		return nil
+	}
+	hashes := neededForHit(ev, group)
+	sl.groups.chunked = sl.groups.chunked || len(hashes) < len(ev.Hashes) && group.Window == translate.WholePrefix
+	return hashes
 }

@@ -1,12 +1,9 @@
 package ingest
 
 import (
-	"errors"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
-	"github.com/kvcluster/kvcluster/indexer/event"
-	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
 // DropCause is the reason why a store was not indexed.
@@ -87,55 +84,4 @@ func (sl *Interpreter) MostlyDropped(tier indexer.Tier) (d Drops, percent uint32
 		return Drops{}, 0, false
 	}
 	return d, 100 * d.Count / u.stores[tier], true
-}
-
-// skipCauses has the reasons for which the decoder skips the stores in event.Batch.LostStores.
-var skipCauses = [event.NumSkipReasons]DropCause{
-	event.SkipMalformed:  DropMalformed,
-	event.SkipTokenCount: DropTokenCount,
-	event.SkipMedium:     DropUnknownMedium,
-	event.SkipForeign:    DropUnknownBackend,
-}
-
-// NoteSkipped counts the stores of a batch that the decoder has skipped, under the batch's most frequent reason.
-func (sl *Interpreter) NoteSkipped(b *event.Batch, now time.Time) {
-	cause := DropMalformed
-	most := uint32(0)
-	for reason, n := range b.Skipped {
-		if n > most && skipCauses[reason] != Usable {
-			cause = skipCauses[reason]
-			most = n
-		}
-	}
-	for tier, n := range b.LostStores {
-		if n > 0 {
-			sl.dropStores(indexer.Tier(tier), n, cause, now)
-		}
-	}
-}
-
-// whyUnusable classifies the translator's outcome for a store of that many blocks.
-func (sl *Interpreter) whyUnusable(ev *event.Event, blocks int, out *translate.Outcome) DropCause {
-	lower := ev.Tier != indexer.Device
-	switch {
-	case out.Orphaned > 0 && out.OrphansLost > 0:
-		return DropUnknownParent
-	case lower && blocks > 0 && out.Unknown == blocks && sl.knowsAllHashes():
-		return DropUnknownHashes
-	case out.Err == nil && 2*out.Uncredited <= blocks:
-		return Usable
-	case errors.Is(out.Err, translate.ErrRefused): // the status reports that already
-		return Usable
-	case ev.Tier > indexer.Host && sl.groups.hybrid: // hybrid models are not scored there
-		return Usable
-	case lower && out.Err == nil:
-		return DropUnknownNamespace
-	}
-	return DropContradiction
-}
-
-// knowsAllHashes reports whether the slot has blocks, and no loss or late join can explain an unknown hash.
-func (sl *Interpreter) knowsAllHashes() bool {
-	recovering := !sl.Complete() || sl.Heal.Active() || sl.Inheriting()
-	return !recovering && sl.Tr.Stats().Mapped > 0
 }

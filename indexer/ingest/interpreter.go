@@ -1,0 +1,117 @@
+package ingest
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
+	"github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/event/enginehash"
+	"github.com/kvcluster/kvcluster/indexer/translate"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// Interpreter decides what the events of one rank mean for the index: which cache group is indexed, what the other
+// groups of a hybrid model contribute, how offloaded chunks map to blocks, and which stores only report blocks that
+// the engine already holds. It passes the result to the translator, and returns everything else as Findings.
+// events.go has its steps.
+type Interpreter struct {
+	*SlotWriter
+	Heal    *Healing // observes every event
+	Scratch *Scratch
+	// WrongSize is the latest block size in an event that differs from the group's; 0 = none.
+	WrongSize  uint32
+	storedZero bool // an event has stored the hash 0; see findRoots
+	zeroIsRoot bool // a device store has had the parent 0; likewise
+	// These belong to the incarnation.
+	groups       groupFilter
+	chunks       chunkState
+	usage        usage
+	adapters     map[string]*adapter // by name
+	unproved     map[string]*adapter // those of them that have earlier blocks
+	copies       copyState
+	sparse       sparseChunks
+	looseDropped uint64 // translate.Stats.LooseDropped at the latest reviewHoles
+}
+
+// Restart forgets what the events have shown, for another incarnation. group is its indexed cache group, or -1 if
+// none was chosen.
+func (sl *Interpreter) Restart(group int64) {
+	sl.chunks = chunkState{}
+	sl.usage = usage{}
+	sl.adapters = nil
+	sl.unproved = nil
+	sl.copies = copyState{}
+	sl.sparse = sparseChunks{}
+	sl.looseDropped = 0
+	sl.groups = groupFilter{}
+	if group >= 0 {
+		sl.groups = groupFilter{has: true, chosen: group, kinds: map[int64]bool{group: true}}
+	}
+}
+
+// Scratch holds buffers that the slots of a loop reuse from batch to batch.
+type Scratch struct {
+	items   []blockhash.Item // result of extraKeys
+	names   []uint64         // engine hashes of blocks, derived from offload chunks; see chunkName
+	waiting []waitingStore   // see Apply
+	chunk   enginehash.Chunk // see parentSearch
+	found   Findings
+}
+
+// waitingStore is a device store of a group besides the indexed one, with its kind of counting.
+type waitingStore struct {
+	event *event.Event
+	count translate.Counting
+}
+
+// batchState is the state that the events of one batch share.
+type batchState struct {
+	now      time.Time
+	position int32                   // of the current event
+	report   bool                    // the current event may be part of a full report (reports.go)
+	roots    int                     // the root stores that report still applies to
+	offloads map[uint64]lastOffloads // see findOffloads
+	early    map[uint64]bool         // see claimOffloads
+}
+
+// Findings is what a batch has revealed besides its blocks. The caller reports it before the frames are written.
+type Findings struct {
+	Bigram    bool             // the incarnation's first EAGLE pages
+	Traits    []catalog.Traits // those that the catalog lacks, once per incarnation
+	Untracked bool             // the cache groups have changed the slot's Condition
+	Cleared   []string         // why the slot's blocks were cleared
+	Lost      bool             // one of those clears was for the cache groups, so no replay restores the blocks
+	Error     string           // the latest one
+}
+
+// reportTraits adds traits that the catalog lacks to the findings.
+func (sl *Interpreter) reportTraits(t catalog.Traits) {
+	known := sl.groups.traits.Merge(sl.Source.Group.Traits)
+	if known.Merge(t) != known {
+		sl.groups.traits = known.Merge(t)
+		sl.Scratch.found.Traits = append(sl.Scratch.found.Traits, t)
+	}
+}
+
+// untrack marks the slot's scores as possibly too high. It keeps the first reason.
+func (sl *Interpreter) untrack(ev *event.Event, remedy string) {
+	if sl.groups.untracked == "" {
+		sl.groups.untracked = fmt.Sprintf("cache group %d (block size %d, window %d) is not tracked, "+
+			"so scores can be too high and responses are partial; %s",
+			ev.Group, ev.BlockSize, ev.SlidingWindow, remedy)
+		sl.Scratch.found.Untracked = true
+	}
+}
+
+// noteLoss counts and reports that blocks no longer score because of the engine's cache groups. The incarnation continues.
+func (sl *Interpreter) noteLoss(why string) {
+	f := &sl.Scratch.found
+	sl.Missed = true // the engine still holds the blocks
+	sl.Exact = false
+	sl.Emptied = false
+	sl.N.Clears[CauseCacheGroups]++
+	f.Cleared = append(f.Cleared, why)
+	f.Lost = true
+	f.Error = "blocks cleared: " + why
+}

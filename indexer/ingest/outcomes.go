@@ -1,0 +1,155 @@
+package ingest
+
+import (
+	"errors"
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/translate"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// countStore counts the outcome of a store of the indexed group, and puts its tier in doubt if it was unusable.
+// split is true if its chunks were split into blocks.
+func (sl *Interpreter) countStore(ev *event.Event, split bool, cause DropCause, out *translate.Outcome, now time.Time) {
+	if out.Trimmed > 0 && out.Stored+out.Claimed+out.Orphaned == 0 {
+		sl.N.DuplicateStores++
+	}
+	if split && out.Orphaned > 0 && !sl.Inheriting() { // healing never finds a chunk
+		cause = DropUnknownParent
+	}
+	if cause == Usable {
+		sl.usage.use(ev.Tier, now)
+	} else {
+		sl.dropStores(ev.Tier, 1, cause, now)
+	}
+	sl.count(event.Stored, *out)
+}
+
+// whyUnusable classifies the translator's outcome for a store of that many blocks.
+func (sl *Interpreter) whyUnusable(ev *event.Event, blocks int, out *translate.Outcome) DropCause {
+	lower := ev.Tier != indexer.Device
+	switch {
+	case out.Orphaned > 0 && out.OrphansLost > 0:
+		return DropUnknownParent
+	case lower && blocks > 0 && out.Unknown == blocks && sl.knowsAllHashes():
+		return DropUnknownHashes
+	case out.Err == nil && 2*out.Uncredited <= blocks:
+		return Usable
+	case errors.Is(out.Err, translate.ErrRefused): // the status reports that already
+		return Usable
+	case ev.Tier > indexer.Host && sl.groups.hybrid: // hybrid models are not scored there
+		return Usable
+	case lower && out.Err == nil:
+		return DropUnknownNamespace
+	}
+	return DropContradiction
+}
+
+// knowsAllHashes reports whether the slot has blocks, and no loss or late join can explain an unknown hash.
+func (sl *Interpreter) knowsAllHashes() bool {
+	recovering := !sl.Complete() || sl.Heal.Active() || sl.Inheriting()
+	return !recovering && sl.Tr.Stats().Mapped > 0
+}
+
+// dropStores counts stores that were not indexed, and puts their tier in doubt.
+func (sl *Interpreter) dropStores(tier indexer.Tier, stores uint32, cause DropCause, now time.Time) {
+	sl.usage.drop(tier, stores, cause, now)
+	d := catalog.DoubtUnusableStores
+	switch gaps := sl.Doubts.All() & (catalog.DoubtMemoryLimit | catalog.DoubtMissedStores); {
+	case cause == DropUnknownParent && gaps != 0: // they explain the missing parent
+		d = gaps
+	case sl.Doubts.Has(catalog.DoubtHoles): // a loose block takes no children
+		d = catalog.DoubtMissedStores
+	}
+	sl.Doubts.Raise(d, tier.Mask())
+}
+
+// skipCauses has the reasons for which the decoder skips the stores in event.Batch.LostStores.
+var skipCauses = [event.NumSkipReasons]DropCause{
+	event.SkipMalformed:  DropMalformed,
+	event.SkipTokenCount: DropTokenCount,
+	event.SkipMedium:     DropUnknownMedium,
+	event.SkipForeign:    DropUnknownBackend,
+}
+
+// NoteSkipped counts the stores of a batch that the decoder has skipped, under the batch's most frequent reason.
+func (sl *Interpreter) NoteSkipped(b *event.Batch, now time.Time) {
+	cause := DropMalformed
+	most := uint32(0)
+	for reason, n := range b.Skipped {
+		if n > most && skipCauses[reason] != Usable {
+			cause = skipCauses[reason]
+			most = n
+		}
+	}
+	for tier, n := range b.LostStores {
+		if n > 0 {
+			sl.dropStores(indexer.Tier(tier), n, cause, now)
+		}
+	}
+}
+
+// countRemoval is count for a removal with one hash for each block. Merged events count as the engine sent them.
+func (sl *Interpreter) countRemoval(ev *event.Event, out translate.Outcome) {
+	if !ev.Merged {
+		sl.count(event.Removed, out)
+		return
+	}
+	sl.countBlocks(&out)
+	results := &sl.N.Events[event.Removed]
+	results[ResultUnknownBlock] += uint64(out.Unknown)
+	results[ResultApplied] += uint64(len(ev.Hashes) - out.Unknown)
+}
+
+// countEvicted counts the indexed blocks that a removal has dropped, because doubts end once a cache is replaced.
+func (sl *Interpreter) countEvicted(tier indexer.Tier, blocks uint64) {
+	sl.Doubts.NoteEvicted(tier, blocks)
+	if tier == indexer.Device {
+		sl.copies.evicted += blocks
+	}
+}
+
+// count adds the translator's outcome for one event to the slot's counters.
+func (sl *Interpreter) count(kind event.Kind, out translate.Outcome) {
+	sl.countBlocks(&out)
+	n := &sl.N
+	r := ResultApplied
+	switch {
+	case errors.Is(out.Err, translate.ErrRefused):
+		r = ResultRefused
+	case out.Err != nil:
+		r = ResultRejected
+	case out.Orphaned > 0:
+		r = ResultOrphaned
+	case kind == event.Removed && out.Dropped == 0 && out.Unknown > 0:
+		r = ResultUnknownBlock
+	}
+	n.Events[kind][r]++
+	if out.Refusal { // the status reports the refusal until the incarnation ends
+		n.Clears[CauseRefused]++
+		sl.Doubts.Set(catalog.DoubtUnusableStores, true)
+		sl.Scratch.found.Cleared = append(sl.Scratch.found.Cleared, out.Err.Error())
+	}
+	if out.Err != nil {
+		sl.Scratch.found.Error = out.Err.Error()
+	}
+}
+
+func (sl *Interpreter) countBlocks(out *translate.Outcome) {
+	n := &sl.N
+	n.Stored += uint64(out.Stored)
+	n.Claimed += uint64(out.Claimed)
+	n.Trimmed += uint64(out.Trimmed)
+	n.Attached += uint64(out.Attached)
+	n.Orphaned += uint64(out.Orphaned)
+	n.Dropped += uint64(out.Dropped)
+	n.Unknown += uint64(out.Unknown)
+	n.Uncredited += uint64(out.Uncredited)
+	n.OrphansLost += uint64(out.OrphansLost)
+	n.Shed += uint64(out.Shed)
+	if out.Uncertain+out.Copies > 0 {
+		sl.noteCopies(out)
+	}
+}
