@@ -29,7 +29,7 @@ type Backlog struct {
 	// Both are empty if any stream may be late.
 	Streams  int    `json:"streams,omitempty"`
 	Instance string `json:"instance_id,omitempty"`
-	// Cause is the likely bottleneck: "cpu" or "network". Only release 0.5 reports "engine", and earlier ones none.
+	// Cause is the likely bottleneck: "cpu" or "network".
 	Cause string `json:"cause,omitempty"`
 	// Paused counts the streams that the node does not read, so that its others stay current.
 	Paused int `json:"paused,omitempty"`
@@ -73,8 +73,6 @@ func (d *diagnosis) backlogs(all []Backlog, members []Member) {
 
 func (b Backlog) remedy(moreNodes bool) string {
 	switch {
-	case b.Cause == "engine":
-		return fmt.Sprintf("instance %q publishes its events late: check its CPU and clock", b.Instance)
 	case b.Cause == "network" && moreNodes:
 		return "events wait in the network: if this lasts, add nodes or bandwidth"
 	case b.Cause == "network":

@@ -25,10 +25,10 @@ import (
 //	    with flag 8, the external tokens; with flag 16, the four counts of Prefixes
 //
 // Other integers are unsigned varints. A client asks for the type with Accept. The table is left
-// out if the request names its ID in RankTableHeader. Older nodes respond with JSON.
+// out if the request names its ID in RankTableHeader.
 const CompactScores = "application/vnd.kvcluster.scores"
 
-// CompactScoresExternal in Accept asks for CompactScores with flag 8. Nodes before version 0.6 leave it out.
+// CompactScoresExternal in Accept asks for CompactScores with flag 8.
 const CompactScoresExternal = CompactScores + ";external=apart"
 
 // RankTableHeader holds the ID of the client's rank table, in decimal.
@@ -91,8 +91,8 @@ type RankScores struct {
 	Partial, Stale bool  // as in Scores
 	// External, if not nil, has for each run the part of Disk-CPU that only external storage holds.
 	External []uint64
-	// Prefixes has one entry for each run, or is nil if the query did not ask for them or the node is older than
-	// version 0.9. A run may then have prefixes and zero Tiers.
+	// Prefixes has one entry for each run, or is nil if the query did not ask for them.
+	// A run may then have prefixes and zero Tiers.
 	Prefixes []Prefixes
 	// Doubts names the ranks whose scores may be wrong, whether or not they are in a run. See InDoubt.
 	Doubts []RankDoubt

@@ -14,7 +14,7 @@ const (
 	ServedByDynamo    = "dynamo" // Dynamo's own indexer
 	ServedByBoth      = "both"
 	ServedByNone      = "none"
-	ServedByUnknown   = "unknown" // no query server of release 0.9 or later reports it
+	ServedByUnknown   = "unknown" // no query server reports it
 )
 
 // The values of DeploymentState.Fallback.
@@ -43,10 +43,10 @@ type DeploymentState struct {
 
 // DeploymentRole is the part of one query server in a deployment.
 type DeploymentRole struct {
-	Role            string `json:"role,omitempty"` // serving, standby, shadow or waiting; empty before release 0.9
+	Role            string `json:"role,omitempty"` // serving, standby, shadow or waiting
 	StartedAsShadow bool   `json:"started_as_shadow,omitempty"`
 	// LastServedAgeMs is the time since it last served one of the deployment's frontends, as of its latest report.
-	// It is nil if it has served none, and before release 1.1.
+	// It is nil if it has served none.
 	LastServedAgeMs *uint64 `json:"last_served_age_ms,omitempty"`
 }
 
@@ -99,8 +99,5 @@ func (d *diagnosis) deployments(s *Status) {
 		if x.Unconfirmed != "" {
 			d.add("switch_unconfirmed", Warning, "deployment %.80q has an unconfirmed query server: %s", x.Name, x.Unconfirmed)
 		}
-	}
-	if s.QueryServersMissing && len(s.Deployments) == 0 { // the status of release 0.8
-		d.add("no_query_server", Critical, "all query servers have stopped, so Dynamo's requests fail unless its own indexer serves them: start kvcluster dynamo")
 	}
 }

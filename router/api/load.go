@@ -14,14 +14,14 @@ type NodeLoad struct {
 	CPU        float64 `json:"cpu"`                    // of the process's cores or CPU quota
 	// Cores is what the process may use, so it uses CPU × Cores. It is 0 before release 1.2.
 	Cores float64 `json:"cores,omitempty"`
-	// Queries are those that the node admitted, and RefusedQueries the excess. Both are 0 before release 1.0.
+	// Queries are those that the node admitted, and RefusedQueries the excess.
 	Queries        float64 `json:"queries_per_second,omitempty"`
 	RefusedQueries float64 `json:"refused_queries_per_second,omitempty"`
 	// Card is the busier direction of the host's busiest network card, and CardSpeed that card's speed.
 	// Both are 0 if the system reports no speed.
 	Card      float64 `json:"card,omitempty"`
 	CardSpeed uint64  `json:"card_bits_per_second,omitempty"`
-	// The memory figures are current, and 0 before release 0.7. MemoryFill is 1 where the node drops blocks: at seven
+	// The memory figures are current. MemoryFill is 1 where the node drops blocks: at seven
 	// eighths of the budget, or at the index's own limit.
 	MemoryFill   float64 `json:"memory_fill,omitempty"`
 	MemoryNeeded uint64  `json:"memory_needed_bytes,omitempty"`

@@ -8,7 +8,7 @@ import (
 // usableShare is the part of its budget at which a node is full.
 const usableShare = 7.0 / 8
 
-// ampleFill is the estimated need, over the present memory, that leaves room for an error of the estimate.
+// ampleFill is the estimated need, over the present memory, that leaves headroom for an error of the estimate.
 const ampleFill = 0.8
 
 // memoryAdvice is the remedy for dropped blocks. It estimates the memory with which the live members would hold all

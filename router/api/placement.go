@@ -2,7 +2,7 @@ package api
 
 import "fmt"
 
-// Placement describes where a node's threads run. It is empty before release 0.7.
+// Placement describes where a node's threads run.
 type Placement struct {
 	Loops           int    `json:"loops,omitempty"`
 	NUMANode        *int   `json:"numa_node,omitempty"`         // set while --numa-node binds the process

@@ -21,7 +21,7 @@ func (q Quarantine) Describe(isolated bool) (phase, reason string) {
 }
 
 // moreNodesHelp reports whether the load of a member that is behind or nearly full has nowhere else to go. The leader
-// moves it if most members have room.
+// moves it if most members have headroom.
 func moreNodesHelp(members []Member, full func(Member) bool) bool {
 	live := 0
 	busy := 0

@@ -85,7 +85,7 @@ type Counts struct {
 	PredictedTokens      uint64 `json:"predicted_cached_tokens,omitempty"`
 	ReportedPromptTokens uint64 `json:"reported_prompt_tokens,omitempty"`
 	ReportedTokens       uint64 `json:"reported_cached_tokens,omitempty"`
-	// Routers up to version 0.9 leave these two out.
+
 	BestTokens              uint64 `json:"best_cached_tokens,omitempty"`
 	ReportedPredictedTokens uint64 `json:"reported_predicted_tokens,omitempty"`
 	// FirstTokens counts streamed responses by FirstTokenBucket. Trailing zeros may be omitted.

@@ -58,7 +58,7 @@ type Router struct {
 }
 
 // Clients is what the clients of a router received in a period. Unlike Traffic, it counts a retried
-// request once, and includes those that reached no engine. Routers of version 0.4 leave it out.
+// request once, and includes those that reached no engine.
 type Clients struct {
 	Requests uint64 `json:"requests,omitempty"`
 	Failed   uint64 `json:"failed,omitempty"`   // with 5xx or 429, also inside a stream, or with a broken response

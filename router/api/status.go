@@ -50,7 +50,7 @@ type Status struct {
 	Degraded      int            `json:"degraded_streams"`
 	Warned        int            `json:"streams_with_warnings"`
 	Index         Index          `json:"index"`
-	Process       *Process       `json:"process,omitempty"`  // nil before release 0.3
+	Process       *Process       `json:"process,omitempty"`
 	Cluster       *Cluster       `json:"cluster,omitempty"`  // nil on a standalone node
 	Backlogs      []Backlog      `json:"backlogs,omitempty"` // of all nodes
 	Problems      []Problem      `json:"problems"`           // most severe first

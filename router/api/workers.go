@@ -27,7 +27,7 @@ func (id *ID) UnmarshalJSON(raw []byte) error {
 
 // RoutingView is the value of the view parameter of GET /workers that leaves out the streams'
 // counters and warnings. The response has an ETag, which changes with a worker's model, ranks,
-// serving URLs, pool, drain and stream errors. Older nodes ignore the parameter.
+// serving URLs, pool, drain and stream errors.
 const RoutingView = "routing"
 
 // Worker is one element of the response of GET /workers. The maps are keyed by rank.

@@ -3,7 +3,7 @@
 //   - A request holds memory for the bytes that have arrived, not for the length that it declares (Capacity).
 //   - An upload may grow only if it could also reach its full size beside the other uploads. The one that grew last
 //     can therefore always finish, and partly read bodies cannot deadlock. Its full size must never rise.
-//   - It also leaves room for the next step of each upload that is being read (Need.Next). Otherwise the beginnings
+//   - It also leaves headroom for the next step of each upload that is being read (Need.Next). Otherwise the beginnings
 //     of many bodies would fill the memory, and they would finish one at a time.
 //   - A slow upload is dropped only if that admits another request. Time in which it waits for memory, and so is not
 //     read, does not count (Upload).
@@ -50,9 +50,9 @@ type Need struct {
 	Bytes int64 // to add to the grant
 	Full  int64 // the most that an upload will hold in the end; 0 = no more than now
 	Limit int64 // for the whole quota; a lower one leaves the rest to other requests
-	Next  int64 // the Bytes of an upload's following Need; 0 = it neither asks for room nor leaves any
+	Next  int64 // the Bytes of an upload's following Need; 0 = it neither asks for headroom nor leaves any
 	// Cap is a second limit, which counts only the uploads whose first Need had one; 0 = none. Unlike a lower Limit, it
-	// leaves room for other requests without letting them go first.
+	// leaves headroom for other requests without letting them go first.
 	Cap int64
 }
 

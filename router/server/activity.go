@@ -109,7 +109,7 @@ func quantiles(now, before api.Latency) (p50, p99 float64) {
 	return at(0.5), at(0.99)
 }
 
-// activityTotals is called once per step.
+// activityTotals is called once per activityStep.
 func (r *Router) activityTotals() (t activityTotals) {
 	t.Events, t.Lag = r.cluster.IngestTotals()
 	t.Queries = r.metrics.Latency("/query", "/query_by_hash")

@@ -28,7 +28,7 @@ type usage struct {
 // outside returns the resident memory that the Go runtime does not manage.
 func (u usage) outside() uint64 { return u.resident - min(u.resident, u.runtime) }
 
-// heap returns the least memory for the runtime, without requests. It includes room for some garbage: without that, the garbage
+// heap returns the least memory for the runtime, without requests. It includes headroom for some garbage: without that, the garbage
 // collector would run continuously and free nothing.
 func (u usage) heap() uint64 { return u.needed + max(u.needed/2, minHeadroom) }
 

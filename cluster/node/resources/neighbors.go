@@ -24,7 +24,7 @@ type neighborhood struct {
 	read   time.Time // of charge
 	peaks  [2]uint64 // of the needed memory, since turned and in the period before
 	turned time.Time
-	// ample is a budget with some room to grow, and ampleAt the last time that the others left that much.
+	// ample is a budget with some headroom, and ampleAt the last time that the others left that much.
 	ample   uint64
 	ampleAt time.Time
 	// most is the result of includeMachine; 0 = none. A neighbor on the machine may be an engine that is starting,

@@ -176,7 +176,7 @@ function showRouters(routers) {
     ...trafficCells(r))));
 }
 
-// clientFigures is empty for idle routers, and for those of version 0.4.
+// clientFigures is empty for idle routers.
 function clientFigures(routers) {
   const [routed, unscored, micros] = ["routed", "unscored", "routing_micros"].map((name) => routers.reduce((sum, r) => sum + (r.clients?.[name] ?? 0), 0));
   return routed ? [`${milliseconds(micros / routed / 1000)} routing delay`, `${percent(unscored / routed)} unscored`] : [];
