@@ -1,6 +1,9 @@
 package api
 
-import "slices"
+import (
+	"fmt"
+	"slices"
+)
 
 // Stripes is the number of stripes of every partition.
 const Stripes = 64
@@ -111,4 +114,52 @@ type Snapshot struct {
 	Copies  int     `json:"copies"` // replicas, one per slot and partition
 	Blocks  uint64  `json:"held_blocks"`
 	Seconds float64 `json:"seconds"`
+}
+
+// Replicas is the response of /replicas.
+type Replicas struct {
+	Replicas int `json:"replicas"` // as configured; a cluster with fewer nodes keeps one per node
+}
+
+// BelowShare explains why a member has less than its share of the work. It is zero if the member has its share, or
+// if the leader did not respond.
+type BelowShare struct {
+	Cause   string `json:"cause"`   // a code, such as engines_unreachable; docs/design/holds.md lists them
+	Reason  string `json:"reason"`  // a clause in which "it" is the member
+	Streams int    `json:"streams"` // its full share, in streams of average load
+	Passing bool   `json:"passing"` // the cause is a normal step of rebalancing, and needs no action
+}
+
+// Quarantine describes a member from which the leader has taken work because it was slow.
+type Quarantine struct {
+	Cause string  `json:"cause"` // cpu, network or disk
+	Share float64 `json:"share"` // the part of its share of the streams that it may have
+}
+
+// Describe returns Member.Phase and Member.Reason. isolated is set until the member's return begins.
+func (q Quarantine) Describe(isolated bool) (phase, reason string) {
+	part := q.Cause
+	if part == "cpu" {
+		part = "CPU"
+	}
+	if isolated {
+		return "quarantined", fmt.Sprintf("its %s could not keep up, so the other nodes have its work; check that machine", part)
+	}
+	return "returning", fmt.Sprintf("its %s could not keep up; it now gets %.0f %% of its share of the streams", part, 100*q.Share)
+}
+
+// moreNodesHelp reports whether the load of a member that is behind or nearly full has nowhere else to go. The leader
+// moves it if most members have headroom.
+func moreNodesHelp(members []Member, full func(Member) bool) bool {
+	live := 0
+	busy := 0
+	for _, m := range members {
+		if m.Alive && m.Phase == "active" {
+			live++
+			if full(m) {
+				busy++
+			}
+		}
+	}
+	return 2*busy >= live
 }

@@ -2,7 +2,10 @@ package api
 
 import (
 	"encoding/json"
+	"fmt"
+	"net/url"
 	"strconv"
+	"strings"
 )
 
 // ID identifies a worker. It is a JSON number if it is a canonical unsigned 64-bit decimal,
@@ -156,4 +159,70 @@ type Stream struct {
 	RecentlyShed bool `json:"recently_shed,omitempty"`
 	// LackingBlocks estimates, meanwhile, how many of them the engine still holds.
 	LackingBlocks uint64 `json:"lacking_blocks,omitempty"`
+}
+
+// The parties that can drain a worker. Each undoes only its own drain.
+const (
+	ByOperator  = "operator"
+	ByDiscovery = "discovery"
+)
+
+// Drain is the response of POST /drain and POST /undrain: the worker's state afterwards.
+type Drain struct {
+	Instance  ID       `json:"instance_id"`
+	Draining  bool     `json:"draining"`
+	DrainedBy []string `json:"drained_by,omitempty"`
+}
+
+// TypePool is the Listener.Type of a pool: a cache tier that engines share. Its case does not matter.
+const TypePool = "Mooncake"
+
+// NoPool in Registration.Pool says that the engine uses no pool.
+const NoPool ID = "none"
+
+// DescribesPool reports whether a field is set that only a pool may have. Each of them implies TypePool.
+func (r Registration) DescribesPool() bool {
+	return r.PoolURL != "" || r.PoolModel != "" || r.PoolParts != 0 || r.PoolStandbys != ""
+}
+
+// IsPool reports whether the worker is a pool and not an engine.
+func (w Worker) IsPool() bool {
+	for _, l := range w.Listeners {
+		if strings.EqualFold(l.Type, TypePool) {
+			return true
+		}
+	}
+	return false
+}
+
+// Pool returns the ID of the pool that the worker uses, NoPool, or "" if no rank states it.
+// The ID need not be that of a registered worker.
+func (w Worker) Pool() ID {
+	for _, l := range w.Listeners {
+		if l.Pool != "" && !l.Discovered {
+			return l.Pool
+		}
+	}
+	return ""
+}
+
+// ParseServingURL parses the base URL of an engine's HTTP API. It drops a trailing /v1,
+// which OpenAI clients include. Credentials are refused because /workers shows the URL.
+func ParseServingURL(text string) (*url.URL, error) {
+	u, err := url.Parse(text)
+	if err == nil && u.User != nil {
+		return nil, fmt.Errorf("invalid serving URL for host %.200q: remove the credentials", u.Host)
+	}
+	if err != nil || !isBaseURL(u) {
+		return nil, fmt.Errorf("invalid serving URL %.200q: expected http://host:port or https://host:port, optionally with a path", text)
+	}
+	u.Path = strings.TrimSuffix(strings.TrimRight(u.Path, "/"), "/v1")
+	u.RawPath = ""
+	return u, nil
+}
+
+func isBaseURL(u *url.URL) bool {
+	isHTTP := u.Scheme == "http" || u.Scheme == "https"
+	endsWithPath := u.RawQuery == "" && u.Fragment == ""
+	return isHTTP && u.Hostname() != "" && endsWithPath
 }

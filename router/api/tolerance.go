@@ -1,6 +1,9 @@
 package api
 
-import "fmt"
+import (
+	"fmt"
+	"strings"
+)
 
 // Zone describes what the loss of a zone would cost now, beyond what the cluster has lost already.
 // Both costs are zero in a cluster that has only this zone.
@@ -56,4 +59,58 @@ func lossCost(quorum bool, partitions int) string {
 		return "the quorum and " + count(partitions, "partition")
 	}
 	return count(partitions, "partition")
+}
+
+// Shortfall is memory that the cluster lacks for its streams and replicas.
+type Shortfall struct {
+	Without string `json:"without,omitempty"` // the member whose loss would cause it; empty if it exists now
+	Bytes   uint64 `json:"bytes"`
+}
+
+func (d *diagnosis) shortfalls(list []Shortfall) {
+	const remedy = "add a node, or raise the nodes' memory"
+	var losses []string
+	for _, s := range list {
+		size := fmt.Sprintf("%d MiB", (s.Bytes+1<<20-1)>>20)
+		if s.Without == "" {
+			d.add("no_room", Warning, "no node has room for %s of replicas and streams: %s", size, remedy)
+		} else {
+			losses = append(losses, fmt.Sprintf("%s (%s short)", s.Without, size))
+		}
+	}
+	if len(losses) > 0 {
+		d.add("no_spare_room", Warning, "the other nodes could not hold the share of %s: %s", firstOf(losses, len(losses)), remedy)
+	}
+}
+
+// CutLink is a live member that another cannot reach directly on the link port.
+type CutLink struct {
+	From string `json:"from"`
+	To   string `json:"to"`
+	Via  string `json:"via,omitempty"` // the node that relays; absent if none does
+}
+
+// maxCutLinksNamed bounds the pairs in the text of a problem.
+const maxCutLinksNamed = 4
+
+// describeCutLinks names each pair once, although both ends report it.
+func describeCutLinks(cuts []CutLink) string {
+	var pairs []string
+	seen := map[[2]string]bool{}
+	for _, c := range cuts {
+		key := [2]string{min(c.From, c.To), max(c.From, c.To)}
+		if seen[key] {
+			continue
+		}
+		seen[key] = true
+		relay := "no relay"
+		if c.Via != "" {
+			relay = "relayed by " + c.Via
+		}
+		pairs = append(pairs, fmt.Sprintf("%s and %s (%s)", key[0], key[1], relay))
+	}
+	if more := len(pairs) - maxCutLinksNamed; more > 0 {
+		pairs = append(pairs[:maxCutLinksNamed], fmt.Sprintf("and %d more", more))
+	}
+	return strings.Join(pairs, ", ")
 }
