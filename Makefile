@@ -84,7 +84,7 @@ test-system: setup ## the system tier: clusters, upgrades, the chart, short faul
 	@deploy/stages.sh overload-short overflow-short --background 'system-virtual race-nodes' --background '$(ALSO)' chaos-short \
 		--beside system-packages system-e2e --wait race-core
 
-test-long: setup ## the long tier: every Go test at full size, mutants, older releases, Envoy, the browser, the race detector and fuzzing
+test-long: setup ## the long tier: every Go test at full size, mutants, Envoy, the browser, the race detector and fuzzing
 	@deploy/stages.sh build --background 'long-virtual long-schedules test-invariants lint-llmd race-virtual' \
 		--beside 'test-envoy test-readme test-ui' long-e2e test-cluster \
 		--wait long-packages race-packages fuzz-short

@@ -8,7 +8,7 @@ import (
 
 // Versions of the node protocol: Raft commands, link messages and RPCs.
 //
-// The cluster's version only rises, and only when every member supports the new one. An older
+// The cluster's version only rises, and beyond LowestProtocol only when every member supports the new one. An older
 // node ignores commands and fields that it does not know, so its state would diverge. Code must
 // therefore check View.Supports before it proposes or sends anything that a version added.
 const (

@@ -3,6 +3,7 @@ package compat
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,32 +15,39 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/chaos/testtier"
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // withdrawnCommands matches the flags of the commands that the changelog lists as removed.
 var withdrawnCommands = regexp.MustCompile(`^bench (routing|routers|cluster|churn) `)
 
+// previousRelease is the fixture whose flags must still exist.
+const previousRelease = "testdata/5e70497"
+
 func TestCompatibility(t *testing.T) {
 	testtier.System.Require(t)
 	bin := filepath.Join(t.TempDir(), "kvcluster")
 	command(t, "go", "build", "-o", bin, "../../../cmd/kvcluster")
-	flags := flagsOf(t, bin)
+	t.Run("flags", func(t *testing.T) {
+		recorded := readJSON[[]string](t, filepath.Join(previousRelease, "flags.json"))
+		must(t, missing(slices.DeleteFunc(recorded, withdrawnCommands.MatchString), flagsOf(t, bin)))
+	})
 	fixtures, err := os.ReadDir("testdata")
 	must(t, err)
 	for _, f := range fixtures {
 		dir := filepath.Join("testdata", f.Name())
-		t.Run(f.Name()+"/flags", func(t *testing.T) {
-			recorded := readJSON[[]string](t, filepath.Join(dir, "flags.json"))
-			must(t, missing(slices.DeleteFunc(recorded, withdrawnCommands.MatchString), flags))
-		})
 		if export, _ := filepath.Glob(filepath.Join(dir, "export.json")); export != nil { // since 0.2
 			t.Run(f.Name()+"/export", func(t *testing.T) { checkImport(t, newCluster(t, bin, topologies[0]), export[0]) })
 		}
 		for _, top := range topologies {
 			t.Run(f.Name()+"/"+top.name, func(t *testing.T) { checkUpgrade(t, newCluster(t, bin, top), dir) })
 		}
+	}
+	for _, old := range []string{"99f2702", "2c2689a"} { // the first and the last release before the lowest protocol
+		t.Run(old+"/dead member", func(t *testing.T) { checkDeadMember(t, newCluster(t, bin, topologies[1]), "testdata/"+old) })
 	}
 	t.Run("unadmitted node", func(t *testing.T) { checkUnadmittedNode(t, newCluster(t, bin, topologies[1])) })
 	t.Run("warning fields", func(t *testing.T) { checkWarningFields(t, newCluster(t, bin, topologies[0])) })
@@ -83,6 +91,40 @@ func checkUpgrade(t *testing.T, c *cluster, fixture string) {
 	}
 	c.start()
 	c.awaitScores(evicted)
+}
+
+// checkDeadMember starts a quorum of an old cluster. It must serve at the lowest protocol and no earlier one, and
+// reach the latest when the last member returns.
+func checkDeadMember(t *testing.T, c *cluster, fixture string) {
+	c.extract(fixture)
+	l := rig.Launcher{Command: []string{c.bin}, Dir: t.TempDir()}
+	startAndExpect := func(protocol int, nodes ...int) {
+		for _, node := range nodes {
+			p, err := l.Begin(filepath.Base(c.data(node)), c.serveFlags(node)...)
+			must(t, err)
+			c.processes = append(c.processes, p)
+		}
+		for node, p := range c.processes {
+			eventually(t, time.Minute, func() error {
+				must(t, p.Failure())
+				var status api.Status
+				if r, err := c.request(node, "GET /status"); err != nil || unmarshal([]byte(jsonText(r.Body)), &status) != nil || status.Cluster == nil {
+					return fmt.Errorf("%s does not serve: %v %v", p.Name, r, err)
+				}
+				if status.Cluster.Protocol != protocol {
+					return fmt.Errorf("%s runs protocol %d, want %d", p.Name, status.Cluster.Protocol, protocol)
+				}
+				return nil
+			})
+		}
+	}
+	startAndExpect(state.LowestProtocol, 0, 1)
+	// An earlier protocol would drop these fields.
+	c.addPool("raised", 73)
+	if export := jsonText(c.ok(0, "kvcluster export")); !strings.Contains(export, `"pool":"pool-raised"`) {
+		t.Errorf("the pool's fields are lost: %s", export)
+	}
+	startAndExpect(state.LatestProtocol, 2)
 }
 
 func checkNewerFormat(t *testing.T, c *cluster) {

@@ -5,7 +5,7 @@
 //
 //	one.tar.gz, three.tar.gz  data directories of a one-node and a three-node cluster
 //	one.json, three.json      HTTP responses, --json output and metrics after a restart
-//	flags.json                flags and environment variables, by command
+//	flags.json                flags and environment variables, by command; only the previous release keeps it
 //	export.json               the output of kvcluster export, with every field
 //
 // Since d090c42 the directories include drained workers, both in a Raft snapshot and in the log.
