@@ -17,7 +17,7 @@ type handoverRig struct {
 
 func newHandoverRig(t *testing.T) *handoverRig {
 	r := &handoverRig{State: New(), t: t}
-	r.do(Command{Bootstrap: &BootstrapConfig{ClusterID: "c", Partitions: 1, Replicas: 2}, Protocol: Protocol8})
+	r.do(Command{Bootstrap: &BootstrapConfig{ClusterID: "c", Partitions: 1, Replicas: 2}, Protocol: LowestProtocol})
 	for _, name := range []string{"a", "b", "c"} {
 		r.do(Command{Introduce: &Member{Name: name, ServerID: name, Boot: 1}})
 	}

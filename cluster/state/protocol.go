@@ -9,25 +9,19 @@ import (
 // Versions of the node protocol: Raft commands, link messages and RPCs.
 //
 // The cluster's version only rises, and beyond LowestProtocol only when every member supports the new one. An older
-// node ignores commands and fields that it does not know, so its state would diverge. Code must
-// therefore check View.Supports before it proposes or sends anything that a version added.
+// node ignores commands and fields that it does not know, so its state would diverge. Code must therefore check
+// View.Supports before it proposes or sends anything that a version after LowestProtocol added.
+//
+// Versions 8, 12 and 13 have no constant, because they do not change how a log is applied.
 const (
 	// Protocol7 is the version of a cluster whose log records none.
 	Protocol7 = 7
-	// Protocol8 records the cluster's version in Raft.
-	Protocol8 = 8
 	// Protocol9 adds the draining of workers, Registration.NoFullReports, and joining without replay.
 	Protocol9 = 9
 	// Protocol10 adds the quarantine of slow members.
 	Protocol10 = 10
 	// Protocol11 adds Member.Machine, Member.Reduced and Member.LeavesAtShutdown.
-	// The response to a read may carry the mark of a slow handover, and an applied position may repeat.
 	Protocol11 = 11
-	// Protocol12 adds the node report, which replaces the separate RPCs for memory, load and sizes.
-	// Nodes also tell each other which blocks were used.
-	Protocol12 = 12
-	// Protocol13 adds the read that returns final scores, with traits and prefixes.
-	Protocol13 = 13
 	// Protocol14 adds the fields of a registration that describe or name a pool.
 	Protocol14 = 14
 	// Protocol15 closes the cluster: members that have a key no longer accept peers or clients without credentials.

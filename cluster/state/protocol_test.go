@@ -11,16 +11,16 @@ func TestRaiseProtocol(t *testing.T) {
 	raise := func(version int, boots ...uint64) error {
 		return l.do(Command{RaiseProtocol: &version, Boots: boots}).Err()
 	}
-	if err := l.View().RequireProtocol(Protocol8, "a feature"); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "a feature requires protocol 8, but the cluster runs protocol 7") {
+	if err := l.View().RequireProtocol(Protocol9, "a feature"); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "a feature requires protocol 9, but the cluster runs protocol 7") {
 		t.Fatalf("before the raise: %v", err)
 	}
 	l.introduce("b", 2)
 	for what, boots := range map[string][]uint64{"restarted": {1, 1}, "joined": {1}, "removed": {1, 2, 1}} {
-		if err := raise(Protocol8, boots...); !errors.Is(err, ErrRefused) || l.View().Supports(Protocol8) {
+		if err := raise(Protocol9, boots...); !errors.Is(err, ErrRefused) || l.View().Supports(Protocol9) {
 			t.Fatalf("raise after a member %s: %v", what, err)
 		}
 	}
-	if err := errors.Join(raise(Protocol8, 1, 2), raise(Protocol7, 1, 2), l.View().RequireProtocol(Protocol8, "a feature")); err != nil {
+	if err := errors.Join(raise(Protocol9, 1, 2), raise(Protocol7, 1, 2), l.View().RequireProtocol(Protocol9, "a feature")); err != nil {
 		t.Fatal(err)
 	}
 	if r := l.do(Command{Introduce: &Member{Name: "b", ServerID: "id-b", Boot: 3}, Protocol: Protocol7}); !errors.Is(r.Err(), ErrRefused) {
@@ -31,7 +31,7 @@ func TestRaiseProtocol(t *testing.T) {
 		t.Fatal(err)
 	}
 	restored, err := Restore(image)
-	if err != nil || restored.View().Protocol != Protocol8 {
+	if err != nil || restored.View().Protocol != Protocol9 {
 		t.Fatalf("restoring the version: %v", err)
 	}
 }

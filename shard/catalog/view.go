@@ -163,8 +163,6 @@ type View struct {
 	lists   *lists // cache for Workers and Sources
 	ranks   int
 	digest  uint64
-	// only replaces sources in a result of WithSources.
-	only *[]Source
 
 	id, follows *viewID  // identify this view and its predecessor; follows is nil if the view was built from scratch
 	changed     []uint64 // sources that differ from the view that it follows
@@ -241,9 +239,6 @@ func (v *View) worker(e *workerEntry) Worker {
 
 // Sources returns all sources ordered by ID. The slice belongs to the view.
 func (v *View) Sources() []Source {
-	if v.only != nil {
-		return *v.only
-	}
 	if v.NumWorkers() == 0 {
 		return nil
 	}
@@ -260,10 +255,7 @@ func (v *View) Sources() []Source {
 
 // NumSources is len(v.Sources()) in constant time.
 func (v *View) NumSources() int {
-	switch {
-	case v.only != nil:
-		return len(*v.only)
-	case v.sources == nil:
+	if v.sources == nil {
 		return 0
 	}
 	return v.sources.Len()
@@ -271,11 +263,7 @@ func (v *View) NumSources() int {
 
 // Source returns one source.
 func (v *View) Source(id uint64) (Source, bool) {
-	if v.only != nil {
-		if i, ok := slices.BinarySearchFunc(*v.only, id, func(s Source, id uint64) int { return cmp.Compare(s.ID, id) }); ok {
-			return (*v.only)[i], true
-		}
-	} else if v.sources != nil {
+	if v.sources != nil {
 		if e, ok := v.sources.Get(sourceEntry{id: id}); ok {
 			return v.source(e), true
 		}
@@ -316,18 +304,6 @@ func (v *View) ChangedSources(since *View) (ids []uint64, ok bool) {
 		return nil, false
 	}
 	return v.changed, true
-}
-
-// WithSources returns the view with only those sources that keep accepts.
-func (v *View) WithSources(keep func(Source) bool) *View {
-	out := *v
-	out.only, out.id, out.follows = new([]Source), nil, nil
-	for _, s := range v.Sources() {
-		if keep(s) {
-			*out.only = append(*out.only, s)
-		}
-	}
-	return &out
 }
 
 // Rank returns the rank that occupies a slot, or nil if the slot is not live. The caller must not change it.
