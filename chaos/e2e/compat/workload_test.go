@@ -108,3 +108,10 @@ func (c *cluster) restore(fixture string) []transport.Publisher {
 	c.awaitScores(storedDepths)
 	return engines
 }
+
+// addPool registers a pool and one of its engines, which need Raft state image 6.
+func (c *cluster) addPool(name string, port int) {
+	c.ok(0, fmt.Sprintf(`POST /register {"instance_id":"pool-%s","model_name":"pooled","block_size":2,"endpoint":"ipc:///nonexistent/pool-%[1]s",
+		"type":"Mooncake","pool_url":"http://%s","pool_model":"weights","pool_parts":2}`, name, c.address(port)))
+	c.ok(0, fmt.Sprintf("kvcluster register user-%s ipc:///nonexistent/user-%[1]s -m pooled -b 2 --pool pool-%[1]s", name))
+}

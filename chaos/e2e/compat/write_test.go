@@ -85,13 +85,6 @@ func (c *cluster) addDynamo(id int) {
 		"replay_endpoint":"tcp://%s","dynamo_publisher_id":%d,"dynamo_recovery_path":"recovery/%[1]d"}`, id, c.address(id), 1<<63+uint64(id)))
 }
 
-// addPool registers a pool and one of its engines, which need Raft state image 6.
-func (c *cluster) addPool(name string, port int) {
-	c.ok(0, fmt.Sprintf(`POST /register {"instance_id":"pool-%s","model_name":"pooled","block_size":2,"endpoint":"ipc:///nonexistent/pool-%[1]s",
-		"type":"Mooncake","pool_url":"http://%s","pool_model":"weights","pool_parts":2}`, name, c.address(port)))
-	c.ok(0, fmt.Sprintf("kvcluster register user-%s ipc:///nonexistent/user-%[1]s -m pooled -b 2 --pool pool-%[1]s", name))
-}
-
 // addHybrid registers a worker that has stored blocks in all groups, and has evicted the last one's full attention.
 func (c *cluster) addHybrid(worker string, e transport.Publisher, last []byte, blocks int, spans ...int) {
 	stores := []encode.Event{fullAttentionStore(0, 0, blocks)}
