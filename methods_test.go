@@ -27,7 +27,7 @@ func TestRPCMethodsAreDistinct(t *testing.T) {
 		}
 		return err
 	}
-	for _, root := range []string{"cluster", "cluster/node", "transport/link"} {
+	for _, root := range []string{"cluster", "transport/link"} {
 		if err := filepath.WalkDir(root, check); err != nil {
 			t.Fatal(err)
 		}
