@@ -72,7 +72,7 @@ func (m *Manager) Lag() (h LagHistogram) {
 func (m *Manager) Totals() (SourceCounters, RankCounters) {
 	m.totals.Lock()
 	defer m.totals.Unlock()
-	return SourceCounters(m.totals.Sources), RankCounters(m.totals.Ranks)
+	return SourceCounters(m.totals.Sources), m.totals.Ranks
 }
 
 // CollectMetrics implements metric.Source.

@@ -17,6 +17,14 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
+// The other parts of a node exchange these with a Manager, and need nothing else of package ingest.
+type (
+	Cursor       = ingest.Cursor
+	Prompt       = ingest.Prompt
+	EngineFacts  = ingest.EngineFacts
+	RankCounters = ingest.RankCounters
+)
+
 // Log proposes ingest's commands to the catalog. In a cluster each command is a Raft round trip, so the
 // methods are asynchronous and must not block. Each calls done exactly once, from any goroutine, possibly
 // before it returns. The error is nil if the command was applied or was unnecessary. The resulting view
@@ -41,19 +49,6 @@ type Log interface {
 	AdvanceHandover(step state.AdvanceHandover, done func(error))
 }
 
-// Cursor is the progress of a slot's stream: the frames written before it contain every batch up to Sequence.
-type Cursor struct {
-	Group                        indexer.GroupID
-	Slot                         indexer.Slot
-	Incarnation, AssignmentEpoch uint64 // the incarnation and the assignment epoch
-	// Sequence is encoded by indexer.Sequence. Digest combines that batch's digest with slot state that a
-	// dump lacks. It is opaque outside this package.
-	Sequence, Digest uint64
-}
-
-// Unsound reports whether the cursor forbids other ingest nodes to continue its incarnation.
-func (c Cursor) Unsound() bool { return ingest.Cursor(c).Unsound() }
-
 // Failover fetches the owners' replicas of a slot in a failover or handover. The slot was written by another
 // ingest node, or by an earlier process of this one (rules T1, T2).
 type Failover interface {
@@ -77,14 +72,6 @@ type Inheritance struct {
 	Parts []translate.Inherited
 }
 
-// Prompt is the token sequence and namespace of a query.
-type Prompt struct {
-	Group  indexer.GroupID `msgpack:"Group"`
-	Tokens []uint32        `msgpack:"Tokens"`
-	Lora   string          `msgpack:"Lora"`
-	Salt   string          `msgpack:"Salt"`
-}
-
 // HealDeps are the sources from which a Manager learns what engine hashes mean.
 type HealDeps struct {
 	// Prompts returns a bounded sample of the prompts queried in the groups since its last call.
@@ -101,12 +88,6 @@ type Decoder interface {
 	// Rest releases the latest batch. It returns the bytes that large batches have left to the garbage
 	// collector since the previous call.
 	Rest() int
-}
-
-// Coalescer is an optional interface of a writer that batches its frames until it is flushed.
-type Coalescer interface {
-	// Coalesce enables batching and returns the flush function. The loop calls flush soon after every Write.
-	Coalesce() (flush func())
 }
 
 // Deps holds the dependencies of a Manager. Its functions are called on a loop and must not block.

@@ -185,33 +185,31 @@ func (sl *slot) rebuild(h *heir) error {
 		sl.adoption.dump = []translate.Inherited{}
 	}
 	sl.report.Failover.Kept = &kept
-	sl.InheritCursor(ingest.Cursor(low))
-	sl.events.Restart(ingest.Cursor(low).CacheGroup())
-	anyCursor := func(has func(ingest.Cursor) bool) bool {
-		return slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return has(ingest.Cursor(c)) })
-	}
-	sl.Exact = sl.Reg.Condition != catalog.Untracked && !anyCursor(ingest.Cursor.Missed)
-	sl.Disordered = anyCursor(ingest.Cursor.Disordered)
+	sl.InheritCursor(low)
+	sl.events.Restart(low.CacheGroup())
+	anyCursor := func(has func(Cursor) bool) bool { return slices.ContainsFunc(in.Cursors, has) }
+	sl.Exact = sl.Reg.Condition != catalog.Untracked && !anyCursor(Cursor.Missed)
+	sl.Disordered = anyCursor(Cursor.Disordered)
 	for _, c := range in.Cursors {
-		if c := ingest.Cursor(c); sl.Dumps && sl.stream != nil {
+		if sl.Dumps && sl.stream != nil {
 			sl.Lacks = sl.Lacks || c.Missed() || loose > 0 // a dump stores loose blocks again
 			sl.stream.Gapped = sl.stream.Gapped || c.Gapped()
 		}
 	}
 	// The predecessor may have ended before the protocol rose, or before its report was committed.
-	unreported := anyCursor(ingest.Cursor.MissedUnreported)
+	unreported := anyCursor(Cursor.MissedUnreported)
 	sl.DoubtsCommitted = l.m.deps.commitsDoubts() && !unreported
 	sl.report.InheritDoubts(sl.DoubtsCommitted)
-	sl.events.InheritCopies(anyCursor(ingest.Cursor.Repeats))
-	if anyCursor(ingest.Cursor.Doubted) {
+	sl.events.InheritCopies(anyCursor(Cursor.Repeats))
+	if anyCursor(Cursor.Doubted) {
 		sl.report.InheritLoss()
 	}
-	if anyCursor(ingest.Cursor.AdapterUnproved) {
+	if anyCursor(Cursor.AdapterUnproved) {
 		sl.Doubts.Raise(catalog.DoubtAdapterUnproved, indexer.AllTiers.Mask())
 	}
 	sl.N.Inherited += uint64(kept)
 	sl.N.InheritedLoose += uint64(loose)
-	sl.Missed = true // older releases do not record whether batches were missed
+	sl.Missed = true // a loss may be newer than the cursor
 	return nil
 }
 

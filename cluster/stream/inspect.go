@@ -8,14 +8,6 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// EngineFacts is what an engine's HTTP server says, and its events do not. The zero value says nothing.
-type EngineFacts struct {
-	Unused bool // the rank has served no prompt, so its cache is empty
-	// UntrackedGroups and Capacity are as in catalog.Registration.
-	UntrackedGroups bool
-	Capacity        uint32
-}
-
 // Inspector asks engines for their facts, within a bounded time. An error means that a later attempt may succeed.
 type Inspector interface {
 	Inspect(server *url.URL, rank uint32) (EngineFacts, error)
@@ -92,7 +84,7 @@ func (sl *slot) onInspection(facts EngineFacts, err error) {
 	}
 	in.server = nil
 	facts.Unused = facts.Unused && sl.report.LastBatch.Before(s.lastConn)
-	sl.Facts = ingest.EngineFacts(facts)
+	sl.Facts = facts
 	s.markDirty()
 }
 

@@ -161,7 +161,7 @@ func (m *Manager) newLoop(index int, tl transport.Loop) *loop {
 	if deps.Cursor != nil {
 		l.out.Cursor = func(c ingest.Cursor) {
 			l.flushSoon()
-			deps.Cursor(Cursor(c))
+			deps.Cursor(c)
 		}
 	}
 	l.healing = ingest.HealLoop{Healer: m.healer, Seed: cfg.HashSeed}
@@ -229,13 +229,7 @@ func (m *Manager) closeLoop(l *loop) {
 // Heal lets slots recover blocks whose announcements they missed, until ctx is done. Without
 // it, such blocks count only when the engine announces them again. Call it at most once.
 func (m *Manager) Heal(ctx context.Context, deps HealDeps) {
-	prompts := func(ctx context.Context, groups []indexer.GroupID) (out []ingest.Prompt) {
-		for _, p := range deps.Prompts(ctx, groups) {
-			out = append(out, ingest.Prompt(p))
-		}
-		return out
-	}
-	m.healer.Run(ctx, ingest.HealDeps{Prompts: prompts, DumpSlot: deps.DumpSlot, View: m.view})
+	m.healer.Run(ctx, ingest.HealDeps{Prompts: deps.Prompts, DumpSlot: deps.DumpSlot, View: m.view})
 }
 
 func (m *Manager) view() *catalog.View {

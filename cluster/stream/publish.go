@@ -122,7 +122,7 @@ func (sl *slot) status(now time.Time) RankStatus {
 		LastCleared:     r.LastCleared(f.ReplayEndpoint != ""),
 		Recovered:       sl.doubts.wanted&catalog.DoubtEventsLost == 0,
 		LastShed:        sl.ShedAt,
-		Counters:        RankCounters(sl.N),
+		Counters:        sl.N,
 		Translator:      d.Translator,
 	}
 	if sl.pool != nil {

@@ -14,16 +14,16 @@ type replayFault struct {
 	// Whether everything is recovered after a gap, and after a reconnection to the same engine run. Otherwise
 	// the old blocks must be cleared.
 	gapFull, reconnectFull bool
-	end                    ReplayEnd // the reason that is counted if a gap is not recovered
+	end                    ingest.ReplayFailure // the reason that is counted if a gap is not recovered
 }
 
 var replayFaults = []replayFault{
 	{name: "four frames", set: func(*mockEngine) {}, gapFull: true, reconnectFull: true},
 	{name: "three frames", set: func(e *mockEngine) { e.threeFrames = true }, gapFull: true, reconnectFull: true},
 	{name: "no end marker", set: func(e *mockEngine) { e.noMarker = true }, gapFull: true},
-	{name: "hangs", set: func(e *mockEngine) { e.hang = true }, end: ReplaySilent},
-	{name: "repeats the cursor for ever", set: func(e *mockEngine) { e.drip = []uint64{6} }, end: ReplayEndedEarly},
-	{name: "repeats older ones for ever", set: func(e *mockEngine) { e.drip = []uint64{0, 3} }, end: ReplaySilent},
+	{name: "hangs", set: func(e *mockEngine) { e.hang = true }, end: ingest.FailureNoReply},
+	{name: "repeats the cursor for ever", set: func(e *mockEngine) { e.drip = []uint64{6} }, end: ingest.FailureEndedEarly},
+	{name: "repeats older ones for ever", set: func(e *mockEngine) { e.drip = []uint64{0, 3} }, end: ingest.FailureNoReply},
 	{name: "cut after three", set: func(e *mockEngine) { e.stopAfter = 3 }, gapFull: true, reconnectFull: true},
 	{name: "reply lost once", set: func(e *mockEngine) {
 		e.dropReplies = map[int]bool{3: true}
@@ -33,20 +33,20 @@ var replayFaults = []replayFault{
 			}
 		}
 	}, gapFull: true, reconnectFull: true},
-	{name: "hole", set: func(e *mockEngine) { e.buffer = append(e.buffer[:8:8], e.buffer[9:]...) }, end: ReplayHole},
-	{name: "rolled past the cursor", set: func(e *mockEngine) { e.buffer = e.buffer[8:] }, end: ReplayStartedLate},
+	{name: "hole", set: func(e *mockEngine) { e.buffer = append(e.buffer[:8:8], e.buffer[9:]...) }, end: ingest.FailureHole},
+	{name: "rolled past the cursor", set: func(e *mockEngine) { e.buffer = e.buffer[8:] }, end: ingest.FailureStartedLate},
 	{name: "empty", set: func(e *mockEngine) {
 		e.onRequest = func(uint64) {
 			if len(e.requests) == 2 {
 				e.buffer = nil
 			}
 		}
-	}, end: ReplayEmpty},
+	}, end: ingest.FailureEmpty},
 	{name: "other content at the cursor", set: func(e *mockEngine) {
 		e.buffer = e.buffer[6:]
 		e.buffer[0].payload = batch(store("", "q"))
-	}, end: ReplayOtherContent},
-	{name: "unreachable", set: func(e *mockEngine) { delete(e.net.replays, e.replay) }, end: ReplayUnreachable},
+	}, end: ingest.FailureOtherContent},
+	{name: "unreachable", set: func(e *mockEngine) { delete(e.net.replays, e.replay) }, end: ingest.FailureUnreachable},
 }
 
 func TestReplayAfterGap(t *testing.T) {

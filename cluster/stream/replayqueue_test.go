@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 )
 
 // When a node starts with many engines, only a few full replays run at a time. The waiting ones do not time out,
@@ -55,7 +57,7 @@ func TestFullReplaysAreLimited(t *testing.T) {
 			equal(t, fmt.Sprintf("score of engine %d", i), w.score(fmt.Sprintf("%c", 'A'+i), fmt.Sprint("w", i)), 1)
 			for why, n := range w.source(fmt.Sprint("w", i)).Counters.ReplayFailed {
 				if n != 0 {
-					t.Errorf("engine %d: %d replays failed: %v", i, n, ReplayEnd(why))
+					t.Errorf("engine %d: %d replays failed: %v", i, n, ingest.ReplayFailure(why))
 				}
 			}
 		}

@@ -27,24 +27,6 @@ func (s State) String() string {
 	return [...]string{"pending", "buffering", "catching_up", "active", "paused", "failed"}[s]
 }
 
-// ReplayEnd is the reason why a replay did not deliver the requested batches.
-type ReplayEnd uint8
-
-// The reasons, in the order of SourceCounters.ReplayFailed and ingest.ReplayFailure.
-const (
-	ReplaySilent       ReplayEnd = iota // no response, or the response stopped midway
-	ReplayEmpty                         // the engine has no batch at or after the cursor
-	ReplayStartedLate                   // the response begins after the cursor
-	ReplayHole                          // a batch in the middle is permanently missing
-	ReplayEndedEarly                    // the response ends before the buffered live batches begin
-	ReplayOtherContent                  // the cursor's batch has other content, so the engine has restarted
-	ReplayUnreachable                   // the endpoint cannot be used
-	NumReplayEnds      = iota
-)
-
-// String is the metric label.
-func (r ReplayEnd) String() string { return ingest.ReplayFailure(r).String() }
-
 // Result is the outcome of one event.
 type Result uint8
 
@@ -57,7 +39,6 @@ const (
 	Refused        Result = ingest.ResultRefused        // the slot's engine hashes do not identify prefixes
 	OtherGroup     Result = ingest.ResultOtherGroup     // it belongs to a cache group that is not indexed
 	WrongBlockSize Result = ingest.ResultWrongBlockSize // its block size differs from the index group's
-	NumResults            = ingest.NumResults
 )
 
 // String is the metric label.
@@ -75,9 +56,6 @@ func (r Result) String() string {
 
 // SourceCounters are the counters of one source since this node opened it.
 type SourceCounters diagnose.SourceCounters
-
-// RankCounters are the counters of one rank since this node opened its source.
-type RankCounters ingest.RankCounters
 
 // RankStatus is a snapshot of one (instance, rank).
 type RankStatus struct {

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/indexer/ingest"
+
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
@@ -51,7 +53,7 @@ func TestUnfinishedReplayIsALoss(t *testing.T) {
 				w.want("ab", 0)
 				n := w.source("w1").Counters
 				equal(w.t, "losses", n.Losses, 1)
-				equal(w.t, "replays that ended early", n.ReplayFailed[ReplayEndedEarly], 1)
+				equal(w.t, "replays that ended early", n.ReplayFailed[ingest.FailureEndedEarly], 1)
 			})
 		})
 	}

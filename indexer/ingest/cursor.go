@@ -8,13 +8,16 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// Cursor is stream.Cursor. The upper 48 bits of Digest come from the digest of the batch. The low 16 bits are the
-// note: slot state as of that batch that a dump does not contain. The note is unsound, gapped, or the indexed
-// cache group's number plus 1, with the flags missed, disordered, repeats, doubted, reported and unproved.
+// Cursor is the progress of a slot's stream: the frames written before it contain every batch up to Sequence.
 type Cursor struct {
-	Group                                          indexer.GroupID
-	Slot                                           indexer.Slot
-	Incarnation, AssignmentEpoch, Sequence, Digest uint64
+	Group                        indexer.GroupID
+	Slot                         indexer.Slot
+	Incarnation, AssignmentEpoch uint64
+	Sequence                     uint64 // encoded by indexer.Sequence
+	// The upper 48 bits of Digest come from the digest of the batch. The low 16 bits are the note: slot state as of that
+	// batch that a dump does not contain. The note is noteUnsound, noteGapped, or the indexed cache group's number
+	// plus 1, with the other constants as flags.
+	Digest uint64
 }
 
 const (
@@ -26,7 +29,7 @@ const (
 	noteDisordered = 0x4000 // Incarnation.Disordered
 	noteRepeats    = 0x2000 // Incarnation.Repeats
 	noteDoubted    = 0x1000 // see flagDoubts
-	noteReported   = 0x0800 // Incarnation.DoubtsCommitted; only with missed
+	noteReported   = 0x0800 // Incarnation.DoubtsCommitted; only with noteMissed
 	noteUnproved   = 0x0400 // see flagDoubts
 )
 

@@ -33,14 +33,15 @@ const (
 	SalvageTimeout = 500 * time.Millisecond
 )
 
-// Prompt is stream.Prompt.
+// Prompt is the token sequence and namespace of a query.
 type Prompt struct {
-	Group      indexer.GroupID
-	Tokens     []uint32
-	Lora, Salt string
+	Group  indexer.GroupID `msgpack:"Group"`
+	Tokens []uint32        `msgpack:"Tokens"`
+	Lora   string          `msgpack:"Lora"`
+	Salt   string          `msgpack:"Salt"`
 }
 
-// HealDeps is stream.HealDeps, with the node's latest view.
+// HealDeps are the sources of a Healer: queried prompts, dumps of slots, and the node's latest view.
 type HealDeps struct {
 	Prompts  func(context.Context, []indexer.GroupID) []Prompt
 	DumpSlot func(context.Context, indexer.GroupID, indexer.Slot, uint64, func(indexer.Extent) error) error

@@ -96,16 +96,16 @@ const (
 // ReplayFailure is the reason why a replay did not deliver the requested batches.
 type ReplayFailure uint8
 
-// The failures. stream.ReplayEnd describes all but the last, in this order.
+// The failures.
 const (
-	FailureNoReply ReplayFailure = iota
-	FailureEmpty
-	FailureStartedLate
-	FailureHole
-	FailureEndedEarly
-	FailureOtherContent
-	FailureUnreachable
-	FailureTooLarge
+	FailureNoReply      ReplayFailure = iota // no response, or the response stopped midway
+	FailureEmpty                             // the engine has no batch at or after the cursor
+	FailureStartedLate                       // the response begins after the cursor
+	FailureHole                              // a batch in the middle is permanently missing
+	FailureEndedEarly                        // the response ends before the buffered live batches begin
+	FailureOtherContent                      // the cursor's batch has other content, so the engine has restarted
+	FailureUnreachable                       // the endpoint cannot be used
+	FailureTooLarge                          // a batch exceeds the message limit
 )
 
 // String is the metric label.

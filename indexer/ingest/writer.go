@@ -50,10 +50,12 @@ type SlotWriter struct {
 	ShedAt    time.Time // when a memory limit last dropped blocks
 }
 
-// EngineFacts is stream.EngineFacts.
+// EngineFacts is what an engine's HTTP server says, and its events do not. The zero value says nothing.
 type EngineFacts struct {
-	Unused, UntrackedGroups bool
-	Capacity                uint32
+	Unused bool // the rank has served no prompt, so its cache is empty
+	// UntrackedGroups and Capacity are as in catalog.Registration.
+	UntrackedGroups bool
+	Capacity        uint32
 }
 
 // Incarnation is the part of a SlotWriter that is replaced when it begins or inherits an incarnation.

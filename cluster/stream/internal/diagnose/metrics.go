@@ -23,7 +23,7 @@ type SourceCounters struct {
 
 	Replays         uint64                         // requests sent
 	ReplayedBatches uint64                         // batches applied from replays
-	ReplayFailed    [ingest.FailureTooLarge]uint64 // by stream.ReplayEnd
+	ReplayFailed    [ingest.FailureTooLarge]uint64 // by ingest.ReplayFailure
 	ReplayOversized uint64                         // replays that ended at a batch above Config.MaxMessage
 	Probes          uint64                         // the subset of Replays that probed an idle engine or checked a failed endpoint
 	ProbesSilent    uint64                         // probes without a response
