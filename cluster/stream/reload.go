@@ -2,7 +2,6 @@ package stream
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
@@ -13,7 +12,8 @@ import (
 
 // A pool whose master lists its keys keeps its claims across gaps, restarts of the master and failovers, because
 // only they know the tokens of old blocks. The master's list of keys then corrects them, as a worker's dump does under
-// Dynamo. The stream stays live meanwhile, and responses are marked.
+// Dynamo. The stream stays live meanwhile, and responses are marked. This file decides when a reload is due, and
+// reloadstages.go carries it out.
 
 const (
 	// checkEvery is the interval at which the master is asked for its pool.State.
@@ -31,19 +31,6 @@ const (
 	maxReloadDelay = 30 * time.Second
 	// maxSurvey bounds each wait for the engines' dumps.
 	maxSurvey = 10 * time.Second
-)
-
-// reloadStage is a step of a reload. They follow each other in this order.
-type reloadStage uint8
-
-const (
-	reloadIdle      reloadStage = iota
-	reloadListing               // the list is being requested or read
-	reloadSettling              // the inventory drops what the list lacks
-	reloadNaming                // the engines' dumps decide which layout is the model's
-	reloadRetaining             // the translator drops what the inventory lacks
-	reloadReviewing             // it gains what the inventory has and the directory knows
-	reloadSurveying             // it gains what the engines hold
 )
 
 // evictionStage says whether the claims may include blocks that the master has evicted without an event.
@@ -178,11 +165,6 @@ func (r *reload) pausesClaims() bool {
 	return r.stage == reloadRetaining || r.marked && r.stage != reloadIdle && r.stage < reloadRetaining
 }
 
-func (r *reload) enter(stage reloadStage) {
-	r.stage = stage
-	r.began = r.sl.src.loop.tl.Now()
-}
-
 // tick sends the request that is due. The subscription must precede the list, or events between them would be missed.
 func (r *reload) tick(now time.Time) {
 	sl := r.sl
@@ -273,181 +255,6 @@ func (r *reload) onState(state pool.State, err error, received uint64) {
 	}
 	r.state = state
 	r.messages = s.n.Messages
-}
-
-// list requests the master's keys. Each piece is applied before the next is read.
-func (r *reload) list(now time.Time) {
-	sl := r.sl
-	repairs := r.due
-	r.marked = repairs && r.responds()
-	r.due = false
-	r.requested = now
-	if r.evictions == evictionsNoticed {
-		r.evictions = evictionsListed
-	}
-	r.enter(reloadListing)
-	sl.pool.inv.BeginListing()
-	master := r.master()
-	r.send(func(ctx context.Context) func() {
-		state, err := master.State(ctx)
-		if err == nil {
-			err = master.List(ctx, func(lines []byte) {
-				r.onLoop(ctx, func() {
-					sl.N.Uncredited += uint64(sl.pool.inv.List(lines, sl.src.loop.tl.Now()))
-					sl.markPool()
-					sl.src.markFlow() // the budget reads the inventory's size from the status
-				})
-			})
-		}
-		var probeErr error
-		if err == nil {
-			probeErr = r.probe(ctx, master, state)
-		}
-		return func() { r.onList(state, err, probeErr, repairs) }
-	})
-}
-
-// probe runs in the request's goroutine, and asks for the known objects that the list omits.
-func (r *reload) probe(ctx context.Context, master pool.Master, state pool.State) error {
-	type step struct {
-		requests []*pool.KeyRequest
-		last     bool
-	}
-	var asked []*pool.KeyRequest
-	return master.Probe(ctx, state, func() []*pool.KeyRequest {
-		for {
-			steps := make(chan step, 1) // an abandoned request does not wait for the loop
-			answered := asked
-			r.onLoop(ctx, func() {
-				inv := r.sl.pool.inv
-				requests := inv.NextRequests(answered)
-				steps <- step{requests, !inv.Probing()}
-			})
-			if len(steps) == 0 {
-				return nil
-			}
-			next := <-steps
-			asked = next.requests
-			if len(asked) > 0 || next.last {
-				return asked
-			}
-		}
-	})
-}
-
-func (r *reload) onList(state pool.State, err, probeErr error, repairs bool) {
-	sl := r.sl
-	s := sl.src
-	now := s.loop.tl.Now()
-	s.markDirty()
-	s.n.Replays++
-	r.err = err
-	r.endListing(err == nil)
-	if err == nil {
-		r.losses.Evictions = r.evictions != noEvictions || state.Evicted != r.state.Evicted
-		r.losses.Clients = r.losses.Clients || r.state.Segments != nil && state.ClientsChanged(r.state)
-		sl.pool.inv.EndListing(state, r.losses, probeErr)
-		r.losses = pool.Losses{Batches: r.losses.Batches && r.due}
-		r.failures = 0
-		r.marked = repairs
-		r.state = state
-		r.listed = state
-		r.checkFirst()
-		r.took = now.Sub(r.requested)
-		r.notUntil = now.Add(max(minReloadDelay, r.took))
-		r.refresh = now.Add(max(refreshEvery, refreshDuty*r.took))
-		sl.workOnPool()
-		return
-	}
-	s.logWarning("reloading the pool's keys failed", "error", err)
-	r.due = r.due || repairs
-	delay := min(minReloadDelay<<min(r.failures, maxReloadFailures), maxReloadDelay)
-	r.failures++
-	if !r.responds() { // no mark waits for the next attempt, and the master may still be building this list
-		delay = max(delay, min(evictionDuty*now.Sub(r.requested), refreshEvery))
-	}
-	r.notUntil = now.Add(delay)
-	if !r.responds() && r.stale {
-		r.giveUp(fmt.Sprintf("events may be lost, and the pool's keys cannot be reloaded: %v", err))
-	}
-	sl.workOnPool()
-}
-
-// giveUp clears a pool whose claims no list will correct.
-func (r *reload) giveUp(why string) {
-	r.stale = false
-	r.sl.Missed = true
-	r.sl.clear(ingest.CauseGap, why)
-}
-
-func (r *reload) endListing(complete bool) {
-	r.failed = !complete
-	r.enter(reloadSettling)
-}
-
-// work does one piece of the stages after the list, and reports whether the next can follow at once.
-func (r *reload) work(now time.Time) (more bool) {
-	sl := r.sl
-	inv := sl.pool.inv
-	surveyed := func() bool { return !r.marked || !sl.heal.Surveying() || now.Sub(r.began) >= maxSurvey }
-	switch r.stage {
-	case reloadIdle, reloadListing:
-		return false
-	case reloadSettling:
-		if !inv.Settle(8 * pieceSteps) {
-			return true
-		}
-		if r.failed {
-			r.enter(reloadIdle)
-			return false
-		}
-		inv.Decide()
-		if inv.AwaitsSamples() {
-			sl.heal.BeginSurvey(now)
-		}
-		r.enter(reloadNaming)
-	case reloadNaming:
-		if inv.AwaitsSamples() && !surveyed() {
-			return false
-		}
-		sl.BeginSynthetic()
-		r.uncompared = sl.Tr.BeginRetain()
-		sl.Flush()
-		r.enter(reloadRetaining)
-	case reloadRetaining:
-		r.retain()
-	case reloadReviewing:
-		if inv.Reviewing() {
-			return true
-		}
-		if r.marked {
-			sl.heal.BeginSurvey(now)
-		}
-		r.enter(reloadSurveying)
-	case reloadSurveying:
-		if !r.due && !surveyed() {
-			return false
-		}
-		r.enter(reloadIdle)
-	}
-	return true
-}
-
-// retain drops the next claims whose blocks are not loadable. The others get their tiers from the review.
-func (r *reload) retain() {
-	sl := r.sl
-	inv := sl.pool.inv
-	sl.BeginSynthetic()
-	left, _, out := sl.Tr.Retain(r.uncompared, pieceSteps, func(hash uint64, _ indexer.TierMask) indexer.TierMask { return inv.Tiers(hash) })
-	sl.Flush()
-	sl.N.Dropped += uint64(out.Dropped)
-	r.uncompared = left
-	if left == 0 {
-		r.stale = r.stale && r.due
-		sl.Degraded = ""
-		inv.BeginReview()
-		r.enter(reloadReviewing)
-	}
 }
 
 func (r *reload) describe(st *RankStatus) {
