@@ -66,7 +66,7 @@ func TestPushedRanks(t *testing.T) {
 		equal(t, "rank 0", w.score("ab", 0), 0)
 		equal(t, "rank 0 now", w.score("p", 0), 1)
 		equal(t, "rank 1", w.score("xy", 1), 2)
-		equal(t, "lives", w.renewals, 1)
+		equal(t, "incarnations", w.renewals, 1)
 	})
 }
 
@@ -89,7 +89,7 @@ func TestPushedRestart(t *testing.T) {
 		w.settle()
 		w.want("abcde", 0, "x", 1)
 		equal(t, "w2", w.score("abcd", "w2"), 4)
-		equal(t, "lives", w.renewals, 1)
+		equal(t, "incarnations", w.renewals, 1)
 	})
 }
 
@@ -104,14 +104,14 @@ func TestPushedRestartWithFittingNumber(t *testing.T) {
 		p.publish(batch(store("", "x")))
 		w.settle()
 		w.want("a", 0, "x", 1)
-		equal(t, "lives", w.renewals, 1)
+		equal(t, "incarnations", w.renewals, 1)
 		// Further connections without a disconnection do not suggest a restart.
 		for range 5 {
 			w.pusher("other").connect()
 			p.publish(batch(store("", "y")))
 		}
 		w.want("x", 1, "y", 1)
-		equal(t, "lives", w.renewals, 1)
+		equal(t, "incarnations", w.renewals, 1)
 	})
 }
 
@@ -156,7 +156,7 @@ func TestPushedWithoutTopic(t *testing.T) {
 		b.publish(batch(store("", "y")))
 		w.settle()
 		w.want("abc", 0, "x", 0, "y", 1)
-		equal(t, "lives", w.renewals, 1)
+		equal(t, "incarnations", w.renewals, 1)
 	})
 }
 
@@ -178,7 +178,7 @@ func TestPushedReplay(t *testing.T) {
 		p.publish(batch(store("abcde", "f")))
 		w.settle()
 		w.want("abcdef", 6)
-		equal(t, "lives", w.renewalRequests, 0)
+		equal(t, "incarnations", w.renewalRequests, 0)
 	})
 }
 

@@ -35,7 +35,7 @@ func TestCatchUp(t *testing.T) {
 		w.wait(4 * time.Second)
 		w.want("abcd", 0)
 		if !w.catchingUp() || len(w.caughtUp) != 0 {
-			t.Errorf("filling %v, filled %v, while the engine has not answered", w.catchingUp(), w.caughtUp)
+			t.Errorf("catching up %v, caught up %v, while the engine has not answered", w.catchingUp(), w.caughtUp)
 		}
 		e.hang = false
 		w.refuse = errors.New("no leader")
@@ -50,7 +50,7 @@ func TestCatchUp(t *testing.T) {
 		w.wait(5 * time.Second)
 		incarnation := w.incarnation("w1", 0)
 		if w.catchingUp() || !slices.Equal(w.caughtUp, []uint64{incarnation}) {
-			t.Errorf("filling %v, filled %v, the life is %d", w.catchingUp(), w.caughtUp, incarnation)
+			t.Errorf("catching up %v, caught up %v, the incarnation is %d", w.catchingUp(), w.caughtUp, incarnation)
 		}
 		w.wait(time.Minute)
 		equal(t, "said", len(w.caughtUp), 1)
@@ -77,13 +77,13 @@ func TestCatchUpContinuesInNewIncarnation(t *testing.T) {
 		}
 		w.settle()
 		if !w.catchingUp() {
-			t.Error("the next life is whole")
+			t.Error("the next incarnation is whole")
 		}
 		e.hang = false
 		w.wait(5 * time.Second)
 		w.want("abcd", 4)
 		if second := w.incarnation("w1", 0); w.catchingUp() || !slices.Equal(w.caughtUp, []uint64{second}) {
-			t.Errorf("filling %v, filled %v, the life is %d after %d", w.catchingUp(), w.caughtUp, second, first)
+			t.Errorf("catching up %v, caught up %v, the incarnation is %d after %d", w.catchingUp(), w.caughtUp, second, first)
 		}
 	})
 }

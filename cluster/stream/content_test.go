@@ -420,7 +420,7 @@ func TestRejectedEvents(t *testing.T) {
 		w.want(letters(21), 21, "xyx", 0)
 		n := w.source("w1").Ranks[0].Counters
 		equal(t, "rejected", n.Events[event.Stored][Rejected], 2)
-		equal(t, "lives", w.renewalRequests, 0)
+		equal(t, "incarnations", w.renewalRequests, 0)
 	})
 }
 

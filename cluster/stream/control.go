@@ -17,7 +17,7 @@ import (
 )
 
 var (
-	// ErrUnknownRank means that no source on this node carries the instance and rank.
+	// ErrUnknownRank means that no source on this node carries the worker and rank.
 	ErrUnknownRank = errors.New("instance or rank not read by this node")
 	// ErrState means that the rank's State does not allow the operation.
 	ErrState = errors.New("listener state")

@@ -51,7 +51,7 @@ func TestPauseAndResume(t *testing.T) {
 					want = 5
 				}
 				w.want("abcde", want, "xy", 2)
-				equal(t, "lives", w.renewals, b2i(!replay))
+				equal(t, "incarnations", w.renewals, b2i(!replay))
 				for _, err := range []error{w.m.Pause(ctx, "w1", 9), w.m.Pause(ctx, "w9", 0)} {
 					if !errors.Is(err, ErrUnknownRank) {
 						t.Errorf("unknown: %v", err)
@@ -79,7 +79,7 @@ func TestPausedPusher(t *testing.T) {
 		p.publish(batch(store("", "x")))
 		w.settle()
 		w.want("abc", 0, "x", 1)
-		equal(t, "lives", w.renewals, 1)
+		equal(t, "incarnations", w.renewals, 1)
 	})
 }
 
@@ -408,7 +408,7 @@ func TestPurgedAwaitsTheClear(t *testing.T) {
 		grow(e, 0, 2)
 		e.restart(0)
 		w.wait(30 * time.Second)
-		equal(t, "lives", w.renewals, 1)
+		equal(t, "incarnations", w.renewals, 1)
 		equal(t, "purged before it was applied", len(w.purged), 0)
 		lazy.Store(false)
 		w.settle()

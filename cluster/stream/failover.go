@@ -133,7 +133,7 @@ func (sl *slot) startOver(why string) {
 	sl.report.NoteDiscard(ingest.CauseFailover, now)
 	sl.become(transfer.AdoptionFailed)
 	sl.tick(now)
-	s.logWarning("failover: the slot starts over", "rank", sl.rank, "slot", sl.Reg.Slot, "life", sl.Reg.Incarnation, "tenure", s.epoch, "why", why)
+	s.logWarning("failover: the slot starts over", "rank", sl.rank, "slot", sl.Reg.Slot, "incarnation", sl.Reg.Incarnation, "epoch", s.epoch, "why", why)
 }
 
 // errUnsound means that an owner has an unsound cursor: the slot had state that its dumps cannot restore.

@@ -76,9 +76,9 @@ func TestFailoverStartsOver(t *testing.T) {
 		equal(t, "first replay from", e.requests[0], 0)
 		st = w.source("w1")
 		equal(t, "state", st.Ranks[0].State, Active)
-		equal(t, "lives", w.renewals, 1)
+		equal(t, "incarnations", w.renewals, 1)
 		if w.incarnation("w1", 0) <= incarnation {
-			t.Error("the life is the old one")
+			t.Error("the incarnation is the old one")
 		}
 		const note = "taken over from another node: started over, 3 batches replayed"
 		if r := st.Ranks[0]; !slices.Contains(r.Notes, note) || len(r.Warnings) > 0 {
@@ -106,7 +106,7 @@ func TestFailoverWithoutReplay(t *testing.T) {
 		w.want("xyz", 0)
 		w.wait(10 * time.Second)
 		w.want("xyz", 3, "abc", 0, "abcd", 0)
-		equal(t, "lives", w.renewals, 1)
+		equal(t, "incarnations", w.renewals, 1)
 		equal(t, "gaps", w.source("w1").Counters.Gaps, 0)
 	})
 }
@@ -138,7 +138,7 @@ func TestFailoverOfOneRankRefused(t *testing.T) {
 		w.wait(time.Minute)
 		equal(t, "rank 1", w.score("xyz", 1), 3)
 		equal(t, "rank 0", w.score("abc"), 3)
-		equal(t, "lives", w.renewals, 2)
+		equal(t, "incarnations", w.renewals, 2)
 	})
 }
 
@@ -167,7 +167,7 @@ func TestSourceReassignedAndReturned(t *testing.T) {
 			a.assign(true)
 			w.settle()
 			w.want("abcde", 5)
-			equal(t, "lives", w.renewals, 1)
+			equal(t, "incarnations", w.renewals, 1)
 			equal(t, "sources", len(w.m.Status()), 1)
 			if !slices.Equal(w.purged, []catalog.Retired{first}) {
 				t.Errorf("purged %v, want %v", w.purged, first)
@@ -208,7 +208,7 @@ func TestSlotOfReassignedSourceIsReported(t *testing.T) {
 		w.settle()
 		equal(t, "purged", len(w.purged), 1)
 		if w.m.Reports(catalog.Retired{Group: 1, Slot: 1, Incarnation: second}) {
-			t.Error("a life of another node is this node's to report")
+			t.Error("an incarnation of another node is this node's to report")
 		}
 	})
 }
@@ -224,7 +224,7 @@ func TestLaterRankIsNoFailover(t *testing.T) {
 		e.publish(rankBatch(1, store("", "xyz")))
 		w.settle()
 		equal(t, "rank 1", w.score("xyz", 1), 3)
-		equal(t, "lives", w.renewals, 1)
+		equal(t, "incarnations", w.renewals, 1)
 		if w := slices.Concat(w.source("w1").Ranks[1].Warnings, w.source("w1").Ranks[1].Notes); len(w) > 0 {
 			t.Errorf("warnings %q", w)
 		}
@@ -259,7 +259,7 @@ func TestOldBatchBehindAProbe(t *testing.T) {
 				}
 				w.wait(7 * time.Second) // ends before the next probe
 				w.want("abcd", 0, "pq", 0, "xyzuvw", c.n)
-				equal(t, "lives", w.renewals, 1)
+				equal(t, "incarnations", w.renewals, 1)
 				e.publish(batch(store("", "m")))
 				w.want("abcd", 0, "pq", 0, "xyzuvw", c.n, "m", 1)
 				st := w.source("w1")

@@ -96,7 +96,7 @@ func TestUndecodable(t *testing.T) {
 			w.settle()
 			w.want("abc", 0, "xy", 2)
 			equal(t, "undecodable", w.source("w1").Counters.Undecodable, 1)
-			equal(t, "lives", w.renewals, 1)
+			equal(t, "incarnations", w.renewals, 1)
 		})
 	})
 	t.Run("the replay has it right", func(t *testing.T) {
@@ -108,7 +108,7 @@ func TestUndecodable(t *testing.T) {
 			e.publish(batch(store("abc", "d")))
 			w.settle()
 			w.want("abcd", 1)
-			equal(t, "lives", w.renewalRequests, 0)
+			equal(t, "incarnations", w.renewalRequests, 0)
 			equal(t, "undecodable", w.source("w1").Counters.Undecodable, 0)
 		})
 	})
@@ -120,7 +120,7 @@ func TestUndecodable(t *testing.T) {
 			grow(e, 0, 2)
 			w.settle()
 			w.want("ab", 2)
-			equal(t, "lives", w.renewalRequests, 0)
+			equal(t, "incarnations", w.renewalRequests, 0)
 		})
 	})
 }
@@ -145,11 +145,11 @@ func TestUnreadableEvents(t *testing.T) {
 				e.publish(batch(store("abc", "d"), c.ev, store("abcd", "e")))
 				if !c.lost {
 					w.want("abcde", 5)
-					equal(t, "lives", w.renewalRequests, 0)
+					equal(t, "incarnations", w.renewalRequests, 0)
 				} else {
 					w.want("abcde", 0)
 					w.settle()
-					equal(t, "lives", w.renewals, 1)
+					equal(t, "incarnations", w.renewals, 1)
 				}
 				e.publish(batch(store("", "xy")))
 				w.settle()
@@ -180,7 +180,7 @@ func TestGarbagePublisher(t *testing.T) {
 		}
 		w.settle()
 		w.want(letters(20), 20)
-		equal(t, "lives", w.renewalRequests, 0)
+		equal(t, "incarnations", w.renewalRequests, 0)
 		equal(t, "good losses", w.source("w1").Counters.Losses, 0)
 		if n := len(bad.requests); n > 40 {
 			t.Errorf("%d replays were asked for", n)

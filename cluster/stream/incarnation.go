@@ -49,7 +49,7 @@ func (sl *slot) begin(r catalog.Rank) {
 		sl.Wipe()
 		sl.retire()
 		sl.N.Incarnations++
-		s.logWarning("new incarnation", "rank", sl.rank, "slot", r.Slot, "life", r.Incarnation)
+		s.logWarning("new incarnation", "rank", sl.rank, "slot", r.Slot, "incarnation", r.Incarnation)
 	}
 	sl.setIncarnation(r, true)
 	sl.become(transfer.Begun)
@@ -118,7 +118,7 @@ func (sl *slot) endIncarnation(cause ingest.ClearCause, why string, now time.Tim
 	if event != transfer.Lost {
 		sl.Wipe()
 	}
-	sl.src.logWarning("incarnation ended", "rank", sl.rank, "slot", sl.Reg.Slot, "life", sl.Reg.Incarnation, "why", why)
+	sl.src.logWarning("incarnation ended", "rank", sl.rank, "slot", sl.Reg.Slot, "incarnation", sl.Reg.Incarnation, "why", why)
 	sl.report.Error = diagnose.Message{Text: why, At: now}
 	sl.renewal.retryAt = sl.renewalTime(now)
 	sl.become(event)

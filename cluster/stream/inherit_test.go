@@ -69,7 +69,7 @@ func (l positionChecker) Write(f indexer.Frame) error {
 	over := c.Incarnation == h.Incarnation && c.Unsound() // no successor will continue it
 	over = over || old == h && transfer.Repeats(h.Sequence)
 	if old.Incarnation == h.Incarnation && !over && (old.AssignmentEpoch > h.AssignmentEpoch || old.AssignmentEpoch == h.AssignmentEpoch && old.Sequence >= h.Sequence || h.Sequence == 0) && f.NumOps() > 0 && !clears(f) {
-		l.x.w.faults = append(l.x.w.faults, fmt.Sprintf("label %+v after %+v", h, old))
+		l.x.w.faults = append(l.x.w.faults, fmt.Sprintf("applied position %+v after %+v", h, old))
 	}
 	l.x.positions[k] = h
 	l.x.w.mu.Unlock()
@@ -168,8 +168,8 @@ func TestInherit(t *testing.T) {
 			e.publish(batch(store("abcdef", "g"), store("", "pq")))
 		})
 		w.want("abcdefg", 7, "xyz", 2, "pq", 2)
-		equal(t, "life", w.incarnation("w1", 0), incarnation)
-		equal(t, "lives", w.renewals, 0)
+		equal(t, "incarnation", w.incarnation("w1", 0), incarnation)
+		equal(t, "incarnations", w.renewals, 0)
 		equal(t, "note", w.failoverNote(0), "9 blocks kept, 3 batches replayed")
 		equal(t, "purged", len(w.purged), 0)
 		equal(t, "state", w.source("w1").Ranks[0].State, Active)
@@ -177,7 +177,7 @@ func TestInherit(t *testing.T) {
 		w.want("abcdefg", 6, "pq", 1, "xyz", 1)
 		x.move(func() { e.publish(batch(store("x", "y"))) }) // a second failover
 		w.want("abcdefg", 6, "pq", 1, "xyz", 2)
-		equal(t, "life", w.incarnation("w1", 0), incarnation)
+		equal(t, "incarnation", w.incarnation("w1", 0), incarnation)
 		w.unregister("w1", nil)
 		w.settle()
 		equal(t, "purged", len(w.purged), 1)
@@ -235,7 +235,7 @@ func TestInheritOrphans(t *testing.T) {
 			equal(t, "told", indexer.LastBatch(x.cursors[0].Sequence), want)
 			incarnation := w.incarnation("w1", 0)
 			x.move(func() {})
-			equal(t, "life", w.incarnation("w1", 0), incarnation)
+			equal(t, "incarnation", w.incarnation("w1", 0), incarnation)
 			w.want("abcde", 1, "xyz", 1)
 			e.publish(batch(store("a", "bc"), store("x", "y")))
 			depth := 3
@@ -261,17 +261,17 @@ func TestIncarnationEndedByPreviousNode(t *testing.T) {
 		w.wait(2 * time.Second)
 		incarnation := w.incarnation("w1", 0)
 		x.move(func() { e.publish(batch(store("", "xyz"))) })
-		equal(t, "life", w.incarnation("w1", 0), incarnation)
-		w.NewIncarnation("w1", 0, incarnation, 0, func(err error) { equal(t, "new life", err, nil) })
+		equal(t, "incarnation", w.incarnation("w1", 0), incarnation)
+		w.NewIncarnation("w1", 0, incarnation, 0, func(err error) { equal(t, "new incarnation", err, nil) })
 		w.settle()
 		if w.incarnation("w1", 0) == incarnation {
-			t.Fatal("no new life")
+			t.Fatal("no new incarnation")
 		}
 		w.want("abcde", 5, "xyz", 3)
 		e.publish(batch(remove("xyz")))
 		w.settle()
 		w.want("abcde", 5, "xyz", 2)
-		equal(t, "lives asked for here", w.renewals, 1)
+		equal(t, "incarnations asked for here", w.renewals, 1)
 	})
 }
 
@@ -357,7 +357,7 @@ func TestNotInherited(t *testing.T) {
 				})
 				w.wait(time.Minute)
 				w.want(c.want...)
-				equal(t, "lives", w.renewals, 1)
+				equal(t, "incarnations", w.renewals, 1)
 				if note := w.failoverNote(0); !strings.HasPrefix(note, "started over ("+c.why+"), ") {
 					t.Errorf("note %q, want %q", note, c.why)
 				}
@@ -384,7 +384,7 @@ func TestForeignIncarnationNotInherited(t *testing.T) {
 		x.assign(true)
 		w.wait(5 * time.Second)
 		equal(t, "asked", x.adopted, 1)
-		equal(t, "lives", w.renewals, 1)
+		equal(t, "incarnations", w.renewals, 1)
 		equal(t, "purged", len(w.purged), 0)
 		equal(t, "reports", w.m.Reports(old), false)
 		w.want("abc", 0)
@@ -408,7 +408,7 @@ func TestForeignIncarnationStaysForeign(t *testing.T) {
 		w.refuseRank = nil
 		w.mu.Unlock()
 		w.wait(time.Minute)
-		equal(t, "lives", w.renewals, 1)
+		equal(t, "incarnations", w.renewals, 1)
 		equal(t, "purged", len(w.purged), 0)
 		equal(t, "reports", w.m.Reports(old), false)
 	})
@@ -446,7 +446,7 @@ func TestUnregisteredDuringAdoption(t *testing.T) {
 		w.unregister("w1", nil)
 		w.wait(5 * time.Second)
 		equal(t, "purged", len(w.purged), 1)
-		equal(t, "lives", w.renewals, 0)
+		equal(t, "incarnations", w.renewals, 0)
 		equal(t, "held", w.index.Stats().Held[0], 0)
 	})
 }
@@ -477,11 +477,11 @@ func TestInheritAcrossDisconnects(t *testing.T) {
 		e.connect()
 		w.wait(2 * time.Second)
 		w.want("abcd", 4, "xy", 2)
-		equal(t, "lives", w.renewals, 0)
+		equal(t, "incarnations", w.renewals, 0)
 		e.restart(0) // a real restart is still detected
 		w.wait(2 * time.Second)
 		w.want("abcd", 0, "xy", 0)
-		equal(t, "lives", w.renewals, 1)
+		equal(t, "incarnations", w.renewals, 1)
 	})
 }
 
@@ -509,10 +509,10 @@ func TestInheritRanks(t *testing.T) {
 				equal(t, "rank 0", w.score("abcd"), 4)
 				equal(t, "rank 1", w.score("xyzu", 1), 3)
 				if fail {
-					equal(t, "lives", w.renewals, 2)
+					equal(t, "incarnations", w.renewals, 2)
 					equal(t, "note", w.failoverNote(0), "started over (another rank of its stream starts over), 5 batches replayed")
 				} else {
-					equal(t, "lives", w.renewals, 0)
+					equal(t, "incarnations", w.renewals, 0)
 				}
 			})
 		})
@@ -560,7 +560,7 @@ func inheritRankOfAnotherRun(t *testing.T, n int) {
 		x.assign(true)
 		w.wait(10 * time.Second)
 		equal(t, "rank 1, old run", w.score("xyzu", 1), 0)
-		equal(t, "lives", w.renewals, 1)
+		equal(t, "incarnations", w.renewals, 1)
 	})
 }
 
@@ -588,7 +588,7 @@ func TestClearedIncarnationIsNotInherited(t *testing.T) {
 		w.mu.Unlock()
 		w.wait(time.Minute)
 		w.want("abcde", 5, "xy", 2)
-		equal(t, "lives", w.renewals, 1)
+		equal(t, "incarnations", w.renewals, 1)
 	})
 }
 
@@ -605,14 +605,14 @@ func TestRestartRightAfterFailover(t *testing.T) {
 			x.move(func() {})
 			w.wait(time.Second)
 			w.want("abcde", 5, "xyz", 3)
-			equal(t, "lives", w.renewals, 0)
+			equal(t, "incarnations", w.renewals, 0)
 			e.next, e.buffer = 0, nil
 			for i := range many {
 				e.publish(batch(store("", "pqrstuvwx"[:i+1])))
 			}
 			w.wait(time.Second)
 			w.want("abcde", 0, "xyz", 0, "pqrstuvwx", many)
-			equal(t, "lives", w.renewals, 1)
+			equal(t, "incarnations", w.renewals, 1)
 		})
 	}
 }
@@ -634,11 +634,11 @@ func TestShortIncarnationIsNotInherited(t *testing.T) {
 		w.wait(time.Minute)
 		w.want("abcde", 5, "xy", 2)
 		equal(t, "short", w.source("w1").Ranks[0].Short, false)
-		equal(t, "lives", w.renewals, 1)
+		equal(t, "incarnations", w.renewals, 1)
 		// The new incarnation is complete, so the next failover continues it.
 		x.move(func() { e.publish(batch(remove("xy"))) })
 		w.want("abcde", 5, "xy", 1)
-		equal(t, "lives", w.renewals, 1)
+		equal(t, "incarnations", w.renewals, 1)
 	})
 }
 
@@ -684,6 +684,6 @@ func TestInheritCacheGroup(t *testing.T) {
 			e.publish(batch(grouped(2, store("abc", "d"))))
 		})
 		w.want("abcd", 4, "xyz", 0)
-		equal(t, "lives", w.renewals, 0)
+		equal(t, "incarnations", w.renewals, 0)
 	})
 }

@@ -48,7 +48,7 @@ func TestMessagesAfterTheLossComeByReplay(t *testing.T) {
 		w.want("abcde", 5)
 		s := w.source("w1")
 		equal(t, "restarts", s.Counters.Restarts, 0)
-		equal(t, "lives", w.renewals, 0)
+		equal(t, "incarnations", w.renewals, 0)
 	})
 }
 

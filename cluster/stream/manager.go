@@ -347,7 +347,7 @@ func (m *Manager) place(spec catalog.Source) int {
 	return best
 }
 
-// foreignRanks returns the ranks of the source's instance that other sources feed.
+// foreignRanks returns the ranks of the source's worker that other sources feed.
 func foreignRanks(view *catalog.View, spec catalog.Source) (out []uint32) {
 	w, _ := view.Worker(spec.Worker)
 	for _, r := range w.Ranks {

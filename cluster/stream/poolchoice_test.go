@@ -528,7 +528,7 @@ type deployment struct {
 type poolPresent struct {
 	registration catalog.Registration
 	otherModel   string
-	engines      map[string]*deployment // by instance
+	engines      map[string]*deployment // by worker
 	objects      map[string]bool
 }
 

@@ -128,7 +128,7 @@ func TestRandomFailovers(t *testing.T) {
 			})
 		}
 	}
-	t.Logf("%d inheritances, %d lives went on", inherited, kept)
+	t.Logf("%d inheritances, %d incarnations went on", inherited, kept)
 	if kept < inherited/4 {
 		t.Errorf("of %d inheritances only %d were used", inherited, kept)
 	}

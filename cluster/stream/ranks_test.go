@@ -35,7 +35,7 @@ func TestRanksOnOnePort(t *testing.T) {
 		e.restart(0)
 		e.publish(rankBatch(0, store("", "q")))
 		w.settle()
-		equal(t, "lives", w.renewals, 2)
+		equal(t, "incarnations", w.renewals, 2)
 		equal(t, "rank 0", w.score("q", 0), 1)
 		equal(t, "rank 1", w.score("z", 1), 0)
 	})
@@ -51,7 +51,7 @@ func TestGapRestartsAllRanks(t *testing.T) {
 		e.record(rankBatch(0, remove("a")))
 		e.publish(rankBatch(1, store("", "c")))
 		w.settle()
-		equal(t, "lives", w.renewals, 2) // rank 2 has never held anything
+		equal(t, "incarnations", w.renewals, 2) // rank 2 has never held anything
 		equal(t, "rank 0", w.score("a", 0), 0)
 		equal(t, "rank 1", w.score("b", 1), 0)
 		equal(t, "rank 1 afterwards", w.score("c", 1), 1)
@@ -144,7 +144,7 @@ func TestBatchWithoutRankAmongSeveral(t *testing.T) {
 		}
 		s := w.source("w1")
 		equal(t, "without a rank", s.Counters.NoRank, 6)
-		equal(t, "lives", w.renewalRequests, 0)
+		equal(t, "incarnations", w.renewalRequests, 0)
 		if s.LastError == "" {
 			t.Error("not shown")
 		}
@@ -159,7 +159,7 @@ func TestBatchWithoutRankAmongSeveral(t *testing.T) {
 		e.publish(rankBatch(0, store("", "c")))
 		w.settle()
 		w.want("c", 1)
-		equal(t, "lives", w.renewals, 1)
+		equal(t, "incarnations", w.renewals, 1)
 	})
 }
 

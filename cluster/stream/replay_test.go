@@ -74,14 +74,14 @@ func TestReplayAfterGap(t *testing.T) {
 				s := w.source("w1")
 				if f.gapFull {
 					w.want(all[:14], 14, "xy", 2)
-					equal(t, "lives", w.renewalRequests, 0)
+					equal(t, "incarnations", w.renewalRequests, 0)
 					equal(t, "losses", s.Counters.Losses, 0)
 				} else {
 					if got := w.score(all); got > 0 {
 						t.Errorf("score %d: nothing of the old chain may be credited", got)
 					}
 					w.want("xy", 2)
-					equal(t, "lives", w.renewals, 1)
+					equal(t, "incarnations", w.renewals, 1)
 					if s.Counters.ReplayFailed[f.end] == 0 {
 						t.Errorf("reason %v is not counted: %v", f.end, s.Counters.ReplayFailed)
 					}
@@ -116,14 +116,14 @@ func TestReplayAfterReconnect(t *testing.T) {
 				s := w.source("w1")
 				if f.reconnectFull {
 					w.want(all[:12], 12, "xy", 2)
-					equal(t, "lives", w.renewalRequests, 0)
+					equal(t, "incarnations", w.renewalRequests, 0)
 					equal(t, "restarts", s.Counters.Restarts, 0)
 				} else {
 					if got := w.score(all); got > 0 {
 						t.Errorf("score %d: nothing of the old chain may be credited", got)
 					}
 					w.want("xy", 2)
-					equal(t, "lives", w.renewals, 1)
+					equal(t, "incarnations", w.renewals, 1)
 				}
 				equal(t, "state", s.Ranks[0].State, Active)
 			})
@@ -169,7 +169,7 @@ func TestReplayAtJoin(t *testing.T) {
 				w.wait(3 * time.Minute)
 				w.want(all, c.want, "xy", 2)
 				s := w.source("w1")
-				equal(t, "lives", w.renewalRequests, int(s.Counters.Refills))
+				equal(t, "incarnations", w.renewalRequests, int(s.Counters.Refills))
 				equal(t, "losses and restarts", s.Counters.Losses+s.Counters.Restarts, 0)
 				equal(t, "state", s.Ranks[0].State, Active)
 			})
@@ -201,7 +201,7 @@ func TestRefillBehindAHole(t *testing.T) {
 		equal(t, "losses", s.Counters.Losses, 1)
 		equal(t, "short", s.Ranks[0].Short, false)
 		if w.renewals > 3 {
-			t.Errorf("%d lives", w.renewals)
+			t.Errorf("%d incarnations", w.renewals)
 		}
 	})
 }
@@ -219,7 +219,7 @@ func TestBacklogOverflowsIntoTheReplay(t *testing.T) {
 		w.wait(5 * time.Second) // the first attempt times out
 		w.want(letters(20), 20)
 		s := w.source("w1")
-		equal(t, "lives", w.renewalRequests, 0)
+		equal(t, "incarnations", w.renewalRequests, 0)
 		if s.Counters.Overflow == 0 {
 			t.Error("no overflow: the test shows nothing")
 		}
@@ -265,7 +265,7 @@ func TestLongOverlapIsNoRestart(t *testing.T) {
 		}
 		e.publish(batch(store("ab", "c")))
 		w.want("abc", 3)
-		equal(t, "lives", w.renewalRequests, 0)
+		equal(t, "incarnations", w.renewalRequests, 0)
 	})
 }
 
@@ -282,7 +282,7 @@ func TestProbeFindsTrailingLoss(t *testing.T) {
 		w.want("abcd", 1)
 		s := w.source("w1")
 		equal(t, "gaps", s.Counters.Gaps, 0)
-		equal(t, "lives", w.renewalRequests, 0)
+		equal(t, "incarnations", w.renewalRequests, 0)
 		if s.Counters.Probes == 0 {
 			t.Error("no probe counted")
 		}
@@ -338,7 +338,7 @@ func TestProbeFindsSilentRestart(t *testing.T) {
 				}
 				w.wait(10 * time.Second)
 				w.want("abcde", 0, "xyzuvwrst", c.n)
-				equal(t, "lives", w.renewals, 1)
+				equal(t, "incarnations", w.renewals, 1)
 			})
 		})
 	}
@@ -358,7 +358,7 @@ func TestProbesBackOff(t *testing.T) {
 		w.wait(7 * time.Minute)
 		w.want("abc", 3)
 		s := w.source("w1")
-		equal(t, "lives", w.renewalRequests, 0)
+		equal(t, "incarnations", w.renewalRequests, 0)
 		if s.Counters.ProbesSilent == 0 {
 			t.Error("a hung probe is not counted")
 		}

@@ -28,7 +28,7 @@ func TestReconnectWithoutReplay(t *testing.T) {
 		s := w.source("w1")
 		equal(t, "restarts", s.Counters.Restarts, 1)
 		equal(t, "losses", s.Counters.Losses, 0)
-		equal(t, "lives", w.renewals, 1)
+		equal(t, "incarnations", w.renewals, 1)
 		equal(t, "state", s.Ranks[0].State, Active)
 	})
 }
@@ -61,7 +61,7 @@ func TestRestart(t *testing.T) {
 					}
 					w.want("abcde", 0, "xyzuvwrst", want, "p", 1)
 					s := w.source("w1")
-					equal(t, "lives", w.renewals, 1)
+					equal(t, "incarnations", w.renewals, 1)
 					equal(t, "restarts", s.Counters.Restarts, 1)
 					equal(t, "purged", len(w.purged), 1)
 					equal(t, "slot", s.Ranks[0].Slot, 1)
@@ -134,13 +134,13 @@ func TestRestartStorm(t *testing.T) {
 			e.publish(batch(store("", fmt.Sprintf("%c%c", 'a'+i%20, 'b'+i%20))))
 			if i > 0 {
 				if got := w.score(fmt.Sprintf("%c", 'a'+(i-1)%20)); got != 0 {
-					t.Fatalf("restart %d: score %d of the life before", i, got)
+					t.Fatalf("restart %d: score %d of the incarnation before", i, got)
 				}
 			}
 			w.wait(100 * time.Millisecond)
 		}
 		if w.renewalRequests > 10 {
-			t.Errorf("%d new lives asked for in 20 s", w.renewalRequests)
+			t.Errorf("%d new incarnations asked for in 20 s", w.renewalRequests)
 		}
 		w.wait(time.Minute)
 		w.want("tu", 2)
@@ -237,12 +237,12 @@ func TestRestartFoundByReplayCountsOnce(t *testing.T) {
 		w.want("xyz", 3) // at once, without another new incarnation
 		s := w.source("w1")
 		equal(t, "restarts", s.Counters.Restarts, 1)
-		equal(t, "lives", w.renewals, 1)
+		equal(t, "incarnations", w.renewals, 1)
 		e.restart(0) // a real second restart is still detected
 		e.publish(batch(store("", "q")))
 		w.wait(3 * time.Second)
 		w.want("xyz", 0, "q", 1)
-		equal(t, "lives", w.renewals, 2)
+		equal(t, "incarnations", w.renewals, 2)
 	})
 }
 
@@ -261,7 +261,7 @@ func TestRestartBehindAReplay(t *testing.T) {
 		e.publish(batch(store("", "xy")))
 		w.settle()
 		w.want("abc", 0, "xy", 2)
-		equal(t, "lives", w.renewals, 1)
+		equal(t, "incarnations", w.renewals, 1)
 	})
 }
 

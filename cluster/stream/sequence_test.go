@@ -25,7 +25,7 @@ func TestLiveStream(t *testing.T) {
 		equal(t, "sequence", s.Ranks[0].Sequence, 3)
 		equal(t, "messages", s.Counters.Messages, 4)
 		equal(t, "restarts", s.Counters.Restarts, 0)
-		equal(t, "lives", w.renewalRequests, 0)
+		equal(t, "incarnations", w.renewalRequests, 0)
 	})
 }
 
@@ -56,7 +56,7 @@ func TestGapIsReplayed(t *testing.T) {
 		equal(t, "losses", s.Counters.Losses, 0)
 		equal(t, "batches", s.Ranks[0].Counters.Batches, 20) // each applied once
 		wantReplayRequests(t, e, 0, 6)                       // the initial replay, and one from the cursor
-		equal(t, "lives", w.renewalRequests, 0)
+		equal(t, "incarnations", w.renewalRequests, 0)
 	})
 }
 
@@ -94,10 +94,10 @@ func TestGapWithoutReplay(t *testing.T) {
 			s := w.source("w1")
 			equal(t, "losses", s.Counters.Losses, 1)
 			equal(t, "restarts", s.Counters.Restarts, 0)
-			equal(t, "lives", w.renewals, 1)
+			equal(t, "incarnations", w.renewals, 1)
 			equal(t, "fresh slot", s.Ranks[0].Slot, 1)
 			equal(t, "purged", len(w.purged), 1)
-			equal(t, "purged life", w.purged[0].Incarnation, before)
+			equal(t, "purged incarnation", w.purged[0].Incarnation, before)
 			equal(t, "degraded", s.Ranks[0].Counters.Degraded, 1)
 			equal(t, "state", s.Ranks[0].State, Active)
 		})
@@ -107,7 +107,7 @@ func TestGapWithoutReplay(t *testing.T) {
 			lose(w)
 			w.want("abc", 3, "xy", 2)
 			s := w.source("w1")
-			equal(t, "lives", w.renewalRequests, 0)
+			equal(t, "incarnations", w.renewalRequests, 0)
 			equal(t, "losses", s.Counters.Losses, 1)
 			if s.Ranks[0].Degraded == "" {
 				t.Errorf("not flagged: %+v", s.Ranks[0])
@@ -126,7 +126,7 @@ func TestGapBeforeAnyContent(t *testing.T) {
 		e.publish(batch(store("", "a")))
 		w.settle()
 		w.want("a", 1)
-		equal(t, "lives", w.renewalRequests, 0)
+		equal(t, "incarnations", w.renewalRequests, 0)
 	})
 }
 
@@ -144,7 +144,7 @@ func TestDuplicates(t *testing.T) {
 		w.want("ab", 1)
 		s := w.source("w1")
 		equal(t, "duplicates", s.Counters.Duplicates, 3)
-		equal(t, "lives", w.renewalRequests, 0)
+		equal(t, "incarnations", w.renewalRequests, 0)
 		// smg#946: ten identical stores yield two blocks.
 		for range 10 {
 			e.publish(batch(store("", "ab")))
@@ -175,7 +175,7 @@ func TestSequenceWentBack(t *testing.T) {
 				w.want("xyz", 3)
 				s := w.source("w1")
 				equal(t, "restarts", s.Counters.Restarts, 1)
-				equal(t, "lives", w.renewals, 1)
+				equal(t, "incarnations", w.renewals, 1)
 				equal(t, "duplicates", s.Counters.Duplicates, uint64(b2i(replay))) // the buffered batch 0, which the replay also brings
 			})
 		})
@@ -201,7 +201,7 @@ func TestStartupClear(t *testing.T) {
 		w.settle()
 		grow(e, 0, 2)
 		w.want(letters(5), 2)
-		equal(t, "lives", w.renewals, 1)
+		equal(t, "incarnations", w.renewals, 1)
 	})
 }
 
@@ -226,7 +226,7 @@ func TestNanosecondSequences(t *testing.T) {
 				e.publish(batch(store("", "x")))
 				w.settle()
 				w.want("ab", 0, "x", 1)
-				equal(t, "lives", w.renewals, 1)
+				equal(t, "incarnations", w.renewals, 1)
 			})
 		})
 	}

@@ -55,7 +55,7 @@ func TestStandingFollowsTheStream(t *testing.T) {
 		e.hang = false
 		after(4*time.Second, catalog.Current)
 		w.want("abc", 3)
-		equal(t, "new lives", w.renewals, 0)
+		equal(t, "new incarnations", w.renewals, 0)
 
 		if err := w.m.Pause(w.t.Context(), "w1", 0); err != nil {
 			t.Fatal(err)

@@ -57,7 +57,7 @@ func (r Result) String() string {
 // SourceCounters are the counters of one source since this node opened it.
 type SourceCounters diagnose.SourceCounters
 
-// RankStatus is a snapshot of one (instance, rank).
+// RankStatus is a snapshot of one (worker, rank).
 type RankStatus struct {
 	Rank        uint32
 	Slot        indexer.Slot

@@ -218,7 +218,7 @@ func (w *world) engine(name string, replay bool) *mockEngine {
 	return e
 }
 
-// register registers ranks of an instance for an engine and lets it connect.
+// register registers ranks of a worker for an engine and lets it connect.
 func (w *world) register(worker string, e *mockEngine, ranks ...uint32) {
 	w.t.Helper()
 	if len(ranks) == 0 {
@@ -329,7 +329,7 @@ func (w *world) tier(path string, t indexer.Tier) int {
 	return 0
 }
 
-// score returns the device score of a path. holder may give an instance (default "w1") and a rank (default 0).
+// score returns the device score of a path. holder may give a worker (default "w1") and a rank (default 0).
 func (w *world) score(path string, holder ...any) int {
 	h := catalog.Holder{Worker: "w1"}
 	for _, x := range holder {
@@ -364,7 +364,7 @@ func (w *world) rank(worker string, rank uint32) RankStatus {
 	return r
 }
 
-// source waits for a second, and returns the status of an instance's only source.
+// source waits for a second, and returns the status of a worker's only source.
 func (w *world) source(worker string) *SourceStatus {
 	w.t.Helper()
 	w.wait(time.Second)

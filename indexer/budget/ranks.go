@@ -64,7 +64,7 @@ func (r *RankHeadroom) guaranteed(u Usage, ranks int) int {
 }
 
 // Outdated reports whether an earlier result of Limit must be replaced. The limit moves with every measurement, so a
-// change counts only if it is a considerable part of the room that is left.
+// change counts only if it is a considerable part of the headroom that is left.
 func (r *RankHeadroom) Outdated(earlier int, u Usage, ranks int) bool {
 	if earlier < r.guaranteed(u, ranks) {
 		return true

@@ -238,7 +238,7 @@ func failover(batches [][]step, n int, cursors [failoverParts]uint64, v variant,
 	emit := func(f indexer.Frame) error {
 		h := f.Header()
 		if h.Sequence < cursors[h.Partition] && !v.naive && !v.ownerSkip {
-			return fmt.Errorf("a frame for partition %d takes its label from %d back to %d", h.Partition, cursors[h.Partition], h.Sequence)
+			return fmt.Errorf("a frame for partition %d takes its applied position from %d back to %d", h.Partition, cursors[h.Partition], h.Sequence)
 		}
 		if v.ownerSkip && h.Sequence <= cursors[h.Partition] {
 			return nil
