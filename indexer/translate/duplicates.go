@@ -98,13 +98,3 @@ func (t *Translator) clearCopies(tier indexer.Tier) {
 		}
 	}
 }
-
-// Holds reports whether the tier holds all of the hashes.
-func (t *Translator) Holds(tier indexer.Tier, engines []uint64) bool {
-	for i := len(engines) - 1; i >= 0; i-- { // the last one is the most likely to be new
-		if id := t.blocks.find(engines[i]); id == 0 || !t.blocks.tiers(id).Has(tier) {
-			return false
-		}
-	}
-	return true
-}

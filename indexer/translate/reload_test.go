@@ -17,9 +17,19 @@ func TestReloadFromTheHostMovesOnlyMisplacedBlocks(t *testing.T) {
 			{Engines: []uint64{1, 2}, Content: blockhash.Content{Locals: []uint64{first, 20}}, Count: CountNever},
 			{HasParent: true, Parent: 2, Engines: []uint64{3, 4}, Content: blockhash.Content{Locals: []uint64{30, 40}}, Count: CountNever},
 		} {
-			if out := tr.Store(s); out.Stored != moved || !tr.Holds(indexer.Device, s.Engines) || !tr.Holds(indexer.Host, s.Engines) {
+			if out := tr.Store(s); out.Stored != moved || !tr.holdsAll(indexer.Device, s.Engines) || !tr.holdsAll(indexer.Host, s.Engines) {
 				t.Errorf("first local hash %d, blocks %v: %+v", first, s.Engines, out)
 			}
 		}
 	}
+}
+
+// holdsAll reports whether the tier holds all of the hashes.
+func (t *Translator) holdsAll(tier indexer.Tier, engines []uint64) bool {
+	for i := len(engines) - 1; i >= 0; i-- { // the last one is the most likely to be new
+		if id := t.blocks.find(engines[i]); id == 0 || !t.blocks.tiers(id).Has(tier) {
+			return false
+		}
+	}
+	return true
 }
