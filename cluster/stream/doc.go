@@ -1,33 +1,43 @@
-// Package stream turns the KV cache events that engines publish into frames for the index. It is the only writer
-// of its slots' blocks (invariant I1). It does not index, place or replicate them, and never begins an
-// incarnation on its own: it proposes one through Log, and acts on the view that Manager.Follow receives.
+// Package stream reads the KV cache events that engines publish, and drives package ingest, which turns them into
+// frames for the index. It is the only writer of its slots' blocks (invariant I1). It does not index, place or
+// replicate them, and never begins an incarnation on its own: it proposes one through Log, and acts on the view that
+// Manager.Follow receives.
 //
 // # Path of an event
 //
-// An event passes through five stages, one way. No stage's package imports this one.
+// The stages up to send run on one loop of the ingest node. Files without a directory are in this package.
 //
-//	receive    subscriber.go  internal/wire       The source's kind splits a message into numbered batches.
-//	sequence   stream.go      internal/sequence   A batch is applied, dropped, or buffered while a replay fetches
-//	                                              earlier ones. It is decoded and goes to the slot of its rank.
-//	interpret  slot.go        internal/interpret  Cache groups, hybrids, offloads, chunks and reports become plain
-//	                                              stores and removals. A slot without an incarnation queues the batch.
-//	translate                 translate           Engine hashes become runs and positions.
-//	write                     internal/write      The frames go to the loop's writer, and cursors to the owners.
+//	read       transport/zmq/conn.go               consume    A message arrives from the engine's socket.
+//	split      subscriber.go, kind.go              OnMessage  The source's kind splits it into numbered batches.
+//	sequence   stream.go                           onLive     The ingest.Sequencer has a batch applied, dropped, or
+//	                                                          buffered while replay.go fetches earlier ones.
+//	decode     indexer/event/decoder.go            Decode     The payload becomes events, and names its rank.
+//	deliver    slot.go                             deliver    That rank's slot applies it, or queues it for an incarnation.
+//	interpret  indexer/ingest/events.go            Apply      Cache groups, offloads, chunks and reports become plain
+//	                                                          stores and removals.
+//	translate  indexer/translate/store.go          Store      Engine hashes become runs and positions.
+//	write      indexer/ingest/writer.go            End        One frame per partition goes to the loop's writer.
+//	send       cluster/replication/send/writer.go  Write      It goes to each owner, in the format of replication/wire
+//	                                                          and through transport/link and transport/zmtp.
+//	receive    cluster/replication/receive         frame      The owner checks the fence and the replica's state.
+//	apply      indexer/tree/lane.go                Apply      A lane changes its tree.
 //
-// Five packages stand beside the path:
+// Beside the path:
 //
-//	internal/intake    measures how late each stream is, and pauses those that the node cannot read
-//	internal/heal      observes the interpreted events, and claims blocks whose stores were missed
-//	internal/pool      takes the place of interpret for a Mooncake master: it knows which blocks are loadable
-//	internal/doubt     keeps the reasons why a slot's scores may be wrong, which any stage can add to
-//	internal/diagnose  reads all stages, and derives warnings, conditions, doubts, losses and totals
+//	reconcile.go, source.go         open and close the sources that the view assigns to this node
+//	incarnation.go                  ends and begins a slot's incarnations
+//	failover.go, handover.go        continue another node's slots
+//	intakeloop.go, flow.go          measure how late each stream is, and pause those that the node cannot read
+//	fetch.go, load.go               request and load the dumps of Dynamo's workers
+//	pool.go, reload.go, masters.go  follow a Mooncake master, whose events bypass the interpreter
+//	doubts.go, publish.go           report doubts, conditions and the status, which internal/diagnose derives
 //
 // # Locking
 //
-// A Manager has a few loops. Each is one goroutine with one indexer.Writer. A source belongs to one loop,
+// A Manager has a few loops. Each is one goroutine with one sink.Writer. A source belongs to one loop,
 // together with its streams, slots and replays, so their state needs no lock. Other goroutines post functions
 // to the loop, or read the immutable SourceStatus that each source publishes atomically. Manager.mu guards the
 // assignment of sources to loops, and is never held while waiting for a loop.
 //
-// DESIGN.md has the state machine's rules, and ARCHITECTURE.md defines slot, frame, chain and the other terms.
+// DESIGN.md has the rules, and ARCHITECTURE.md defines slot, frame, chain and the other terms.
 package stream

@@ -21,7 +21,7 @@ func eventNames(t *testing.T) []string {
 }
 
 func TestDesignListsEveryTransition(t *testing.T) {
-	page, err := os.ReadFile("../../cluster/stream/DESIGN.md")
+	page, err := os.ReadFile("DESIGN.md")
 	if err != nil {
 		t.Fatal(err)
 	}
