@@ -1,6 +1,7 @@
 package server
 
 import (
+	"bytes"
 	"fmt"
 	"io"
 	"log/slog"
@@ -10,6 +11,8 @@ import (
 	"net/http/httptest"
 	"strconv"
 	"testing"
+
+	"github.com/vmihailenco/msgpack/v5"
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/reference"
@@ -154,6 +157,37 @@ func BenchmarkQuery(b *testing.B) {
 				b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N)/float64(tokens), "ns/token")
 			})
 		}
+	}
+}
+
+// BenchmarkMsgpackQuery measures the router's CPU for a query of Mooncake's conductor, with integers in their shortest
+// form.
+func BenchmarkMsgpackQuery(b *testing.B) {
+	random := rand.New(rand.NewPCG(5, 6))
+	tokens := make([]uint32, 8000)
+	for i := range tokens {
+		tokens[i] = random.Uint32N(152_000)
+	}
+	var body bytes.Buffer
+	encoder := msgpack.NewEncoder(&body)
+	encoder.UseCompactInts(true)
+	if err := encoder.Encode(map[string]any{"model": "m", "block_size": 16, "token_ids": tokens}); err != nil {
+		b.Fatal(err)
+	}
+	for _, workers := range []int{16, 2048} {
+		b.Run(fmt.Sprintf("workers=%d", workers), func(b *testing.B) {
+			r := benchRouter(b, workers)
+			defer r.Close()
+			o := newOnce(r, body.Bytes())
+			o.req.Header.Set("Content-Type", "application/msgpack")
+			o.run(b)
+			b.ReportAllocs()
+			began := processCPU(b)
+			for b.Loop() {
+				o.run(b)
+			}
+			b.ReportMetric(float64((processCPU(b)-began).Microseconds())/float64(b.N), "cpu-µs/op")
+		})
 	}
 }
 
