@@ -140,7 +140,8 @@ func packRank(b []byte, found *Result, p Place) []byte {
 	return packDecimal(b, found.Roster.Ranks[p].Number)
 }
 
-// These functions append msgpack values in their shortest form.
+// These functions append msgpack values in their shortest form. With those of package msgp, a query for 2,048 workers
+// takes about a sixth more CPU (BenchmarkMsgpackQuery in package server).
 
 func packUint(b []byte, n uint64) []byte {
 	switch {
