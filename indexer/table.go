@@ -83,16 +83,6 @@ func (t *Table) mask(set SlotSet, invert uint64) {
 	*t = rows[:n]
 }
 
-// Has reports whether a slot is in the table.
-func (t Table) Has(slot Slot) bool {
-	for i := range t {
-		if t[i].Word == uint32(slot/64) && t[i].Bits>>(slot%64)&1 != 0 {
-			return true
-		}
-	}
-	return false
-}
-
 // Len returns the number of slots.
 func (t Table) Len() (n int) {
 	for i := range t {

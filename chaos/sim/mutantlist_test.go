@@ -160,8 +160,8 @@ var mutants = []mutant{
 		{"indexer/reference/dump.go", "Tiers: r.tiers[from],", "Tiers: map[bool]indexer.TierMask{false: r.tiers[from], true: r.nodes[from].tiers(k.slot)}[MUTANT && to == from+1],"}}},
 	{name: "index.equalSizes", in: onTree, wantFailure: wrongScore, edits: []edit{{"indexer/tree/match.go", "stay := set & r.next[w]",
 		"OLD; if MUTANT && (indexer.SlotSet{set}).Len() == (indexer.SlotSet{r.next[w]}).Len() { stay = set }"}}},
-	{name: "index.gatherPanics", in: Schedule, wantPanic: "Gather was called", edits: []edit{
-		{"indexer/tree/writer.go", "w.gathers = true", `OLD; if MUTANT { panic("Gather was called") }`}}},
+	{name: "index.gatherPanics", in: Schedule, wantPanic: "Coalesce was called", edits: []edit{
+		{"indexer/tree/writer.go", "w.coalescing = true", `OLD; if MUTANT { panic("Coalesce was called") }`}}},
 	{name: "index.firstLanePassed", in: onSlowTree, wantFailure: "has passed", edits: []edit{
 		{"indexer/tree/mark.go", "r.applied.Load() < mark[i]", "OLD && !(MUTANT && i > 0)"}}},
 	{name: "fanout.anyLanePassed", in: Moves, wantFailure: wrongScore, edits: []edit{

@@ -42,7 +42,7 @@ func TestCatchingUpRankIsMarked(t *testing.T) {
 			}
 		}
 		r.markCaughtUp("0", r.failOver("0", false))
-		r.check("filled, with what there was", 1, r.query("c", 1))
+		r.check("caught up, with what there was", 1, r.query("c", 1))
 		incarnation := r.failOver("0", false)
 		for _, node := range []string{"a", "b", "c"} { // the replicas may hold blocks that the engine has evicted
 			named("taken over, at "+node, r.query(node, 1))
@@ -52,7 +52,7 @@ func TestCatchingUpRankIsMarked(t *testing.T) {
 			delete(r.held, heldKey{"0", n})
 		}
 		for _, node := range []string{"a", "b", "c"} {
-			named("filling, at "+node, r.query(node, 1))
+			named("catching up, at "+node, r.query(node, 1))
 		}
 		x := r.nodes["a"].s.NewSearcher()
 		defer x.Close()
@@ -76,11 +76,11 @@ func TestCatchingUpRankIsMarked(t *testing.T) {
 				r.store("0", 1, 5)
 				r.markCaughtUp("0", incarnation)
 			})
-			named("filled meanwhile, at "+node, r.query(node, 1))
+			named("caught up meanwhile, at "+node, r.query(node, 1))
 			for _, owner := range []string{"a", "b"} {
 				r.nodes[owner].index.pause.Store(0)
 			}
-			r.check("filled", 1, r.query(node, 1))
+			r.check("caught up", 1, r.query(node, 1))
 			delete(r.held, heldKey{"0", 1})
 			// A new incarnation begins and catches up between the tree read and the response.
 			for _, owner := range []string{"a", "b"} {
@@ -91,7 +91,7 @@ func TestCatchingUpRankIsMarked(t *testing.T) {
 			for _, owner := range []string{"a", "b"} {
 				r.nodes[owner].index.pause.Store(0)
 			}
-			r.check("filled again", 1, r.query(node, 1))
+			r.check("caught up again", 1, r.query(node, 1))
 			incarnation = r.failOver("0", node == "c")
 		}
 		return r

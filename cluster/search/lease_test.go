@@ -60,7 +60,7 @@ func TestLeaseWaitsForIngest(t *testing.T) {
 		s.keepLease(ctx)
 		for i, d := range late[1:] {
 			if want := i+1 == 3; d >= tserve/pauseGraceDivisor != want {
-				t.Errorf("question %d comes %v after the common moment", i+1, d)
+				t.Errorf("request %d comes %v after the common moment", i+1, d)
 			}
 		}
 	})

@@ -148,7 +148,7 @@ func (n *rigNode) peek(ctx context.Context, peer string, g indexer.GroupID, slot
 		outOfSync := o.outOfSync[replicaKey{p, slot}]
 		n.r.mu.Unlock()
 		if outOfSync {
-			return errors.New("copy is closed")
+			return errors.New("the replica is out of sync")
 		}
 		if err := o.index.Dump(ctx, g, p, slot, func(s indexer.Extent) error { return visit(p, s) }); err != nil {
 			return err

@@ -70,7 +70,7 @@ func TestPrice(t *testing.T) {
 		a.note(60*time.Millisecond, time.Now())
 		a.note(time.Millisecond, time.Now())
 		if p := a.price(time.Now()); p < float64(50*time.Millisecond) {
-			t.Errorf("one fast answer makes a slow owner cheap: %v", time.Duration(p))
+			t.Errorf("one fast response makes a slow owner cheap: %v", time.Duration(p))
 		}
 	})
 }

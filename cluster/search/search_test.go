@@ -80,7 +80,7 @@ func TestReadKindsOverRPC(t *testing.T) {
 			}
 		}
 		if n := r.nodes["c"].s.Stats().Calls; n != 5 {
-			t.Errorf("%d calls for five questions", n)
+			t.Errorf("%d calls for five reads", n)
 		}
 		return r
 	})
@@ -145,7 +145,7 @@ func TestSlowOwner(t *testing.T) {
 				t.Errorf("hedge %v: the longest query took %v, want %v: %+v", hedge, longest, limit, s)
 			}
 			if late := r.nodes["c"].hub.Stats().Late; late == 0 {
-				t.Error("no answer came late")
+				t.Error("no response came late")
 			}
 			return r
 		})
@@ -250,7 +250,7 @@ func TestReadyWhileServingReads(t *testing.T) {
 				ready, _, _ := r.nodes["a"].s.Ready()
 				got := r.query("a", 1)
 				if serves := got.err == nil; !got.Stale || ready != serves || ready != (tune == nil) {
-					t.Errorf("ready %v, answer %+v", ready, got)
+					t.Errorf("ready %v, response %+v", ready, got)
 				}
 				return r
 			})
@@ -379,13 +379,13 @@ func TestDumpSlot(t *testing.T) {
 		r.setOutOfSync(true, "0", other, "b")
 		for _, node := range []string{"a", "b", "c"} {
 			if n, err := dump(node); n != all || err != nil {
-				t.Errorf("%s with closed copies: %d blocks of %d, %v", node, n, all, err)
+				t.Errorf("%s with replicas out of sync: %d blocks of %d, %v", node, n, all, err)
 			}
 		}
 		r.setOutOfSync(true, "0", one, "b")
 		for _, node := range []string{"a", "b", "c"} {
 			if _, err := dump(node); !errors.Is(err, ErrUnreadable) || !strings.Contains(err.Error(), "partition 0") {
-				t.Errorf("%s without a copy: %v", node, err)
+				t.Errorf("%s without a replica: %v", node, err)
 			}
 		}
 		stop := errors.New("stop")

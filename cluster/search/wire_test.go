@@ -128,7 +128,7 @@ func TestWireRoundTrip(t *testing.T) {
 		wantA := randomResponse(rng, wantQ)
 		for _, raw = range [][]byte{wantA.encode(q.kind), appendResponse(nil, q.kind, wantA.inSets())} {
 			if len(raw)%8 != 0 {
-				t.Fatalf("answer of %d bytes", len(raw))
+				t.Fatalf("response of %d bytes", len(raw))
 			}
 			if err := decodeResponse(raw, &q, &a); err != nil {
 				t.Fatalf("%+v: %v", wantA, err)
@@ -140,10 +140,10 @@ func TestWireRoundTrip(t *testing.T) {
 		// Truncated messages and trailing bytes are rejected.
 		cut := raw[:8*rng.IntN(len(raw)/8)]
 		if wantA.status == statusOK && decodeResponse(cut, &q, &a) == nil {
-			t.Fatalf("an answer cut from %d to %d bytes passes", len(raw), len(cut))
+			t.Fatalf("a response cut from %d to %d bytes passes", len(raw), len(cut))
 		}
 		if decodeResponse(append(raw, 0, 0, 0, 0, 0, 0, 0, 0), &q, &a) == nil {
-			t.Fatal("an answer with something behind it passes")
+			t.Fatal("a response with something behind it passes")
 		}
 	}
 }

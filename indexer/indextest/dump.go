@@ -37,15 +37,15 @@ func dump(x indexer.Index, a at) (out []indexer.Extent, err error) {
 		n := len(s.Locals)
 		switch last := len(out) - 1; {
 		case n == 0 || len(s.Engines) != n || int(s.Start)+n > indexer.MaxRunLength || s.Path.Len() < int(s.Start):
-			return fmt.Errorf("stretch of run %d at %d: %d local and %d engine hashes, path of %d", s.Run, s.Start, n, len(s.Engines), s.Path.Len())
+			return fmt.Errorf("extent of run %d at %d: %d local and %d engine hashes, path of %d", s.Run, s.Start, n, len(s.Engines), s.Path.Len())
 		case s.Tiers == 0 || s.Tiers >= 1<<indexer.NumTiers:
-			return fmt.Errorf("stretch of run %d at %d: tiers %08b", s.Run, s.Start, s.Tiers)
+			return fmt.Errorf("extent of run %d at %d: tiers %08b", s.Run, s.Start, s.Tiers)
 		case s.Parent.Root != (s.Path.Len() == 0):
-			return fmt.Errorf("stretch of run %d at %d: root %t with a path of %d", s.Run, s.Start, s.Parent.Root, s.Path.Len())
+			return fmt.Errorf("extent of run %d at %d: root %t with a path of %d", s.Run, s.Start, s.Parent.Root, s.Path.Len())
 		case last >= 0 && out[last].Run == s.Run && int(out[last].Start)+len(out[last].Locals) > int(s.Start):
-			return fmt.Errorf("stretch of run %d at %d comes after one at %d", s.Run, s.Start, out[last].Start)
+			return fmt.Errorf("extent of run %d at %d comes after one at %d", s.Run, s.Start, out[last].Start)
 		case last >= 0 && out[last].Run != s.Run && slices.ContainsFunc(out, func(o indexer.Extent) bool { return o.Run == s.Run }):
-			return fmt.Errorf("the stretches of run %d do not come together", s.Run)
+			return fmt.Errorf("the extents of run %d do not come together", s.Run)
 		}
 		out = append(out, clone(s))
 		return nil
@@ -188,7 +188,7 @@ func dumpMarks(b *harness) {
 			b.Fatal(err)
 		}
 		if len(got) != want {
-			b.Errorf("%s: %d stretches, want %d", what, len(got), want)
+			b.Errorf("%s: %d extents, want %d", what, len(got), want)
 		}
 		for _, s := range got {
 			if s.Mark != marks[s.Run] {
@@ -244,7 +244,7 @@ func dumpNothing(b *harness) {
 	b.do(slot(1), func(o ops) { o.store(0, root(), 1) })
 	b.do(slot(1), func(o ops) { o.drop(5, 0, 1) })
 	if got, err := dump(b.x, slot(1)); err != nil || len(got) != 0 {
-		b.Errorf("dump of a closed copy: %v, %v", got, err)
+		b.Errorf("dump of a closed replica: %v, %v", got, err)
 	}
 }
 

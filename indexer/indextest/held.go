@@ -309,7 +309,7 @@ func heldPartitions(b *harness) {
 	b.do(at{group, 2, 1}, func(o ops) { o.Clear(indexer.Device) })
 	want("dropped and cleared", 5, 0, 2)
 	b.do(at{group, 2, 1}, func(o ops) { o.drop(99, 0, 1) })
-	want("a copy was closed", 5, 0, 0)
+	want("a replica was closed", 5, 0, 0)
 	b.purge(group, 1)
 	want("purged", 3, 0, 0)
 }

@@ -6,7 +6,7 @@ func isolationTests() []test {
 	return []test{
 		withHarness("groups, partitions and anchors", isolatedTrees),
 		withHarness("one content under many anchors", isolatedAnchors),
-		withHarness("runs of different copies", isolatedRuns),
+		withHarness("runs of different replicas", isolatedRuns),
 		withHarness("parents keep their anchor", isolatedParents),
 	}
 }
@@ -95,7 +95,7 @@ func isolatedRuns(b *harness) {
 		if i == 0 {
 			want = nil
 		}
-		b.wantAt("one copy dropped its run 0", indexer.Query{Group: a.g, Partition: a.p, Locals: seq(10*i, 2)}, want, nil)
+		b.wantAt("one replica dropped its run 0", indexer.Query{Group: a.g, Partition: a.p, Locals: seq(10*i, 2)}, want, nil)
 	}
 	b.do(places[2], func(o ops) { o.Clear(indexer.AllTiers) })
 	b.do(places[3], func(o ops) { o.extend(0, 2, 77) })

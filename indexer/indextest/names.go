@@ -32,7 +32,7 @@ func nameTests() []test {
 		withHarness("name from before a clear", func(b *harness) {
 			nameUnknown(b, func(o ops) { o.Clear(indexer.AllTiers); o.store(1, root(), 1); o.drop(0, 0, 1) })
 		}),
-		withHarness("closed copy", nameClosed),
+		withHarness("closed replica", nameClosed),
 		withHarness("malformed frame", nameMalformed),
 	}
 }
@@ -224,11 +224,11 @@ func nameUnknown(b *harness, build func(o ops)) {
 	}
 	b.want("after the fault", q, rows{2: 3})
 	b.want("what the frame stored", []uint64{1, 2, 3, 4, 5}, rows{2: 3})
-	b.wantAt("the slot's other copy", indexer.Query{Group: group, Partition: partition + 1, Locals: q}, rows{1: 3}, nil)
+	b.wantAt("the slot's other replica", indexer.Query{Group: group, Partition: partition + 1, Locals: q}, rows{1: 3}, nil)
 	b.do(slot(2), func(o ops) { o.extend(0, 3, 4) })
 	b.do(other, func(o ops) { o.drop(0, 2, 1) })
 	b.want("another slot goes on", seq(1, 4), rows{2: 4})
-	b.wantAt("another copy goes on", indexer.Query{Group: group, Partition: partition + 1, Locals: q}, rows{1: 2}, nil)
+	b.wantAt("another replica goes on", indexer.Query{Group: group, Partition: partition + 1, Locals: q}, rows{1: 2}, nil)
 }
 
 // nameClosed checks that a closed replica ignores frames until one begins with a clear of all tiers. It then
@@ -243,7 +243,7 @@ func nameClosed(b *harness) {
 	b.do(slot(1), func(o ops) { o.Clear(device) })
 	b.want("closed", q, rows{2: 2})
 	if s := b.x.Stats(); s.Held[device] != 2 {
-		b.Errorf("a closed copy still holds: %+v", s)
+		b.Errorf("a closed replica still holds: %+v", s)
 	}
 	before := b.faults()
 	b.do(slot(1), func(o ops) { o.Clear(indexer.AllTiers); o.store(0, root(), 1) })
@@ -253,7 +253,7 @@ func nameClosed(b *harness) {
 	b.do(slot(1), func(o ops) { o.drop(0, 1, 1) })
 	b.want("and dropping", q, rows{1: 1, 2: 2})
 	if n := b.faults(); n != before {
-		b.Errorf("%d faults of an open copy", n-before)
+		b.Errorf("%d faults of an open replica", n-before)
 	}
 	b.do(slot(1), func(o ops) { o.drop(7, 0, 1) })
 	b.want("closed again", q, rows{2: 2})

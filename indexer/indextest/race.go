@@ -128,7 +128,7 @@ func race(t *testing.T, open Open, d time.Duration) error {
 		}
 	}
 	if len(errs) == 0 && (responses.Load() == 0 || overlapping.Load() == 0) {
-		errs = append(errs, fmt.Errorf("%d answers, %d of them during a write: the test has seen nothing", responses.Load(), overlapping.Load()))
+		errs = append(errs, fmt.Errorf("%d responses, %d of them during a write: the test has seen nothing", responses.Load(), overlapping.Load()))
 	}
 	if n := b.faults(); n != 0 {
 		errs = append(errs, fmt.Errorf("%d faults", n))

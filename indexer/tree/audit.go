@@ -330,7 +330,7 @@ func (a *auditor) totals() error {
 	// held counts a position once, even if it has aliases.
 	if a.held != a.Lane.held || a.distinct != a.Lane.distinct || a.stored != a.Lane.stored ||
 		uint64(len(a.chains)) != a.Lane.chains || a.replicas != a.Lane.replicas {
-		return fmt.Errorf("held %v, distinct %d, stored %d, chains %d, copies %d; counted %v, %d, %d, %d, %d",
+		return fmt.Errorf("held %v, distinct %d, stored %d, chains %d, replicas %d; counted %v, %d, %d, %d, %d",
 			a.held, a.distinct, a.stored, len(a.chains), a.replicas,
 			a.Lane.held, a.Lane.distinct, a.Lane.stored, a.Lane.chains, a.Lane.replicas)
 	}

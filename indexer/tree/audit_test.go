@@ -28,7 +28,7 @@ func TestAuditFindsDamage(t *testing.T) {
 		"a held count":        func(l *Lane, _ ref, _ *header, _ *sideRecord) { l.held[0]++ },
 		"a distinct count":    func(l *Lane, _ ref, _ *header, _ *sideRecord) { l.distinct-- },
 		"a stored count":      func(l *Lane, _ ref, _ *header, _ *sideRecord) { l.stored++ },
-		"a count of copies":   func(l *Lane, _ ref, _ *header, _ *sideRecord) { l.replicas++ },
+		"a count of replicas": func(l *Lane, _ ref, _ *header, _ *sideRecord) { l.replicas++ },
 		"a lost tier record":  func(l *Lane, _ ref, h *header, _ *sideRecord) { h[hContent] &= 0xffffffff },
 		"other first content": func(l *Lane, _ ref, h *header, _ *sideRecord) { *l.arena.word(h.content(), 0) ^= 1 },
 		"a mark without a run": func(l *Lane, _ ref, _ *header, _ *sideRecord) {

@@ -24,7 +24,7 @@ import "unsafe"
 // addresses both.
 type header [8]uint64
 
-// sideRecord holds the 32 bytes of chain state that Match does not need. It is private to the lane, with two
+// sideRecord holds the 32 bytes of chain state that MatchSets does not need. It is private to the lane, with two
 // exceptions: AppendPath follows the links in word 0 to enumerate children, and Explain reads the islands.
 //
 //	0  first child (32) | next sibling (32)

@@ -81,7 +81,7 @@ func (c *churn) check(t *testing.T, out *reference.Scores) bool {
 		seen[row.Slot] = true
 	}
 	if len(out.Rows) != len(seen) || len(out.Tiers) != 0 {
-		t.Errorf("%d slots and %d tier rows in an answer, want %d and none", len(out.Rows), len(out.Tiers), len(seen))
+		t.Errorf("%d slots and %d tier rows in a result, want %d and none", len(out.Rows), len(out.Tiers), len(seen))
 		return false
 	}
 	return true

@@ -3,7 +3,7 @@ package tree
 import "unsafe"
 
 // coverBlock is a coverage block. It extends the four cuts in a chain's header when the chain has more holders.
-// A slot's cut means that it holds [0, cut) in the device tier. Blocks beyond the cut are islands, which Match
+// A slot's cut means that it holds [0, cut) in the device tier. Blocks beyond the cut are islands, which MatchSets
 // never reads.
 //
 //	0  entries (32)    | entry capacity (32)

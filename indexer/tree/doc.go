@@ -10,7 +10,7 @@
 // lane's goroutine takes the frame and calls Lane.Apply. That resolves run numbers to chains, changes the
 // chains and their coverage, and retires the memory that became unreachable.
 //
-// Reader.Match visits the lanes in turn. In each it pins the reclamation epoch, follows the query's hashes
+// Reader.MatchSets visits the lanes in turn. In each it pins the reclamation epoch, follows the query's hashes
 // through the child table, and intersects the coverage of the chains on that path. It retries if a concurrent
 // drop may have made the result inconsistent (dropClock).
 //
@@ -21,7 +21,7 @@
 // without an Index, by one goroutine and without rings.
 //
 // Readers access a lane's memory concurrently. They take no locks, write no shared memory except their pin, and
-// reuse their buffers between calls of Match. Shared words are accessed with load and store. Memory that readers
+// reuse their buffers between calls of MatchSets. Shared words are accessed with load and store. Memory that readers
 // may hold is freed by epoch-based reclamation (limbo).
 //
 // # Terms

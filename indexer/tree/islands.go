@@ -26,7 +26,7 @@ func (s span) to() uint32           { return uint32(s >> 16) }
 //
 //	spans (16) | capacity (16), then the spans in order, 4 bytes each
 //
-// A score ends at the cut, so Match never reads islands. Explain and mixed prefixes do, so a block of spans is
+// A score ends at the cut, so MatchSets never reads islands. Explain and mixed prefixes do, so a block of spans is
 // immutable and is replaced on change.
 type rowList [3]uint64
 

@@ -134,7 +134,7 @@ func TestFullLane(t *testing.T) {
 		for i := range small {
 			small[i].drop(0, 1, 1)
 			if replicaIsOutOfSync(l, uint32(small[i].slot)) {
-				t.Errorf("chains of %d: slot %d lost its copy", length, small[i].slot)
+				t.Errorf("chains of %d: slot %d lost its replica", length, small[i].slot)
 				break
 			}
 		}
@@ -184,7 +184,7 @@ func TestBusyEndOfAPopularChain(t *testing.T) {
 			}
 		}
 		if others != whole+half-1 {
-			t.Errorf("%d workers in an answer, want %d and perhaps the busy one", others, whole+half-1)
+			t.Errorf("%d workers in a result, want %d and perhaps the busy one", others, whole+half-1)
 			break
 		}
 	}

@@ -78,7 +78,7 @@ func TestMark(t *testing.T) {
 	}
 }
 
-func TestGatheredFramesAreAppliedWhenAnyoneWaits(t *testing.T) {
+func TestCoalescedFramesAreAppliedWhenAnyoneWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x, err := Open(Config{Lanes: 1})
 		if err != nil {

@@ -194,7 +194,7 @@ func (d *driver) check(step int, r *Reader) {
 	}
 	held, distinct, replicas := d.m.totals()
 	if s := d.l.Stats(); s.Held != held || s.Distinct != distinct || s.Slots != replicas {
-		d.t.Fatalf("step %d: held %v, distinct %d, copies %d; want %v, %d, %d", step, s.Held, s.Distinct, s.Slots, held, distinct, replicas)
+		d.t.Fatalf("step %d: held %v, distinct %d, replicas %d; want %v, %d, %d", step, s.Held, s.Distinct, s.Slots, held, distinct, replicas)
 	}
 	index := [2]map[string]map[uint32]indexer.TierMask{d.m.index(0), d.m.index(1)}
 	var out reference.Scores

@@ -203,7 +203,7 @@ func TestNoMemory(t *testing.T) {
 	var out reference.Scores
 	reference.Match(r, indexer.Query{Locals: sequence(10, 4000)}, &out)
 	if len(out.Rows) != 0 {
-		t.Errorf("a closed copy is credited: %v", out.Rows)
+		t.Errorf("a closed replica is credited: %v", out.Rows)
 	}
 	for range 1000 {
 		l.reclaim(reclaimBudget)

@@ -112,7 +112,7 @@ func TestNoScoreForBlocksNeverHeldTogether(t *testing.T) {
 		from := l.drops.now.Load()
 		proved := r.walk(l, indexer.Query{Locals: path}, walkPlan{}, &out) && r.validate(l, from, &out)
 		if !r.leave() || !proved {
-			continue // Match would retry
+			continue // MatchSets would retry
 		}
 		for _, row := range out.Scores {
 			if row.Word == 0 && row.Bits&1 != 0 {
@@ -121,6 +121,6 @@ func TestNoScoreForBlocksNeverHeldTogether(t *testing.T) {
 		}
 	}
 	if len(seen) != 2 || seen[1] == 0 || seen[half] == 0 {
-		t.Errorf("answers by the depth of the slot: %v, justified are 1 and %d", seen, half)
+		t.Errorf("results by the depth of the slot: %v, justified are 1 and %d", seen, half)
 	}
 }

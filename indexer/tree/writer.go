@@ -17,8 +17,8 @@ type writer struct {
 	rings   []*ring       // by lane; the slice is immutable
 	written atomic.Uint64 // frames written to all rings; any goroutine may load it
 
-	gathers  bool // see Coalesce
-	gathered int  // words since the lanes were last woken
+	coalescing  bool // see Coalesce
+	unannounced int  // words since the lanes were last woken
 }
 
 var (
@@ -26,18 +26,18 @@ var (
 	_ indexer.Writer = (*writer)(nil)
 )
 
-// gatherWords is about 60 frames of one block, or one prompt. Applying them takes longer than a wake-up.
-const gatherWords = 1024
+// coalesceWords is about 60 frames of one block, or one prompt. Applying them takes longer than a wake-up.
+const coalesceWords = 1024
 
 // Coalesce lets small frames wait for flush, which the caller must call soon after every Write. A lane applies a
 // frame faster than its writer makes the next, and would otherwise park and wake for each.
 func (w *writer) Coalesce() (flush func()) {
-	w.gathers = true
+	w.coalescing = true
 	return w.wakeLanes
 }
 
 func (w *writer) wakeLanes() {
-	w.gathered = 0
+	w.unannounced = 0
 	for i, r := range w.rings {
 		if !r.empty() {
 			w.index.threads[i].wakeIfParked()
@@ -84,9 +84,9 @@ func (w *writer) Write(f indexer.Frame) error {
 			}
 		}
 	}
-	if !w.gathers {
+	if !w.coalescing {
 		t.wakeIfParked()
-	} else if w.gathered += len(f); w.gathered >= gatherWords {
+	} else if w.unannounced += len(f); w.unannounced >= coalesceWords {
 		w.wakeLanes()
 	}
 	return nil

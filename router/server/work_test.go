@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -106,10 +108,16 @@ func TestMarksAddLittleToAnyResponse(t *testing.T) {
 }
 
 // A failover makes a view for each change of a condition.
-func TestNewStandingsKeepTheRankTable(t *testing.T) {
+func TestNewConditionsKeepTheRankTable(t *testing.T) {
 	f := newFleet(t, fleetKinds[0], 100)
 	r := f.router(t)
-	table := r.names.Table(f.view, f.view.Groups()[0])
+	rankTable := func() *api.RankTable {
+		s := r.pool.Acquire(nil)
+		defer r.pool.Release(s)
+		s.Begin(t.Context(), nil, api.EventsLost{}, nil)
+		return s.Score(f.view.Groups()[0], new(query.Query), 0, nil).Roster.Table()
+	}
+	table := rankTable()
 	random := rand.New(rand.NewPCG(1, 1))
 	conditions := []catalog.Condition{catalog.Current, catalog.Gap, catalog.Dead, catalog.Replaying, catalog.Unindexed}
 	for range 40 {
@@ -118,7 +126,7 @@ func TestNewStandingsKeepTheRankTable(t *testing.T) {
 		if got, want := f.query(t, r, form).response(t), f.query(t, f.router(t), form).response(t); string(got) != string(want) {
 			t.Fatalf("%s: %q, but a new router responds with %q", form.name, got, want)
 		}
-		if r.names.Table(f.view, f.view.Groups()[0]) != table {
+		if rankTable() != table {
 			t.Fatal("the table was built again")
 		}
 	}

@@ -63,7 +63,7 @@ func (s *Scorer) findCommon(results []indexer.Sets, pin uint64) (shared figures,
 }
 
 // rowsAreShared reports whether the rows are at most three quarters of the slots. With more, few slots have equal
-// figures, and the vote would cost more than it saves. The answer affects only the cost of a query.
+// figures, and the vote would cost more than it saves. The result affects only the cost of a query.
 func rowsAreShared(results []indexer.Sets) bool {
 	rows, slots := 0, 0
 	for i := range results {

@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -67,11 +66,6 @@ func (n *Names) roster(v *catalog.View, g *catalog.Group) *Roster {
 		latest.Store(r)
 	}
 	return r
-}
-
-// Table returns the rank table of a group of a view.
-func (n *Names) Table(v *catalog.View, g *catalog.Group) *api.RankTable {
-	return n.roster(v, g).Table()
 }
 
 func (n *Names) usageOf(group uint32, rank *catalog.Rank) *usage {
