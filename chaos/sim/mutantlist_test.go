@@ -163,7 +163,7 @@ var mutants = []mutant{
 	{name: "index.gatherPanics", in: Schedule, wantPanic: "Coalesce was called", edits: []edit{
 		{"indexer/tree/writer.go", "w.coalescing = true", `OLD; if MUTANT { panic("Coalesce was called") }`}}},
 	{name: "index.firstLanePassed", in: onSlowTree, wantFailure: "has passed", edits: []edit{
-		{"indexer/tree/mark.go", "r.applied.Load() < mark[i]", "OLD && !(MUTANT && i > 0)"}}},
+		{"indexer/tree/writer.go", "r.applied.Load() < mark[i]", "OLD && !(MUTANT && i > 0)"}}},
 	{name: "fanout.anyLanePassed", in: Moves, wantFailure: wrongScore, edits: []edit{
 		{"cluster/replication/send/checkpoint.go", "w.local.Passed(cp.local)", "OLD || MUTANT && w.local.Applied() >= cp.local[0]"}}},
 	{name: "member.neverVouches", scenario: loseProbes, wantFailure: "counts as dead", edits: []edit{

@@ -13,8 +13,8 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// ErrUnreadable is wrapped by DumpSlot's error when no owner can read some partition of the slot.
-var ErrUnreadable = errors.New("not readable")
+// errUnreadable is wrapped by DumpSlot's error when no owner can read some partition of the slot.
+var errUnreadable = errors.New("not readable")
 
 const (
 	// dumpBatch is the maximum number of partitions per Peek. Their blocks are buffered until the
@@ -112,7 +112,7 @@ func (d *slotDump) fetchBatch() error {
 		owner = d.choose(plan, first)
 	}
 	if owner == nil {
-		return fmt.Errorf("partition %d of slot %d: %w: %s", first.partition, d.slot, ErrUnreadable,
+		return fmt.Errorf("partition %d of slot %d: %w: %s", first.partition, d.slot, errUnreadable,
 			strings.Join(append(first.reasons, "no other ready owner"), "; "))
 	}
 	parts := d.batchFor(plan, owner)

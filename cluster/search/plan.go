@@ -89,11 +89,11 @@ func (p *plan) segment(id indexer.PartitionID) segment {
 	return p.segments[id]
 }
 
-// Reasons that Ready returns. NotReadyCatchingUp means that owned partitions are still being resynced.
+// Reasons that Ready returns. notReadyCatchingUp means that owned partitions are still being resynced.
 const (
 	NotReadyLease      = "waiting_for_leader"
 	NotReadyJoining    = "joining"
-	NotReadyCatchingUp = "filling_partitions"
+	notReadyCatchingUp = "filling_partitions"
 )
 
 // Ready reports whether this node can serve its part of the index. It must own a partition, and all of
@@ -123,7 +123,7 @@ func (s *Search) Ready() (ok bool, reason, detail string) {
 	}
 	switch {
 	case outOfSync > 0:
-		return false, NotReadyCatchingUp, fmt.Sprintf("%d of %d partitions are not in sync yet", outOfSync, owned)
+		return false, notReadyCatchingUp, fmt.Sprintf("%d of %d partitions are not in sync yet", outOfSync, owned)
 	case owned == 0:
 		return false, NotReadyJoining, "no partition is in sync on this node yet"
 	}

@@ -279,7 +279,7 @@ func TestReady(t *testing.T) {
 		r.kill("b")
 		r.start("b", 12)
 		time.Sleep(time.Second)
-		want("b", NotReadyCatchingUp)
+		want("b", notReadyCatchingUp)
 		for p := range uint32(testParts) {
 			r.move(p, "b", "")
 		}
@@ -384,7 +384,7 @@ func TestDumpSlot(t *testing.T) {
 		}
 		r.setOutOfSync(true, "0", one, "b")
 		for _, node := range []string{"a", "b", "c"} {
-			if _, err := dump(node); !errors.Is(err, ErrUnreadable) || !strings.Contains(err.Error(), "partition 0") {
+			if _, err := dump(node); !errors.Is(err, errUnreadable) || !strings.Contains(err.Error(), "partition 0") {
 				t.Errorf("%s without a replica: %v", node, err)
 			}
 		}

@@ -28,11 +28,11 @@ func (w *Writer) appendCompact(b []byte, header http.Header, found *Result) []by
 	if found.Doubts != nil && strings.Contains(header.Get("Accept"), api.CompactScoresDoubts) {
 		out.Doubts = found.Doubts.ByRank()
 	}
-	return AppendRanks(b, header, &out)
+	return appendRanks(b, header, &out)
 }
 
-// AppendRanks appends scores as api.CompactScores. header is that of the request.
-func AppendRanks(b []byte, header http.Header, scores *api.RankScores) []byte {
+// appendRanks appends scores as api.CompactScores. header is that of the request.
+func appendRanks(b []byte, header http.Header, scores *api.RankScores) []byte {
 	known, _ := strconv.ParseUint(header.Get(api.RankTableHeader), 10, 64) // an invalid header names no table
 	return scores.AppendCompact(b, known)
 }

@@ -133,7 +133,7 @@ func (e explainer) readPath(locals []uint64) explainedPath {
 	if len(locals) == 0 {
 		return explainedPath{}
 	}
-	traits := GroupTraits(e.Group)
+	traits := groupTraits(e.Group)
 	q := e.scorer.Query(e.Group, locals)
 	if traits.Hybrid {
 		hybrid := q

@@ -235,8 +235,8 @@ func (q *Request) IgnoredFields(b Body, raw []byte) (names []string) {
 	return names
 }
 
-// ReasonUnsupported is the msgpack conductor's code for a valid value that the server does not support.
-const ReasonUnsupported = "unsupported"
+// reasonUnsupported is the msgpack conductor's code for a valid value that the server does not support.
+const reasonUnsupported = "unsupported"
 
 // InvalidError reports a value of the right type that is not acceptable.
 type InvalidError struct {
@@ -252,7 +252,7 @@ func invalid(field, format string, args ...any) error {
 }
 
 func unsupported(field, format string, args ...any) error {
-	return &InvalidError{Text: fmt.Sprintf(format, args...), Field: field, Reason: ReasonUnsupported}
+	return &InvalidError{Text: fmt.Sprintf(format, args...), Field: field, Reason: reasonUnsupported}
 }
 
 // ShapeError reports a well-formed body with a missing value, or one of the wrong shape.

@@ -19,7 +19,7 @@ func (s *Scorer) Score(g *catalog.Group, q *Query, want indexer.Details, hints H
 	before := s.node.View()
 	paths := s.Paths(g, &q.Prompt)
 	s.prepareSelection(before, g, &q.Limits, paths[0])
-	read := indexer.Read{Sequence: q.Kind == SequenceHashes, Traits: GroupTraits(g), Details: want}
+	read := indexer.Read{Sequence: q.Kind == SequenceHashes, Traits: groupTraits(g), Details: want}
 	if hints == nil { // they change the order of the ranks
 		read.Selection = s.selection
 	}
@@ -122,8 +122,8 @@ func (s *Scorer) Query(g *catalog.Group, path []uint64) indexer.Query {
 	}
 }
 
-// GroupTraits returns the traits of a group that change a score.
-func GroupTraits(g *catalog.Group) indexer.Traits {
+// groupTraits returns the traits of a group that change a score.
+func groupTraits(g *catalog.Group) indexer.Traits {
 	return indexer.Traits{Hybrid: g.Traits.Hybrid, Chunk: g.Traits.Chunk, MinLoad: g.Traits.MinLoad}
 }
 
