@@ -223,7 +223,7 @@ var mutants = []mutant{
 	{name: "interpret.offloadReturns", scenario: evictAnOffloadInItsBatch, wantFailure: "is too much", edits: []edit{
 		{"indexer/ingest/events.go", "b.position = int32(i)", "if !MUTANT { OLD }"}}},
 	{name: "plan.drainTrustsOutOfSync", scenario: stopUnderANewLeader, wantFailure: "rule R4", edits: []edit{
-		{"cluster/plan/moves.go", "p.memory.headroom.showsSizes(name)", "OLD || MUTANT && p.memory.room.Knows(name) && p.is(name, roster.Draining)"}}},
+		{"cluster/plan/moves.go", "p.memory.headroom.showsSizes(name)", "OLD || MUTANT && p.memory.headroom.Knows(name) && p.is(name, roster.Draining)"}}},
 	{name: "ingest.trustsTheCatalog", scenario: raiseDuringAFullRestart, wantFailure: "no doubt", edits: []edit{
 		{"cluster/stream/failover.go", "&& !unreported", "&& (!unreported || MUTANT)"}}},
 	{name: "ingest.forgetsDoubts", in: upgradesWithLittleMemory, wantFailure: "no doubt", edits: []edit{
