@@ -36,6 +36,7 @@ require (
 
 require (
 	github.com/cockroachdb/datadriven v1.0.3
+	github.com/docker/go-units v0.5.0
 	github.com/envoyproxy/go-control-plane/envoy v1.40.0
 	github.com/klauspost/compress v1.20.5
 	github.com/tidwall/gjson v1.21.0

@@ -9,6 +9,7 @@ require (
 	github.com/kvcluster/kvcluster v0.0.0
 	github.com/llm-d/llm-d-router v1.0.0
 	github.com/prometheus/client_golang v1.25.0
+	golang.org/x/text v0.43.0
 	sigs.k8s.io/controller-runtime v0.25.2
 )
 
@@ -97,7 +98,6 @@ require (
 	golang.org/x/sync v0.24.0 // indirect
 	golang.org/x/sys v0.50.0 // indirect
 	golang.org/x/term v0.48.0 // indirect
-	golang.org/x/text v0.43.0 // indirect
 	golang.org/x/time v0.15.0 // indirect
 	gomodules.xyz/jsonpatch/v2 v2.4.0 // indirect
 	google.golang.org/genproto v0.0.0-20260319201613-d00831a3d3e7 // indirect

@@ -31,7 +31,7 @@ func (f *httpsFlags) serverTLS(files *secrets) (*tls.Config, error) {
 	}
 	var current atomic.Pointer[tls.Certificate]
 	err := files.load(prefix+"-cert-file", func(contents [][]byte) error {
-		cert, err := tls.X509KeyPair(cleanPEM(contents[0]), cleanPEM(contents[1]))
+		cert, err := parseKeyPair(contents[0], contents[1])
 		if err != nil {
 			return fmt.Errorf("%w; expected a PEM certificate and its unencrypted key in %s-key-file %s", err, prefix, keyFile)
 		}

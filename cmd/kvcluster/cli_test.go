@@ -341,6 +341,7 @@ func TestPrecedence(t *testing.T) {
 	}
 	check("file", serverUsed("-c", path, "status"), "http://127.0.0.1:2")
 	check("file, behind the command", serverUsed("status", "--config="+path), "http://127.0.0.1:2")
+	check("file, among short flags", serverUsed("status", "-vc"+path), "http://127.0.0.1:2")
 	check("flag over file", serverUsed("-c", path, "status", "--server", "http://127.0.0.1:4"), "http://127.0.0.1:4")
 	t.Setenv("KVCLUSTER_SERVER", "http://127.0.0.1:3")
 	check("environment", serverUsed("status"), "http://127.0.0.1:3")

@@ -17,30 +17,30 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// configFile finds the file named by --config, -c or KVCLUSTER_CONFIG before the
-// command line is parsed, because the file itself takes part in parsing.
-func configFile(args []string) string {
-	for i, a := range args {
-		switch {
-		case a == "--":
-			return os.Getenv("KVCLUSTER_CONFIG")
-		case (a == "--config" || a == "-c") && i+1 < len(args):
-			return args[i+1]
-		case strings.HasPrefix(a, "--config="):
-			return strings.TrimPrefix(a, "--config=")
-		}
+// BeforeResolve adds the file of --config as a source of flags. The parser calls it.
+func (c *commands) BeforeResolve(line *kong.Context) (err error) {
+	flag := flagNamed(line, "config")
+	if uses := slices.DeleteFunc(slices.Clone(line.Path), func(p *kong.Path) bool { return p.Flag != flag }); len(uses) > 1 {
+		return errors.New("--config is given more than once; merge the files")
 	}
-	return os.Getenv("KVCLUSTER_CONFIG")
+	path, _ := line.FlagValue(flag).(string)
+	if path == "" {
+		return nil
+	}
+	if c.file, err = newFileResolver(path); err == nil {
+		line.AddResolver(c.file)
+	}
+	return err
 }
 
 // fileResolver supplies flag values from a YAML file. Keys are flag names without the leading dashes. A key
 // that is not a flag of any command is an error.
 type fileResolver struct {
 	path   string
-	text   string
 	values map[string]yaml.Node
 	// moreDocuments is set if content follows the first YAML document.
 	moreDocuments bool
+	unreadKeys    []string // of those documents
 }
 
 func newFileResolver(path string) (*fileResolver, error) {
@@ -51,26 +51,27 @@ func newFileResolver(path string) (*fileResolver, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read configuration: %w", err)
 	}
-	r := &fileResolver{path: path, text: decodeText(raw)}
-	decoder := yaml.NewDecoder(strings.NewReader(r.text))
+	r := &fileResolver{path: path}
+	decoder := yaml.NewDecoder(strings.NewReader(decodeText(raw)))
 	if err := decoder.Decode(&r.values); err != nil && !errors.Is(err, io.EOF) {
 		return nil, fmt.Errorf("configuration file %s is not a YAML map of flag names to values: %w", path, err)
 	}
-	for !r.moreDocuments {
-		var next any
-		err := decoder.Decode(&next)
-		if errors.Is(err, io.EOF) {
-			break
+	for {
+		var next map[string]yaml.Node
+		if err := decoder.Decode(&next); err != nil {
+			r.moreDocuments = r.moreDocuments || !errors.Is(err, io.EOF)
+			return r, nil
 		}
-		r.moreDocuments = err != nil || next != nil
+		r.moreDocuments = r.moreDocuments || next != nil
+		r.unreadKeys = slices.AppendSeq(r.unreadKeys, maps.Keys(next))
 	}
-	return r, nil
 }
 
 // Validate rejects unknown keys; it implements kong.Resolver.
 func (r *fileResolver) Validate(app *kong.Application) error {
 	known := map[string]bool{}
 	collectFlags(app.Node, known)
+	delete(known, "config") // a file cannot include another
 	var unknown []string
 	for k := range r.values {
 		if !known[k] {
@@ -136,7 +137,7 @@ func (r *fileResolver) parts(ctx *kong.Context, flag *kong.Flag) ([]string, erro
 	}
 	var parts []string
 	for _, item := range listItems(&v) {
-		more, err := r.itemParts(ctx, flag, cmp.Or(item.Alias, item))
+		more, err := itemParts(flag, cmp.Or(item.Alias, item))
 		if err != nil {
 			return nil, fmt.Errorf("configuration file %s, %w", r.path, err)
 		}
@@ -151,42 +152,58 @@ func (r *fileResolver) parts(ctx *kong.Context, flag *kong.Flag) ([]string, erro
 }
 
 // itemParts returns the values in one item of a setting. For a flag that takes pairs, the item may be a map.
-func (r *fileResolver) itemParts(ctx *kong.Context, flag *kong.Flag, item *yaml.Node) (parts []string, err error) {
-	if !takesPairs(flag) || item.Kind != yaml.MappingNode {
-		text, err := scalarText(item, flag)
-		switch {
-		case err != nil || text == "":
-			return nil, err
-		case flag.IsMap() && !strings.Contains(text, "="):
-			return nil, fmt.Errorf("line %d: expected NAME=VALUE, got %q", item.Line, text)
-		}
-		return []string{text}, nil
+func itemParts(flag *kong.Flag, item *yaml.Node) ([]string, error) {
+	if takesPairs(flag) && item.Kind == yaml.MappingNode {
+		return mapParts(flag, item)
 	}
-	isList := func(name string) bool { return takesList(ctx, flag, name) }
-	if item, err = r.rejoinLists(item, isList); err != nil {
+	text, err := scalarText(item, flag)
+	switch {
+	case err != nil || text == "":
 		return nil, err
+	case flag.IsMap() && !strings.Contains(text, "="):
+		return nil, fmt.Errorf("line %d: expected NAME=VALUE, got %q", item.Line, text)
 	}
+	return []string{text}, nil
+}
+
+// mapParts returns a map's entries as NAME=VALUE. Under node-flag, a value may be a list, as for a key of serve.
+func mapParts(flag *kong.Flag, m *yaml.Node) (parts []string, err error) {
 	var pairs map[string]yaml.Node
-	if err := item.Decode(&pairs); err != nil {
-		return nil, fmt.Errorf("line %d: %w", item.Line, err)
+	if err := m.Decode(&pairs); err != nil {
+		return nil, fmt.Errorf("line %d: %w", m.Line, err)
 	}
 	for _, name := range slices.Sorted(maps.Keys(pairs)) {
-		node := pairs[name]
-		values := []*yaml.Node{&node}
-		if isList(name) {
-			values = listItems(&node)
+		value := pairs[name]
+		if m.Style == yaml.FlowStyle && value.Tag == "!!null" && value.Value == "" { // as B has in {name: A,B}
+			return nil, fmt.Errorf("line %d: %q has no value; write NAME: VALUE or NAME: null, and quote a value that contains a comma", value.Line, name)
 		}
-		for _, value := range values {
-			text, err := scalarText(cmp.Or(value.Alias, value), flag)
+		items := []*yaml.Node{&value}
+		if flag.Name == "node-flag" {
+			items = listItems(&value)
+		}
+		var texts []string
+		for _, item := range items {
+			text, err := scalarText(cmp.Or(item.Alias, item), flag)
 			if err != nil {
 				return nil, err
 			}
 			if text != "" {
-				parts = append(parts, name+"="+text)
+				texts = append(texts, text)
 			}
+		}
+		if len(texts) > 0 {
+			parts = append(parts, name+"="+strings.Join(texts, ","))
 		}
 	}
 	return parts, nil
+}
+
+// listItems returns the items of a list, or else the node itself.
+func listItems(n *yaml.Node) []*yaml.Node {
+	if list := cmp.Or(n.Alias, n); list.Kind == yaml.SequenceNode {
+		return list.Content
+	}
+	return []*yaml.Node{n}
 }
 
 // scalarText returns a YAML scalar as it would be written on the command line.

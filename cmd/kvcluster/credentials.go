@@ -24,18 +24,16 @@ type credentialFlags struct {
 
 	role    auth.Role    // of the token that KeyFile yields
 	ownNode bool         // KeyFile is for the node in this process, and may be a pipe that only that can read
-	log     *slog.Logger // receives the errors of reloading the files; see useLog
+	log     *slog.Logger // receives the errors of reloading the files
 }
 
 // AfterApply takes the role from the command's tag. The parser calls it.
-func (f *credentialFlags) AfterApply(line *kong.Context) (err error) {
+func (f *credentialFlags) AfterApply(line *kong.Context, root *commands) (err error) {
+	f.log = root.log
 	f.ownNode = runsOwnNode(line)
 	f.role, err = auth.ParseRole(line.Selected().Tag.Get("role"))
 	return err
 }
-
-// useLog is called before the command runs.
-func (f *credentialFlags) useLog(log *slog.Logger) { f.log = log }
 
 // noLog is for a file that is read only once.
 var noLog = slog.New(slog.DiscardHandler)

@@ -17,7 +17,7 @@ import (
 var foreignVariable = regexp.MustCompile(`^KVCLUSTER_(CI$|TEST_)|_SERVICE_(HOST|PORT)|_PORT_[0-9]`)
 
 // warnIgnored logs settings that were given but have no effect. file may be nil.
-func warnIgnored(log *slog.Logger, line *kong.Context, c *commands, file *fileResolver) {
+func warnIgnored(log *slog.Logger, line *kong.Context, file *fileResolver) {
 	command := line.Selected().Path()
 	remedy := "kvcluster " + command + " --help lists what it reads"
 	if runsOwnNode(line) {
@@ -34,9 +34,6 @@ func warnIgnored(log *slog.Logger, line *kong.Context, c *commands, file *fileRe
 	default:
 		log.Warn("this command ignores the listed environment variables; "+remedy, "variables", strings.Join(unread, " "))
 	}
-	if ignoresConfig(c, file) {
-		log.Warn("configuration file ignored; give --config FILE once, in that form", "file", c.Config)
-	}
 	if file != nil {
 		if file.moreDocuments {
 			log.Warn("only the first YAML document is used; merge or remove the others", "file", file.path)
@@ -49,11 +46,6 @@ func warnIgnored(log *slog.Logger, line *kong.Context, c *commands, file *fileRe
 		}
 	}
 	warnIgnoredFlags(log, line, command)
-}
-
-// ignoresConfig reports whether the parser has found another --config than the file that was loaded, which may be nil.
-func ignoresConfig(c *commands, file *fileResolver) bool {
-	return c.Config != "" && (file == nil || kong.ExpandPath(file.path) != c.Config)
 }
 
 // readVariables says for each variable of any command whether the selected command reads it.

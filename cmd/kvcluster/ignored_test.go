@@ -31,7 +31,7 @@ func TestRouterNamesTheVariablesOfItsNode(t *testing.T) {
 // A router with the report role routes and appears in the status, but its token redirects nothing.
 func TestEmptyConfigurationValuesAreNamed(t *testing.T) {
 	cleanEnvironment(t)
-	file := inputFile(t, "group:\nnode-name: ''\nlisten:\nengine-key-file: null\nnode-flag: {zone: , weight: 2}\n")
+	file := inputFile(t, "group:\nnode-name: ''\nlisten:\nengine-key-file: null\nnode-flag:\n  zone:\n  weight: 2\n")
 	p := startRouter(t, "proxy", anyNodePort, newEngineSlot(t).URL, "--config", file)
 	p.awaitLog(`keys are empty.*keys="group node-flag.zone node-name"`) // the command line has --listen
 }
@@ -73,7 +73,7 @@ func newSettingsRig(t *testing.T) *settingsRig {
 // named returns the words of the warnings for a command line.
 func (r *settingsRig) named(line *kong.Context) []string {
 	r.log.Reset()
-	warnIgnored(newLogger(&r.log, false, false), line, &r.c, &r.file)
+	warnIgnored(newLogger(&r.log, false, false), line, &r.file)
 	var words []string
 	for text := range strings.Lines(r.log.String()) {
 		words = append(words, strings.Fields(strings.Trim(text[strings.LastIndex(text, "=")+1:], "\"\n"))...)
@@ -210,7 +210,7 @@ func TestSettingsThatOthersDisable(t *testing.T) {
 	file := inputFile(t, "data: /nowhere\n")
 	token := inputFile(t, "secret-for-admin")
 	for args, want := range map[string]string{ // each ends with a usage error, or at once
-		"version -vc " + file:                              "configuration file ignored",
+		"version -vc " + file:                              "keys=data",
 		"proxy http://h -s n --drain=0s -c " + file:        "keys=data",
 		"picker http://h --drain=0s --token-file " + token: "flag=--token-file",
 		"query --rank 1 -t x":                              "ignored without --explain",

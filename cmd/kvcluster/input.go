@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"math"
 	"os"
-	"regexp"
 	"strconv"
 	"strings"
 
+	"github.com/docker/go-units"
 	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
 
@@ -45,23 +45,17 @@ func decodeText(raw []byte) string {
 	return string(text)
 }
 
-var sizePattern = regexp.MustCompile(`^([0-9]*\.?[0-9]+(?:E\+?[0-9]+)?) *([KMGT]?)I?B?$`)
-
-// parseSize reads a number of bytes with an optional K, M, G or T (powers of 1024).
+// parseSize reads a number of bytes with an optional K, M, G or T (powers of 1024). "" is 0.
 func parseSize(s string) (uint64, error) {
 	if s == "" {
 		return 0, nil
 	}
-	if m := sizePattern.FindStringSubmatch(strings.ToUpper(strings.TrimSpace(s))); m != nil {
-		v, err := strconv.ParseFloat(m[1], 64)
-		if m[2] != "" {
-			v = math.Ceil(math.Ldexp(v, 10*(1+strings.Index("KMGT", m[2])))) // rounding down to 0 would mean unlimited
-		}
-		if err == nil && v == math.Trunc(v) && v <= 1<<63 {
-			return uint64(v), nil
-		}
-	} else if v, err := strconv.ParseUint(s, 0, 63); err == nil { // YAML's 1_000_000 and 0x100000
-		return v, nil
+	size, err := units.RAMInBytes(strings.TrimSuffix(strings.TrimSpace(s), "i")) // Kubernetes writes 4Gi
+	// The library truncates. A size that became 0 would mean unlimited, and 1.5 lacks its unit.
+	plain, plainErr := strconv.ParseFloat(s, 64)
+	truncated := size == 0 && strings.ContainsAny(s, "123456789") || plainErr == nil && plain != float64(size)
+	if err != nil || truncated || size < 0 || size == math.MaxInt64 {
+		return 0, fmt.Errorf("%q is not a size like 512M or 24G", s)
 	}
-	return 0, fmt.Errorf("%q is not a size like 512M or 24G", s)
+	return uint64(size), nil
 }

@@ -7,6 +7,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -39,7 +40,7 @@ const (
 
 // commands is the whole command line. A command that calls a node has the role that it needs as a tag.
 type commands struct {
-	Config  string `help:"YAML file with flag names as keys. Flags and environment variables override it." type:"existingfile" placeholder:"FILE" short:"c"`
+	Config  string `help:"YAML file with flag names as keys. Flags and environment variables override it." type:"path" placeholder:"FILE" short:"c"`
 	Verbose bool   `help:"Log debug messages." short:"v"`
 	LogJSON bool   `help:"Log as JSON lines instead of text." name:"log-json"`
 
@@ -76,6 +77,16 @@ type commands struct {
 	Mock   mockCmd   `cmd:"" role:"register" section:"for tests" help:"Run mock inference workers that publish real event streams."`
 	Replay replayCmd `cmd:"" role:"register" section:"for tests" help:"Publish a recorded stream of event batches, or record one."`
 	Bench  benchCmd  `cmd:"" section:"for tests" help:"Run benchmarks with checked results."`
+
+	stderr io.Writer
+	file   *fileResolver // of --config, or nil
+	log    *slog.Logger
+}
+
+// AfterApply creates the log. The parser calls it before the hooks of the selected command.
+func (c *commands) AfterApply() error {
+	c.log = newLogger(cmp.Or(c.stderr, io.Discard), c.Verbose, c.LogJSON)
+	return nil
 }
 
 // app is the environment that every command's Run receives. It is immutable.
@@ -128,7 +139,7 @@ func main() {
 // run parses args and runs the command; it returns the exit code. It is main
 // without the process, for tests.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	var c commands
+	c := commands{stderr: stderr}
 	code := -1
 	switch {
 	case len(args) == 0:
@@ -140,17 +151,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	}
 	args = joinNegatives(args)
 	dropEmpty()
-	options := []kong.Option{kong.Writers(stdout, stderr), kong.Exit(func(n int) { code = n })}
-	var resolver *fileResolver
-	if file := configFile(args); file != "" {
-		var err error
-		if resolver, err = newFileResolver(file); err != nil {
-			fmt.Fprintln(stderr, "kvcluster:", err)
-			return exitUsage
-		}
-		options = append(options, kong.Resolvers(resolver))
-	}
-	parser, err := newParser(&c, options...)
+	parser, err := newParser(&c, kong.Writers(stdout, stderr), kong.Exit(func(n int) { code = n }))
 	if err != nil {
 		fmt.Fprintln(stderr, "kvcluster: the command line is defined wrongly:", err)
 		return exitFailed
@@ -164,21 +165,18 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		return code
 	}
 	if err == nil {
-		err = combinePairs(kctx, resolver)
+		err = combinePairs(kctx, c.file)
 	}
 	if err == nil {
-		err = refuseIgnoredGuards(kctx, &c, resolver)
+		err = refuseIgnoredGuards(kctx, c.file)
 	}
 	if err != nil {
 		fmt.Fprintln(stderr, "kvcluster:", err)
 		fmt.Fprintln(stderr, "Try: kvcluster", helpFor(err))
 		return exitUsage
 	}
-	a := &app{ctx: ctx, stdout: stdout, stderr: stderr, log: newLogger(stderr, c.Verbose, c.LogJSON)}
-	if caller, ok := kctx.Selected().Target.Addr().Interface().(interface{ useLog(*slog.Logger) }); ok {
-		caller.useLog(a.log)
-	}
-	warnIgnored(a.log, kctx, &c, resolver)
+	a := &app{ctx: ctx, stdout: stdout, stderr: stderr, log: c.log}
+	warnIgnored(a.log, kctx, c.file)
 	err = kctx.Run(a)
 	if ctx.Err() != nil && strings.HasPrefix(kctx.Command(), "bench ") {
 		fmt.Fprintln(stderr, "kvcluster: the benchmark was interrupted; any results are incomplete")
@@ -197,6 +195,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 func newParser(c *commands, options ...kong.Option) (*kong.Kong, error) {
 	return kong.New(c, slices.Concat(pathMappers, options, []kong.Option{
 		kong.Name("kvcluster"),
+		kong.Bind(c),
 		kong.Description("A sharded index of LLM KV caches: which worker already holds how much of a prompt.\n\n" +
 			"Start with: kvcluster demo\n\nWith engines of your own: kvcluster proxy URL..., then status\n\n" +
 			"Exit codes: 0 done, 1 failed, 2 invalid usage, 3 not found, 4 no node answers"),

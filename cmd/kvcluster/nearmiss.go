@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"github.com/alecthomas/kong"
-	"go.yaml.in/yaml/v3"
 )
 
 // guards are the flags without which a command changes or exposes what its user meant to protect. A setting that
@@ -45,9 +44,8 @@ func refuseOneDash(app *kong.Application, args []string) error {
 
 // refuseIgnoredGuards refuses the variables and configuration keys that look like a guard of the command, and have no
 // effect. file may be nil.
-func refuseIgnoredGuards(line *kong.Context, c *commands, file *fileResolver) error {
+func refuseIgnoredGuards(line *kong.Context, file *fileResolver) error {
 	variables := strayVariables(line)
-	path, keys := unreadKeys(c, file)
 	for _, name := range guards {
 		f := flagNamed(line, name)
 		if f == nil || isGiven(line, f) || f.Tag.Group == ownNodeGroup && !runsOwnNode(line) {
@@ -58,8 +56,8 @@ func refuseIgnoredGuards(line *kong.Context, c *commands, file *fileResolver) er
 				return fmt.Errorf("the environment variable %q has no effect: give --%s, or unset it", variable, name)
 			}
 		}
-		if slices.Contains(keys, name) {
-			return fmt.Errorf("the key %s in %s has no effect: give --config FILE once, in that form, and keep all keys in the file's first YAML document", name, path)
+		if file != nil && slices.Contains(file.unreadKeys, name) {
+			return fmt.Errorf("the key %s in %s has no effect: keep all keys in the file's first YAML document", name, file.path)
 		}
 	}
 	return nil
@@ -77,28 +75,6 @@ func strayVariables(line *kong.Context) (stray []string) {
 		}
 	}
 	return stray
-}
-
-// unreadKeys returns the keys of the YAML documents that were given, but not used.
-func unreadKeys(c *commands, file *fileResolver) (path string, keys []string) {
-	used := 1
-	if ignoresConfig(c, file) {
-		used = 0
-		file, _ = newFileResolver(c.Config) // an unreadable file gets only the warning
-	}
-	if file == nil {
-		return "", nil
-	}
-	decoder := yaml.NewDecoder(strings.NewReader(file.text))
-	for i := 0; ; i++ {
-		var document map[string]yaml.Node
-		if decoder.Decode(&document) != nil {
-			return file.path, keys
-		}
-		if i >= used {
-			keys = slices.AppendSeq(keys, maps.Keys(document))
-		}
-	}
 }
 
 // letters returns a name without its case and separators.

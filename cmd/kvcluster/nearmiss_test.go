@@ -35,7 +35,7 @@ func TestNearMissesOfGuardsAreRefused(t *testing.T) {
 		{"KVCLUSTER_DRYRUN", "import --server 127.0.0.1:1 " + one, "give --dry-run"},
 		{"KVCLUSTER_ADMIN_TOKENFILE", "serve --listen 127.0.0.1:0", "give --admin-token-file"},
 		{"", "dynamo --config " + twoDocuments, "the key shadow"},
-		{"", "dynamo -c" + one, "the key shadow"},
+		{"", "dynamo -c" + one + " --config " + twoDocuments, "more than once"},
 	} {
 		cleanEnvironment(t)
 		t.Run(c.variable+" "+strings.Fields(c.line)[0], func(t *testing.T) {
@@ -62,7 +62,7 @@ func TestGuardsRefuseNoWorkingLine(t *testing.T) {
 			err = refuseOneDash(r.parser.Model, args)
 		}
 		if err == nil {
-			err = refuseIgnoredGuards(line, &r.c, nil)
+			err = refuseIgnoredGuards(line, nil)
 		}
 		if err != nil {
 			t.Errorf("%s: %v", text, err)

@@ -10,7 +10,6 @@ import (
 	"regexp"
 	"runtime"
 	"runtime/debug"
-	"strings"
 	"time"
 
 	"github.com/coreos/go-systemd/v22/activation"
@@ -34,17 +33,11 @@ func (f engineKeyFlag) engineKey() (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("%w: --engine-key-file: %w", errUsage, err)
 	}
-	var words []string
-	for _, line := range secretLines(raw) {
-		words = append(words, strings.Fields(line)...)
+	key, err := parseEngineKey(raw)
+	if err != nil {
+		return "", fmt.Errorf("%w: --engine-key-file %s: %w", errUsage, f.EngineKeyFile, err)
 	}
-	if all := strings.Fields(decodeText(raw)); len(all) == 1 { // an engine's key may begin with #
-		words = all
-	}
-	if len(words) != 1 {
-		return "", fmt.Errorf("%w: --engine-key-file %s has %d words outside # comment lines; expected only the key", errUsage, f.EngineKeyFile, len(words))
-	}
-	return words[0], nil
+	return key, nil
 }
 
 // spreadFlag is shared by the commands that query the index for their clients.

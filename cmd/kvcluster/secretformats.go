@@ -2,15 +2,16 @@ package main
 
 import (
 	"bytes"
+	"crypto/tls"
 	"crypto/x509"
 	"encoding/base64"
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"iter"
 	"regexp"
 	"slices"
 	"strings"
+	"unicode"
 )
 
 const (
@@ -19,24 +20,21 @@ const (
 	maxTokens, maxKeys = 256, 8
 )
 
-// textLines splits text with any encoding mark and line ending into trimmed lines.
-func textLines(raw []byte) []string {
+// textLines splits text with any line ending into trimmed lines, of which comments are empty. An invisible character
+// is an error, because it would hide a PEM block or change a key.
+func textLines(raw []byte) ([]string, error) {
 	lines := strings.Split(strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(decodeText(raw)), "\n")
 	for i, line := range lines {
-		lines[i] = strings.TrimSpace(strings.TrimPrefix(line, "\ufeff")) // concatenated files have several marks
-	}
-	return lines
-}
-
-// secretLines yields the lines that are neither blank nor comments, with their numbers.
-func secretLines(raw []byte) iter.Seq2[int, string] {
-	return func(yield func(int, string) bool) {
-		for i, line := range textLines(raw) {
-			if line != "" && line[0] != '#' && !yield(i+1, line) {
-				return
+		if lines[i] = strings.TrimSpace(line); strings.HasPrefix(lines[i], "#") {
+			lines[i] = ""
+		}
+		for _, r := range lines[i] {
+			if unicode.Is(unicode.Cf, r) {
+				return nil, fmt.Errorf("line %d contains the invisible character %U, which copying or joining files can leave; remove it", i+1, r)
 			}
 		}
 	}
+	return lines, nil
 }
 
 // bearerToken is the token syntax of RFC 6750.
@@ -46,12 +44,18 @@ var errNoToken = errors.New("the file has no token; create one with: openssl ran
 
 // parseTokens reads one token per line. An empty list is valid.
 func parseTokens(raw []byte) (tokens []string, err error) {
-	for n, line := range secretLines(raw) {
+	lines, err := textLines(raw)
+	if err != nil {
+		return nil, err
+	}
+	for i, line := range lines {
 		switch {
+		case line == "":
+			continue
 		case !bearerToken.MatchString(line):
-			return nil, fmt.Errorf("line %d is not a token: write one token per line, with only letters, digits and -._~+/= and no quotes", n)
+			return nil, fmt.Errorf("line %d is not a token: write one token per line, with only letters, digits and -._~+/= and no quotes", i+1)
 		case len(line) < minTokenLength || len(line) > maxTokenLength:
-			return nil, fmt.Errorf("the token on line %d has %d characters; expected %d to %d (create one with: openssl rand -hex 32)", n, len(line), minTokenLength, maxTokenLength)
+			return nil, fmt.Errorf("the token on line %d has %d characters; expected %d to %d (create one with: openssl rand -hex 32)", i+1, len(line), minTokenLength, maxTokenLength)
 		case len(tokens) == maxTokens:
 			return nil, fmt.Errorf("the file has more than %d tokens; remove unused ones", maxTokens)
 		}
@@ -78,24 +82,26 @@ func parseKeys(raw []byte) ([][]byte, error) {
 	if err == nil {
 		return keys, nil
 	}
-	if key := decodeKey(strings.TrimSpace(decodeText(raw))); key != nil { // base64 wrapped over lines
-		return [][]byte{key}, nil
-	}
 	if isKeySize(raw) {
 		return [][]byte{raw}, nil
 	}
-	return nil, fmt.Errorf("%w; the file has %d bytes, and a key has 16, 24 or 32: raw, or one per line as hex or base64 (create one with: openssl rand -hex 32)", err, len(raw))
+	return nil, fmt.Errorf("%w; the file has %d bytes, and a key has 16, 24 or 32: raw, or one per line as hex or base64, not wrapped (create one with: openssl rand -hex 32)", err, len(raw))
 }
 
 func parseKeyLines(raw []byte) (keys [][]byte, err error) {
-	for n, line := range secretLines(raw) {
+	lines, err := textLines(raw)
+	if err != nil {
+		return nil, err
+	}
+	for i, line := range lines {
 		key := decodeKey(line)
 		switch {
+		case line == "":
 		case key == nil:
-			return nil, fmt.Errorf("line %d is not a key", n)
+			return nil, fmt.Errorf("line %d is not a key", i+1)
 		case slices.ContainsFunc(keys, func(k []byte) bool { return bytes.Equal(k, key) }):
 		case len(keys) == maxKeys:
-			return nil, fmt.Errorf("line %d exceeds the limit of %d keys", n, maxKeys)
+			return nil, fmt.Errorf("line %d exceeds the limit of %d keys", i+1, maxKeys)
 		default:
 			keys = append(keys, key)
 		}
@@ -107,12 +113,47 @@ func parseKeyLines(raw []byte) (keys [][]byte, err error) {
 }
 
 // cleanPEM removes the encoding mark and indentation, which encoding/pem does not accept.
-func cleanPEM(raw []byte) []byte { return []byte(strings.Join(textLines(raw), "\n")) }
+func cleanPEM(raw []byte) ([]byte, error) {
+	lines, err := textLines(raw)
+	return []byte(strings.Join(lines, "\n")), err
+}
 
 func parseCertificates(raw []byte) (*x509.CertPool, error) {
+	text, err := cleanPEM(raw)
+	if err != nil {
+		return nil, err
+	}
 	pool := x509.NewCertPool()
-	if !pool.AppendCertsFromPEM(cleanPEM(raw)) {
+	if !pool.AppendCertsFromPEM(text) {
 		return nil, errors.New("no PEM certificate found; expected a -----BEGIN CERTIFICATE----- block")
 	}
 	return pool, nil
+}
+
+// parseKeyPair reads a PEM certificate chain and its private key.
+func parseKeyPair(chain, key []byte) (tls.Certificate, error) {
+	chain, err := cleanPEM(chain)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	if key, err = cleanPEM(key); err != nil {
+		return tls.Certificate{}, fmt.Errorf("key file: %w", err)
+	}
+	return tls.X509KeyPair(chain, key)
+}
+
+// parseEngineKey reads the one API key of a file.
+func parseEngineKey(raw []byte) (string, error) {
+	lines, err := textLines(raw)
+	if err != nil {
+		return "", err
+	}
+	words := strings.Fields(strings.Join(lines, " "))
+	if all := strings.Fields(decodeText(raw)); len(all) == 1 { // an engine's key may begin with #
+		words = all
+	}
+	if len(words) != 1 {
+		return "", fmt.Errorf("the file has %d words outside # comment lines; expected only the key", len(words))
+	}
+	return words[0], nil
 }

@@ -15,7 +15,7 @@ import (
 func asSaved(a, b string) []string {
 	utf16, _ := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(a + "\r\n" + b + "\r\n")
 	return []string{
-		a + "\n" + b, a + "\r\n" + b + "\r\n", a + "\r" + b + "\r", "\ufeff" + a + "\n\ufeff" + b + "\n", utf16,
+		a + "\n" + b, a + "\r\n" + b + "\r\n", a + "\r" + b + "\r", "\ufeff" + a + "\n" + b + "\n", utf16,
 		"# current\n\n  " + a + " \t\n\t# old\n" + b + "\u00a0\n\n",
 	}
 }
@@ -47,6 +47,25 @@ func TestSecretFileFormats(t *testing.T) {
 	}
 	if _, err := parseKeys([]byte(a + "\nsecret\n")); err == nil || !strings.Contains(err.Error(), "line 2") || strings.Contains(err.Error(), "secret") {
 		t.Errorf("a bad second key: %v", err)
+	}
+}
+
+func TestJoinedAndWrappedFilesAreRefusedByLine(t *testing.T) {
+	a := strings.Repeat("a", 32)
+	joined := []byte("\ufeff" + a + "\n\ufeff" + a + "\n")
+	_, tokens := parseTokens(joined)
+	_, keys := parseKeys(joined)
+	_, certificates := parseCertificates(joined)
+	_, pair := parseKeyPair(joined, nil)
+	_, engine := parseEngineKey(joined)
+	for i, err := range []error{tokens, keys, certificates, pair, engine} {
+		if err == nil || !strings.Contains(err.Error(), "line 2 contains the invisible character U+FEFF") {
+			t.Errorf("format %d: %v", i, err)
+		}
+	}
+	key := base64.StdEncoding.EncodeToString([]byte(a))
+	if _, err := parseKeys([]byte(key[:32] + "\n" + key[32:])); err == nil || !strings.Contains(err.Error(), "line 2 is not a key") {
+		t.Errorf("wrapped base64: %v", err)
 	}
 }
 

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -55,7 +54,8 @@ func exportRanks(workers []api.Worker) ([]exportedRank, error) {
 func parseWorkerFile(raw []byte) ([]exportedRank, error) {
 	text := decodeText(raw)
 	decoder := json.NewDecoder(strings.NewReader(text))
-	var entries []json.RawMessage
+	decoder.UseNumber()
+	var entries []any
 	err := decoder.Decode(&entries)
 	if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
 		return nil, fmt.Errorf("line %d: invalid JSON: %w", 1+strings.Count(text[:min(int(syntax.Offset), len(text))], "\n"), err)
@@ -98,8 +98,8 @@ type rankKey struct {
 	rank     uint32
 }
 
-func parseWorkerEntry(entry json.RawMessage) ([]exportedRank, error) {
-	entry = plainIntegers(entry)
+func parseWorkerEntry(value any) ([]exportedRank, error) {
+	entry, _ := json.Marshal(wholeNumbers(value)) // it was decoded from JSON
 	var worker api.Worker
 	if json.Unmarshal(entry, &worker) == nil && len(worker.Listeners) > 0 {
 		return exportRanks([]api.Worker{worker})
@@ -115,12 +115,23 @@ func parseWorkerEntry(entry json.RawMessage) ([]exportedRank, error) {
 	return []exportedRank{r}, err
 }
 
-// stringOrZeroFraction matches a whole JSON string, so that its content is skipped, or a number like 16.0.
-var stringOrZeroFraction = regexp.MustCompile(`("(?:[^"\\]|\\.)*")|(\d)\.0+([\s,}\]])`)
-
-// plainIntegers rewrites 16.0 as 16 in valid JSON. Data frame libraries write integers that way.
-func plainIntegers(entry []byte) []byte {
-	return stringOrZeroFraction.ReplaceAll(entry, []byte("$1$2$3"))
+// wholeNumbers turns 16.0 into 16 throughout a decoded value. Data frame libraries write integers that way.
+func wholeNumbers(value any) any {
+	switch v := value.(type) {
+	case json.Number:
+		if whole, fraction, _ := strings.Cut(v.String(), "."); strings.Trim(fraction, "0") == "" {
+			return json.Number(whole)
+		}
+	case map[string]any:
+		for name, field := range v {
+			v[name] = wholeNumbers(field)
+		}
+	case []any:
+		for i, item := range v {
+			v[i] = wholeNumbers(item)
+		}
+	}
+	return value
 }
 
 // warnOfPaddedNames reports each text with surrounding white space or invisible characters once, in any field.

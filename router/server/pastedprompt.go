@@ -1,13 +1,13 @@
 package server
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"math"
 	"strconv"
 	"strings"
-	"unicode"
 )
 
 // maxPromptFields bounds the memory for an object's fields. No request or response has nearly as many.
@@ -142,10 +142,6 @@ func promptField(fields map[string]json.RawMessage) (found string, err error) {
 	return found, nil
 }
 
-func isSeparator(r rune) bool {
-	return r == ',' || r == ';' || r == '[' || r == ']' || unicode.IsSpace(r)
-}
-
 // parseNumbers converts one list of numbers to a JSON array.
 func parseNumbers(text string, hashes bool) (json.RawMessage, error) {
 	if _, rest, _ := strings.Cut(text, "]"); strings.Contains(rest, "[") {
@@ -154,29 +150,23 @@ func parseNumbers(text string, hashes bool) (json.RawMessage, error) {
 	if strings.Count(text, "[") != strings.Count(text, "]") {
 		return nil, errors.New("the prompt has unbalanced brackets; check whether it is truncated")
 	}
-	array := append(make([]byte, 0, len(text)+2), '[')
-	for n := 1; ; n++ {
-		start := strings.IndexFunc(text, func(r rune) bool { return !isSeparator(r) })
-		if start < 0 {
-			return append(array, ']'), nil
+	list := strings.TrimRight(strings.TrimLeft(strings.ReplaceAll(text, ";", ","), "[ \t\r\n"), "], \t\r\n")
+	array := append(make([]byte, 0, len(list)+2), '[')
+	n := 0
+	for entry := range strings.SplitSeq(list, ",") {
+		if list != "" && strings.TrimSpace(entry) == "" { // it would shift all later tokens
+			return nil, fmt.Errorf("the prompt has an empty entry at number %d; add the number or remove the separator", n+1)
 		}
-		gap := text[:start]
-		if commas := strings.Count(gap, ",") + strings.Count(gap, ";"); commas > min(n-1, 1) { // it would shift all later tokens
-			return nil, fmt.Errorf("the prompt has an empty entry at number %d; add the number or remove the separator", n)
-		}
-		word := text[start:]
-		if end := strings.IndexFunc(word, isSeparator); end >= 0 {
-			word = word[:end]
-		}
-		text = text[start+len(word):]
-		if n > 1 {
+		for word := range strings.FieldsSeq(entry) {
+			n++
+			var err error
+			if array, err = appendNumber(array, word, hashes); err != nil {
+				return nil, fmt.Errorf("number %d of the prompt, %.40q, %w", n, word, err)
+			}
 			array = append(array, ',')
 		}
-		var err error
-		if array, err = appendNumber(array, word, hashes); err != nil {
-			return nil, fmt.Errorf("number %d of the prompt, %.40q, %w", n, word, err)
-		}
 	}
+	return append(bytes.TrimSuffix(array, []byte(",")), ']'), nil
 }
 
 var (

@@ -27,7 +27,7 @@ func TestLine(t *testing.T) {
 	if err := Line(&b, prev, now); err != nil {
 		t.Fatal(err)
 	}
-	want := "03:04:07 nodes=1/2 streams=1/1 events/s=2k held=1.5M lag=1.5ms gaps=0 orphans=0 degraded=0 memory=64.0 MiB striped=0 balance=1.25\n"
+	want := "03:04:07 nodes=1/2 streams=1/1 events/s=2k held=1.5M lag=1.5ms gaps=0 orphans=0 degraded=0 memory=64 MiB striped=0 balance=1.25\n"
 	if b.String() != want {
 		t.Errorf("got  %swant %s", b.String(), want)
 	}

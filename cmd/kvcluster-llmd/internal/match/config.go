@@ -11,6 +11,9 @@ import (
 	"regexp"
 	"time"
 
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
+
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/client/prompthash"
 )
@@ -107,7 +110,8 @@ func readToken(path string) (string, error) {
 
 // firstToken returns the first line that is neither blank nor a comment.
 func firstToken(file []byte) (token string, ok bool) {
-	for line := range bytes.Lines(bytes.TrimPrefix(file, []byte("\ufeff"))) {
+	text, _, _ := transform.Bytes(unicode.BOMOverride(transform.Nop), file) // these decoders replace invalid input
+	for line := range bytes.Lines(text) {
 		if line = bytes.TrimSpace(line); len(line) > 0 && line[0] != '#' {
 			return string(line), bearerToken.Match(line)
 		}

@@ -154,12 +154,18 @@ func TestBadParametersNameTheRemedy(t *testing.T) {
 	}
 }
 
+func TestTokenFileInUTF16(t *testing.T) {
+	if token, ok := firstToken([]byte("\xff\xfea\x00b\x00\r\x00\n\x00")); !ok || token != "ab" {
+		t.Errorf("token %q", token)
+	}
+}
+
 func FuzzFirstToken(f *testing.F) {
 	f.Add("\ufeff# comment\r\n\r\n abc== \nnext")
 	f.Add("a\rb")
 	f.Fuzz(func(t *testing.T, file string) {
 		token, ok := firstToken([]byte(file))
-		if ok && (token == "" || !strings.Contains(file, token) || strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r > '~' })) {
+		if ok && (token == "" || !strings.Contains(strings.ReplaceAll(file, "\x00", ""), token) || strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r > '~' })) {
 			t.Errorf("token %q is not fit for a header", token)
 		}
 	})
