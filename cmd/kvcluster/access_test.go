@@ -16,6 +16,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/bench/mockfleet"
 	"github.com/kvcluster/kvcluster/chaos/mock/mockengine"
+	"github.com/kvcluster/kvcluster/router/auth"
 )
 
 // selfSigned returns a PEM certificate for 127.0.0.1 and its key.
@@ -88,7 +89,7 @@ func TestCommandsWithHTTPSAndTokens(t *testing.T) {
 	_, peerLog := beside(t, "serve", "--listen", "127.0.0.1:0", "--peers", "https://"+node, "--peer-ca-file", ca, "--peer-token-file", query)
 	eventually(t, "a peer loads the dump", func() bool { return strings.Contains(peerLog.String(), "loaded the peer's dump") })
 
-	following, err := clientToken("--token-file", query, noLog)
+	following, err := auth.FileToken("--token-file", query, noLog)
 	if err != nil {
 		t.Fatal(err)
 	}

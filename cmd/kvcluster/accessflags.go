@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/cluster/node/keyring"
+	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/server"
 )
 
@@ -21,7 +22,7 @@ type httpsFlags struct {
 }
 
 // serverTLS follows the files of the flags. It returns nil without them.
-func (f *httpsFlags) serverTLS(files *secrets) (*tls.Config, error) {
+func (f *httpsFlags) serverTLS(files *auth.Files) (*tls.Config, error) {
 	prefix, certFile, keyFile := cmp.Or(f.tlsPrefix, "--tls"), f.TLSCertFile, f.TLSKeyFile
 	if certFile == "" && keyFile == "" {
 		return nil, nil
@@ -30,8 +31,8 @@ func (f *httpsFlags) serverTLS(files *secrets) (*tls.Config, error) {
 		return nil, fmt.Errorf("HTTPS needs both %s-cert-file and %[1]s-key-file", prefix)
 	}
 	var current atomic.Pointer[tls.Certificate]
-	err := files.load(prefix+"-cert-file", func(contents [][]byte) error {
-		cert, err := parseKeyPair(contents[0], contents[1])
+	err := files.Load(prefix+"-cert-file", func(contents [][]byte) error {
+		cert, err := auth.ParseKeyPair(contents[0], contents[1])
 		if err != nil {
 			return fmt.Errorf("%w; expected a PEM certificate and its unencrypted key in %s-key-file %s", err, prefix, keyFile)
 		}
@@ -57,7 +58,7 @@ type accessFlags struct {
 }
 
 // access loads all files but the key's.
-func (f *accessFlags) access(files *secrets) (a server.Access, err error) {
+func (f *accessFlags) access(files *auth.Files) (a server.Access, err error) {
 	if !f.Insecure {
 		a.Closure = &server.Closure{}
 	}
@@ -68,9 +69,9 @@ func (f *accessFlags) access(files *secrets) (a server.Access, err error) {
 	a.Register, errs[3] = loadTokenSet(files, "--register-token-file", f.RegisterTokenFile)
 	a.Route, errs[4] = loadTokenSet(files, "--route-token-file", f.RouteTokenFile)
 	a.Admin, errs[5] = loadTokenSet(files, "--admin-token-file", f.AdminTokenFile)
-	a.PeerTLS, _, errs[6] = clientTLS("--peer-ca-file", f.PeerCAFile, noLog)
+	a.PeerTLS, _, errs[6] = auth.TrustFile("--peer-ca-file", f.PeerCAFile, noLog)
 	var token func() string
-	if token, errs[7] = clientToken("--peer-token-file", f.PeerTokenFile, noLog); token != nil {
+	if token, errs[7] = auth.FileToken("--peer-token-file", f.PeerTokenFile, noLog); token != nil {
 		a.PeerToken = token()
 	}
 	if len(f.AllowEngines) > 0 {
@@ -82,10 +83,10 @@ func (f *accessFlags) access(files *secrets) (a server.Access, err error) {
 }
 
 // loadKeys follows a key file.
-func loadKeys(files *secrets, path string, log *slog.Logger) (ring *keyring.Keyring, tokens *server.DerivedTokens, err error) {
+func loadKeys(files *auth.Files, path string, log *slog.Logger) (ring *keyring.Keyring, tokens *server.DerivedTokens, err error) {
 	tokens = &server.DerivedTokens{}
-	err = files.load("--key-file", func(contents [][]byte) error {
-		keys, err := parseKeys(contents[0])
+	err = files.Load("--key-file", func(contents [][]byte) error {
+		keys, err := auth.ParseKeys(contents[0])
 		if err != nil {
 			return err
 		}
@@ -101,18 +102,18 @@ func loadKeys(files *secrets, path string, log *slog.Logger) (ring *keyring.Keyr
 
 // loadTokenSet returns nil without a path. An empty file is a mistake at startup; later it
 // revokes every token of the file.
-func loadTokenSet(files *secrets, flag, path string) (*server.TokenSet, error) {
+func loadTokenSet(files *auth.Files, flag, path string) (*server.TokenSet, error) {
 	if path == "" {
 		return nil, nil
 	}
 	set, starting := &server.TokenSet{}, true
-	return set, files.load(flag, func(contents [][]byte) error {
-		tokens, err := parseTokens(contents[0])
+	return set, files.Load(flag, func(contents [][]byte) error {
+		tokens, err := auth.ParseTokens(contents[0])
 		if err != nil {
 			return err
 		}
 		if starting && len(tokens) == 0 {
-			return errNoToken
+			return auth.ErrNoToken
 		}
 		starting = false
 		set.Replace(tokens)

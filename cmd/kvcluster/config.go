@@ -15,6 +15,8 @@ import (
 
 	"github.com/alecthomas/kong"
 	"go.yaml.in/yaml/v3"
+
+	"github.com/kvcluster/kvcluster/indexer/bounded"
 )
 
 // BeforeResolve adds the file of --config as a source of flags. The parser calls it.
@@ -44,7 +46,7 @@ type fileResolver struct {
 }
 
 func newFileResolver(path string) (*fileResolver, error) {
-	raw, err := readLimited(path, maxSettingsMiB)
+	raw, err := bounded.ReadFile(path, maxSettingsMiB)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("configuration file %s does not exist", path)
 	}

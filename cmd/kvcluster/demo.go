@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"math"
@@ -15,7 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/mock/trace"
+	"github.com/kvcluster/kvcluster/chaos/demo"
 	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/cmd/kvcluster/live"
 	"github.com/kvcluster/kvcluster/router/client"
@@ -45,15 +44,12 @@ Examples:
   kvcluster demo --workers 32 --duration 30s`
 }
 
-// sampleRequests is the length of the generated trace.
-const sampleRequests = 2000
-
 // Run starts the processes and displays them until interrupted, or until all nodes or the workers exit.
 func (c *demoCmd) Run(a *app) error {
 	if c.Nodes < 1 || c.Workers < 1 || c.Speedup < 0 || c.Period <= 0 {
 		return fmt.Errorf("%w: --nodes and --workers must be at least 1, --period above 0 and --speedup not below", errUsage)
 	}
-	played, err := c.load()
+	played, err := demo.LoadTrace(c.Trace)
 	if err != nil {
 		return err
 	}
@@ -83,27 +79,26 @@ func (c *demoCmd) Run(a *app) error {
 		urls = append(urls, n.URL)
 	}
 	traceFile := filepath.Join(dir, "trace.jsonl")
-	if err := writeTrace(traceFile, played); err != nil {
+	if err := demo.WriteTrace(traceFile, played); err != nil {
 		return err
 	}
 	// The replay buffer covers about 15 s at the default speed, so a failover on a busy machine clears no worker.
-	args := []string{"mock", "--quiet", "--trace", traceFile, "--register", urls[0], "--workers", strconv.Itoa(c.Workers), "--model", "demo", "--repeat=-1", "--buffer=2500", "--speedup", strconv.FormatFloat(c.Speedup, 'g', -1, 64)}
+	args := []string{"mock", "--quiet", "--trace", traceFile, "--register", urls[0], "--workers", strconv.Itoa(c.Workers), "--model", demo.Model, "--repeat=-1", "--buffer=2500", "--speedup", strconv.FormatFloat(c.Speedup, 'g', -1, 64)}
 	mock, err := launcher.Run("mock", args...)
 	if err != nil {
 		return err
 	}
 	defer mock.Stop()
-	s := &sample{trace: played, speedup: c.Speedup, began: time.Now(), file: filepath.Join(dir, "prompt.json")}
-	s.command = sampleCommand(os.Args[0], s.file, urls)
-	chat, err := startDemoChat(ctx, urls, c.proxyAddress())
+	s := &demo.Sample{Trace: played, Speedup: c.Speedup, Began: time.Now(), File: filepath.Join(dir, "prompt.json")}
+	chat, err := demo.StartChat(ctx, urls, c.proxyAddress(), version)
 	if err != nil {
 		if ctx.Err() != nil {
 			return nil
 		}
 		return fmt.Errorf("demo: start the proxy: %w", err)
 	}
-	defer chat.stop()
-	fmt.Fprint(a.stdout, routingLine(nodes[0]), chat.text())
+	defer chat.Stop()
+	fmt.Fprint(a.stdout, routingLine(nodes[0]), chatCommand(chat))
 	return c.watch(ctx, a, urls, s, chat, nodes, mock)
 }
 
@@ -153,7 +148,7 @@ func isFree(address string) bool {
 
 // watch draws until ctx is done. The demo invites killing nodes, so it fails only if all nodes or the mock
 // workers have exited.
-func (c *demoCmd) watch(ctx context.Context, a *app, urls []string, s *sample, chat *demoChat, nodes []*rig.Node, mock *rig.Process) error {
+func (c *demoCmd) watch(ctx context.Context, a *app, urls []string, s *demo.Sample, chat *demo.Chat, nodes []*rig.Node, mock *rig.Process) error {
 	cl, err := client.New(strings.Join(urls, ","), 10*time.Second)
 	if err != nil {
 		return err
@@ -174,25 +169,26 @@ func (c *demoCmd) watch(ctx context.Context, a *app, urls []string, s *sample, c
 		<-mock.Ended()
 		cancel()
 	}()
-	fmt.Fprintf(a.stdout, "%d mock workers: %d play a trace, and %d serve chats through the proxy\n", c.Workers+chatEngines, c.Workers, chatEngines)
+	fmt.Fprintf(a.stdout, "%d mock workers: %d play a trace, and %d serve chats through the proxy\n", c.Workers+demo.ChatEngines, c.Workers, demo.ChatEngines)
 	fmt.Fprintf(a.stdout, "dashboard at %s/ui; Ctrl-C stops everything\n", urls[0])
-	go s.run(ctx, cl, c.Period)
+	go s.Run(ctx, cl, c.Period)
+	command := sampleCommand(os.Args[0], s.File, urls)
 	onScreen, drawn := false, 0
 	draw := live.Screen(a.stdout, cl, func(lines int) string {
 		onScreen = true
-		head := processLines(nodes, lines < fullFooterLines) + chat.text()
-		return head + s.text(lines-strings.Count(head, "\n"))
+		head := processLines(nodes, lines < fullFooterLines) + chatCommand(chat)
+		return head + sampleText(s.Latest(), command, lines-strings.Count(head, "\n"))
 	})
 	err = live.Watch(ctx, cl, c.Period, 0, func(prev, now *live.Snapshot) error {
 		drawn++
 		if !onScreen && drawn%linesPerReminder == 0 {
-			fmt.Fprint(a.stdout, processLines(nodes, true), chat.text())
+			fmt.Fprint(a.stdout, processLines(nodes, true), chatCommand(chat))
 		}
 		return draw(prev, now)
 	})
 	if !onScreen && (err == nil || ctx.Err() != nil) { // on a terminal it would scroll the health lines away
 		fmt.Fprintln(a.stdout)
-		fmt.Fprint(a.stdout, s.text(math.MaxInt))
+		fmt.Fprint(a.stdout, sampleText(s.Latest(), command, math.MaxInt))
 	}
 	if left.Load() == 0 {
 		for _, p := range nodes {
@@ -238,26 +234,50 @@ func routingLine(n *rig.Node) string {
 	return fmt.Sprintf("watch simulated users chat at %s/ui#routing\n", n.URL)
 }
 
-// load returns the trace to play. All generated prompts share a prefix, so the cluster has to stripe their
-// partition.
-func (c *demoCmd) load() (*trace.Trace, error) {
-	if c.Trace != "" {
-		return trace.ReadFile(c.Trace)
+// proxyAddress is the port after the nodes', or a free one.
+func (c *demoCmd) proxyAddress() string {
+	host, port, _ := net.SplitHostPort(c.Listen) // startNodes has validated it
+	if first, _ := strconv.Atoi(port); first > 0 {
+		port = strconv.Itoa(first + c.Nodes)
 	}
-	g := trace.DefaultGenerate(sampleRequests)
-	g.Common, g.SystemPrompts, g.SystemTokens = 1, 20, trace.LogNormal{Median: 2000, Sigma: 0.3}
-	return trace.Generate(g)
+	return net.JoinHostPort(host, port)
 }
 
-// writeTrace writes the trace for the workers.
-func writeTrace(path string, t *trace.Trace) error {
-	var b bytes.Buffer
-	err := t.Write(&b)
-	if err == nil {
-		err = os.WriteFile(path, b.Bytes(), 0o644)
+// chatCommand returns a command to paste, in lines that fit a terminal.
+func chatCommand(chat *demo.Chat) string {
+	return fmt.Sprintf(`chat with the %d workers behind the proxy (repeat it to see cached_tokens):
+  curl -i %s/v1/chat/completions --json '{"model":"chat",
+    "messages":[{"role":"user","content":"Which worker has this cached?"}]}'
+`, demo.ChatEngines, chat.Address)
+}
+
+// sampleCommand returns the sample query as a command to paste, in lines that a terminal does not wrap. It
+// lists up to three nodes, because the user may kill some.
+func sampleCommand(program, promptFile string, urls []string) string {
+	servers := strings.ReplaceAll(strings.Join(urls[:min(len(urls), 3)], ","), "http://", "")
+	return fmt.Sprintf("  %s query -m demo -f %s \\\n    -s %s", program, promptFile, servers)
+}
+
+// sampleText returns the sample query and its response in at most the given number of lines. A long response is
+// truncated to the best workers. The command to paste is included only if both fit.
+func sampleText(latest *demo.Response, command string, lines int) string {
+	title := "sample query:\n"
+	var response strings.Builder
+	if latest != nil {
+		title = fmt.Sprintf("sample query (a recent prompt, %d tokens):\n", latest.Tokens)
+		if latest.Err != nil {
+			fmt.Fprintln(&response, latest.Err)
+		} else {
+			_ = printScores(&response, *latest.Scores, latest.Tokens) // a Builder never fails
+		}
 	}
-	if err != nil {
-		return fmt.Errorf("demo: write the trace: %w", err)
+	if command += "\n"; lines >= 5+strings.Count(command, "\n") {
+		title += command
 	}
-	return nil
+	left, rows := lines-strings.Count(title, "\n"), strings.SplitAfter(response.String(), "\n")
+	if len(rows)-1 > left { // the last element is empty
+		left = max(0, left-1)
+		return title + strings.Join(rows[:left], "") + fmt.Sprintf("and %d more lines\n", len(rows)-1-left)
+	}
+	return title + response.String()
 }

@@ -1,17 +1,14 @@
 package main
 
 import (
-	"context"
-	"log/slog"
-	"math/rand/v2"
+	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/alecthomas/kong"
 
-	"github.com/kvcluster/kvcluster/chaos/bench/mockfleet"
-	"github.com/kvcluster/kvcluster/chaos/mock/mockengine"
+	"github.com/kvcluster/kvcluster/chaos/demo"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // The demo's sample query can be pasted: its lines fit a terminal, and a shell reads them as one command.
@@ -40,76 +37,16 @@ func TestSampleCommand(t *testing.T) {
 
 // The sample query's response fits the remaining screen lines, with the best rows first.
 func TestSampleFits(t *testing.T) {
-	s := &sample{command: "  kvcluster query \\\n    -s x"}
-	response := "INSTANCE\n" + strings.Repeat("row\n", 8) + "numbers are tokens\n"
-	s.response.Store(&sampleResponse{16, response})
+	latest := &demo.Response{Tokens: 16, Scores: &api.Scores{Instances: map[string]api.Score{}}}
+	for i := range 8 {
+		latest.Scores.Instances[fmt.Sprint(i)] = api.Score{Longest: 16}
+	}
 	for lines, want := range map[int]string{
 		100: "kvcluster query", 13: "numbers are", 12: "and 2 more lines", 7: "-s x", 6: "and 6 more lines", 2: "and 10 more lines",
 	} {
-		got := s.text(lines)
+		got := sampleText(latest, "  kvcluster query \\\n    -s x", lines)
 		if n := strings.Count(got, "\n"); n > lines || !strings.Contains(got, want) {
 			t.Errorf("%d lines: %d without %q:\n%s", lines, n, want, got)
-		}
-	}
-}
-
-// The demo's prompts share a prefix, which the cluster must stripe. Each sample is a prompt that a worker
-// received recently, also after the trace restarts.
-func TestDemoTrace(t *testing.T) {
-	tr, err := (&demoCmd{}).load()
-	if err != nil {
-		t.Fatal(err)
-	}
-	first := map[uint32]int{}
-	for _, r := range tr.Requests {
-		first[r.IDs[0]]++
-	}
-	if len(first) != 1 {
-		t.Errorf("the prompts have %d beginnings, want one", len(first))
-	}
-	s, seen := &sample{trace: tr, speedup: 20}, map[int]bool{}
-	for elapsed := time.Duration(0); elapsed < 5*time.Minute; elapsed += sampleInterval {
-		i := s.request(elapsed)
-		seen[i] = true
-		given := time.Duration(float64(tr.Requests[i].Time) / s.speedup)
-		round := time.Duration(float64(tr.Span()+time.Second) / s.speedup)
-		if ago := max(0, elapsed-sampleLag)%round - given; ago < 0 && i > 0 || ago > 5*time.Second || tr.PromptTokens(i) >= sampleTokens {
-			t.Errorf("after %v a prompt of %d tokens is asked for that came %v before", elapsed, tr.PromptTokens(i), ago)
-		}
-	}
-	if len(seen) < 20 {
-		t.Errorf("%d samples in five minutes", len(seen))
-	}
-}
-
-// Each later turn of a simulated user finds the previous one in the engine's cache, including the reply.
-func TestDemoUserHitsTheCache(t *testing.T) {
-	cfg := mockengine.Config{Model: trafficModel, BlockSize: 1, PrefillRate: 1e6, DecodeRate: 1e5, Step: time.Millisecond}
-	fleet, err := mockfleet.Start(1, cfg, nil, slog.New(slog.DiscardHandler))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer fleet.Close()
-	var cached []int
-	fleet.Engines[0].OnProgress = func(p mockengine.Progress) {
-		if p.Done {
-			cached = append(cached, p.Cached)
-		}
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	ended := make(chan error)
-	go func() { ended <- fleet.Engines[0].Run(ctx) }()
-	user := chatUser{url: fleet.URLs[0] + "/v1/chat/completions", random: rand.New(rand.NewPCG(1, 1)), thinkTime: time.Microsecond}
-	reply, sendErr := user.send(ctx, []chatMessage{{"user", "hello"}})
-	err = user.converse(ctx)
-	cancel()
-	<-ended
-	if words := len(strings.Fields(reply)); words < 30 || sendErr != nil || err != nil || len(cached) < 3 {
-		t.Fatalf("a reply of %d words (%v), then cached tokens %v (%v)", words, sendErr, cached, err)
-	}
-	for i := 2; i < len(cached); i++ {
-		if cached[i] < max(200, cached[i-1])+20+30 { // the system prompt, and the shortest message and reply
-			t.Errorf("cached tokens by request: %v", cached)
 		}
 	}
 }

@@ -9,8 +9,11 @@ import (
 	"os"
 
 	"github.com/kvcluster/kvcluster/cluster/disk"
+	"github.com/kvcluster/kvcluster/indexer/bounded"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/router/server"
+	"github.com/kvcluster/kvcluster/router/workerfile"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -41,7 +44,7 @@ func (c *exportCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	ranks, err := exportRanks(workers)
+	ranks, err := workerfile.Entries(workers)
 	if err != nil {
 		return err
 	}
@@ -80,7 +83,7 @@ Examples:
 
 // Run registers the ranks that the cluster lacks.
 func (c *importCmd) Run(a *app) error {
-	raw, err := readLimited(c.File, maxWorkerFileMiB)
+	raw, err := bounded.ReadFile(c.File, workerfile.MaxMiB)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
@@ -88,9 +91,9 @@ func (c *importCmd) Run(a *app) error {
 	if err != nil {
 		return fmt.Errorf("%w: %s: %s", errUsage, c.File, client.Printable(err.Error()))
 	}
-	warnOfPaddedNames(a.stderr, ranks)
+	workerfile.WarnOfPaddedNames(a.stderr, ranks)
 	if c.DryRun {
-		warnOfReferences(a.stderr, ranks, nil)
+		workerfile.WarnOfReferences(a.stderr, ranks, nil)
 		return json.NewEncoder(a.stdout).Encode(ranks)
 	}
 	cl, err := c.client()
@@ -105,22 +108,22 @@ func (c *importCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	others, err := exportRanks(workers)
+	others, err := workerfile.Entries(workers)
 	if err != nil {
 		return err
 	}
-	warnOfReferences(a.stderr, ranks, others)
-	existing := map[rankKey]exportedRank{}
+	workerfile.WarnOfReferences(a.stderr, ranks, others)
+	existing := map[workerfile.Key]workerfile.Entry{}
 	for _, r := range others {
 		r.Draining = false
-		existing[rankKey{r.Instance, r.Rank}] = r
+		existing[workerfile.Key{Instance: r.Instance, Rank: r.Rank}] = r
 	}
 	var added, skipped, refused int
 	for _, r := range ranks {
 		name := fmt.Sprintf("worker %s rank %d", client.Printable(string(r.Instance)), r.Rank)
 		drain := r.Draining
 		r.Draining = false // not part of the registration
-		have, registered := existing[rankKey{r.Instance, r.Rank}]
+		have, registered := existing[workerfile.Key{Instance: r.Instance, Rank: r.Rank}]
 		have.Registration.Registration = have.WithReportOf(r.Registration.Registration)
 		if registered && have != r { // a node would change some fields in place
 			refused++
@@ -132,7 +135,7 @@ func (c *importCmd) Run(a *app) error {
 			err = cl.RequireFeaturesOf(a.ctx, r.Registration.Registration)
 		}
 		if err == nil && !registered {
-			err = cl.Post(a.ctx, "/register", r.request(), nil)
+			err = cl.Post(a.ctx, "/register", r.Request(), nil)
 		}
 		if err == nil && drain {
 			if _, err := cl.Drain(a.ctx, r.Instance, api.ByOperator); err != nil {
@@ -160,15 +163,6 @@ func (c *importCmd) Run(a *app) error {
 	return nil
 }
 
-// request returns the body of POST /register. Only Mooncake's dialect has an engine type, and the
-// field for the model selects the dialect.
-func (r exportedRank) request() any {
-	if r.Type == "" || r.Type == api.RolePrefill || r.Type == api.RoleDecode {
-		return r
-	}
-	return struct {
-		exportedRank
-		Hidden    string `json:"model_name,omitempty"`
-		Modelname string `json:"modelname"`
-	}{exportedRank: r, Modelname: r.Model}
+func parseWorkerFile(raw []byte) ([]workerfile.Entry, error) {
+	return workerfile.Parse(decodeText(raw), server.ParseRegistration)
 }

@@ -13,6 +13,8 @@ import (
 
 	"github.com/alecthomas/kong"
 	"go.yaml.in/yaml/v3"
+
+	"github.com/kvcluster/kvcluster/router/auth"
 )
 
 func TestRouterNamesTheVariablesOfItsNode(t *testing.T) {
@@ -180,7 +182,7 @@ func TestEveryFlagReachesBothKindsOfNode(t *testing.T) {
 		return line
 	}
 	effect := func(s *serveCmd) []any {
-		cfg, err := s.securedConfig(&app{ctx: t.Context(), log: log}, "", &secrets{})
+		cfg, err := s.securedConfig(&app{ctx: t.Context(), log: log}, "", &auth.Files{})
 		generatedKey := cfg.Router.Access.Derived != nil
 		cfg.Router.Access.Derived = nil // it compares by address
 		return []any{cfg, s.AddressFile, generatedKey, err != nil}

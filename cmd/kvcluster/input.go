@@ -1,18 +1,14 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"math"
-	"os"
 	"strconv"
 	"strings"
 
 	"github.com/docker/go-units"
 	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
-
-	"github.com/kvcluster/kvcluster/indexer/bounded"
 )
 
 // File size limits, in MiB. A prompt file may exceed the request limit because of indentation.
@@ -20,23 +16,6 @@ const (
 	maxSettingsMiB = 4
 	maxPromptMiB   = 32
 )
-
-// readLimited reads a file, or standard input for "-", without reading past the limit.
-func readLimited(path string, limitMiB int64) ([]byte, error) {
-	f := os.Stdin
-	if path != "-" {
-		var err error
-		if f, err = os.Open(path); err != nil {
-			return nil, err
-		}
-		defer f.Close()
-	}
-	raw, err := bounded.ReadAll(f, limitMiB<<20)
-	if errors.Is(err, bounded.ErrTooLarge) {
-		return nil, fmt.Errorf("%q %w; check that it is the right file", f.Name(), err)
-	}
-	return raw, err
-}
 
 // decodeText removes a byte-order mark and converts UTF-16 that has one to UTF-8.
 func decodeText(raw []byte) string {

@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"github.com/alecthomas/kong"
+
+	"github.com/kvcluster/kvcluster/router/auth"
 )
 
 func inputFile(t *testing.T, text string) string {
@@ -65,7 +67,7 @@ func TestInputConfiguration(t *testing.T) {
 	if cfg, err := s.config(""); err != nil || cfg.Index.MemoryLimit != 3<<29 || cfg.Workers[0].Endpoint != "tcp://[::1]:5557" {
 		t.Errorf("%+v, %v", cfg, err)
 	}
-	if key, err := parseKeys([]byte("\ufeff" + strings.Repeat("61", 16) + "\r\n")); err != nil || string(key[0]) != strings.Repeat("a", 16) {
+	if key, err := auth.ParseKeys([]byte("\ufeff" + strings.Repeat("61", 16) + "\r\n")); err != nil || string(key[0]) != strings.Repeat("a", 16) {
 		t.Errorf("key %q, %v", key, err)
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/kvcluster/kvcluster/cluster/node"
+	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/quota"
 	"github.com/kvcluster/kvcluster/router/routing"
 	"github.com/kvcluster/kvcluster/router/server"
@@ -127,7 +128,7 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 	if err != nil {
 		return nil, nil, fmt.Errorf("%w: %w", errUsage, err)
 	}
-	var files secrets
+	var files auth.Files
 	token := rand.Text()
 	cfg, err := s.securedConfig(a, "", &files)
 	if err == nil {
@@ -167,7 +168,7 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 	ended := make(chan error, 1)
 	go func() {
 		defer endRouter()
-		defer files.watch(a.log)()
+		defer files.Watch(a.log)()
 		ended <- node.Run(running, cfg, log)
 	}()
 	stop = func() error {
@@ -207,7 +208,7 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 func memberToken(queryTokenFile string, cluster *node.ClusterConfig) (func() string, error) {
 	switch {
 	case queryTokenFile != "":
-		return clientToken("--query-token-file", queryTokenFile, noLog)
+		return auth.FileToken("--query-token-file", queryTokenFile, noLog)
 	case cluster != nil && cluster.Keys != nil:
 		return cluster.Keys.QueryToken, nil
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/proxy"
 	"github.com/kvcluster/kvcluster/router/routing"
 )
@@ -47,12 +48,12 @@ func (c *proxyCmd) Run(a *app, line *kong.Context) (err error) {
 	if err := routing.CheckRoutes(c.AllowRoute); err != nil {
 		return fmt.Errorf("%w: --allow-route: %w", errUsage, err)
 	}
-	var files secrets
+	var files auth.Files
 	https, err := c.serverTLS(&files)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
-	defer files.watch(a.log)()
+	defer files.Watch(a.log)()
 	ctx, stopEngines, err := c.startEngines(a, line, c.Listen, &core)
 	if err != nil {
 		return err

@@ -12,6 +12,7 @@ import (
 	"github.com/tidwall/gjson"
 
 	"github.com/kvcluster/kvcluster/chaos/bench/mockfleet"
+	"github.com/kvcluster/kvcluster/chaos/demo"
 	"github.com/kvcluster/kvcluster/chaos/mock/mockengine"
 	"github.com/kvcluster/kvcluster/router/routing/routingtest"
 )
@@ -48,7 +49,7 @@ func TestRegisterByURLAndChatThroughTheProxy(t *testing.T) {
 		text, _ := io.ReadAll(res.Body)
 		return fmt.Sprintf("%s: %s of %s.", res.Header.Get("X-Kvcluster-Basis"), res.Header.Get("X-Kvcluster-Predicted-Tokens"), gjson.GetBytes(text, "usage.prompt_tokens_details.cached_tokens"))
 	}
-	routingtest.Await(t, ": 4 of 4.", func() string { return chat(strings.Split((&demoChat{}).text(), "'")[1]) })
+	routingtest.Await(t, ": 4 of 4.", func() string { return chat(strings.Split(chatCommand(&demo.Chat{}), "'")[1]) })
 
 	// The hashes that the proxy remembers are those of a real index.
 	first := `{"cache_salt":"s","model":"chat","messages":[{"role":"user","content":"` + strings.Repeat("word ", 1000) + `"}`

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"text/tabwriter"
 
+	"github.com/kvcluster/kvcluster/indexer/bounded"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/server"
@@ -79,7 +80,7 @@ func (c *queryCmd) request() (*api.ExploreRequest, error) {
 	raw := []byte(c.Tokens)
 	if c.File != "" {
 		var err error
-		if raw, err = readLimited(c.File, maxPromptMiB); err != nil {
+		if raw, err = bounded.ReadFile(c.File, maxPromptMiB); err != nil {
 			return nil, err
 		}
 	}

@@ -1,14 +1,10 @@
 package main
 
-// This file relates a registration to the other workers: what they imply for it, and where it contradicts them.
-
 import (
 	"cmp"
 	"fmt"
-	"io"
 	"net/url"
 	"slices"
-	"strings"
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
@@ -59,47 +55,4 @@ func checkBlockSize(r client.Registration, workers []api.Worker) error {
 	}
 	return fmt.Errorf("block_size mismatch: it has %d tokens per block, but the workers of model %q in routing group %q have %d; "+
 		"correct the block size, or choose another routing group if the engine really differs", r.BlockSize, r.Model, r.Group, workers[i].BlockSize)
-}
-
-// warnOfReferences reports each mistake once that shows only beside other ranks. Nodes accept such registrations,
-// because the next one may mend them.
-func warnOfReferences(w io.Writer, added, existing []exportedRank) {
-	type indexGroup struct{ model, group string }
-	type server struct {
-		indexGroup
-		url  string
-		rank uint32
-	}
-	serverOf := func(r exportedRank) server {
-		return server{indexGroup{r.Model, r.Group}, strings.TrimRight(r.ServingURL, "/"), r.Rank}
-	}
-	pools := map[api.ID]indexGroup{}
-	servers := map[server]api.ID{}
-	for _, r := range slices.Concat(existing, added) {
-		if strings.EqualFold(r.Type, api.TypePool) {
-			pools[r.Instance] = indexGroup{r.Model, r.Group}
-		}
-		servers[serverOf(r)] = cmp.Or(servers[serverOf(r)], r.Instance)
-	}
-	warned := map[string]bool{}
-	warn := func(format string, args ...any) {
-		if text := fmt.Sprintf(format, args...); !warned[text] {
-			warned[text] = true
-			fmt.Fprintln(w, "warning:", text)
-		}
-	}
-	const noCredit = "so routers credit the engines that name it with no pooled blocks"
-	for _, r := range added {
-		switch of, isPool := pools[r.Pool]; {
-		case r.Pool == "" || r.Pool == api.NoPool:
-		case !isPool:
-			warn("no known pool has the ID %q, %s; correct the ID, or register that pool", r.Pool, noCredit)
-		case of != indexGroup{r.Model, r.Group}:
-			warn("the pool %q belongs to model %q in routing group %q, %s for model %q in %q; register it for them under another ID",
-				r.Pool, of.model, of.group, noCredit, r.Model, r.Group)
-		}
-		if first := servers[serverOf(r)]; r.ServingURL != "" && first != r.Instance {
-			warn("several workers have the serving URL %q of worker %q, so that engine gets the requests for all their blocks; give each its own", r.ServingURL, first)
-		}
-	}
 }

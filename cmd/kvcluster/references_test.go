@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/kvcluster/kvcluster/router/workerfile"
 )
 
 func TestOmittedValuesAreTheOnlyOnesThatFit(t *testing.T) {
@@ -15,7 +17,7 @@ func TestOmittedValuesAreTheOnlyOnesThatFit(t *testing.T) {
 	expect := func(want string) {
 		t.Helper()
 		var got []string
-		for _, r := range parsed[[]exportedRank](t, ok(t, "export")) {
+		for _, r := range parsed[[]workerfile.Entry](t, ok(t, "export")) {
 			got = append(got, fmt.Sprintf("%s/%d %s %s %d", r.Instance, r.Rank, r.Model, r.Group, r.BlockSize))
 		}
 		if strings.Join(got, ", ") != want {
@@ -58,7 +60,7 @@ func TestDefaultsNeverChooseBetweenTwoModels(t *testing.T) {
 		fails(t, exitNotFound, strings.Fields("unregister "+wrong), "unregister")
 	}
 	ok(t, "unregister", "007")
-	if left := parsed[[]exportedRank](t, ok(t, "export")); len(left) != 1 || left[0].Instance != "7" {
+	if left := parsed[[]workerfile.Entry](t, ok(t, "export")); len(left) != 1 || left[0].Instance != "7" {
 		t.Errorf("left: %+v", left)
 	}
 }

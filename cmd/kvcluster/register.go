@@ -17,6 +17,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/discovery"
+	"github.com/kvcluster/kvcluster/router/workerfile"
 )
 
 const defaultGroup = "default"
@@ -163,18 +164,18 @@ func (c *registerCmd) registerEngine(a *app, cl *client.Client) error {
 
 // warnOfMistakes checks a registration that has succeeded, as import checks a file.
 func (c *registerCmd) warnOfMistakes(a *app, cl *client.Client, r client.Registration) {
-	added := []exportedRank{{Registration: r}}
-	warnOfPaddedNames(a.stderr, added)
+	added := []workerfile.Entry{{Registration: r}}
+	workerfile.WarnOfPaddedNames(a.stderr, added)
 	if c.Pool == "" && c.ServingURL == "" {
 		return
 	}
 	workers, err := registeredWorkers(a, cl)
-	existing, exportErr := exportRanks(workers)
+	existing, exportErr := workerfile.Entries(workers)
 	if err := cmp.Or(err, exportErr); err != nil {
 		fmt.Fprintln(a.stderr, "warning: cannot compare the registration with the other workers:", err)
 		return
 	}
-	warnOfReferences(a.stderr, added, existing)
+	workerfile.WarnOfReferences(a.stderr, added, existing)
 }
 
 func (c *registerCmd) register(a *app, cl *client.Client, r client.Registration) error {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/coreos/go-systemd/v22/activation"
 
+	"github.com/kvcluster/kvcluster/indexer/bounded"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/routing"
@@ -29,11 +30,11 @@ func (f engineKeyFlag) engineKey() (string, error) {
 	if f.EngineKeyFile == "" {
 		return "", nil
 	}
-	raw, err := readLimited(f.EngineKeyFile, 1)
+	raw, err := bounded.ReadFile(f.EngineKeyFile, 1)
 	if err != nil {
 		return "", fmt.Errorf("%w: --engine-key-file: %w", errUsage, err)
 	}
-	key, err := parseEngineKey(raw)
+	key, err := auth.ParseEngineKey(raw)
 	if err != nil {
 		return "", fmt.Errorf("%w: --engine-key-file %s: %w", errUsage, f.EngineKeyFile, err)
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/node"
 	"github.com/kvcluster/kvcluster/cluster/node/keyring"
 	"github.com/kvcluster/kvcluster/cluster/stream"
+	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -93,7 +94,7 @@ func (c *serveCmd) Run(a *app) error { return c.serve(a, "") }
 
 // serve runs the node. join is the seed of the join command, or "" for serve.
 func (c *serveCmd) serve(a *app, join string) error {
-	var files secrets
+	var files auth.Files
 	cfg, err := c.securedConfig(a, join, &files)
 	if err == nil {
 		err = cfg.Place(a.ctx, a.log)
@@ -101,7 +102,7 @@ func (c *serveCmd) serve(a *app, join string) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
-	defer files.watch(a.log)()
+	defer files.Watch(a.log)()
 	cfg.Router.OnListen = func(addr net.Addr) {
 		a.log.Info("serving", "listen", addr.String(), "node", cfg.Name, "version", version)
 		c.writeAddress(addr, a.log)
@@ -124,7 +125,7 @@ func (c *serveCmd) writeAddress(addr net.Addr, log *slog.Logger) {
 }
 
 // securedConfig is config with the tokens, certificate and keys.
-func (c *serveCmd) securedConfig(a *app, join string, files *secrets) (node.Config, error) {
+func (c *serveCmd) securedConfig(a *app, join string, files *auth.Files) (node.Config, error) {
 	cfg, err := c.config(join)
 	if err != nil {
 		return cfg, err

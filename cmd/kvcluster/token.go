@@ -1,11 +1,7 @@
 package main
 
 import (
-	"crypto/rand"
-	"encoding/hex"
-	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -48,7 +44,7 @@ func (c *tokenCmd) Run(a *app) error {
 			return fmt.Errorf("%w: give the cluster's --key-file; no node has generated a key for this user: %w", errUsage, err)
 		}
 	}
-	token, err := keyToken(c.KeyFile, role, noLog)
+	token, err := auth.KeyToken(c.KeyFile, role, noLog)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
@@ -69,7 +65,7 @@ func generatedKeyPath() (string, error) {
 func generatedKeyFile(log *slog.Logger) string {
 	path, err := generatedKeyPath()
 	if err == nil {
-		err = createKeyFile(path)
+		err = auth.CreateKeyFile(path)
 	}
 	if err != nil {
 		log.Warn("cannot generate a key, so only token files admit callers beyond loopback; set --key-file", "error", err)
@@ -77,25 +73,4 @@ func generatedKeyFile(log *slog.Logger) string {
 	}
 	log.Info("callers beyond loopback need a token; kvcluster token ROLE prints one from this generated key", "key_file", path)
 	return path
-}
-
-// createKeyFile keeps an existing file, also one that another node creates at the same moment.
-func createKeyFile(path string) error {
-	if _, err := os.Stat(path); err == nil {
-		return nil
-	}
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return err
-	}
-	key := make([]byte, 32)
-	_, _ = rand.Read(key) // never fails
-	draft := path + "." + rand.Text()
-	defer os.Remove(draft)
-	if err := writeFileAtomic(draft, hex.EncodeToString(key)+"\n", 0o600); err != nil {
-		return err
-	}
-	if err := os.Link(draft, path); !errors.Is(err, fs.ErrExist) {
-		return err
-	}
-	return nil
 }

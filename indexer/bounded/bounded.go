@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
 )
 
 // ErrTooLarge is wrapped when the input is longer than its limit.
@@ -28,4 +29,21 @@ func (r reader) Read(p []byte) (int, error) {
 		err = fmt.Errorf("%w of %g MiB", ErrTooLarge, float64(tooLarge.Limit)/(1<<20))
 	}
 	return n, err
+}
+
+// ReadFile reads a file, or standard input for "-", without reading past the limit.
+func ReadFile(path string, limitMiB int64) ([]byte, error) {
+	f := os.Stdin
+	if path != "-" {
+		var err error
+		if f, err = os.Open(path); err != nil {
+			return nil, err
+		}
+		defer f.Close()
+	}
+	raw, err := ReadAll(f, limitMiB<<20)
+	if errors.Is(err, ErrTooLarge) {
+		return nil, fmt.Errorf("%q %w; check that it is the right file", f.Name(), err)
+	}
+	return raw, err
 }

@@ -1,5 +1,5 @@
 // Package auth has the rules of access that nodes, routers and commands share: the roles, the tokens that a
-// cluster's key yields, and which callers count as local.
+// cluster's key yields, which callers count as local, and the files of keys, tokens and certificates.
 package auth
 
 import (

@@ -1,4 +1,6 @@
-package main
+// Package workerfile has the format of kvcluster export and import, a JSON array with one entry per registered rank,
+// and the checks that only a whole list of registrations allows.
+package workerfile
 
 import (
 	"cmp"
@@ -15,15 +17,17 @@ import (
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
-	"github.com/kvcluster/kvcluster/router/server"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// maxWorkerFileMiB is enough for 100,000 ranks.
-const maxWorkerFileMiB = 64
+// MaxMiB limits the size of a file. It is enough for 100,000 ranks.
+const MaxMiB = 64
 
-// exportedRank is one entry of a worker file, which is a JSON array of them.
-type exportedRank struct {
+// defaultGroup is the routing group of an entry that names none.
+const defaultGroup = "default"
+
+// Entry is one entry of a worker file.
+type Entry struct {
 	client.Registration
 	Type        string          `json:"type,omitempty"`
 	HashProfile api.HashProfile `json:"hash_profile,omitzero"`
@@ -31,28 +35,32 @@ type exportedRank struct {
 	Draining bool `json:"draining,omitempty"`
 }
 
-// exportRanks lists the registered ranks. Discovered ranks are discovered again.
-func exportRanks(workers []api.Worker) ([]exportedRank, error) {
-	out := []exportedRank{}
+// Entries lists the registered ranks. Discovered ranks are discovered again.
+func Entries(workers []api.Worker) ([]Entry, error) {
+	out := []Entry{}
 	for _, w := range workers {
-		for _, key := range numericKeys(w.Listeners) {
+		first := len(out)
+		for key := range w.Listeners {
 			rank, err := strconv.ParseUint(key, 10, 32)
 			if err != nil {
 				return nil, fmt.Errorf("worker %q has the invalid rank %q", w.Instance, key)
 			}
 			if l := w.Listeners[key]; !l.Discovered {
-				out = append(out, exportedRank{client.Registration{
+				out = append(out, Entry{client.Registration{
 					Instance: w.Instance, Model: w.Model, Group: w.Group, BlockSize: w.BlockSize, Rank: uint32(rank), Registration: l.Registration,
 				}, l.Type, l.HashProfile, slices.Contains(w.DrainedBy, api.ByOperator)})
 			}
 		}
+		slices.SortFunc(out[first:], func(a, b Entry) int { return cmp.Compare(a.Rank, b.Rank) })
 	}
 	return out, nil
 }
 
-// parseWorkerFile reads the output of export or of workers --json, and checks all entries.
-func parseWorkerFile(raw []byte) ([]exportedRank, error) {
-	text := decodeText(raw)
+// BodyParser reads the body of POST /register as a node does.
+type BodyParser func(body []byte) (catalog.Registration, error)
+
+// Parse reads the output of export or of workers --json, and checks all entries.
+func Parse(text string, parseBody BodyParser) ([]Entry, error) {
 	decoder := json.NewDecoder(strings.NewReader(text))
 	decoder.UseNumber()
 	var entries []any
@@ -66,10 +74,10 @@ func parseWorkerFile(raw []byte) ([]exportedRank, error) {
 	if _, rest := decoder.Token(); err != nil || entries == nil || rest != io.EOF {
 		return nil, errors.New("expected one JSON array, as kvcluster export writes")
 	}
-	var out []exportedRank
-	seen, trial := map[rankKey]exportedRank{}, catalog.New()
+	var out []Entry
+	seen, trial := map[Key]Entry{}, catalog.New()
 	for i, entry := range entries {
-		ranks, err := parseWorkerEntry(entry)
+		ranks, err := parseEntry(entry)
 		if err != nil {
 			return nil, fmt.Errorf("entry %d: %w", i+1, err)
 		}
@@ -78,14 +86,14 @@ func parseWorkerFile(raw []byte) ([]exportedRank, error) {
 			if r.DescribesPool() {
 				r.Type = cmp.Or(r.Type, api.TypePool)
 			}
-			key := rankKey{r.Instance, r.Rank}
+			key := Key{r.Instance, r.Rank}
 			if earlier, again := seen[key]; again && earlier == r {
 				continue
 			} else if again {
 				return nil, fmt.Errorf("entry %d: worker %q rank %d is listed twice with different settings", i+1, r.Instance, r.Rank)
 			}
 			seen[key], out = r, append(out, r)
-			if err := r.check(trial, uint64(len(out))); err != nil {
+			if err := r.check(parseBody, trial, uint64(len(out))); err != nil {
 				return nil, fmt.Errorf("entry %d: %w", i+1, err)
 			}
 		}
@@ -93,26 +101,27 @@ func parseWorkerFile(raw []byte) ([]exportedRank, error) {
 	return out, nil
 }
 
-type rankKey struct {
-	instance api.ID
-	rank     uint32
+// Key identifies a rank.
+type Key struct {
+	Instance api.ID
+	Rank     uint32
 }
 
-func parseWorkerEntry(value any) ([]exportedRank, error) {
+func parseEntry(value any) ([]Entry, error) {
 	entry, _ := json.Marshal(wholeNumbers(value)) // it was decoded from JSON
 	var worker api.Worker
 	if json.Unmarshal(entry, &worker) == nil && len(worker.Listeners) > 0 {
-		return exportRanks([]api.Worker{worker})
+		return Entries([]api.Worker{worker})
 	}
 	decoder := json.NewDecoder(strings.NewReader(string(entry)))
 	decoder.DisallowUnknownFields() // a misspelled replay_endpoint would cost blocks later
-	var r exportedRank
+	var r Entry
 	err := decoder.Decode(&r)
 	if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 		field := wrong.Field[strings.LastIndex(wrong.Field, ".")+1:]
 		return nil, fmt.Errorf("%s cannot be a JSON %s", cmp.Or(field, "an entry"), wrong.Value)
 	}
-	return []exportedRank{r}, err
+	return []Entry{r}, err
 }
 
 // wholeNumbers turns 16.0 into 16 throughout a decoded value. Data frame libraries write integers that way.
@@ -134,9 +143,22 @@ func wholeNumbers(value any) any {
 	return value
 }
 
-// warnOfPaddedNames reports each text with surrounding white space or invisible characters once, in any field.
+// Request returns the body of POST /register. Only Mooncake's dialect has an engine type, and the
+// field for the model selects the dialect.
+func (r Entry) Request() any {
+	if r.Type == "" || r.Type == api.RolePrefill || r.Type == api.RoleDecode {
+		return r
+	}
+	return struct {
+		Entry
+		Hidden    string `json:"model_name,omitempty"`
+		Modelname string `json:"modelname"`
+	}{Entry: r, Modelname: r.Model}
+}
+
+// WarnOfPaddedNames reports each text with surrounding white space or invisible characters once, in any field.
 // Nodes accept such names, so a refusal would keep an export from being restored.
-func warnOfPaddedNames(w io.Writer, ranks []exportedRank) {
+func WarnOfPaddedNames(w io.Writer, ranks []Entry) {
 	type name struct{ field, value string }
 	warned := map[name]bool{}
 	var check func(field, value gjson.Result) bool
@@ -171,20 +193,63 @@ func visibleText(name string) string {
 }
 
 // check applies a node's own checks, with trial as the catalog of the earlier entries.
-func (r exportedRank) check(trial *catalog.Catalog, index uint64) error {
+func (r Entry) check(parseBody BodyParser, trial *catalog.Catalog, index uint64) error {
 	if r.Instance == "" || r.Model == "" || r.BlockSize == 0 || r.Endpoint == "" {
 		return errors.New("instance_id, model_name, block_size and endpoint are required")
 	}
 	if r.Type == "" && r.HashProfile != (api.HashProfile{}) {
 		return errors.New("hash_profile requires type")
 	}
-	body, err := json.Marshal(r.request())
+	body, err := json.Marshal(r.Request())
 	if err != nil {
 		return err
 	}
-	reg, err := server.ParseRegistration(body)
+	reg, err := parseBody(body)
 	if err != nil {
 		return err
 	}
 	return trial.Register(index, reg)
+}
+
+// WarnOfReferences reports each mistake once that shows only beside other ranks. Nodes accept such registrations,
+// because the next one may mend them.
+func WarnOfReferences(w io.Writer, added, existing []Entry) {
+	type indexGroup struct{ model, group string }
+	type server struct {
+		indexGroup
+		url  string
+		rank uint32
+	}
+	serverOf := func(r Entry) server {
+		return server{indexGroup{r.Model, r.Group}, strings.TrimRight(r.ServingURL, "/"), r.Rank}
+	}
+	pools := map[api.ID]indexGroup{}
+	servers := map[server]api.ID{}
+	for _, r := range slices.Concat(existing, added) {
+		if strings.EqualFold(r.Type, api.TypePool) {
+			pools[r.Instance] = indexGroup{r.Model, r.Group}
+		}
+		servers[serverOf(r)] = cmp.Or(servers[serverOf(r)], r.Instance)
+	}
+	warned := map[string]bool{}
+	warn := func(format string, args ...any) {
+		if text := fmt.Sprintf(format, args...); !warned[text] {
+			warned[text] = true
+			fmt.Fprintln(w, "warning:", text)
+		}
+	}
+	const noCredit = "so routers credit the engines that name it with no pooled blocks"
+	for _, r := range added {
+		switch of, isPool := pools[r.Pool]; {
+		case r.Pool == "" || r.Pool == api.NoPool:
+		case !isPool:
+			warn("no known pool has the ID %q, %s; correct the ID, or register that pool", r.Pool, noCredit)
+		case of != indexGroup{r.Model, r.Group}:
+			warn("the pool %q belongs to model %q in routing group %q, %s for model %q in %q; register it for them under another ID",
+				r.Pool, of.model, of.group, noCredit, r.Model, r.Group)
+		}
+		if first := servers[serverOf(r)]; r.ServingURL != "" && first != r.Instance {
+			warn("several workers have the serving URL %q of worker %q, so that engine gets the requests for all their blocks; give each its own", r.ServingURL, first)
+		}
+	}
 }

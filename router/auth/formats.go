@@ -1,4 +1,4 @@
-package main
+package auth
 
 import (
 	"bytes"
@@ -12,6 +12,9 @@ import (
 	"slices"
 	"strings"
 	"unicode"
+
+	textunicode "golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
 const (
@@ -19,6 +22,12 @@ const (
 	// maxTokens and maxKeys bound the comparisons per request and per gossip packet.
 	maxTokens, maxKeys = 256, 8
 )
+
+// decodeText removes a byte-order mark and converts UTF-16 that has one to UTF-8.
+func decodeText(raw []byte) string {
+	text, _, _ := transform.Bytes(textunicode.BOMOverride(transform.Nop), raw) // these decoders replace invalid input
+	return string(text)
+}
 
 // textLines splits text with any line ending into trimmed lines, of which comments are empty. An invisible character
 // is an error, because it would hide a PEM block or change a key.
@@ -40,10 +49,11 @@ func textLines(raw []byte) ([]string, error) {
 // bearerToken is the token syntax of RFC 6750.
 var bearerToken = regexp.MustCompile(`^[A-Za-z0-9._~+/-]+=*$`)
 
-var errNoToken = errors.New("the file has no token; create one with: openssl rand -hex 32")
+// ErrNoToken is the error for a file that must have a token.
+var ErrNoToken = errors.New("the file has no token; create one with: openssl rand -hex 32")
 
-// parseTokens reads one token per line. An empty list is valid.
-func parseTokens(raw []byte) (tokens []string, err error) {
+// ParseTokens reads one token per line. An empty list is valid.
+func ParseTokens(raw []byte) (tokens []string, err error) {
 	lines, err := textLines(raw)
 	if err != nil {
 		return nil, err
@@ -76,8 +86,8 @@ func decodeKey(text string) []byte {
 	return nil
 }
 
-// parseKeys reads one hex or base64 key per line, or a file that is a single raw key.
-func parseKeys(raw []byte) ([][]byte, error) {
+// ParseKeys reads one hex or base64 key per line, or a file that is a single raw key.
+func ParseKeys(raw []byte) ([][]byte, error) {
 	keys, err := parseKeyLines(raw)
 	if err == nil {
 		return keys, nil
@@ -130,8 +140,8 @@ func parseCertificates(raw []byte) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// parseKeyPair reads a PEM certificate chain and its private key.
-func parseKeyPair(chain, key []byte) (tls.Certificate, error) {
+// ParseKeyPair reads a PEM certificate chain and its private key.
+func ParseKeyPair(chain, key []byte) (tls.Certificate, error) {
 	chain, err := cleanPEM(chain)
 	if err != nil {
 		return tls.Certificate{}, err
@@ -142,8 +152,8 @@ func parseKeyPair(chain, key []byte) (tls.Certificate, error) {
 	return tls.X509KeyPair(chain, key)
 }
 
-// parseEngineKey reads the one API key of a file.
-func parseEngineKey(raw []byte) (string, error) {
+// ParseEngineKey reads the one API key of a file.
+func ParseEngineKey(raw []byte) (string, error) {
 	lines, err := textLines(raw)
 	if err != nil {
 		return "", err

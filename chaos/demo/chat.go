@@ -1,4 +1,6 @@
-package main
+// Package demo has the traffic of kvcluster demo: a trace for mock workers with sample queries of it, and simulated
+// users who chat with further mock engines through a proxy.
+package demo
 
 import (
 	"context"
@@ -9,7 +11,6 @@ import (
 	"net"
 	"net/http"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -20,28 +21,21 @@ import (
 	"github.com/kvcluster/kvcluster/router/proxy"
 )
 
-// demoChat is the demo's proxy with the mock engines of two models. Simulated users chat with one. The other
+// Chat is the demo's proxy with the mock engines of two models. Simulated users chat with one. The other
 // is for the pasted request, whose few tokens would not outweigh any load on the engine that holds them.
-type demoChat struct {
-	address string
-	stop    func()
+type Chat struct {
+	Address string // of the proxy
+	Stop    func()
 }
 
 const (
 	busyEngines, idleEngines = 4, 2
-	chatEngines              = busyEngines + idleEngines
+	// ChatEngines is the number of engines behind the proxy.
+	ChatEngines = busyEngines + idleEngines
 )
 
-// proxyAddress is the port after the nodes', or a free one.
-func (c *demoCmd) proxyAddress() string {
-	host, port, _ := net.SplitHostPort(c.Listen) // startNodes has validated it
-	if first, _ := strconv.Atoi(port); first > 0 {
-		port = strconv.Itoa(first + c.Nodes)
-	}
-	return net.JoinHostPort(host, port)
-}
-
-func startDemoChat(ctx context.Context, nodes []string, listen string) (_ *demoChat, err error) {
+// StartChat registers the engines at the nodes, and starts the proxy and the users. The proxy reports the given version.
+func StartChat(ctx context.Context, nodes []string, listen, version string) (_ *Chat, err error) {
 	quiet := slog.New(slog.DiscardHandler)
 	busy, err := mockfleet.Start(busyEngines, mockengine.Config{Model: trafficModel, Capacity: 2048, PrefillRate: 4000, Buffer: 500}, nil, quiet)
 	if err != nil {
@@ -87,7 +81,7 @@ func startDemoChat(ctx context.Context, nodes []string, listen string) (_ *demoC
 		user := chatUser{url: "http://" + address + "/v1/chat/completions", random: rand.New(rand.NewPCG(i, 1)), thinkTime: 2 * time.Second}
 		running.Go(func() { user.run(ctx) })
 	}
-	return &demoChat{address: address, stop: stop}, nil
+	return &Chat{Address: address, Stop: stop}, nil
 }
 
 // withRender adds the route with which llm-d's picker tokenizes.
@@ -108,12 +102,4 @@ func keepPublishing(ctx context.Context, engine string) {
 		case <-time.After(20 * time.Second):
 		}
 	}
-}
-
-// text is a command to paste, in lines that fit a terminal.
-func (d *demoChat) text() string {
-	return fmt.Sprintf(`chat with the %d workers behind the proxy (repeat it to see cached_tokens):
-  curl -i %s/v1/chat/completions --json '{"model":"chat",
-    "messages":[{"role":"user","content":"Which worker has this cached?"}]}'
-`, chatEngines, d.address)
 }

@@ -1,9 +1,10 @@
-package main
+package auth
 
 import (
 	"encoding/base64"
 	"encoding/hex"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -23,17 +24,17 @@ func asSaved(a, b string) []string {
 func TestSecretFileFormats(t *testing.T) {
 	a, b := strings.Repeat("a", 32), strings.Repeat("b", 16)
 	for _, text := range asSaved(a, b+"==") {
-		if tokens, err := parseTokens([]byte(text)); err != nil || !slices.Equal(tokens, []string{a, b + "=="}) {
+		if tokens, err := ParseTokens([]byte(text)); err != nil || !slices.Equal(tokens, []string{a, b + "=="}) {
 			t.Errorf("tokens of %q: %q, %v", text, tokens, err)
 		}
 	}
 	for _, text := range asSaved(hex.EncodeToString([]byte(a)), base64.StdEncoding.EncodeToString([]byte(b))) {
-		if keys, err := parseKeys([]byte(text)); err != nil || len(keys) != 2 || string(keys[0]) != a || string(keys[1]) != b {
+		if keys, err := ParseKeys([]byte(text)); err != nil || len(keys) != 2 || string(keys[0]) != a || string(keys[1]) != b {
 			t.Errorf("keys of %q: %q, %v", text, keys, err)
 		}
 	}
 	for _, raw := range []string{"#\n\x00\xff56789 123456", "\r\n" + strings.Repeat("\x80", 30)} {
-		if keys, err := parseKeys([]byte(raw)); err != nil || len(keys) != 1 || string(keys[0]) != raw {
+		if keys, err := ParseKeys([]byte(raw)); err != nil || len(keys) != 1 || string(keys[0]) != raw {
 			t.Errorf("raw key %q: %q, %v", raw, keys, err)
 		}
 	}
@@ -41,11 +42,11 @@ func TestSecretFileFormats(t *testing.T) {
 		a + "\nsecret": "line 2 has 6 characters", "Bearer secret" + a: "line 1 is not a token", `"secret` + a + `"`: "no quotes",
 		strings.Repeat("secret", 1000): "6000 characters", strings.Repeat("secret"+a+"\n", maxTokens+1): "more than 256",
 	} {
-		if _, err := parseTokens([]byte(text)); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "secret") {
+		if _, err := ParseTokens([]byte(text)); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "secret") {
 			t.Errorf("want %q: %v", want, err)
 		}
 	}
-	if _, err := parseKeys([]byte(a + "\nsecret\n")); err == nil || !strings.Contains(err.Error(), "line 2") || strings.Contains(err.Error(), "secret") {
+	if _, err := ParseKeys([]byte(a + "\nsecret\n")); err == nil || !strings.Contains(err.Error(), "line 2") || strings.Contains(err.Error(), "secret") {
 		t.Errorf("a bad second key: %v", err)
 	}
 }
@@ -53,18 +54,18 @@ func TestSecretFileFormats(t *testing.T) {
 func TestJoinedAndWrappedFilesAreRefusedByLine(t *testing.T) {
 	a := strings.Repeat("a", 32)
 	joined := []byte("\ufeff" + a + "\n\ufeff" + a + "\n")
-	_, tokens := parseTokens(joined)
-	_, keys := parseKeys(joined)
+	_, tokens := ParseTokens(joined)
+	_, keys := ParseKeys(joined)
 	_, certificates := parseCertificates(joined)
-	_, pair := parseKeyPair(joined, nil)
-	_, engine := parseEngineKey(joined)
+	_, pair := ParseKeyPair(joined, nil)
+	_, engine := ParseEngineKey(joined)
 	for i, err := range []error{tokens, keys, certificates, pair, engine} {
 		if err == nil || !strings.Contains(err.Error(), "line 2 contains the invisible character U+FEFF") {
 			t.Errorf("format %d: %v", i, err)
 		}
 	}
 	key := base64.StdEncoding.EncodeToString([]byte(a))
-	if _, err := parseKeys([]byte(key[:32] + "\n" + key[32:])); err == nil || !strings.Contains(err.Error(), "line 2 is not a key") {
+	if _, err := ParseKeys([]byte(key[:32] + "\n" + key[32:])); err == nil || !strings.Contains(err.Error(), "line 2 is not a key") {
 		t.Errorf("wrapped base64: %v", err)
 	}
 }
@@ -74,11 +75,11 @@ func FuzzSecretFiles(f *testing.F) {
 		f.Add([]byte(text))
 	}
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		tokens, _ := parseTokens(raw)
-		if again, err := parseTokens([]byte(strings.Join(tokens, "\n"))); err != nil || !slices.Equal(again, tokens) {
+		tokens, _ := ParseTokens(raw)
+		if again, err := ParseTokens([]byte(strings.Join(tokens, "\n"))); err != nil || !slices.Equal(again, tokens) {
 			t.Errorf("%q became %q: %v", tokens, again, err)
 		}
-		keys, err := parseKeys(raw)
+		keys, err := ParseKeys(raw)
 		if err == nil && (len(keys) == 0 || len(keys) > maxKeys || slices.ContainsFunc(keys, func(k []byte) bool { return !isKeySize(k) })) {
 			t.Errorf("keys %q", keys)
 		}
@@ -86,10 +87,13 @@ func FuzzSecretFiles(f *testing.F) {
 }
 
 func TestSecretFileReload(t *testing.T) {
-	path, current := inputFile(t, "first"), ""
+	path, current := filepath.Join(t.TempDir(), "secret"), ""
+	if err := os.WriteFile(path, []byte("first"), 0o600); err != nil {
+		t.Fatal(err)
+	}
 	s, err := loadSecret("--flag", func(contents [][]byte) error {
 		if len(contents[0]) == 0 {
-			return errNoToken
+			return ErrNoToken
 		}
 		current = string(contents[0])
 		return nil
