@@ -55,5 +55,4 @@ func TestCommandsShowRouters(t *testing.T) {
 	show(node, "status --details", "front", "no scores")
 	show(node, "status --json", `"name":"front"`, `"instance_id":"plain"`, `"query_latency"`)
 	show(node, "top --count 1 --json", `"name":"front"`, `"instance_id":"plain"`)
-	show(oldNode.URL, "workers", "STREAM", "!ROUTER")
 }

@@ -94,14 +94,8 @@ func (c *statusCmd) Run(a *app) error {
 	return err
 }
 
-// statusWithEngines replaces the routing summary of a status, if it has one, with the whole report.
+// statusWithEngines replaces the routing summary of a status with the whole report, if there are routers.
 func statusWithEngines(ctx context.Context, cl *client.Client, status []byte) ([]byte, error) {
-	var has struct {
-		Routing *struct{} `json:"routing"`
-	}
-	if json.Unmarshal(status, &has) != nil || has.Routing == nil {
-		return status, nil
-	}
 	routing, err := live.Routing(ctx, cl)
 	if routing == nil {
 		return status, err

@@ -68,11 +68,10 @@ func roleCounts(servers []api.QueryServer) string {
 	counts := map[string]int{}
 	var roles []string
 	for _, s := range servers {
-		role := cmp.Or(s.Role, "before 0.9")
-		if counts[role] == 0 {
-			roles = append(roles, role)
+		if counts[s.Role] == 0 {
+			roles = append(roles, s.Role)
 		}
-		counts[role]++
+		counts[s.Role]++
 	}
 	for i, role := range roles {
 		roles[i] = fmt.Sprint(counts[role], " ", role)

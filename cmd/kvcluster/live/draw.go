@@ -191,8 +191,7 @@ const maxLanes = 4
 // detailLines writes the internals of the cluster and of the responding node.
 func detailLines(w io.Writer, prev, now *Snapshot) {
 	if c := now.Cluster; c != nil {
-		protocol := cmp.Or(c.Protocol, 7) // protocol 7 does not report it
-		fmt.Fprintf(w, "  raft      map index %d   log lag %d   changes %d   protocol %d\n", c.MapIndex, c.LogLag, c.Changes, protocol)
+		fmt.Fprintf(w, "  raft      map index %d   log lag %d   changes %d   protocol %d\n", c.MapIndex, c.LogLag, c.Changes, c.Protocol)
 		fmt.Fprintf(w, "  sharding  striped partitions %d   owners per query %.1f   %s\n", c.Striped, c.OwnersPerQuery, balanceText(c))
 	}
 	batches := totalRates(prev, now).batches

@@ -10,7 +10,7 @@ import (
 // processText describes a node's memory, CPUs and placement.
 func processText(p *api.Process) string {
 	if p == nil {
-		return "unknown: this node's release does not report it"
+		return "unknown"
 	}
 	memory, lanes := "unknown", "not pinned"
 	if p.Resident > 0 {

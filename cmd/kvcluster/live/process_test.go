@@ -8,8 +8,8 @@ import (
 
 func TestProcessText(t *testing.T) {
 	for want, p := range map[string]*api.Process{
-		"unknown: this node's release does not report it": nil,
-		"memory unknown   CPUs 2   lanes not pinned":      {CPUs: 2},
+		"unknown": nil,
+		"memory unknown   CPUs 2   lanes not pinned": {CPUs: 2},
 		"memory 70 MiB of 512 MiB   CPUs 8   lanes pinned to CPUs 2-5,8": {
 			Resident: 70 << 20, MemoryLimit: 512 << 20, CPUs: 8, PinnedCPUs: []int{2, 3, 4, 5, 8},
 		},

@@ -3,7 +3,6 @@ package live
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -21,13 +20,10 @@ const (
 )
 
 // Routing fetches the routers' reports without their history, sick and busy ones first. It returns
-// nil if there is no router or the node is too old.
+// nil if there is no router.
 func Routing(ctx context.Context, c *client.Client) (*api.Routing, error) {
 	r, err := c.Routing(ctx)
-	if errors.Is(err, client.ErrNotFound) || err == nil && len(r.Routers) == 0 {
-		return nil, nil
-	}
-	if err != nil {
+	if err != nil || len(r.Routers) == 0 {
 		return nil, err
 	}
 	r.History = []api.RoutingSample{}
@@ -187,13 +183,7 @@ func trafficCells(t api.Traffic) string {
 	return fmt.Sprintf("%s\t%s\t%d\t%s\t%s\t%s", Count(float64(t.Requests)), Count(float64(t.Errors)), t.InFlight, predicted(t), reported(t), milliseconds(t.FirstTokenP50Ms))
 }
 
-func best(t api.Traffic) string {
-	if t.BestTokens < t.PredictedTokens { // an older router or node leaves it out
-		return "-"
-	}
-	return percent(t.BestTokens, t.PromptTokens)
-}
-
+func best(t api.Traffic) string      { return percent(t.BestTokens, t.PromptTokens) }
 func predicted(t api.Traffic) string { return percent(t.PredictedTokens, t.PromptTokens) }
 func reported(t api.Traffic) string  { return percent(t.ReportedTokens, t.ReportedPromptTokens) }
 

@@ -69,9 +69,6 @@ func Take(ctx context.Context, c *client.Client) (*Snapshot, error) {
 	if err := c.Get(ctx, "/members", nil, &nodes); err != nil {
 		return nil, err
 	}
-	if st.Problems == nil { // nodes of the first release do not report them
-		st.Problems = api.Diagnose(&st, nodes, ws)
-	}
 	s := &Snapshot{
 		Nodes: nodes, Cluster: st.Cluster, Matches: st.Matches, Deployments: st.Deployments,
 		At: time.Now(), Node: st.Node, Ready: st.Ready, Problems: st.Problems, Frail: st.CannotLose, Models: st.Models, Streams: st.Listeners, Degraded: st.Degraded,
