@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"maps"
+	"math"
 	"os"
 	"reflect"
 	"slices"
@@ -14,7 +15,10 @@ import (
 	"strings"
 
 	"github.com/alecthomas/kong"
+	"github.com/docker/go-units"
 	"go.yaml.in/yaml/v3"
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 
 	"github.com/kvcluster/kvcluster/indexer/bounded"
 )
@@ -227,4 +231,101 @@ func scalarText(n *yaml.Node, flag *kong.Flag) (string, error) {
 		return strconv.FormatFloat(number, 'f', -1, 64), nil
 	}
 	return fmt.Sprint(value), nil
+}
+
+// takesPairs reports whether a flag is repeatable, with values of the form NAME=VALUE.
+func takesPairs(flag *kong.Flag) bool {
+	return flag.IsMap() || flag.IsSlice() && strings.Contains(flag.PlaceHolder, "=")
+}
+
+func pairName(pair string) string {
+	name, _, _ := strings.Cut(pair, "=")
+	return strings.TrimPrefix(strings.TrimSpace(name), "--")
+}
+
+// combinePairs adds the pairs of the environment and the file to each flag that takes pairs, because the parser
+// uses only one source per flag. A name keeps the values of the first source that has it. file may be nil.
+func combinePairs(line *kong.Context, file *fileResolver) error {
+	for _, flag := range line.Flags() {
+		if !takesPairs(flag) || !isGiven(line, flag) {
+			continue
+		}
+		for _, name := range flag.Envs {
+			addPairs(flag, kong.SplitEscaped(os.Getenv(name), flag.Tag.Sep))
+		}
+		if file == nil {
+			continue
+		}
+		pairs, err := file.parts(line, flag)
+		if err != nil {
+			return err
+		}
+		if flag.IsSlice() && flag.Tag.Sep != -1 {
+			pairs = kong.SplitEscaped(strings.Join(pairs, ","), flag.Tag.Sep)
+		}
+		addPairs(flag, pairs)
+	}
+	return nil
+}
+
+// addPairs adds the pairs whose names the flag lacks.
+func addPairs(flag *kong.Flag, pairs []string) {
+	switch target := flag.Target.Addr().Interface().(type) {
+	case *[]string:
+		given := *target
+		for _, pair := range pairs {
+			if !slices.ContainsFunc(given, func(other string) bool { return pairName(other) == pairName(pair) }) {
+				*target = append(*target, pair)
+			}
+		}
+	case *map[string]string:
+		for _, pair := range pairs {
+			name, value, _ := strings.Cut(pair, "=")
+			if _, given := (*target)[name]; !given {
+				(*target)[name] = value
+			}
+		}
+	}
+}
+
+// commandLineSets reports whether the command line sets a flag of a router's node, in either of its forms.
+func commandLineSets(line *kong.Context, serveFlag string) bool {
+	return slices.ContainsFunc(line.Path, func(p *kong.Path) bool {
+		if p.Flag == nil || p.Resolved {
+			return false
+		}
+		if p.Flag.Name != "node-flag" {
+			return isShortForm(p.Flag) && strings.TrimPrefix(p.Flag.Name, "node-") == serveFlag
+		}
+		pairs, _ := line.Value(p).Interface().([]string)
+		return slices.ContainsFunc(pairs, func(pair string) bool { return pairName(pair) == serveFlag })
+	})
+}
+
+// File size limits, in MiB. A prompt file may exceed the request limit because of indentation.
+const (
+	maxSettingsMiB = 4
+	maxPromptMiB   = 32
+)
+
+// decodeText removes a byte-order mark and converts UTF-16 that has one to UTF-8.
+func decodeText(raw []byte) string {
+	// These decoders replace invalid input instead of failing.
+	text, _, _ := transform.Bytes(unicode.BOMOverride(transform.Nop), raw)
+	return string(text)
+}
+
+// parseSize reads a number of bytes with an optional K, M, G or T (powers of 1024). "" is 0.
+func parseSize(s string) (uint64, error) {
+	if s == "" {
+		return 0, nil
+	}
+	size, err := units.RAMInBytes(strings.TrimSuffix(strings.TrimSpace(s), "i")) // Kubernetes writes 4Gi
+	// The library truncates. A size that became 0 would mean unlimited, and 1.5 lacks its unit.
+	plain, plainErr := strconv.ParseFloat(s, 64)
+	truncated := size == 0 && strings.ContainsAny(s, "123456789") || plainErr == nil && plain != float64(size)
+	if err != nil || truncated || size < 0 || size == math.MaxInt64 {
+		return 0, fmt.Errorf("%q is not a size like 512M or 24G", s)
+	}
+	return uint64(size), nil
 }

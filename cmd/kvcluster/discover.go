@@ -1,123 +1,91 @@
 package main
 
 import (
-	"cmp"
-	"context"
 	"errors"
 	"fmt"
-	"net/http"
-	"net/url"
-	"slices"
-	"strings"
+	"time"
 
-	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/router/client"
-	"github.com/kvcluster/kvcluster/router/routing/engineapi"
-	"github.com/kvcluster/kvcluster/shard/catalog"
+	"k8s.io/client-go/rest"
+	"k8s.io/client-go/tools/clientcmd"
+
+	"github.com/kvcluster/kvcluster/router/discovery"
 )
 
-func isHTTP(address string) bool {
-	address = strings.ToLower(address)
-	return strings.HasPrefix(address, "http://") || strings.HasPrefix(address, "https://")
+type discoverCmd struct {
+	serverFlags
+	Selector      string            `help:"Label selector of the engine pods, as in kubectl." required:"" short:"l"`
+	Namespace     []string          `help:"Namespaces to watch. Default: that of this pod or of the kubeconfig context." short:"n" xor:"namespace"`
+	AllNamespaces bool              `help:"Watch every namespace." short:"A" xor:"namespace"`
+	Default       map[string]string `help:"Setting for pods without the annotation kvcluster/NAME; repeatable." placeholder:"NAME=VALUE" mapsep:"none"`
+	IDPrefix      string            `help:"Prefix of worker IDs. Each discover process needs its own, because it unregisters unknown workers with this prefix." name:"id-prefix" default:"k8s"`
+	Resync        time.Duration     `help:"Interval between full pod lists." default:"1m"`
+	Kubeconfig    string            `help:"Kubeconfig file. Default: as in kubectl, or the pod's service account." type:"existingfile" placeholder:"FILE"`
+	engineKeyFlag
 }
 
-// registrations returns the ranks that the command line describes.
-func (c *registerCmd) registrations(a *app, cl *client.Client) ([]client.Registration, error) {
-	r := client.Registration{Instance: api.ID(c.Instance), Model: c.Model, Group: cmp.Or(c.Group, defaultGroup), BlockSize: c.BlockSize, Rank: c.Rank, Registration: api.Registration{
-		Endpoint: c.Endpoint, Replay: c.Replay, Topic: c.Topic, Lora: c.Lora, Salt: c.Salt, CountCopies: c.CountCopies, ServingURL: c.ServingURL,
-		NoFullReports: c.NoFullReports,
-		Pool:          api.ID(c.Pool), PoolURL: c.PoolURL, PoolModel: c.PoolModel, PoolParts: c.PoolParts,
-		ModelPath: c.ModelPath,
-	}}
-	var standbys []string
-	for _, e := range c.PoolStandby {
-		standbys = append(standbys, engineEndpoint(e))
-	}
-	r.PoolStandbys = strings.Join(standbys, ",")
-	if c.Endpoint != "" && !isHTTP(c.Endpoint) && c.Model == "" { // otherwise it may be an engine's script with empty variables
-		c.Mooncake = c.Mooncake || slices.ContainsFunc(c.unset, func(field string) bool { return field != "pool" })
-	}
-	isPool := c.Mooncake || r.DescribesPool()
-	switch {
-	case isPool && (isHTTP(c.Endpoint) || c.Endpoint == ""):
-		return nil, fmt.Errorf("%w: a pool needs a worker ID and its master's event endpoint, tcp://host:port; give the HTTP address as --pool-url", errUsage)
-	case isHTTP(c.Endpoint):
-		return c.discover(a, r, c.Endpoint)
-	case c.Endpoint == "" && isHTTP(c.Instance):
-		r.Instance = ""
-		return c.discover(a, r, c.Instance)
-	case c.Endpoint == "":
-		return nil, fmt.Errorf("%w: expected an engine URL such as http://host:8000, or a worker ID and its event endpoint", errUsage)
-	}
-	if _, err := c.portsOf(nil); err != nil {
-		return nil, err
-	}
-	for _, e := range append([]string{c.Endpoint, c.Replay}, standbys...) {
-		if err := checkDialled(e); err != nil {
-			return nil, fmt.Errorf("%w: %w", errUsage, err)
-		}
-	}
-	if c.Model == "" || c.BlockSize == 0 {
-		if err := c.complete(a, cl, &r, isPool); err != nil {
-			return nil, err
-		}
-	}
-	return []client.Registration{r}, nil
+// Help lists the settings.
+func (discoverCmd) Help() string {
+	return `Each matching pod becomes the worker PREFIX/NAMESPACE/NAME/UID. A worker follows its pod's IP,
+and is unregistered when the pod is deleted, ends or loses the label. It is drained while the pod
+is unready or terminating. Workers stay registered when this command stops.
+
+vLLM and SGLang are asked for their settings on http-port (8000). vLLM before 0.31 also needs
+events-port and replay-port. Other engines also need model and block-size. The other settings are
+ranks, servers, topic, group, pool and no-full-reports. A pod that the index cannot take is served without scores.
+
+Examples:
+  kvcluster discover --selector app=vllm
+  kvcluster discover -l app=trtllm -n inference --default events-port=5557 --default model=llama-3 --default block-size=32`
 }
 
-// complete takes the values that the command line omits from the registered workers.
-func (c *registerCmd) complete(a *app, cl *client.Client, r *client.Registration, isPool bool) error {
-	var workers []api.Worker
-	err := whenStarted(a, c.Timeout, func() (err error) {
-		workers, err = registeredWorkers(a, cl)
+// Run follows the pods until interrupted.
+func (c *discoverCmd) Run(a *app) error {
+	index, err := c.client()
+	if err != nil {
 		return err
-	})
-	if err != nil {
-		return fmt.Errorf("look up the defaults of --model and --block-size: %w", err)
 	}
-	r.Group = c.Group
-	return completeRegistration(r, isPool, workers)
+	defer index.Close()
+	key, err := c.engineKey()
+	if err != nil {
+		return err
+	}
+	kube, own, err := loadKubeconfig(c.Kubeconfig)
+	if err != nil {
+		return fmt.Errorf("%w: load the Kubernetes configuration: %w", errUsage, err)
+	}
+	kube.UserAgent = "kvcluster/" + version
+	cfg := discovery.Config{Namespaces: c.Namespace, Selector: c.Selector, Prefix: c.IDPrefix, Defaults: c.Default, EngineKey: key, Resync: c.Resync}
+	switch {
+	case c.AllNamespaces:
+		cfg.Namespaces = []string{discovery.AllNamespaces}
+	case len(c.Namespace) == 0:
+		cfg.Namespaces = []string{own}
+	}
+	d, err := discovery.New(cfg, kube, index, a.log)
+	if err != nil {
+		return fmt.Errorf("%w: %w", errUsage, err)
+	}
+	d.Run(a.ctx)
+	return nil
 }
 
-// discover completes r with what the engine reports. Flags take precedence.
-func (c *registerCmd) discover(a *app, r client.Registration, address string) ([]client.Registration, error) {
-	u, err := api.ParseServingURL(address)
-	if err != nil {
-		return nil, fmt.Errorf("%w: %w", errUsage, err)
+// loadKubeconfig never falls back from a named file to the pod's service account.
+func loadKubeconfig(path string) (kube *rest.Config, namespace string, err error) {
+	rules := clientcmd.NewDefaultClientConfigLoadingRules()
+	rules.ExplicitPath, rules.MigrationRules = path, nil
+	loader := clientcmd.NewNonInteractiveDeferredLoadingClientConfig(rules, &clientcmd.ConfigOverrides{})
+	if path != "" {
+		file, err := rules.Load()
+		if err != nil {
+			return nil, "", err
+		}
+		loader = clientcmd.NewDefaultClientConfig(*file, &clientcmd.ConfigOverrides{})
 	}
-	if c.Rank != 0 || c.Replay != "" || c.Topic != "" {
-		return nil, fmt.Errorf("%w: the engine reports its ranks, replay endpoints and topics; omit --rank, --replay and --topic with a URL", errUsage)
+	if kube, err = loader.ClientConfig(); clientcmd.IsEmptyConfig(err) {
+		return nil, "", errors.New("no cluster is configured; run in a pod, or set --kubeconfig to a file with a current context")
+	} else if err != nil {
+		return nil, "", err
 	}
-	ports, err := c.portsOf([]*url.URL{u})
-	if err != nil {
-		return nil, err
-	}
-	ctx, cancel := context.WithTimeout(a.ctx, c.Timeout)
-	defer cancel()
-	d, err := engineapi.Engine{URL: u, Authorization: engineapi.Bearer(c.key), Transport: &http.Transport{DisableKeepAlives: true}, Ports: ports[u.String()]}.Describe(ctx)
-	if errors.Is(err, engineapi.ErrUnreported) {
-		return nil, fmt.Errorf("discover engine: %w; %s", err, engineapi.PortFlagsAdvice)
-	}
-	if errors.Is(err, engineapi.ErrUnauthorized) {
-		return nil, fmt.Errorf("discover engine: %w; supply it with --engine-key-file", err)
-	}
-	if errors.Is(err, engineapi.ErrNoResponse) {
-		return nil, fmt.Errorf("discover engine: %w; check the URL, and retry once the engine has loaded its model", err)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("discover engine: %w", err)
-	}
-	r.Instance, r.ServingURL = cmp.Or(r.Instance, api.ID(u.Host)), cmp.Or(r.ServingURL, u.String())
-	if r.ServingURL == u.String() { // otherwise a node would ask another server for the event ports
-		r.Maintainers = catalog.OperatorMaintainer
-	}
-	if r.Model = cmp.Or(r.Model, d.Model); r.Model == "" {
-		return nil, fmt.Errorf("%w: %s does not report its model; set --model", errUsage, u)
-	}
-	if r.BlockSize = cmp.Or(r.BlockSize, d.BlockSize); r.BlockSize == 0 {
-		return nil, fmt.Errorf("%w: %s: %s; set --block-size", errUsage, u, d.WhyNoBlockSize())
-	}
-	fmt.Fprintf(a.stderr, "%s: model %s, block size %d, ranks %d\n", u, client.Printable(r.Model), r.BlockSize, len(d.Sources))
-	d.ModelPath = cmp.Or(c.ModelPath, d.ModelPath)
-	return d.Registrations(r), nil
+	namespace, _, err = loader.Namespace()
+	return kube, namespace, err
 }

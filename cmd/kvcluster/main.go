@@ -27,6 +27,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/node"
 	"github.com/kvcluster/kvcluster/cluster/node/resources"
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
 // Exit codes, for scripts.
@@ -320,4 +321,19 @@ func newLogger(w io.Writer, verbose, asJSON bool) *slog.Logger {
 		return slog.New(slog.NewJSONHandler(w, opts))
 	}
 	return slog.New(slog.NewTextHandler(w, opts))
+}
+
+// errUsage marks command-line errors that a command detects after parsing.
+var errUsage = errors.New("invalid usage")
+
+func exitCode(err error) int {
+	switch {
+	case errors.Is(err, errUsage), errors.Is(err, node.ErrOnlySelf), errors.Is(err, node.ErrNeedsKey), errors.Is(err, client.ErrBadRequest):
+		return exitUsage
+	case errors.Is(err, client.ErrNotFound):
+		return exitNotFound
+	case errors.Is(err, client.ErrNoServer):
+		return exitNoServer
+	}
+	return exitFailed
 }

@@ -2,9 +2,12 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
+	"net/url"
 	"reflect"
 	"slices"
 	"strconv"
@@ -17,7 +20,9 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/discovery"
+	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/workerfile"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 const defaultGroup = "default"
@@ -254,4 +259,177 @@ func whenStarted(a *app, timeout time.Duration, call func() error) error {
 		case <-time.After(startPoll):
 		}
 	}
+}
+
+func isHTTP(address string) bool {
+	address = strings.ToLower(address)
+	return strings.HasPrefix(address, "http://") || strings.HasPrefix(address, "https://")
+}
+
+// registrations returns the ranks that the command line describes.
+func (c *registerCmd) registrations(a *app, cl *client.Client) ([]client.Registration, error) {
+	r := client.Registration{Instance: api.ID(c.Instance), Model: c.Model, Group: cmp.Or(c.Group, defaultGroup), BlockSize: c.BlockSize, Rank: c.Rank, Registration: api.Registration{
+		Endpoint: c.Endpoint, Replay: c.Replay, Topic: c.Topic, Lora: c.Lora, Salt: c.Salt, CountCopies: c.CountCopies, ServingURL: c.ServingURL,
+		NoFullReports: c.NoFullReports,
+		Pool:          api.ID(c.Pool), PoolURL: c.PoolURL, PoolModel: c.PoolModel, PoolParts: c.PoolParts,
+		ModelPath: c.ModelPath,
+	}}
+	var standbys []string
+	for _, e := range c.PoolStandby {
+		standbys = append(standbys, engineEndpoint(e))
+	}
+	r.PoolStandbys = strings.Join(standbys, ",")
+	if c.Endpoint != "" && !isHTTP(c.Endpoint) && c.Model == "" { // otherwise it may be an engine's script with empty variables
+		c.Mooncake = c.Mooncake || slices.ContainsFunc(c.unset, func(field string) bool { return field != "pool" })
+	}
+	isPool := c.Mooncake || r.DescribesPool()
+	switch {
+	case isPool && (isHTTP(c.Endpoint) || c.Endpoint == ""):
+		return nil, fmt.Errorf("%w: a pool needs a worker ID and its master's event endpoint, tcp://host:port; give the HTTP address as --pool-url", errUsage)
+	case isHTTP(c.Endpoint):
+		return c.discover(a, r, c.Endpoint)
+	case c.Endpoint == "" && isHTTP(c.Instance):
+		r.Instance = ""
+		return c.discover(a, r, c.Instance)
+	case c.Endpoint == "":
+		return nil, fmt.Errorf("%w: expected an engine URL such as http://host:8000, or a worker ID and its event endpoint", errUsage)
+	}
+	if _, err := c.portsOf(nil); err != nil {
+		return nil, err
+	}
+	for _, e := range append([]string{c.Endpoint, c.Replay}, standbys...) {
+		if err := checkDialled(e); err != nil {
+			return nil, fmt.Errorf("%w: %w", errUsage, err)
+		}
+	}
+	if c.Model == "" || c.BlockSize == 0 {
+		if err := c.complete(a, cl, &r, isPool); err != nil {
+			return nil, err
+		}
+	}
+	return []client.Registration{r}, nil
+}
+
+// complete takes the values that the command line omits from the registered workers.
+func (c *registerCmd) complete(a *app, cl *client.Client, r *client.Registration, isPool bool) error {
+	var workers []api.Worker
+	err := whenStarted(a, c.Timeout, func() (err error) {
+		workers, err = registeredWorkers(a, cl)
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("look up the defaults of --model and --block-size: %w", err)
+	}
+	r.Group = c.Group
+	return completeRegistration(r, isPool, workers)
+}
+
+// discover completes r with what the engine reports. Flags take precedence.
+func (c *registerCmd) discover(a *app, r client.Registration, address string) ([]client.Registration, error) {
+	u, err := api.ParseServingURL(address)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", errUsage, err)
+	}
+	if c.Rank != 0 || c.Replay != "" || c.Topic != "" {
+		return nil, fmt.Errorf("%w: the engine reports its ranks, replay endpoints and topics; omit --rank, --replay and --topic with a URL", errUsage)
+	}
+	ports, err := c.portsOf([]*url.URL{u})
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(a.ctx, c.Timeout)
+	defer cancel()
+	d, err := engineapi.Engine{URL: u, Authorization: engineapi.Bearer(c.key), Transport: &http.Transport{DisableKeepAlives: true}, Ports: ports[u.String()]}.Describe(ctx)
+	if errors.Is(err, engineapi.ErrUnreported) {
+		return nil, fmt.Errorf("discover engine: %w; %s", err, engineapi.PortFlagsAdvice)
+	}
+	if errors.Is(err, engineapi.ErrUnauthorized) {
+		return nil, fmt.Errorf("discover engine: %w; supply it with --engine-key-file", err)
+	}
+	if errors.Is(err, engineapi.ErrNoResponse) {
+		return nil, fmt.Errorf("discover engine: %w; check the URL, and retry once the engine has loaded its model", err)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("discover engine: %w", err)
+	}
+	r.Instance, r.ServingURL = cmp.Or(r.Instance, api.ID(u.Host)), cmp.Or(r.ServingURL, u.String())
+	if r.ServingURL == u.String() { // otherwise a node would ask another server for the event ports
+		r.Maintainers = catalog.OperatorMaintainer
+	}
+	if r.Model = cmp.Or(r.Model, d.Model); r.Model == "" {
+		return nil, fmt.Errorf("%w: %s does not report its model; set --model", errUsage, u)
+	}
+	if r.BlockSize = cmp.Or(r.BlockSize, d.BlockSize); r.BlockSize == 0 {
+		return nil, fmt.Errorf("%w: %s: %s; set --block-size", errUsage, u, d.WhyNoBlockSize())
+	}
+	fmt.Fprintf(a.stderr, "%s: model %s, block size %d, ranks %d\n", u, client.Printable(r.Model), r.BlockSize, len(d.Sources))
+	d.ModelPath = cmp.Or(c.ModelPath, d.ModelPath)
+	return d.Registrations(r), nil
+}
+
+// registeredWorkers lists the workers without their streams, so that no ingest node can delay it.
+func registeredWorkers(a *app, cl *client.Client) (workers []api.Worker, err error) {
+	err = cl.Get(a.ctx, "/workers", url.Values{"streams": {"false"}}, &workers)
+	return workers, err
+}
+
+// completeRegistration gives r the model, routing group and block size that it lacks, if only one choice fits.
+// A further rank must match its worker, and a pool its engines. A new engine may have a new model or group.
+func completeRegistration(r *client.Registration, isPool bool, workers []api.Worker) error {
+	fitting := slices.DeleteFunc(slices.Clone(workers), func(w api.Worker) bool {
+		return w.IsStandIn() || r.Model != "" && w.Model != r.Model || r.Group != "" && w.Group != r.Group
+	})
+	inDefault := func(w api.Worker) bool { return w.Group == defaultGroup }
+	switch own := slices.IndexFunc(fitting, func(w api.Worker) bool { return w.Instance == r.Instance }); {
+	case own >= 0:
+		fitting = fitting[own : own+1]
+	case !isPool && r.Model == "":
+		return fmt.Errorf("%w: a new worker's event endpoint needs --model; for a pool's master, add --mooncake", errUsage)
+	case slices.ContainsFunc(fitting, func(w api.Worker) bool { return w.Model != fitting[0].Model }):
+		return fmt.Errorf("%w: several models are registered; register the pool once for each that uses it, with --model", errUsage)
+	case r.Group == "" && (!isPool || slices.ContainsFunc(fitting, inDefault)):
+		fitting = slices.DeleteFunc(fitting, func(w api.Worker) bool { return !inDefault(w) })
+	}
+	switch {
+	case len(fitting) == 0 && isPool:
+		return fmt.Errorf("%w: no worker has the pool's model and routing group; register an engine first, or set --model and --block-size", errUsage)
+	case len(fitting) == 0:
+		return fmt.Errorf("%w: the first worker of model %q in its routing group needs a --block-size above 0", errUsage, r.Model)
+	case slices.ContainsFunc(fitting, func(w api.Worker) bool { return w.Group != fitting[0].Group }):
+		return fmt.Errorf("%w: the model has several routing groups; register the pool once for each that uses it, with --group", errUsage)
+	}
+	r.Model = fitting[0].Model
+	r.Group = fitting[0].Group
+	r.BlockSize = cmp.Or(r.BlockSize, fitting[0].BlockSize)
+	return nil
+}
+
+// checkBlockSize returns an error if r's model and routing group have another block size.
+func checkBlockSize(r client.Registration, workers []api.Worker) error {
+	i := slices.IndexFunc(workers, func(w api.Worker) bool { return w.Model == r.Model && w.Group == r.Group })
+	if i < 0 || workers[i].BlockSize == r.BlockSize {
+		return nil
+	}
+	return fmt.Errorf("block_size mismatch: it has %d tokens per block, but the workers of model %q in routing group %q have %d; "+
+		"correct the block size, or choose another routing group if the engine really differs", r.BlockSize, r.Model, r.Group, workers[i].BlockSize)
+}
+
+// engineEndpoint expands host:port to tcp://host:port. POST /register requires the
+// scheme, as Dynamo's does.
+func engineEndpoint(address string) string {
+	address = strings.TrimSpace(address)
+	if _, _, err := net.SplitHostPort(address); err == nil && !strings.Contains(address, "/") {
+		return "tcp://" + address
+	}
+	return address
+}
+
+// checkDialled rejects an engine endpoint with port 0, to which no node can connect. POST /register accepts
+// it, as Dynamo's does, and reports the failed stream in /workers.
+func checkDialled(endpoint string) error {
+	port := endpoint[strings.LastIndexByte(endpoint, ':')+1:]
+	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n != 0 || !strings.HasPrefix(endpoint, "tcp://") || catalog.Binds(endpoint) {
+		return nil
+	}
+	return fmt.Errorf("%s: cannot connect to port 0; use the port that the engine listens on", client.Printable(endpoint))
 }
