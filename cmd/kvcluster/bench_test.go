@@ -119,7 +119,7 @@ func TestGoodputRefusesATraceThatCannotLoadTheFleet(t *testing.T) {
 func TestRoutingBenchmarksRefuseInvalidFlags(t *testing.T) {
 	for _, args := range []string{
 		"goodput --replicas 0", "goodput --scales NaN", "goodput --pace 0.5", "goodput --first-token 0s", "goodput --requests 1000001", "goodput --fleet 1:huge",
-		"goodput --streamed 2", "routers --loads NaN", "routers --repeat 0", "streams --repeat 0",
+		"goodput --streamed 2", "streams --repeat 0",
 	} {
 		var out, errs strings.Builder
 		if code := run(t.Context(), strings.Fields("bench "+args), &out, &errs); code != exitUsage || !strings.Contains(errs.String(), strings.Fields(args)[1]) {

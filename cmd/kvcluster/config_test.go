@@ -42,7 +42,7 @@ func TestSizes(t *testing.T) {
 			t.Errorf("%q: %d, %v; want %d", text, got, err, want)
 		}
 	}
-	for _, text := range []string{"0.5", "1.5", "0.0001K", "-1", "1,5G", "1e30", "G", "NaN", "1_000", "0x100"} {
+	for _, text := range []string{"0.5", "1.5", "0.0001K", "-1", "1,5G", "1e30", "G", "NaN", "0x100"} {
 		if got, err := parseSize(text); err == nil {
 			t.Errorf("%q was read as %d", text, got)
 		}

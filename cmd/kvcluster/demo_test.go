@@ -5,8 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/alecthomas/kong"
-
 	"github.com/kvcluster/kvcluster/chaos/demo"
 	"github.com/kvcluster/kvcluster/router/api"
 )
@@ -23,7 +21,7 @@ func TestSampleCommand(t *testing.T) {
 	}
 	args := strings.Fields(strings.ReplaceAll(got, "\\\n", ""))[1:]
 	var c commands
-	k, err := kong.New(&c)
+	k, err := newParser(&c)
 	if err == nil {
 		_, err = k.Parse(args)
 	}

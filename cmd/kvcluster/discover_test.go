@@ -384,17 +384,17 @@ func TestDiscoverUsage(t *testing.T) {
 	cleanEnvironment(t)
 	kube := newFakeAPIServer(t)
 	for args, want := range map[string]string{
-		"":                                  "--selector",
-		"--selector=":                       "matches every pod",
-		"-l a=(b":                           "invalid --selector",
-		"-l a -n x -A":                      "can't be used together",
-		"-l a -n ../x":                      "invalid --namespace",
-		"-l a --id-prefix a/b":              "invalid --id-prefix",
-		"-l a --resync 0s":                  "at least 1s",
-		"-l a --default port=1":             "events-port",
-		"-l a --default http-port=65536":    "0 to 65535",
-		"-l a --kubeconfig " + os.DevNull:   "no cluster is configured",
-		"-l a --kubeconfig discoverpods.go": "load the Kubernetes configuration",
+		"":                                "--selector",
+		"--selector=":                     "matches every pod",
+		"-l a=(b":                         "invalid --selector",
+		"-l a -n x -A":                    "can't be used together",
+		"-l a -n ../x":                    "invalid --namespace",
+		"-l a --id-prefix a/b":            "invalid --id-prefix",
+		"-l a --resync 0s":                "at least 1s",
+		"-l a --default port=1":           "events-port",
+		"-l a --default http-port=65536":  "0 to 65535",
+		"-l a --kubeconfig " + os.DevNull: "no cluster is configured",
+		"-l a --kubeconfig discover.go":   "load the Kubernetes configuration",
 	} {
 		code, _, errs := kvcluster(t, append([]string{"discover", "-s", "127.0.0.1:1", "--kubeconfig", kube.kubeconfig}, strings.Fields(args)...)...)
 		if code != exitUsage || !strings.Contains(errs, want) {
