@@ -2,6 +2,7 @@ package indexer
 
 import (
 	"context"
+	"time"
 )
 
 // Read asks for the final scores of one path: what each slot's engine can reuse now.
@@ -119,3 +120,15 @@ func WithUncounted(ctx context.Context) context.Context {
 
 // Uncounted reports whether ctx derives from WithUncounted. It may be nil.
 func Uncounted(ctx context.Context) bool { return ctx != nil && ctx.Value(uncountedKey{}) != nil }
+
+// Completeness describes what a request's reads of a cluster may lack (guarantee 3). The zero value means that
+// they are complete and current.
+type Completeness struct {
+	// Partial is set if some data is missing. Missing describes each part.
+	Partial bool
+	Missing []string
+	// Stale is set if the requester or a contributing owner cannot confirm its shard map. MapAge is then an
+	// upper bound on the age of that map.
+	Stale  bool
+	MapAge time.Duration
+}

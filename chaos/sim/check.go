@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/reference"
@@ -150,7 +149,7 @@ func (n *node) unreadable(own *state.View, l incarnation, p uint32) bool {
 
 // response is the result of a query.
 type response struct {
-	search.Completeness
+	indexer.Completeness
 	at        string // the queried node
 	partition uint32
 	before    *catalog.View   // the node's catalog before the query

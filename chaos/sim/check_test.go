@@ -4,8 +4,8 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/chaos/model"
-	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -31,22 +31,22 @@ func TestCheckResponse(t *testing.T) {
 		name         string
 		from         since
 		got          walk
-		completeness search.Completeness
+		completeness indexer.Completeness
 		wrong        bool
 	}{
-		{"as it is", since{3, 7}, walk{2, 2, 2}, search.Completeness{}, false},
-		{"too high", since{3, 7}, walk{3, 3, 3}, search.Completeness{}, true},
-		{"too high in the host tier", since{3, 7}, walk{2, 3, 3}, search.Completeness{}, true},
-		{"too high on the disk", since{3, 7}, walk{2, 2, 3}, search.Completeness{}, true},
-		{"too high and partial", since{3, 7}, walk{3, 3, 3}, search.Completeness{Partial: true}, true},
-		{"too high and stale", since{3, 7}, walk{3, 3, 3}, search.Completeness{Stale: true}, false},
-		{"too low", since{3, 7}, walk{1, 1, 1}, search.Completeness{}, true},
-		{"too low and partial", since{3, 7}, walk{1, 1, 1}, search.Completeness{Partial: true}, false},
-		{"too low in another life", since{3, 6}, walk{0, 0, 0}, search.Completeness{}, false},
-		{"the removal is under way", since{1, 7}, walk{3, 3, 3}, search.Completeness{}, false},
-		{"between two tiers", since{2, 7}, walk{2, 3, 3}, search.Completeness{}, false},
-		{"what it never held", since{0, 7}, walk{4, 4, 4}, search.Completeness{}, true},
-		{"a new life shows the past", since{3, 6}, walk{3, 3, 3}, search.Completeness{}, false},
+		{"as it is", since{3, 7}, walk{2, 2, 2}, indexer.Completeness{}, false},
+		{"too high", since{3, 7}, walk{3, 3, 3}, indexer.Completeness{}, true},
+		{"too high in the host tier", since{3, 7}, walk{2, 3, 3}, indexer.Completeness{}, true},
+		{"too high on the disk", since{3, 7}, walk{2, 2, 3}, indexer.Completeness{}, true},
+		{"too high and partial", since{3, 7}, walk{3, 3, 3}, indexer.Completeness{Partial: true}, true},
+		{"too high and stale", since{3, 7}, walk{3, 3, 3}, indexer.Completeness{Stale: true}, false},
+		{"too low", since{3, 7}, walk{1, 1, 1}, indexer.Completeness{}, true},
+		{"too low and partial", since{3, 7}, walk{1, 1, 1}, indexer.Completeness{Partial: true}, false},
+		{"too low in another life", since{3, 6}, walk{0, 0, 0}, indexer.Completeness{}, false},
+		{"the removal is under way", since{1, 7}, walk{3, 3, 3}, indexer.Completeness{}, false},
+		{"between two tiers", since{2, 7}, walk{2, 3, 3}, indexer.Completeness{}, false},
+		{"what it never held", since{0, 7}, walk{4, 4, 4}, indexer.Completeness{}, true},
+		{"a new life shows the past", since{3, 6}, walk{3, 3, 3}, indexer.Completeness{}, false},
 	} {
 		w, v := worldWithHistory(t)
 		w.checkResponse(response{Completeness: c.completeness, at: "n0", view: v, walks: map[string]walk{"e0": c.got}}, v, 0, []since{c.from}, w.began)

@@ -10,6 +10,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/snapshot"
+	"github.com/kvcluster/kvcluster/indexer"
 )
 
 // rollingRestart stops each node, restarts it after 1 to 3 s, and waits for it as an operator does. The
@@ -142,11 +143,11 @@ func TestMaintenanceRejectsAFrozenStream(t *testing.T) {
 }
 
 func TestCheckMarks(t *testing.T) {
-	slow := search.Completeness{Partial: true, Missing: []string{"instance e0 rank 0: " + search.SlowHandover}}
-	other := search.Completeness{Partial: true, Missing: append([]string{"partition 1: no owner"}, slow.Missing...)}
+	slow := indexer.Completeness{Partial: true, Missing: []string{"instance e0 rank 0: " + search.SlowHandover}}
+	other := indexer.Completeness{Partial: true, Missing: append([]string{"partition 1: no owner"}, slow.Missing...)}
 	for name, c := range map[string]struct {
 		paused       time.Duration
-		marks        search.Completeness
+		marks        indexer.Completeness
 		ready, fails bool
 	}{
 		"short pause":              {paused: staleness, ready: true},
@@ -154,7 +155,7 @@ func TestCheckMarks(t *testing.T) {
 		"marked long pause":        {paused: time.Second, marks: slow, ready: true},
 		"other mark in a fault":    {marks: other},
 		"other mark, maintenance":  {marks: other, ready: true, fails: true},
-		"stale during maintenance": {marks: search.Completeness{Stale: true}, ready: true, fails: true},
+		"stale during maintenance": {marks: indexer.Completeness{Stale: true}, ready: true, fails: true},
 	} {
 		w, p, now := newWorld(Config{}), &process{}, time.Now()
 		p.pauses.since = map[pausedStream]time.Time{{"e0", 1}: now.Add(-c.paused)}

@@ -22,10 +22,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-var (
-	_ server.Cluster  = (*clusterBackend)(nil)
-	_ server.Searcher = clusterSearcher{}
-)
+var _ server.Cluster = (*clusterBackend)(nil)
 
 // clusterBackend implements server.Cluster for a cluster member. The embedded backend serves local
 // state, and the rest comes from other nodes. Each field is immutable after construction or synchronizes itself.
@@ -54,22 +51,7 @@ func newClusterBackend(cfg Config, m *member.Member, dataDir *disk.Dir, g *gossi
 
 // NewSearcher implements server.Cluster.
 func (b *clusterBackend) NewSearcher() server.Searcher {
-	return clusterSearcher{b.m.Search().NewSearcher()}
-}
-
-type clusterSearcher struct{ *search.Searcher }
-
-// Completeness implements server.Searcher.
-func (s clusterSearcher) Completeness() (server.Completeness, error) {
-	c, err := s.Marks()
-	if err != nil {
-		err = fmt.Errorf("%w: %w", server.ErrUnavailable, err)
-	}
-	out := server.Completeness{Partial: c.Partial, Stale: c.Stale, MapAge: c.MapAge}
-	if c.Partial {
-		out.AppendMissing = s.AppendMissing
-	}
-	return out, err
+	return b.m.Search().NewSearcher()
 }
 
 // DumpSlot implements server.Cluster.

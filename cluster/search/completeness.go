@@ -19,18 +19,6 @@ import (
 // maxMissing limits the ranks that Completeness.Missing names one by one. Further ones are only counted.
 const maxMissing = 16
 
-// Completeness describes what a request's results may lack (guarantee 3). The zero value means that
-// they are complete and current.
-type Completeness struct {
-	// Partial is set if some data is missing. Missing describes each part.
-	Partial bool
-	Missing []string
-	// Stale is set if this node or a contributing owner cannot confirm its shard map. MapAge is then an
-	// upper bound on the age of that map.
-	Stale  bool
-	MapAge time.Duration
-}
-
 // shortfall accumulates the missing and stale parts of one request. It belongs to a Searcher. It holds no text,
 // because a failover marks every response, and routers read none (see AppendMissing).
 type shortfall struct {
@@ -159,7 +147,7 @@ func (x *Searcher) checkLease(index uint64) {
 
 // Completeness ends the request and reports what its results lack. If they are stale under
 // StaleRefuse, it returns an error that wraps ErrStale, and the caller must discard them.
-func (x *Searcher) Completeness() (Completeness, error) {
+func (x *Searcher) Completeness() (indexer.Completeness, error) {
 	c, err := x.Marks()
 	if c.Partial {
 		c.Missing = x.AppendMissing(nil)
@@ -168,7 +156,7 @@ func (x *Searcher) Completeness() (Completeness, error) {
 }
 
 // Marks is Completeness without the text of Missing, which AppendMissing supplies on demand.
-func (x *Searcher) Marks() (Completeness, error) {
+func (x *Searcher) Marks() (indexer.Completeness, error) {
 	s := x.s
 	l := &x.shortfall
 	x.ctx = nil
@@ -176,7 +164,7 @@ func (x *Searcher) Marks() (Completeness, error) {
 		x.checkLease(latest)
 	}
 	partial := len(l.partitions)+len(l.ranks) > 0
-	c := Completeness{Partial: partial, Stale: l.staleNode != "", MapAge: l.age}
+	c := indexer.Completeness{Partial: partial, Stale: l.staleNode != "", MapAge: l.age}
 	x.counters().recordRequest(l, c, x.mostOwners)
 	if c.Stale && s.cfg.StaleReads == StaleRefuse {
 		return c, fmt.Errorf("%w: node %s cannot confirm that its shard map is current; it may be %v old",

@@ -316,7 +316,7 @@ func (r *rig) store(worker string, n, depth int, tiers ...indexer.Tier) {
 type queryResult struct {
 	depth map[string]uint32
 	tiers map[string]reference.TierRow
-	Completeness
+	indexer.Completeness
 	err  error
 	took time.Duration
 }

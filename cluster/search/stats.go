@@ -50,7 +50,7 @@ func (c *counters) failed(err error) {
 	}
 }
 
-func (c *counters) recordRequest(l *shortfall, a Completeness, owners int) {
+func (c *counters) recordRequest(l *shortfall, a indexer.Completeness, owners int) {
 	c.requests.Add(1)
 	if owners > 0 {
 		bucket, _ := slices.BinarySearch(ownerBounds[:], owners)

@@ -28,7 +28,7 @@ type Cluster interface {
 	// although the catalog lacks it. Every query calls both, so they must be cheap while there are none.
 	AppendBacklogs(dst []Backlog) []Backlog
 	EventsLost(group uint32) api.EventsLost
-	// Staleness is Searcher.Completeness for a response that is read from the catalog alone.
+	// Staleness is Searcher.Marks for a response that is read from the catalog alone.
 	Staleness() (Completeness, error)
 
 	// Register adds one rank. It returns when the catalog has it, before the stream is

@@ -28,7 +28,7 @@ type fakeCluster struct {
 	bigram   map[uint32]bool
 	notReady string       // Readiness.Reason; "" = ready
 	lacks    Completeness // returned by Completeness
-	refuse   error        // the error of Completeness
+	refuse   error        // the error of Marks
 	members  []api.Member
 	shards   api.Shards
 	snapshot api.Snapshot
@@ -376,13 +376,16 @@ next:
 	return append(dst, path...)
 }
 
-func (s *fakeSearcher) Completeness() (Completeness, error) {
+func (s *fakeSearcher) Marks() (indexer.Completeness, error) {
 	if s.ctx == nil {
 		panic("a request that was not begun")
 	}
 	s.ctx = nil
-	return s.f.lacks, s.f.refuse
+	lacks := s.f.lacks
+	return indexer.Completeness{Partial: lacks.Partial, Stale: lacks.Stale, MapAge: lacks.MapAge}, s.f.refuse
 }
+
+func (s *fakeSearcher) AppendMissing(dst []string) []string { return append(dst, s.f.lacks.Missing...) }
 
 func (s *fakeSearcher) Close() {
 	s.f.mu.Lock()

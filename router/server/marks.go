@@ -2,6 +2,7 @@ package server
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"strconv"
 
@@ -84,7 +85,7 @@ func (c *call) endSearch(hinted, withText bool) (query.Completeness, error) {
 		c.router.metrics.CountResponse(m.Partial, m.Stale)
 	}
 	if err != nil {
-		return m, err
+		return m, fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
 	m.Stale = m.Stale || hinted // not in the metric, whose alert means an outdated shard map
 	c.announce(m)

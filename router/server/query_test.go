@@ -1,6 +1,7 @@
 package server
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -200,7 +201,7 @@ func TestRefusedStaleReads(t *testing.T) {
 	f := setup(t, Config{})
 	f.register("1", 0)
 	f.fake.lacks = Completeness{Stale: true}
-	f.fake.refuse = fmt.Errorf("%w: node c cannot prove that its map is current; it may be 7.2s old", ErrUnavailable)
+	f.fake.refuse = errors.New("node c cannot prove that its map is current; it may be 7.2s old")
 	const text = `unavailable: node c cannot prove that its map is current; it may be 7.2s old`
 	for path, body := range map[string]string{
 		"/query":         `{"token_ids":[1,2,3,4],"model_name":"m"}`,

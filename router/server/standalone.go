@@ -28,7 +28,9 @@ func (*localSearcher) ReadFrom(string) bool { return true }
 
 func (s *localSearcher) Pin() uint64 { return s.pin }
 
-func (*localSearcher) Completeness() (Completeness, error) { return Completeness{}, nil }
+func (*localSearcher) Marks() (indexer.Completeness, error) { return indexer.Completeness{}, nil }
+
+func (*localSearcher) AppendMissing(dst []string) []string { return dst }
 
 // ScoreSets takes the pin before it reads the trees, like the other reads, because the rows of a slot that is reused
 // during the read may belong to the next incarnation.

@@ -36,10 +36,11 @@ type Searcher interface {
 	// A slot in the result belongs to the incarnation that holds it in a view taken after the read, provided
 	// that the incarnation began at or before the pin. Otherwise the slot must not be credited.
 	Pin() uint64
-	// Completeness ends the request and reports what its results may lack. A standalone node returns the zero
-	// value. An error wraps server.ErrUnavailable and means that the results must not be used: they are stale, and
-	// the node is configured to refuse stale reads.
-	Completeness() (Completeness, error)
+	// Marks ends the request and reports what its results may lack, without the text of Missing. An error means that
+	// the results must not be used: they are stale, and the node is configured to refuse stale reads.
+	Marks() (indexer.Completeness, error)
+	// AppendMissing appends that text for the latest request. Only clients that read text pay for it.
+	AppendMissing(dst []string) []string
 	// Close releases the index reader.
 	Close()
 }
@@ -54,12 +55,8 @@ type Completeness struct {
 	// MapAge is an upper bound on the age of that map; 0 = unknown.
 	Stale  bool
 	MapAge time.Duration
-	// EventsLost is set by End. A Searcher leaves it empty.
+	// EventsLost has the ranks that are known to have missed events.
 	EventsLost api.EventsLost
-
-	// AppendMissing, if a Searcher sets it, supplies further entries of Missing. End calls it before the next
-	// request, and only for a client that reads text.
-	AppendMissing func([]string) []string
 }
 
 // Borrower is the request that has borrowed a Scorer.
@@ -113,24 +110,24 @@ func (s *Scorer) NoteBehind(instance string, rank uint32, condition catalog.Cond
 // End ends the request, and reports what its results may lack. After an error they must not be used.
 // Completeness.Missing stays empty unless withText is set.
 func (s *Scorer) End(withText bool) (Completeness, error) {
-	m, err := s.Completeness()
+	read, err := s.Marks()
+	m := Completeness{Partial: read.Partial, Stale: read.Stale, MapAge: read.MapAge}
 	if err != nil {
 		return m, err
 	}
 	s.behind.mark(&m, s.Searcher)
 	if !withText {
-		m.Missing = nil
 		return m, nil
 	}
-	if m.AppendMissing != nil {
-		m.Missing = m.AppendMissing(m.Missing)
+	if read.Partial {
+		m.Missing = s.AppendMissing(nil)
 	}
 	m.Missing = s.behind.appendMissing(m.Missing)
 	return m, nil
 }
 
 const (
-	// maxSpareHashes bounds the buffer of an idle scorer beyond Config.Concurrency scorers.
+	// maxSpareHashes bounds the buffer of an idle scorer beyond PoolConfig.Concurrency scorers.
 	maxSpareHashes = 16 << 10
 	// maxIdleHashes bounds the buffers of the others.
 	maxIdleHashes = 160 << 10
