@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
+	"github.com/kvcluster/kvcluster/cluster/gossip"
 	"github.com/kvcluster/kvcluster/cluster/member"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
@@ -85,6 +86,37 @@ func TestClusterRollingUpgrade(t *testing.T) {
 			t.Errorf("%s has lost the drain: %+v", name, workers)
 		}
 	}
+}
+
+// A cluster below the lowest protocol refuses a node of this release, names the remedy, and stays intact.
+func TestClusterBelowTheLowestProtocol(t *testing.T) {
+	testtier.System.Require(t)
+	if previousRelease.binary(t) == "" {
+		t.Skipf("this checkout lacks commit %s, and no other binary runs that protocol", previousRelease.commit)
+	}
+	overlap(t, mostlyIdle)
+	c := startCluster(t, 0)
+	names := []string{"n1", "n2", "n3"}
+	for _, name := range names {
+		if err := c.startRelease(t, previousRelease, name, "--max-protocol", fmt.Sprint(member.Protocol-1)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.awaitBalanced(3)
+	e := newManualEngine(t, newSockets(t), c.anyURL(), "upgrade", 1, nil)
+	var stored [][]uint32
+	c.storeAndFind(e, &stored)
+
+	c.terminate("n3")
+	if _, err := c.tryStart("n3"); err == nil || !strings.Contains(err.Error(), gossip.OldClusterRemedy) {
+		t.Fatalf("beside members of an earlier protocol: %v", err)
+	}
+	c.awaitProtocol(member.Protocol - 1)
+	if err := c.startRelease(t, previousRelease, "n3"); err != nil {
+		t.Fatalf("the refused node cannot return to its old binary: %v", err)
+	}
+	c.awaitBalanced(3)
+	c.storeAndFind(e, &stored)
 }
 
 // startRelease starts a node with the binary of a release.
