@@ -1,7 +1,7 @@
 // Package bench has the Scenario in which every benchmark runs, and the errors that they share. Its tests are
 // those that need the kvcluster binary.
 //
-// Package goodput and each package whose name ends in "bench" implement the `kvcluster bench` command of that name;
+// Each package whose name ends in "bench", and goodput, implements the `kvcluster bench` command of that name;
 // indexbench also implements `bench oplist`, and fleetbench `bench size`.
 // Command overload is `make overload` and `make bench-scale-out`, and command overflow is `make overflow`.
 // The other packages support them, and import only those listed below them:

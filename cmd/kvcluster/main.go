@@ -3,6 +3,7 @@
 // run parses the command line with kong. A flag overrides the environment, which overrides the --config file.
 // Each subcommand is a struct whose fields are its flags and whose Run method receives an app. serve and join
 // run a node through cluster/node. The operator commands call a node's HTTP API through router/client.
+// Package auth reads the secret files, and package workerfile the files of export and import.
 // exitCode maps the error of Run to the exit code.
 package main
 

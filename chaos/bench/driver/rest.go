@@ -72,8 +72,8 @@ func (c *Cluster) shardsAt(n *Node) (api.Shards, error) {
 	return shards, nil
 }
 
-// Copies returns how many nodes hold each block.
-func (c *Cluster) Copies() int {
+// ReplicasPerBlock returns how many nodes hold each block.
+func (c *Cluster) ReplicasPerBlock() int {
 	return min(c.Replicas, len(c.Nodes()))
 }
 
@@ -158,7 +158,7 @@ func (c *Cluster) Held() []float64 {
 func (c *Cluster) AwaitHeld(limit time.Duration, blocks int, orMore bool) (each []float64) {
 	c.AwaitFor(limit, "all replicas", func() error {
 		each = c.Held()
-		if held, want := report.Sum(each), float64(blocks*c.Copies()); held < want || held > want && !orMore {
+		if held, want := report.Sum(each), float64(blocks*c.ReplicasPerBlock()); held < want || held > want && !orMore {
 			return fmt.Errorf("%w: the nodes hold %.0f blocks, expected %.0f", bench.ErrWrongAnswers, held, want)
 		}
 		return nil

@@ -122,8 +122,8 @@ func (r *run) checkReachable(f *driver.Fleet) {
 
 // checkMemory ends the run when a node's memory is nearly full. A full node drops blocks, also those of other workers.
 func (r *run) checkMemory(node string, load *api.NodeLoad, blocks func() int) {
-	const maxFill = api.MemoryLow - 0.05
-	if load == nil || load.MemoryFill < maxFill {
+	const maxUtilization = api.MemoryLow - 0.05
+	if load == nil || load.MemoryFill < maxUtilization {
 		return
 	}
 	r.Limit = &Limit{Kind: limitMemory, Text: fmt.Sprintf("the memory of %s is %.0f %% full with %d blocks in the fleet; give the nodes more memory, or add nodes",

@@ -215,8 +215,8 @@ func TestHealthShowsCannotLose(t *testing.T) {
 	for want, s := range map[string]*Snapshot{
 		"  health    good\n":                                              {Ready: true},
 		"good; cannot lose this machine":                                  {Ready: true, Cluster: &api.Cluster{Machines: []api.Machine{{Only: true}}}},
-		"  health    good; cannot lose n1: it alone votes\n":              {Ready: true, Frail: "n1: it alone votes"},
-		"  warning   n3 is dead\n  note      cannot lose another voter\n": {Ready: true, Frail: "another voter", Problems: []api.Problem{{Severity: api.Warning, Text: "n3 is dead"}}},
+		"  health    good; cannot lose n1: it alone votes\n":              {Ready: true, CannotLose: "n1: it alone votes"},
+		"  warning   n3 is dead\n  note      cannot lose another voter\n": {Ready: true, CannotLose: "another voter", Problems: []api.Problem{{Severity: api.Warning, Text: "n3 is dead"}}},
 	} {
 		var b strings.Builder
 		if err := Table(&b, "x", nil, s, 10); err != nil || !strings.Contains(b.String(), want) {

@@ -17,27 +17,27 @@ import (
 
 // Snapshot is the state of a node at one moment.
 type Snapshot struct {
-	At       time.Time
-	Node     string
-	Ready    bool
-	Problems []api.Problem
-	Frail    string // the node whose failure the cluster could not recover from, and why; "" = none
-	Models   int
-	Streams  map[string]int // by state
-	Degraded int
-	Held     [4]uint64    // blocks by tier, in the order of Tiers
-	Distinct uint64       // distinct blocks in this node's index
-	Reserved uint64       // bytes of this node's index and translators
-	Process  *api.Process // nil if the node does not report it
-	Lanes    []api.Lane
-	Gaps     uint64 // total over the current streams, like Orphans
-	Orphans  uint64
-	Lag      time.Duration // largest among the streams
-	Workers  []Worker      // by held blocks, most first
-	Nodes    []api.Member  // of the cluster, by name
-	Cluster  *api.Cluster  // nil for a standalone node
-	Routing  *api.Routing  // nil without routers
-	Matches  *api.Matches  // nil without recent queries
+	At         time.Time
+	Node       string
+	Ready      bool
+	Problems   []api.Problem
+	CannotLose string // the node whose failure the cluster could not recover from, and why; "" = none
+	Models     int
+	Streams    map[string]int // by state
+	Degraded   int
+	Held       [4]uint64    // blocks by tier, in the order of Tiers
+	Distinct   uint64       // distinct blocks in this node's index
+	Reserved   uint64       // bytes of this node's index and translators
+	Process    *api.Process // nil if the node does not report it
+	Lanes      []api.Lane
+	Gaps       uint64 // total over the current streams, like Orphans
+	Orphans    uint64
+	Lag        time.Duration // largest among the streams
+	Workers    []Worker      // by held blocks, most first
+	Nodes      []api.Member  // of the cluster, by name
+	Cluster    *api.Cluster  // nil for a standalone node
+	Routing    *api.Routing  // nil without routers
+	Matches    *api.Matches  // nil without recent queries
 
 	Deployments []api.Deployment // of Dynamo
 }
@@ -71,7 +71,7 @@ func Take(ctx context.Context, c *client.Client) (*Snapshot, error) {
 	}
 	s := &Snapshot{
 		Nodes: nodes, Cluster: st.Cluster, Matches: st.Matches, Deployments: st.Deployments,
-		At: time.Now(), Node: st.Node, Ready: st.Ready, Problems: st.Problems, Frail: st.CannotLose, Models: st.Models, Streams: st.Listeners, Degraded: st.Degraded,
+		At: time.Now(), Node: st.Node, Ready: st.Ready, Problems: st.Problems, CannotLose: st.CannotLose, Models: st.Models, Streams: st.Listeners, Degraded: st.Degraded,
 		Distinct: st.Index.Distinct, Reserved: st.Index.Reserved + st.Index.Translators, Lanes: st.Index.Lanes, Process: st.Process,
 	}
 	if st.Routing != nil {
@@ -152,26 +152,26 @@ func totalRates(prev, now *Snapshot) (total rates) {
 
 // Report is a snapshot as one JSON object, with rates since an earlier snapshot.
 type Report struct {
-	Time      time.Time      `json:"time"`
-	Node      string         `json:"node"` // the queried node
-	Ready     bool           `json:"ready"`
-	Problems  []string       `json:"problems"`
-	Frail     string         `json:"cannot_lose"`
-	Members   int            `json:"members"`
-	Alive     int            `json:"alive"`
-	Streams   map[string]int `json:"streams"` // by state
-	Events    float64        `json:"events_per_second"`
-	Batches   float64        `json:"batches_per_second"`
-	Held      uint64         `json:"held_blocks"`
-	Lag       float64        `json:"lag_seconds"` // the largest of all streams
-	Gaps      uint64         `json:"gaps"`
-	Orphans   uint64         `json:"orphan_blocks"`
-	Degraded  int            `json:"degraded_streams"`
-	IndexSize uint64         `json:"index_bytes"` // of the queried node
-	Process   *api.Process   `json:"process,omitempty"`
-	Cluster   *api.Cluster   `json:"cluster,omitempty"`
-	Routing   *api.Routing   `json:"routing,omitempty"` // without history
-	Matches   *api.Matches   `json:"matches,omitempty"`
+	Time       time.Time      `json:"time"`
+	Node       string         `json:"node"` // the queried node
+	Ready      bool           `json:"ready"`
+	Problems   []string       `json:"problems"`
+	CannotLose string         `json:"cannot_lose"`
+	Members    int            `json:"members"`
+	Alive      int            `json:"alive"`
+	Streams    map[string]int `json:"streams"` // by state
+	Events     float64        `json:"events_per_second"`
+	Batches    float64        `json:"batches_per_second"`
+	Held       uint64         `json:"held_blocks"`
+	Lag        float64        `json:"lag_seconds"` // the largest of all streams
+	Gaps       uint64         `json:"gaps"`
+	Orphans    uint64         `json:"orphan_blocks"`
+	Degraded   int            `json:"degraded_streams"`
+	IndexSize  uint64         `json:"index_bytes"` // of the queried node
+	Process    *api.Process   `json:"process,omitempty"`
+	Cluster    *api.Cluster   `json:"cluster,omitempty"`
+	Routing    *api.Routing   `json:"routing,omitempty"` // without history
+	Matches    *api.Matches   `json:"matches,omitempty"`
 
 	Deployments []api.Deployment `json:"deployments,omitempty"`
 }
@@ -179,7 +179,7 @@ type Report struct {
 // Report returns the machine-readable form of s. Rates are relative to the earlier snapshot prev.
 func (s *Snapshot) Report(prev *Snapshot) Report {
 	return Report{
-		Time: s.At, Node: s.Node, Ready: s.Ready, Problems: s.problems(), Frail: s.Frail, Members: len(s.Nodes), Alive: s.alive(), Streams: s.Streams,
+		Time: s.At, Node: s.Node, Ready: s.Ready, Problems: s.problems(), CannotLose: s.CannotLose, Members: len(s.Nodes), Alive: s.alive(), Streams: s.Streams,
 		Events: totalRates(prev, s).events, Batches: totalRates(prev, s).batches,
 		Held: s.held(), Lag: s.Lag.Seconds(), Gaps: s.Gaps, Orphans: s.Orphans, Degraded: s.Degraded, IndexSize: s.Reserved, Process: s.Process, Cluster: s.Cluster,
 		Routing: s.Routing, Matches: s.Matches, Deployments: s.Deployments,

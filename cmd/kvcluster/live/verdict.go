@@ -17,7 +17,7 @@ func verdictLines(w io.Writer, now *Snapshot, columns int) {
 	line := func(label, text string) {
 		fmt.Fprintf(w, "  %-9s %s\n", client.Printable(label), wrap(client.Printable(text), columns))
 	}
-	cannotLose := now.Frail
+	cannotLose := now.CannotLose
 	if c := now.Cluster; c != nil && len(c.Machines) > 0 && c.Machines[0].Only {
 		cannotLose = cmp.Or(cannotLose, "this machine: all nodes run on it")
 	}
