@@ -22,7 +22,7 @@ import (
 // term is a pattern of lower-case words, and what to write in their place.
 type term struct{ pattern, instead string }
 
-// retiredTerms have no legitimate use in comments, messages, unexported names, test names or file names.
+// retiredTerms have no legitimate use in comments, messages, names or file names.
 var retiredTerms = []term{
 	{"life", "incarnation, or lifetime"},
 	{"tenures?", "assignment epoch"},
@@ -45,6 +45,9 @@ var retiredTerms = []term{
 	{"whoever|nobody|somebody", "the component's name"},
 }
 
+// documentedField belongs to the JSON and the Go API of /status, so it keeps its name.
+const documentedField = "Strangers"
+
 // ambiguousTerms are retired in one sense and ordinary in another, so only a reader can check them.
 var ambiguousTerms = []term{
 	{"lives", "incarnations"},
@@ -64,10 +67,9 @@ var ambiguousTerms = []term{
 
 var (
 	// verbatim matches the parts of a comment that quote something which cannot be renamed: quoted
-	// text, flags, mixed-case identifiers, and exported names that are retired words.
-	verbatim = regexp.MustCompile("`[^`]*`" + `|"[^"]*"|\B--?[a-z][a-z-]*|\b\w*[a-z][A-Z]\w*|\b(Life|Tenure|Takeover|Founding|Stranger|Question|Patience|Bundle|Twin|Judge|Folder)s?\b`)
+	// text, flags and mixed-case identifiers.
+	verbatim = regexp.MustCompile("`[^`]*`" + `|"[^"]*"|\B--?[a-z][a-z-]*|\b\w*[a-z][A-Z]\w*`)
 	wordEnd  = regexp.MustCompile(`([A-Z][a-z])|_`)
-	testName = regexp.MustCompile(`^(Test|Benchmark|Fuzz)`)
 )
 
 // phrase is a comment, a message or a name, as lower-case words.
@@ -86,7 +88,7 @@ func proseWords(text string) []string {
 	return lowerWords(verbatim.ReplaceAllString(strings.Join(strings.Fields(text), " "), "."))
 }
 
-// phrasesOf returns a Go file's name, its comments, its unexported and test names, and its messages.
+// phrasesOf returns a Go file's name, its comments, its names, and its messages.
 // A message is a string of several words outside tests. Single words are keys and values, which stay compatible.
 func phrasesOf(path string, source []byte) ([]phrase, error) {
 	set := token.NewFileSet()
@@ -109,7 +111,7 @@ func phrasesOf(path string, source []byte) ([]phrase, error) {
 				out = append(out, phrase{set.Position(literal.Pos()), proseWords(text)})
 			}
 		}
-		if id, ok := n.(*ast.Ident); ok && !seen[id.Name] && (!id.IsExported() || testName.MatchString(id.Name)) {
+		if id, ok := n.(*ast.Ident); ok && !seen[id.Name] && id.Name != documentedField {
 			seen[id.Name] = true
 			out = append(out, phrase{set.Position(id.Pos()), nameWords(id.Name)})
 		}
@@ -185,9 +187,10 @@ func TestVocabularyFindsRetiredTerms(t *testing.T) {
 		`var e = errors.New("older tenure")`:          true,
 		"type c struct{ A int `help:\"A folder.\"` }": true,
 		`var usage = "give files with -judge"`:        false,
-		"// Life is the incarnation.":                 false,
+		"// Life is the incarnation.":                 true,
 		"// NewLife sets `tenure` and \"life\".":      false,
-		"var Tenure, lifetime = 1, \"life\"":          false,
+		"var Tenure int":                              true,
+		"var lifetime = \"life\"":                     false,
 	} {
 		phrases, err := phrasesOf("a.go", []byte("package a\n"+source))
 		if err != nil {

@@ -26,7 +26,7 @@ func TestContract(t *testing.T) {
 			s := &contractSite{urls: urls, net: newSockets(t), engines: map[workerID]*contractEngine{}}
 			t.Cleanup(func() { s.close(t) })
 			servertest.Run(t, servertest.Site{
-				Nodes: nodes, Do: s.do, Endpoint: s.endpoint, Store: s.store, Remove: s.remove, Patience: 10 * time.Second,
+				Nodes: nodes, Do: s.do, Endpoint: s.endpoint, Store: s.store, Remove: s.remove, Propagation: 10 * time.Second,
 			})
 		})
 	}

@@ -96,7 +96,7 @@ func checkSaved(dir string, files []string) error {
 func conclude(dir, command string, histories []*check.History, incomplete error) error {
 	r := runReport{Command: command}
 	for _, h := range histories {
-		r.Verdicts = append(r.Verdicts, check.Judge(h))
+		r.Verdicts = append(r.Verdicts, check.Verify(h))
 	}
 	if incomplete != nil {
 		r.Verdicts[0].Violations = append(r.Verdicts[0].Violations, check.Violation{Check: "run", Count: 1, Text: "the run is incomplete: " + incomplete.Error()})

@@ -16,7 +16,7 @@ type Counts struct {
 	Asked, None            int64 // queries; those without a response
 	Partial, Stale         int64
 	PartialLate            int64                    // partial responses to queries that began after every engine's first acknowledgement
-	Judged, Moving, Rows   int64                    // checked responses; those concurrent with writes; those of Moving with a score above 0
+	Checked, Moving, Rows  int64                    // checked responses; those concurrent with writes; those of Moving with a score above 0
 	Full                   int64                    // scores with a lower bound above 0
 	Host, Disk             int64                    // scores to which that tier had to add blocks
 	Resumed, Cut           int64                    // hybrid scores with a lower bound above 0; those that a missing checkpoint had to shorten
@@ -63,7 +63,7 @@ func (c *Counts) Add(o Counts) {
 	c.Partial += o.Partial
 	c.PartialLate += o.PartialLate
 	c.Stale += o.Stale
-	c.Judged += o.Judged
+	c.Checked += o.Checked
 	c.Moving += o.Moving
 	c.Rows += o.Rows
 	c.Full += o.Full
@@ -127,7 +127,7 @@ func Run(cfg Config, steps []Step) Report {
 	synctest.Wait()
 	t := &w.tally
 	w.counts.Asked, w.counts.None, w.counts.Partial, w.counts.PartialLate, w.counts.Stale = t.asked.Load(), t.none.Load(), t.partial.Load(), t.late.Load(), t.stale.Load()
-	w.counts.Judged, w.counts.Moving, w.counts.Rows, w.counts.Full = t.checked.Load(), t.moving.Load(), t.rows.Load(), t.full.Load()
+	w.counts.Checked, w.counts.Moving, w.counts.Rows, w.counts.Full = t.checked.Load(), t.moving.Load(), t.rows.Load(), t.full.Load()
 	w.counts.Host, w.counts.Disk, w.counts.Resumed, w.counts.Cut = t.host.Load(), t.disk.Load(), t.resumed.Load(), t.cut.Load()
 	w.counts.Striped = t.striped.Load()
 	w.ledger.count(&w.counts)

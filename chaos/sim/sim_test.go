@@ -66,7 +66,7 @@ func TestCalm(t *testing.T) {
 		for _, f := range r.Failures {
 			t.Error(f)
 		}
-		if c := r.Counts; c.Judged == 0 || c.PartialLate+c.Stale+c.None > 0 || c.Acknowledged == 0 {
+		if c := r.Counts; c.Checked == 0 || c.PartialLate+c.Stale+c.None > 0 || c.Acknowledged == 0 {
 			t.Errorf("%+v", c)
 		}
 	}
@@ -151,7 +151,7 @@ func requireCoverage(t *testing.T, c *Counts) {
 		"batches": int64(c.Batches) / 1000, "acknowledged states": int64(c.Acknowledged) / 100, "new lives": int64(c.Incarnations) / 10,
 		"layout changes": int64(c.Jobs) / 50, "readers that changed": int64(c.Failovers) / 20,
 		"lives that went on after all nodes were down": int64(c.Survived), "damaged snapshots that were refused": int64(c.Refused), "blocks without room": int64(c.Shed),
-		"answers judged": c.Judged / 2000, "answers from stripes": c.Striped / 100, "answers under way": c.Moving / 1000, "scores under way": c.Rows / 500,
+		"answers judged": c.Checked / 2000, "answers from stripes": c.Striped / 100, "answers under way": c.Moving / 1000, "scores under way": c.Rows / 500,
 		"scores with a lower bound": c.Full / 1000, "commands of clients": int64(c.Decided) / 200,
 		"scores from the host": c.Host / 50, "scores from the disk": c.Disk / 10,
 		"hybrid scores with a lower bound": c.Resumed / 50, "hybrid scores that end at a checkpoint": c.Cut / 20,

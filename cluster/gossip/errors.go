@@ -10,10 +10,10 @@ import (
 var (
 	// ErrUnresolved means that an address is invalid or its host name does not resolve.
 	ErrUnresolved = errors.New("host name not resolved")
-	// ErrNobody means that no other node responds at the addresses.
-	ErrNobody = errors.New("no node responded")
+	// ErrNoResponse means that no other node responds at the addresses.
+	ErrNoResponse = errors.New("no node responded")
 	// ErrNotGossip means that the listener at the address is not a kvcluster gossip port. If the listener
-	// only closed the connection, the error is also ErrNobody, because a later attempt may succeed.
+	// only closed the connection, the error is also ErrNoResponse, because a later attempt may succeed.
 	ErrNotGossip = errors.New("not a gossip port")
 	// ErrOtherLabel means that the peer has another cluster label.
 	ErrOtherLabel = errors.New("other cluster label")

@@ -22,7 +22,7 @@ const maxGreetings = 8
 //
 // Join joins no node if any address yields ErrNameInUse or ErrIdentityInUse. If this node has no cluster and
 // finds two, it joins none and returns ErrOtherCluster. If no address can be joined, it returns the errors of
-// all of them: ErrUnresolved, ErrNobody, ErrNotGossip, ErrOtherLabel, ErrWrongKey, ErrOtherCluster,
+// all of them: ErrUnresolved, ErrNoResponse, ErrNotGossip, ErrOtherLabel, ErrWrongKey, ErrOtherCluster,
 // ErrOtherProtocol, ErrOtherNetwork or ErrClock.
 func (g *Gossip) Join(ctx context.Context, addrs []string) error {
 	_, err := g.join(ctx, addrs, true)
@@ -46,12 +46,12 @@ func (g *Gossip) join(ctx context.Context, addrs []string, strict bool) (int, er
 			self = true
 		case errors.Is(r.err, ErrNameInUse), errors.Is(r.err, ErrIdentityInUse):
 			return 0, r.err
-		case errors.Is(r.err, ErrNobody) && hostOf(r.address).Is4() != hostOf(g.Address()).Is4():
+		case errors.Is(r.err, ErrNoResponse) && hostOf(r.address).Is4() != hostOf(g.Address()).Is4():
 			otherFamily = append(otherFamily, r.err)
 		case r.err != nil:
 			errs = append(errs, r.err)
 		case !strict && r.meta.ClusterID == "" && g.Cluster() != "":
-			errs = append(errs, fault(ErrNobody, "The node %q at %s belongs to no cluster yet.", r.meta.Name, r))
+			errs = append(errs, fault(ErrNoResponse, "The node %q at %s belongs to no cluster yet.", r.meta.Name, r))
 		default:
 			found = append(found, r)
 		}
@@ -63,9 +63,9 @@ func (g *Gossip) join(ctx context.Context, addrs []string, strict bool) (int, er
 		errs = append(errs, otherFamily...)
 		switch {
 		case len(errs) == 0 && self:
-			errs = append(errs, fault(ErrNobody, "Only this node responds at %s. Give the address of another node.", strings.Join(addrs, ", ")))
+			errs = append(errs, fault(ErrNoResponse, "Only this node responds at %s. Give the address of another node.", strings.Join(addrs, ", ")))
 		case len(errs) == 0:
-			errs = append(errs, fault(ErrNobody, "No address to join. Give the gossip address of a cluster member."))
+			errs = append(errs, fault(ErrNoResponse, "No address to join. Give the gossip address of a cluster member."))
 		}
 		return 0, errors.Join(errs...)
 	}
@@ -118,7 +118,7 @@ func (g *Gossip) joinMemberlist(ctx context.Context, list *memberlist.Memberlist
 	select {
 	case o := <-done:
 		if o.n == 0 {
-			return 0, fault(ErrNobody, "The nodes at %s answered and then could not be joined (%v). Try again.", strings.Join(at, ", "), singleLine(o.err))
+			return 0, fault(ErrNoResponse, "The nodes at %s answered and then could not be joined (%v). Try again.", strings.Join(at, ", "), singleLine(o.err))
 		}
 		return o.n, nil
 	case <-ctx.Done():
@@ -333,13 +333,13 @@ func (g *Gossip) greetWith(t target, key []byte) (greeting, error) {
 	}
 	var timeout net.Error
 	if errors.As(err, &timeout) && timeout.Timeout() {
-		return greeting{}, fault(ErrNobody, "The listener at %s did not respond within %v. Check that it is the gossip port of a healthy node.", t, g.cfg.DialTimeout)
+		return greeting{}, fault(ErrNoResponse, "The listener at %s did not respond within %v. Check that it is the gossip port of a healthy node.", t, g.cfg.DialTimeout)
 	}
 	if errors.Is(err, errGreeting) {
 		return greeting{}, notGossip(t)
 	}
 	// A node that is starting, stopping or overloaded also closes connections, and so does a proxy in front of it.
-	return greeting{}, fault(errors.Join(ErrNobody, ErrNotGossip),
+	return greeting{}, fault(errors.Join(ErrNoResponse, ErrNotGossip),
 		"%s closed the connection: its node is not ready, or it is not a kvcluster gossip port. %s", t, useGossipPort)
 }
 
@@ -352,9 +352,9 @@ func notGossip(t target) error {
 func unreachable(t target, err error, waited time.Duration) error {
 	var timeout net.Error
 	if errors.As(err, &timeout) && timeout.Timeout() {
-		return fault(ErrNobody, "%s does not answer within %v. Check the address and the firewall.", t, waited)
+		return fault(ErrNoResponse, "%s does not answer within %v. Check the address and the firewall.", t, waited)
 	}
-	return fault(ErrNobody, "Cannot connect to %s (%v). Check that the node is running and that this is its gossip port.", t, reason(err))
+	return fault(ErrNoResponse, "Cannot connect to %s (%v). Check that the node is running and that this is its gossip port.", t, reason(err))
 }
 
 // checkResponse decodes the body of a response, or converts a refusal into an error.

@@ -139,12 +139,12 @@ func TestJoinUnreachable(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		n := w.start(1)
 		join := func(addrs ...string) error { return n.Join(t.Context(), addrs) }
-		wantOperatorError(t, join(addrOf(9)), ErrNobody, addrOf(9), "Cannot connect", "refused")
-		wantOperatorError(t, join(), ErrNobody, "No address")
-		wantOperatorError(t, join(addrOf(1)), ErrNobody, "Only this node", addrOf(1))
+		wantOperatorError(t, join(addrOf(9)), ErrNoResponse, addrOf(9), "Cannot connect", "refused")
+		wantOperatorError(t, join(), ErrNoResponse, "No address")
+		wantOperatorError(t, join(addrOf(1)), ErrNoResponse, "Only this node", addrOf(1))
 		w.net.Cut(addrOf(1), addrOf(8))
 		begin := time.Now()
-		wantOperatorError(t, join(addrOf(8)), ErrNobody, addrOf(8), "does not answer within 2s", "firewall")
+		wantOperatorError(t, join(addrOf(8)), ErrNoResponse, addrOf(8), "does not answer within 2s", "firewall")
 		if took := time.Since(begin); took != 2*time.Second {
 			t.Errorf("gave up after %v", took)
 		}
@@ -152,7 +152,7 @@ func TestJoinUnreachable(t *testing.T) {
 			wantOperatorError(t, join(bad), ErrUnresolved, "host:port")
 		}
 		both := join(addrOf(9), addrOf(8))
-		if !errors.Is(both, ErrNobody) || !strings.Contains(both.Error(), addrOf(8)) || !strings.Contains(both.Error(), addrOf(9)) {
+		if !errors.Is(both, ErrNoResponse) || !strings.Contains(both.Error(), addrOf(8)) || !strings.Contains(both.Error(), addrOf(9)) {
 			t.Errorf("two reasons: %v", both)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -216,7 +216,7 @@ func TestJoinNoGossipPort(t *testing.T) {
 				}()
 				refused := n.Join(t.Context(), []string{addrOf(5)})
 				wantOperatorError(t, refused, ErrNotGossip, addrOf(5), "not its HTTP")
-				if cutShort := strings.HasPrefix(greetingMagic, serve); errors.Is(refused, ErrNobody) != cutShort {
+				if cutShort := strings.HasPrefix(greetingMagic, serve); errors.Is(refused, ErrNoResponse) != cutShort {
 					t.Errorf("%v: want ErrNobody = %t", refused, cutShort)
 				}
 				go func() { // accepts the stream and never responds
@@ -226,7 +226,7 @@ func TestJoinNoGossipPort(t *testing.T) {
 						_, err = conn.Read(buf)
 					}
 				}()
-				wantOperatorError(t, n.Join(t.Context(), []string{addrOf(5)}), ErrNobody, addrOf(5), "did not respond")
+				wantOperatorError(t, n.Join(t.Context(), []string{addrOf(5)}), ErrNoResponse, addrOf(5), "did not respond")
 			})
 		})
 	}

@@ -73,7 +73,7 @@ func (g *Gossip) tryLost(ctx context.Context) {
 	}
 	g.stats.rejoinFailed.Add(1)
 	level := slog.LevelDebug // unreachable nodes are expected, and noteForeignNode logs foreign ones
-	if !errors.Is(err, ErrNobody) && !errors.Is(err, ErrOtherCluster) {
+	if !errors.Is(err, ErrNoResponse) && !errors.Is(err, ErrOtherCluster) {
 		level = slog.LevelWarn
 	}
 	g.log.emit(level, "rejoin "+err.Error(), "seeds or lost nodes were not joined", "err", singleLine(err))

@@ -102,7 +102,7 @@ func TestJoinErrorsOnSockets(t *testing.T) {
 	}
 	address := free.Addr().String()
 	free.Close()
-	wantOperatorError(t, g.Join(t.Context(), []string{address}), ErrNobody, address, "refused")
+	wantOperatorError(t, g.Join(t.Context(), []string{address}), ErrNoResponse, address, "refused")
 	// Use the system resolver with a name that cannot exist (RFC 2606).
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()

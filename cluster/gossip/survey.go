@@ -33,7 +33,7 @@ func (g *Gossip) Survey(ctx context.Context, addrs []string) (found []Meta, err 
 		}
 	}
 	for _, t := range g.greetAll(ctx, targets, true) {
-		if errors.Is(t.err, ErrNobody) { // the real cause may be that the node listens in the other family
+		if errors.Is(t.err, ErrNoResponse) { // the real cause may be that the node listens in the other family
 			for _, other := range g.greetAll(ctx, otherFamily[t.given], true) {
 				if errors.Is(other.err, ErrOtherNetwork) {
 					t.err = other.err

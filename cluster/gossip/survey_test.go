@@ -41,7 +41,7 @@ func TestSurvey(t *testing.T) {
 		if names, err := survey(addrOf(1), "own.example"); names != "" || err != nil {
 			t.Errorf("itself alone: %q, %v", names, err)
 		}
-		if names, err := survey(addrOf(1), addrOf(2)); names != "" || !errors.Is(err, ErrNobody) {
+		if names, err := survey(addrOf(1), addrOf(2)); names != "" || !errors.Is(err, ErrNoResponse) {
 			t.Errorf("before the other one runs: %q, %v", names, err)
 		}
 		fresh(2)
@@ -49,7 +49,7 @@ func TestSurvey(t *testing.T) {
 		if names, err := survey(addrOf(1), "both.example", addrOf(3)); names != "n2n3!" || err != nil {
 			t.Errorf("all answer: %q, %v", names, err)
 		}
-		if names, err := survey(addrOf(2), addrOf(9)); names != "n2" || !errors.Is(err, ErrNobody) {
+		if names, err := survey(addrOf(2), addrOf(9)); names != "n2" || !errors.Is(err, ErrNoResponse) {
 			t.Errorf("one does not answer: %q, %v", names, err)
 		}
 		if _, err := survey("many.example"); !errors.Is(err, ErrUnresolved) {

@@ -44,7 +44,7 @@ func (n *Node) Renew(ctx context.Context, group, slot uint32, incarnation uint64
 	a := v.Assignment(src.ID)
 	for _, r := range src.Ranks {
 		if a.Node == n.cfg.Name && r.Slot == slot && r.Incarnation == incarnation {
-			n.log.Warn("a slot starts over: no complete replica of its blocks is left", "instance", src.Worker, "rank", r.Rank, "slot", slot, "life", incarnation)
+			n.log.Warn("a slot starts over: no complete replica of its blocks is left", "instance", src.Worker, "rank", r.Rank, "slot", slot, "incarnation", incarnation)
 			lost := catalog.Retired{Group: group, Slot: slot, Incarnation: incarnation}
 			_, err := n.propose(ctx, state.Command{Assign: &state.Assign{Source: src.ID, Node: n.cfg.Name, Over: a.AssignmentEpoch, Lost: lost}})
 			return err

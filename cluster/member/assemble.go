@@ -145,7 +145,7 @@ func (m *Member) renew(group indexer.GroupID, slot indexer.Slot, incarnation uin
 		defer cancel()
 		err := m.node.Renew(ctx, uint32(group), uint32(slot), incarnation)
 		if err != nil && running.Err() == nil {
-			m.log.Warn("a slot cannot start over yet", "group", group, "slot", slot, "life", incarnation, "error", err)
+			m.log.Warn("a slot cannot start over yet", "group", group, "slot", slot, "incarnation", incarnation, "error", err)
 		}
 	})
 }

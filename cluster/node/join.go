@@ -54,7 +54,7 @@ func rejoin(ctx context.Context, seeds []string, dataDir *disk.Dir, g *gossip.Go
 			return err // the node is a one-node cluster, and its seeds belong to a different one
 		}
 		logger.Warn("a seed belongs to another cluster and is ignored; check whether it bootstrapped again after losing its data directory", "error", err)
-	case errors.Is(err, gossip.ErrNobody), errors.Is(err, gossip.ErrUnresolved), errors.Is(err, gossip.ErrNotGossip):
+	case errors.Is(err, gossip.ErrNoResponse), errors.Is(err, gossip.ErrUnresolved), errors.Is(err, gossip.ErrNotGossip):
 		logger.Warn("the seed does not answer; using known peers and retrying", "error", err)
 	default:
 		return err
@@ -68,7 +68,7 @@ func join(ctx context.Context, seeds []string, g *gossip.Gossip, logger *slog.Lo
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
 	if err := joinStarting(ctx, seeds, g); err != nil {
-		if errors.Is(err, gossip.ErrNobody) { // a misconfigured seed shows no error, so give the hint here
+		if errors.Is(err, gossip.ErrNoResponse) { // a misconfigured seed shows no error, so give the hint here
 			err = fmt.Errorf("%w A node needs --data to accept members, and --host to accept them from other machines", err)
 		}
 		return "", err
@@ -85,7 +85,7 @@ func joinStarting(ctx context.Context, seeds []string, g *gossip.Gossip) error {
 	deadline := time.Now().Add(seedStartupWait)
 	for {
 		err := g.Join(ctx, seeds)
-		if !errors.Is(err, gossip.ErrNobody) || time.Now().After(deadline) {
+		if !errors.Is(err, gossip.ErrNoResponse) || time.Now().After(deadline) {
 			return err
 		}
 		select {

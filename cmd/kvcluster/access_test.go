@@ -134,6 +134,9 @@ func TestSecurityFlagErrors(t *testing.T) {
 		"no PEM certificate":    {"status", "--ca-file", junk},
 		"has 6 characters":      {"proxy", "--token-file", junk},
 	} {
+		if args[0] != "status" {
+			args = append(args, "--listen", "127.0.0.1:0") // in case it starts
+		}
 		if code, _, errs := kvcluster(t, args...); code != exitUsage || !strings.Contains(errs, want) || strings.Contains(errs, "secret") {
 			t.Errorf("%v: exit code %d, %q; want %q", args, code, errs, want)
 		}

@@ -132,7 +132,7 @@ func (o *Owner) retire(ctx context.Context, all []retirement) {
 			failed = o.index.Purge(ctx, indexer.GroupID(r.slot.Group), indexer.Slot(r.slot.Slot))
 		}
 		if failed != nil && !errors.Is(failed, context.Canceled) {
-			o.log.Error("slot not purged", "group", r.slot.Group, "slot", r.slot.Slot, "life", r.slot.Incarnation, "error", failed)
+			o.log.Error("slot not purged", "group", r.slot.Group, "slot", r.slot.Slot, "incarnation", r.slot.Incarnation, "error", failed)
 		}
 		if failed != nil {
 			failed = fmt.Errorf("retire slot %d of group %d, incarnation %d: %w", r.slot.Slot, r.slot.Group, r.slot.Incarnation, failed)

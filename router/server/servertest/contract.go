@@ -49,8 +49,8 @@ type Site struct {
 	// Store makes a registered engine announce that it stored blocks, and Remove that it removed them. Both
 	// return once the change is visible on every node.
 	Store, Remove func(t testing.TB, b Blocks)
-	// Patience is how long a node may take to reflect a change made through another node; 0 = immediately.
-	Patience time.Duration
+	// Propagation is how long a node may take to reflect a change made through another node; 0 = immediately.
+	Propagation time.Duration
 }
 
 // Request is one HTTP request.
@@ -144,11 +144,11 @@ type suite struct {
 // check validates a response. It describes the mismatch, or returns "" if there is none.
 type check func(a Answer) string
 
-// expectAll sends a request that changes no shared state to every node. It retries each for up to Site.Patience.
+// expectAll sends a request that changes no shared state to every node. It retries each for up to Site.Propagation.
 func (s *suite) expectAll(r Request, checks ...check) {
 	s.Helper()
 	for node := range s.Nodes {
-		deadline := time.Now().Add(s.Patience)
+		deadline := time.Now().Add(s.Propagation)
 		for {
 			problem, a := s.once(node, r, checks)
 			if problem == "" {

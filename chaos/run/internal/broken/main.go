@@ -103,7 +103,7 @@ func (d defect) expose(ctx context.Context, binary, dir string) error {
 	}
 	histories, err := runner.Run(ctx, runner.Options{Binary: binary, Dir: dir, Seed: 1, Kinds: []string{d.fault}, Clusters: 1})
 	for _, h := range histories {
-		for _, v := range check.Judge(h).Violations {
+		for _, v := range check.Verify(h).Violations {
 			if v.Check == d.check {
 				fmt.Printf("%s: found: %s\n", d.check, v.Text)
 				return nil

@@ -91,8 +91,8 @@ type checker struct {
 	truth *Truth
 }
 
-// Judge runs all checks.
-func Judge(h *History) *Verdict {
+// Verify runs all checks.
+func Verify(h *History) *Verdict {
 	j := &checker{Verdict: Verdict{History: h}, h: h, truth: NewTruth(h)}
 	j.measure()
 	j.scores()

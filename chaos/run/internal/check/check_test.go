@@ -308,7 +308,7 @@ func TestChecks(t *testing.T) {
 			h := good()
 			c.edit(h)
 			doubtLosses(h)
-			v := Judge(h)
+			v := Verify(h)
 			if v.Passed() != (c.want == passes) || slices.ContainsFunc(v.Violations, func(x Violation) bool { return x.Check != c.want }) {
 				t.Errorf("violations are %+v, want only %q", v.Violations, c.want)
 			}
@@ -325,7 +325,7 @@ func TestRecoveryFigures(t *testing.T) {
 	slowHandoverAt(h, 14*sec)
 	doubtLosses(h)
 	want := FaultStats{Fault: h.Faults[0], Responses: 17, Marked: 2, Handover: 1, Changing: 15, Cleared: 1, Oldest: 2001 * ms, Exact: 2 * sec, Whole: 3 * sec}
-	if diff := cmp.Diff([]FaultStats{want}, Judge(h).Faults); diff != "" {
+	if diff := cmp.Diff([]FaultStats{want}, Verify(h).Faults); diff != "" {
 		t.Error(diff)
 	}
 }
@@ -343,7 +343,7 @@ func TestSavedHistoryGetsTheSameVerdict(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if diff := cmp.Diff(Judge(h), Judge(loaded)); diff != "" {
+	if diff := cmp.Diff(Verify(h), Verify(loaded)); diff != "" {
 		t.Error(diff)
 	}
 	respond(h, 40*sec, 99, 3, 2)
