@@ -169,22 +169,6 @@ func TestMergedRemovalsOfRandomStreams(t *testing.T) {
 	}
 }
 
-// removalCounter counts the decoded removals, each of which is one call of the translator.
-type removalCounter struct {
-	streamKind
-	removals int
-}
-
-func (c *removalCounter) Decode(in rawBatch) (*event.Batch, error) {
-	b, err := c.streamKind.Decode(in)
-	for i := 0; err == nil && i < len(b.Events); i++ {
-		if b.Events[i].Kind == event.Removed {
-			c.removals++
-		}
-	}
-	return b, err
-}
-
 // The work of the translator, of the links and of the tree follows the requests, not their blocks.
 func TestWorkOfEvictionsDoesNotGrowWithTheirEvents(t *testing.T) {
 	const requests, capacity = 40, 1024 // of 128 blocks on average
@@ -194,8 +178,6 @@ func TestWorkOfEvictionsDoesNotGrowWithTheirEvents(t *testing.T) {
 			w := newClaimWriter()
 			st := load.streams(t, w, 1)[0]
 			sl := st.src.slots[0]
-			decoded := &removalCounter{streamKind: st.src.kind}
-			st.src.kind = decoded
 			worker := load.worker(0, capacity)
 			for range batches {
 				subscriber{st.src}.OnMessage(worker.publish())
@@ -208,8 +190,9 @@ func TestWorkOfEvictionsDoesNotGrowWithTheirEvents(t *testing.T) {
 			if strings.HasSuffix(load.name, "chunks") { // each has its own removal
 				limit += int(sl.N.Dropped) / chunkBlocks
 			}
-			if decoded.removals == 0 || decoded.removals > limit || w.ranges > limit {
-				t.Errorf("%d removals and %d ranges for %d batches", decoded.removals, w.ranges, batches)
+			removals := int(sl.Tr.Stats().Removals)
+			if removals == 0 || removals > limit || w.ranges > limit {
+				t.Errorf("%d removals and %d ranges for %d batches", removals, w.ranges, batches)
 			}
 		})
 	}

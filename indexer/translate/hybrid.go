@@ -192,6 +192,7 @@ func (t *Translator) StoreGroup(id uint16, tier indexer.Tier, engines []uint64, 
 
 // RemoveGroup translates a removal event of a group. It does nothing unless the group has been added.
 func (t *Translator) RemoveGroup(id uint16, tier indexer.Tier, engines []uint64) Outcome {
+	t.stats.Removals++
 	return t.changeGroup(id, tier, engines, func(n uint8) uint8 { return max(n, 1) - 1 })
 }
 

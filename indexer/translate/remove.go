@@ -17,6 +17,7 @@ const smallClearDivisor = 16
 // copy. Hashes that the tier does not hold are only counted, in Outcome.Unknown.
 func (t *Translator) Remove(tier indexer.Tier, engines []uint64) Outcome {
 	t.mustBeOpen()
+	t.stats.Removals++
 	var out Outcome
 	if tier >= indexer.NumTiers || t.isCheckpoint(tier) {
 		out.Unknown = len(engines)

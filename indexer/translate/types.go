@@ -118,6 +118,8 @@ type Stats struct {
 	Stored, Claimed, Trimmed, Attached, Orphaned, Forgotten, Dropped uint64
 	Unknown, Uncredited, OrphansLost, Shed, Rejected                 uint64
 	Inherited, LooseDropped                                          uint64
+	// Removals counts the calls of Remove and RemoveGroup. Each has a cost that does not depend on its blocks.
+	Removals uint64
 
 	// Gauges.
 	Held        [indexer.NumTiers]uint64 // mapped hashes per tier
