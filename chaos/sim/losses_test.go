@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"testing"
@@ -64,7 +65,7 @@ func TestDoubtSurvivesRestarts(t *testing.T) {
 		w.within(time.Second, differs(0))
 		w.tick(time.Second) // no query is under way
 		for _, n := range w.up() {
-			n.member.Node().Ingest().Shed(0.5, nil)
+			go n.halveCaches()
 		}
 		w.tick(staleness)
 		w.check(differs(catalog.DoubtMemoryLimit)())
@@ -90,4 +91,13 @@ func TestDoubtSurvivesRestarts(t *testing.T) {
 		w.tick(5 * time.Second)
 		w.check(differs(0)())
 	})
+}
+
+// halveCaches limits the ranks that the node ingests to half of the largest one, as an owner without memory would.
+func (n *node) halveCaches() {
+	ctx := context.Background()
+	ingest := n.member.Node().Ingest()
+	if sizes := ingest.CacheSizes(ctx, nil); len(sizes) > 0 {
+		ingest.LimitCaches(ctx, slices.Max(sizes)/2, nil)
+	}
 }

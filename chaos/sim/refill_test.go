@@ -30,7 +30,7 @@ func TestDroppedBlocksReturn(t *testing.T) {
 				dumps := e.dynamo.Dumps()
 				before, _ := incarnationIn(w.view(), e.id)
 				w.memoryLimit.exceeded.Store(new("the test drops blocks"))
-				w.named(ingest).member.Node().Ingest().Shed(0.5, nil)
+				go w.named(ingest).halveCaches()
 				w.tick(3 * time.Second)
 				if w.shedOf(e) == 0 {
 					w.fail("nothing was dropped")

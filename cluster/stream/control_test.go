@@ -105,6 +105,11 @@ func TestExplain(t *testing.T) {
 }
 
 // Rule N8: the index requests memory, and the translators drop blocks.
+// shedShare makes every rank drop a share of its blocks, as LimitCaches does for one above the limit. It does not wait.
+func (m *Manager) shedShare(share float64) {
+	m.postVisits(func(sl *slot) (changed bool) { return sl.shed(share, nil) })
+}
+
 func TestShed(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e, o := w.engine("e1", false), w.engine("e2", false)
@@ -117,7 +122,7 @@ func TestShed(t *testing.T) {
 		o.publish(batch(store("", "xyz")))
 		w.settle()
 		before := w.index.Stats().Held[indexer.Device]
-		w.m.Shed(200/float64(before), nil)
+		w.m.shedShare(200 / float64(before))
 		w.settle()
 		dropped := before - w.index.Stats().Held[indexer.Device]
 		if dropped < 190 || dropped > 330 {
@@ -126,7 +131,6 @@ func TestShed(t *testing.T) {
 		s1, s2 := w.source("w1"), w.source("w2")
 		equal(t, "index and translators", w.index.Stats().Held[indexer.Device], s1.Ranks[0].Translator.Mapped+s2.Ranks[0].Translator.Mapped)
 		equal(t, "shed", s1.Ranks[0].Counters.Shed+s2.Ranks[0].Counters.Shed, dropped)
-		w.m.Shed(0, nil)
 	})
 }
 

@@ -158,7 +158,7 @@ func TestCausesOfDoubt(t *testing.T) {
 		"dropped blocks": {func(w *world, e *mockEngine) {
 			e.publish(batch(store("", "abc")))
 			w.settle()
-			w.m.Shed(0.5, nil)
+			w.m.shedShare(0.5)
 		}, evict(""), catalog.DoubtMemoryLimit},
 		"unknown event":  {publish(store("", "ab"), unknown), publish(cleared()), catalog.DoubtUnknownEvents},
 		"unusable store": {publish(store("", "ab"), sized(3, store("", "xy"))), evict(""), catalog.DoubtUnusableStores},
@@ -242,7 +242,7 @@ func TestSuccessorFindsAnUncommittedDoubt(t *testing.T) {
 		cause func(*world, *mockEngine)
 		want  catalog.Doubts
 	}{
-		"dropped blocks":       {func(w *world, _ *mockEngine) { w.m.Shed(0.5, nil) }, catalog.DoubtMissedStores},
+		"dropped blocks":       {func(w *world, _ *mockEngine) { w.m.shedShare(0.5) }, catalog.DoubtMissedStores},
 		"clear without a tier": {func(_ *world, e *mockEngine) { e.publish(batch(cleared())) }, catalog.DoubtMissedStores},
 		"unknown event":        {func(_ *world, e *mockEngine) { e.publish(batch(store("", "x"), unknown)) }, catalog.DoubtUnknownEvents},
 		"reloaded adapter": {func(w *world, e *mockEngine) {
@@ -329,7 +329,7 @@ func TestDumpEndsTheDoubtsOfADynamoWorker(t *testing.T) {
 		frames[3] = bytes.Replace(frames[3], []byte("removed"), []byte("demoted"), 1)
 		d.e.sendRaw(frames...)
 		f.wantDoubts("unknown event", catalog.DoubtUnknownEvents)
-		f.m.Shed(1, nil)
+		f.m.shedShare(1)
 		f.wantDoubts("dropped", catalog.DoubtUnknownEvents|catalog.DoubtMemoryLimit)
 		f.wait(time.Minute)
 		d.want(1, 4)
@@ -342,7 +342,7 @@ func TestPoolIsInDoubtUntilItsDroppedBlocksAreResolved(t *testing.T) {
 		w.registerPool(reloaded)
 		w.put(vllmWriter("m", 1), "abcd")
 		w.wantPooled("stored", "abcd", 4)
-		w.m.Shed(1, nil)
+		w.m.shedShare(1)
 		w.wantDoubts("dropped", catalog.DoubtMemoryLimit|catalog.DoubtPoolUnresolved)
 		w.wait(2 * time.Minute)
 		w.wantPooled("resolved", "abcd", 4)

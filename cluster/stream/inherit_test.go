@@ -197,7 +197,7 @@ func TestInheritShed(t *testing.T) {
 			w.settle()
 			drop := func() {
 				before := w.source("w1").Ranks[0].Translator.Mapped
-				w.m.Shed(0.1, nil)
+				w.m.shedShare(0.1)
 				w.settle()
 				equal(t, "blocks were dropped", w.source("w1").Ranks[0].Translator.Mapped < before, true)
 			}

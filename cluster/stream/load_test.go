@@ -68,7 +68,7 @@ func TestBlocksAreDroppedBetweenPieces(t *testing.T) {
 		d := f.start(1, 0, hostPrompts(0, largePrompts)...)
 		f.wait(pieceEvery / 2)
 		for range 2 * indexer.MaxSince {
-			f.m.Shed(0.1, nil)
+			f.m.shedShare(0.1)
 		}
 		if shed := f.source("1").Ranks[0].Counters.Shed; shed < pieceSteps/2*7/10 {
 			t.Errorf("only %d blocks were dropped", shed)
@@ -90,7 +90,7 @@ func TestDroppedBlocksReturnWhenEveryOwnerHasRoom(t *testing.T) {
 		f.wait(10 * time.Second)
 		incarnation := d.registered().Incarnation
 		owner.Store(limit)
-		f.m.Shed(0.5, nil)
+		f.m.shedShare(0.5)
 		f.wait(0)
 		f.owners.move(func() {})
 		f.wait(time.Minute)

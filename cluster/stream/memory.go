@@ -151,15 +151,6 @@ func (m *Manager) limitCaches(ctx context.Context, of func(*slot) bool, blocks u
 	_ = m.Flush(ctx) // an owner may be dead
 }
 
-// Shed makes every translator drop a fraction (share, at most 1) of its blocks in the partitions for which
-// in returns true (rule N8). A nil in selects all partitions. Shed is asynchronous: the loops may call in
-// after Shed has returned.
-func (m *Manager) Shed(share float64, in func(indexer.PartitionID) bool) {
-	if share > 0 {
-		m.postVisits(func(sl *slot) (changed bool) { return sl.shed(min(1, share), in) })
-	}
-}
-
 func (sl *slot) shed(share float64, in func(indexer.PartitionID) bool) (dropped bool) {
 	dropped = !sl.src.hand.phase.Buffers() && sl.Shed(share, in)
 	if dropped { // a successor could not tell, so the catalog must know as soon as the owners do

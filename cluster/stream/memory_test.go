@@ -21,7 +21,7 @@ func (w *world) storeAndDrop(path string) *mockEngine {
 	}
 	e.publish(batch(root))
 	w.want(path, len(path))
-	w.m.Shed(1, nil)
+	w.m.shedShare(1)
 	w.settle()
 	w.want(path, 0)
 	return e
@@ -45,7 +45,7 @@ func TestPrefixThatDoesNotFitIsNotRestoredOverAndOver(t *testing.T) {
 		for _, last := range endings {
 			e.publish(batch(vllmStore(prefix+string(last), "0", "")))
 			query(Prompt{Tokens: tokens(prefix)})
-			w.m.Shed(1, nil)
+			w.m.shedShare(1)
 			w.settle()
 		}
 		if n := int(w.source("w1").Ranks[0].Counters.Healed); n < len(prefix) || n > len(prefix)+len(endings) {
@@ -66,7 +66,7 @@ func TestSharedPrefixReturnsFromADumpWhileTheNodeIsFull(t *testing.T) {
 	runDynamo(t, func(f *dynamoFleet) {
 		d := f.start(1, 0, hostPrompts(0, 20)...)
 		f.settle()
-		f.m.Shed(1, nil)
+		f.m.shedShare(1)
 		f.settle()
 		for app := range 10 {
 			d.publish(below(app, app))
