@@ -2,7 +2,7 @@
 // It is pure: it has no I/O, locks or state between calls, so every node computes the same result from the same
 // arguments. The subpackage catalog tracks index groups, workers, incarnations and slots.
 //
-// Place improves the current owners in three phases. It adds missing replicas and drops surplus ones (repair.go),
+// Place improves the current owners in three phases. It adds missing replicas and drops surplus ones (placement.go),
 // separates replicas that needlessly share a zone, and evens out the members' load relative to their weights
 // (both in balance.go). All three prefer a partition's owner on the consistent hash ring (ring.go).
 //

@@ -4,7 +4,7 @@
 //	dir/lock            locked with flock while a process uses the directory; contains its PID
 //	dir/identity.json   server ID, name and cluster ID; replaced atomically
 //	dir/raft.db         Raft log, term and vote (raft-boltdb)
-//	dir/snapshots/      the two latest Raft snapshots, each with a checksum of its metadata (metadata.go)
+//	dir/snapshots/      the two latest Raft snapshots, each with a checksum of its metadata (snapshots.go)
 //	dir/ballast         filler that is released when the disk is full
 //	dir/peers.json      the last known gossip addresses; only a hint
 //	dir/addresses.json  this node's last listen addresses (cluster/node)

@@ -247,7 +247,7 @@ func TestMetaPropagates(t *testing.T) {
 	})
 }
 
-// A node that leaves is marked dead promptly and does not rejoin. Forget removes it from Peers.
+// A node that leaves is marked dead promptly and does not rejoin.
 func TestLeave(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		w.cluster(4)

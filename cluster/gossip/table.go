@@ -235,7 +235,7 @@ func (t *table) rivals(m Meta) []Peer {
 }
 
 // Peers returns all known nodes, including this one, sorted by name, with one Peer per ServerID. Up to maxDead
-// dead nodes stay in the list until Forget.
+// dead nodes stay in the list.
 func (g *Gossip) Peers() []Peer {
 	peers := g.table.peers()
 	own, _ := g.table.own()

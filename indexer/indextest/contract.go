@@ -1,7 +1,7 @@
 // Package indextest is the test suite that every indexer.Index must pass.
 //
 //	func TestContract(t *testing.T) {
-//		contract.Run(t, func(t *testing.T) indexer.Index { return tree.New(...) })
+//		indextest.Run(t, func(t *testing.T) indexer.Index { return tree.New(...) })
 //	}
 //
 // The suite uses only the index's interface. Fixed scenarios state their expected values. Random frame

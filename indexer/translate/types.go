@@ -11,8 +11,8 @@ import (
 type Config struct {
 	Group           indexer.GroupID
 	Slot            indexer.Slot
-	Incarnation     uint64 // Incarnation is the incarnation: the Raft index of the command that began it
-	AssignmentEpoch uint64 // AssignmentEpoch is the assignment epoch: the Raft index that gave this node the stream
+	Incarnation     uint64 // the Raft index of the command that began it
+	AssignmentEpoch uint64 // the Raft index that gave this node the stream
 	BlockSize       int    // tokens per block in the group
 	// Partition maps the first local hash of a chain to its partition.
 	Partition func(first uint64) indexer.PartitionID

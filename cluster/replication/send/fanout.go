@@ -53,7 +53,7 @@ type Fanout struct {
 		handovers []hold // their leases have not begun
 		leased    []hold // the others, oldest first
 	}
-	// resyncRequests queues the requests from Refill until Run handles them.
+	// resyncRequests queues the requests from ResyncRequest until Run handles them.
 	resyncRequests struct {
 		mu   sync.Mutex
 		list []resyncRequest
