@@ -62,6 +62,7 @@ func TestFieldsWithoutKeysAreFound(t *testing.T) {
 	for statement, want := range map[string]int{
 		"json.Marshal(tagged{})":                               0,
 		"json.Marshal(map[string][]*bare{})":                   1,
+		"json.Marshal(map[bare]int{})":                         1,
 		"json.Marshal(struct{ tagged }{})":                     0,
 		"json.Marshal(struct{ bare }{})":                       1,
 		"json.Marshal(struct{ A int `json:\",omitzero\"` }{})": 1,
@@ -175,6 +176,9 @@ func (s *keySearch) checkType(typ types.Type, tags string, caller *types.Func) {
 		for i := range typ.NumFields() {
 			s.checkField(typ.Field(i), reflect.StructTag(typ.Tag(i)), tags, caller)
 		}
+	case *types.Map:
+		s.checkType(typ.Key(), tags, caller)
+		s.checkType(typ.Elem(), tags, caller)
 	case interface{ Elem() types.Type }:
 		s.checkType(typ.Elem(), tags, caller)
 	}
