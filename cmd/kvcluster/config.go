@@ -180,7 +180,7 @@ func mapParts(flag *kong.Flag, m *yaml.Node) (parts []string, err error) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(pairs)) {
 		value := pairs[name]
-		if m.Style == yaml.FlowStyle && value.Tag == "!!null" && value.Value == "" { // as B has in {name: A,B}
+		if m.Style&yaml.FlowStyle != 0 && value.Tag == "!!null" && value.Value == "" { // as B has in {name: A,B}
 			return nil, fmt.Errorf("line %d: %q has no value; write NAME: VALUE or NAME: null, and quote a value that contains a comma", value.Line, name)
 		}
 		items := []*yaml.Node{&value}

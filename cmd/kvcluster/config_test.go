@@ -178,6 +178,7 @@ func TestSettingsCombineByName(t *testing.T) {
 		{file: "node-flag: {allow-engines: [A, B], zone: a}", args: proxy + "--allow-engines C", want: "[C] zone=a"},
 		{file: "allow-engines: A", args: proxy + "--node-flag allow-engines=C", want: "[C] zone="},
 		{file: "node-flag: {zone: a,b}", args: proxy + "--node-flag lanes=1", want: `"b" has no value`},
+		{file: "node-flag: !!map {allow-engines: A,B}", args: proxy, want: `"B" has no value`},
 		{file: "node-flag: {zone: {a: b}}", args: proxy, want: "must be a plain value"},
 		{file: "node-flag: {zone: [a, b]}", args: proxy, want: "[] zone=a,b"},
 		{file: "node-flag: {zone: }", args: proxy, want: `"zone" has no value`},
