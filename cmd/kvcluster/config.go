@@ -320,9 +320,10 @@ func parseSize(s string) (uint64, error) {
 	if s == "" {
 		return 0, nil
 	}
-	size, err := units.RAMInBytes(strings.TrimSuffix(strings.TrimSpace(s), "i")) // Kubernetes writes 4Gi
+	text := strings.TrimSuffix(strings.TrimSpace(s), "i") // Kubernetes writes 4Gi
+	size, err := units.RAMInBytes(text)
 	// The library truncates. A size that became 0 would mean unlimited, and 1.5 lacks its unit.
-	plain, plainErr := strconv.ParseFloat(s, 64)
+	plain, plainErr := strconv.ParseFloat(strings.TrimRight(text, "Bb "), 64)
 	truncated := size == 0 && strings.ContainsAny(s, "123456789") || plainErr == nil && plain != float64(size)
 	if err != nil || truncated || size < 0 || size == math.MaxInt64 {
 		return 0, fmt.Errorf("%q is not a size like 512M or 24G", s)

@@ -35,14 +35,14 @@ func FuzzInput(f *testing.F) {
 
 func TestSizes(t *testing.T) {
 	for text, want := range map[string]uint64{
-		"": 0, "0": 0, "0M": 0, "4096": 4096, "4096.0": 4096, "1e+09": 1e9, "8K": 8 << 10, "512m": 512 << 20,
+		"": 0, "0": 0, "0M": 0, "4096": 4096, "4096.0": 4096, "4096B": 4096, "1e+09": 1e9, "8K": 8 << 10, "512m": 512 << 20,
 		"1G": 1 << 30, "1GB": 1 << 30, "1Gi": 1 << 30, " 1 GiB ": 1 << 30, "1.5G": 3 << 29, "2T": 2 << 40,
 	} {
 		if got, err := parseSize(text); got != want || err != nil {
 			t.Errorf("%q: %d, %v; want %d", text, got, err, want)
 		}
 	}
-	for _, text := range []string{"0.5", "1.5", "0.0001K", "-1", "1,5G", "1e30", "G", "NaN", "0x100"} {
+	for _, text := range []string{"0.5", "1.5", "1.5\r", "1.5 B", "0.0001K", "-1", "1,5G", "1e30", "G", "NaN", "0x100"} {
 		if got, err := parseSize(text); err == nil {
 			t.Errorf("%q was read as %d", text, got)
 		}
