@@ -8,6 +8,7 @@ import (
 	"math"
 	"strconv"
 	"strings"
+	"unicode"
 )
 
 // maxPromptFields bounds the memory for an object's fields. No request or response has nearly as many.
@@ -150,7 +151,9 @@ func parseNumbers(text string, hashes bool) (json.RawMessage, error) {
 	if strings.Count(text, "[") != strings.Count(text, "]") {
 		return nil, errors.New("the prompt has unbalanced brackets; check whether it is truncated")
 	}
-	list := strings.TrimRight(strings.TrimLeft(strings.ReplaceAll(text, ";", ","), "[ \t\r\n"), "], \t\r\n")
+	list := strings.ReplaceAll(text, ";", ",")
+	list = strings.TrimLeftFunc(list, func(r rune) bool { return r == '[' || unicode.IsSpace(r) })
+	list = strings.TrimRightFunc(list, func(r rune) bool { return r == ']' || r == ',' || unicode.IsSpace(r) })
 	array := append(make([]byte, 0, len(list)+2), '[')
 	n := 0
 	for entry := range strings.SplitSeq(list, ",") {

@@ -15,6 +15,7 @@ var pastedInputs = map[string]string{
 	"[[1.0, 2e1]]":      plainPrompt,
 	`"01";"20"`:         plainPrompt,
 	"1,\n20,\n":         plainPrompt,
+	"[1,20,\u00a0]":     plainPrompt,
 	"[]":                `{"token_ids":[]}`,
 	"4294967295":        `{"token_ids":[4294967295]}`,
 
