@@ -131,7 +131,7 @@ func TestReportsThatDoNotCount(t *testing.T) {
 	job := ok(t, l.begin(Move{Partition: 0, To: "b"})).Job
 	stale := l.View().Versions["a"] - 1
 	refused(t, l.do(Command{Report: &Report{Job: job, Node: "a", Version: stale, Boots: map[string]uint64{"b": 1}}}), ErrRefused, "assignments of a have changed")
-	refused(t, l.do(Command{Report: &Report{Job: job, Node: "a", Version: stale + 1, Boots: map[string]uint64{"b": 9}}}), ErrRefused, "another boot id")
+	refused(t, l.do(Command{Report: &Report{Job: job, Node: "a", Version: stale + 1, Boots: map[string]uint64{"b": 9}}}), ErrRefused, "another boot ID")
 	refused(t, l.report(999, "a"), ErrUnknown, "change 999")
 	if l.View().Ready(0, "b") {
 		t.Error("b became ready without a report that counts")
