@@ -98,7 +98,7 @@ func TestHelpOfEveryCommandHasExamplesThatParse(t *testing.T) {
 					continue
 				}
 				n++
-				k, err := kong.New(&commands{}, kong.Name("kvcluster"), kong.DefaultEnvars("KVCLUSTER"))
+				k, err := newParser(&commands{})
 				if err != nil {
 					t.Fatal(err)
 				}
