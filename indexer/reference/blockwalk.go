@@ -73,7 +73,6 @@ func heldUntil(states []indexer.BlockState, from uint32, tier indexer.Tier) uint
 	return from
 }
 
-
 // mixedPrefix returns the Prefix of a path's block states.
 func mixedPrefix(states []indexer.BlockState) (p indexer.Prefix) {
 	for _, b := range states {

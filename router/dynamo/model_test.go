@@ -55,7 +55,7 @@ type modelProcess struct {
 	shadow, loaded, stopping bool
 	ready                    bool // its pod is; only where records do not move
 	blind                    bool // its nodes do not reach the workers
-	groups               map[string]*groupState
+	groups                   map[string]*groupState
 	peers                    peers
 	connected                map[string]bool // the addresses to which it has an idle connection
 	served                   totals
@@ -377,14 +377,14 @@ func (w *world) round() bool {
 func (w *world) startServer(shadow bool) {
 	n := len(w.servers)
 	w.servers = append(w.servers, modelProcess{
-		id:         uint64(n + 1),
-		host:       fmt.Sprint("s", n),
-		address:    fmt.Sprint("10.0.0.1:", n+1),
-		running:    true,
-		shadow:     shadow,
-		groups: map[string]*groupState{},
-		served:     totals{},
-		queriedAt:  map[string]time.Time{},
+		id:        uint64(n + 1),
+		host:      fmt.Sprint("s", n),
+		address:   fmt.Sprint("10.0.0.1:", n+1),
+		running:   true,
+		shadow:    shadow,
+		groups:    map[string]*groupState{},
+		served:    totals{},
+		queriedAt: map[string]time.Time{},
 	})
 }
 
