@@ -68,45 +68,45 @@ func TestScorer(t *testing.T) {
 		"a host copy shows only in the own prefixes": {
 			[]holding{{0, 0, lines{"xxxx"}}, {1, 0, lines{"xxxx", "xxx"}}},
 			indexer.Read{Details: indexer.OwnPrefixes},
-			reference.Result{Scores: reference.Scores{Rows: rows{{0, 4}, {1, 4}}}, Own: tiers{{1, depths{4, 3}}}},
+			reference.Result{Scores: reference.Scores{Rows: rows{{Slot: 0, Depth: 4}, {Slot: 1, Depth: 4}}}, Own: tiers{{Slot: 1, Depth: depths{4, 3}}}},
 		},
 		"lower tiers count whole chunks": {
 			[]holding{{0, 0, lines{"x", "xxxxxxxx"}}},
 			indexer.Read{Traits: indexer.Traits{Chunk: 3}, Details: indexer.AllDetails},
 			reference.Result{
-				Scores: reference.Scores{Rows: rows{{0, 1}}, Tiers: tiers{{0, depths{1, 6, 6, 6}}}},
-				Own:    tiers{{0, depths{1, 6}}}, Mixed: mixed(6, 1, 6), Open: slots{0, 0, 0},
+				Scores: reference.Scores{Rows: rows{{Slot: 0, Depth: 1}}, Tiers: tiers{{Slot: 0, Depth: depths{1, 6, 6, 6}}}},
+				Own:    tiers{{Slot: 0, Depth: depths{1, 6}}}, Mixed: mixed(6, 1, 6), Open: slots{0, 0, 0},
 			},
 		},
 		"a load below the minimum is no hit": {
 			[]holding{{0, 0, lines{"xxx", "xxxx"}}, {1, hybrid, lines{"xxx", "xxxx", "..x", "...x"}}},
 			indexer.Read{Traits: indexer.Traits{Hybrid: true, Chunk: 2, MinLoad: 2}},
-			reference.Result{Scores: reference.Scores{Rows: rows{{0, 3}, {1, 3}}}},
+			reference.Result{Scores: reference.Scores{Rows: rows{{Slot: 0, Depth: 3}, {Slot: 1, Depth: 3}}}},
 		},
 		"a hybrid slot without a checkpoint has only a full-attention prefix": {
 			[]holding{{0, hybrid, lines{"xxxxxxxx"}}},
 			indexer.Read{Traits: indexer.Traits{Hybrid: true}, Details: indexer.OwnPrefixes},
-			reference.Result{Own: tiers{{0, depths{8}}}, Open: slots{0}},
+			reference.Result{Own: tiers{{Slot: 0, Depth: depths{8}}}, Open: slots{0}},
 		},
 		"a host checkpoint is not rounded to a chunk": {
 			[]holding{{0, hybrid, lines{"xxx", "..xxxx", ".x", "....x"}}},
 			indexer.Read{Traits: indexer.Traits{Hybrid: true, Chunk: 2}, Details: indexer.MixedPrefixes},
-			reference.Result{Scores: reference.Scores{Rows: rows{{0, 2}}, Tiers: tiers{{0, depths{2, 5, 5, 5}}}}, Mixed: mixed(5, 2, 3)},
+			reference.Result{Scores: reference.Scores{Rows: rows{{Slot: 0, Depth: 2}}, Tiers: tiers{{Slot: 0, Depth: depths{2, 5, 5, 5}}}}, Mixed: mixed(5, 2, 3)},
 		},
 		"a slot in both trees has one row": {
 			[]holding{{0, 0, lines{"xx", "xxxxx"}}, {0, hybrid, lines{"xxxx", "", "..x"}}},
 			indexer.Read{Traits: indexer.Traits{Hybrid: true}, Details: indexer.OwnPrefixes},
-			reference.Result{Scores: reference.Scores{Rows: rows{{0, 3}}, Tiers: tiers{{0, depths{3, 5, 5, 5}}}}, Own: tiers{{0, depths{4, 5}}}},
+			reference.Result{Scores: reference.Scores{Rows: rows{{Slot: 0, Depth: 3}}, Tiers: tiers{{Slot: 0, Depth: depths{3, 5, 5, 5}}}}, Own: tiers{{Slot: 0, Depth: depths{4, 5}}}},
 		},
 		"top k ranks final scores, and keeps the others open": {
 			[]holding{{0, hybrid, lines{"xxxxxxxx", "", "x"}}, {1, hybrid, lines{"xxx", "", ".x"}}},
 			indexer.Read{Traits: indexer.Traits{Hybrid: true}, Details: indexer.OwnPrefixes, Selection: indexer.Selection{TopK: 1}},
-			reference.Result{Scores: reference.Scores{Rows: rows{{1, 2}}}, Own: tiers{{1, depths{3}}}, Open: slots{0}},
+			reference.Result{Scores: reference.Scores{Rows: rows{{Slot: 1, Depth: 2}}}, Own: tiers{{Slot: 1, Depth: depths{3}}}, Open: slots{0}},
 		},
 		"candidates limit every table": {
 			[]holding{{0, hybrid, lines{"xxxxxxxx"}}, {1, hybrid, lines{"xxx"}}, {2, hybrid, lines{"xx"}}},
 			indexer.Read{Traits: indexer.Traits{Hybrid: true}, Details: indexer.OwnPrefixes, Selection: indexer.Selection{Slots: slots{1, 2}, Except: slots{2}}},
-			reference.Result{Own: tiers{{1, depths{3}}}},
+			reference.Result{Own: tiers{{Slot: 1, Depth: depths{3}}}},
 		},
 	} {
 		c.read.Locals = testPath

@@ -62,7 +62,7 @@ type replyType uint8
 
 // The types.
 const (
-	replyNext replyType = iota // the next batch
+	_ replyType = iota // the zero value is the next batch
 	// replyDump is the engine's whole cache as of batch Seq, with that batch's digest. Its events begin with a clear
 	// of all tiers, and have parents first. It needs no proof, so it must come from the source's only engine run.
 	replyDump
