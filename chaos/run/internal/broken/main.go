@@ -19,8 +19,8 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/run/internal/runner"
 )
 
-// variable selects a defect in the broken binary. Nodes inherit it from this process.
-const variable = "KVCLUSTER_CHAOS_DEFECT"
+// variable selects a defect in the broken binary. Package rig passes only variables with this prefix to nodes.
+const variable = "KVCLUSTER_TEST_DEFECT"
 
 // defect is named after the check that must report it.
 type defect struct {
