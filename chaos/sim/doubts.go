@@ -25,6 +25,7 @@ type idleEngine struct {
 	engine     *engine   // nil once it publishes again
 	lost       bool      // it holds blocks that no replay supplies, and all nodes have said so
 	catchingUp time.Time // when its stream last caught up after a failover, which marks the responses
+	ingestNode string    // the latest, because a removal leaves the stream without one until the next command
 }
 
 func (w *world) addIdleEngine() {
@@ -53,12 +54,13 @@ func (w *world) checkDoubtLasts() {
 	if e == nil || !w.idle.lost {
 		return
 	}
-	ingestNode, handed := w.ingestNodeOf(w.committed.latest, e)
+	assigned, handed := w.ingestNodeOf(w.committed.latest, e)
+	w.idle.ingestNode = cmp.Or(assigned, w.idle.ingestNode)
 	recent := func(at time.Time) bool { return time.Since(at) < recovers }
 	if p, _ := placementIn(w.committed.latest, e.id); p.catchingUp {
 		w.idle.catchingUp = time.Now()
 	}
-	if recent(handed) || recent(w.idle.catchingUp) || recent(w.impaired[ingestNode]) {
+	if recent(handed) || recent(w.idle.catchingUp) || recent(w.impaired[w.idle.ingestNode]) {
 		return
 	}
 	for _, n := range w.up() {

@@ -35,13 +35,13 @@ type memorySearch struct {
 
 // keptOnPurpose has the fields that the search skips, and what bounds each.
 var keptOnPurpose = map[string]string{
-	"state.State.removed": "the latest removals, whose processes must not rejoin",
-	"state.View.Removed":  "the same",
-	"state.State.results": "the latest commands, so that a retry is applied once",
-	"sizes.Collector.mu":  "one measurement with its time, which the next request for sizes replaces",
-	"send.peer.name":      "one record for each name that a member has had, because its counters must not fall",
-	"send.peers.mu":       "the same records by name",
-	"send.session.id":     "a slot's latest session with each of those",
+	"state.State.removed":     "the latest removals, whose processes must not rejoin",
+	"state.View.Removed":      "the same",
+	"state.State.results":     "the latest commands, so that a retry is applied once",
+	"member.sizeCollector.mu": "one measurement with its time, which the next request for sizes replaces",
+	"send.peer.name":          "one record for each name that a member has had, because its counters must not fall",
+	"send.peers.mu":           "the same records by name",
+	"send.session.id":         "a slot's latest session with each of those",
 }
 
 type visited struct {
