@@ -101,7 +101,7 @@ func TestModelsInItsShortForm(t *testing.T) {
 		lines    int
 		figures  []string // of the last query line
 	}{
-		"all kinds": {releasebench.Models{Nodes: []int{1}}, nil, 3*11 + 9*3, []string{"cpu", "plain.ratio", "bytes", "reads"}},
+		"all kinds": {releasebench.Models{Nodes: []int{1}}, nil, 4*11 + 8*3, []string{"cpu", "plain.ratio", "bytes", "reads"}},
 		"beside a baseline": {
 			releasebench.Models{Kinds: []string{"window-host"}, Dialects: []string{"compact"}, Nodes: []int{3}, Workers: []int{5, 10}},
 			bin, 2, []string{"growth", "rpcs", "plain.rpcs", "baseline.ratio"},
