@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"log/slog"
+	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
@@ -86,6 +87,20 @@ func TestAnOpenNodeListsTheCallersThatItWouldRefuse(t *testing.T) {
 	a.Closure.SetOpen(false)
 	if got := register(); got != 403 || strings.Contains(status(), "open_access") {
 		t.Errorf("closed: HTTP %d, %s", got, status())
+	}
+}
+
+func TestAStartingNodeListsItsStoredWorkers(t *testing.T) {
+	stored := catalog.New()
+	r := catalog.Registration{Worker: "w1", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: 16, Endpoint: "tcp://engine:5557"}
+	if err := stored.Register(1, r); err != nil {
+		t.Fatal(err)
+	}
+	handler := startingHandler(func() Starting { return Starting{StoredWorkers: stored.View} })
+	response := httptest.NewRecorder()
+	handler(response, httptest.NewRequest(http.MethodGet, "/workers", nil))
+	if response.Code != http.StatusOK || !strings.Contains(response.Body.String(), r.Endpoint) {
+		t.Errorf("%d %s", response.Code, response.Body)
 	}
 }
 

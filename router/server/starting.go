@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/server/internal/reports"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -74,7 +75,7 @@ func serveStoredWorkers(w http.ResponseWriter, r *http.Request, stored func() *c
 	if view == nil {
 		return false
 	}
-	var noStreams Router // only a stream's warnings need its configuration
+	noStreams := Router{reports: new(reports.Table)} // only a stream's warnings need its configuration
 	out := noStreams.describeRegistrations(view, r.URL.Query())
 	w.Header().Set(unconfirmedHeader, "true")
 	w.Header().Set("Content-Type", "application/json")
