@@ -97,7 +97,7 @@ test-explore: setup ## the property tests with CHECKS new cases each; SEED repea
 		$$($(call tests_with,pgregory.net/rapid|"KVCLUSTER_SEED"))
 
 test-traces: setup ## the published statistics and answers of the public traces in TRACES
-	KVCLUSTER_TEST_TRACES=$(abspath $(TRACES)) $(GO) test -tags ondemand -timeout 1h -run PublicTrace ./chaos/mock/trace ./chaos/oplist ./chaos/differential
+	KVCLUSTER_TEST_TRACES=$(abspath $(TRACES)) $(GO) test -tags ondemand -timeout 1h -run PublicTrace ./chaos/mock/trace ./router/server/internal/misses ./chaos/oplist ./chaos/differential
 
 test-captures: setup ## recompute the hashes of two captured vLLM events, vllm-kv-event-*.json in CAPTURES
 	KVCLUSTER_TEST_CAPTURES=$(abspath $(CAPTURES)) $(GO) test -tags ondemand -run Captures ./indexer/event/enginehash

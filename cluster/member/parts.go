@@ -45,6 +45,9 @@ func (m *Member) Call(ctx context.Context, peer, method string, req []byte) ([]b
 	return m.hub.Call(ctx, peer, method, req)
 }
 
+// NotifyOne sends a request to another member. It does not wait, and ignores the response.
+func (m *Member) NotifyOne(name, method string, req []byte) { m.peers.Notify(name, method, req) }
+
 // Notify sends a request to every other live member. It does not wait, and ignores the responses.
 func (m *Member) Notify(method string, req []byte) {
 	for _, peer := range m.peers.Others() {

@@ -113,6 +113,8 @@ func (*backend) Staleness() (server.Completeness, error) { return server.Complet
 func (*backend) EventsLost(uint32) api.EventsLost        { return api.EventsLost{} }
 func (*backend) Isolation() (reason, cause string)       { return "", "" }
 func (*backend) CutLinks() []api.CutLink                 { return nil }
+func (*backend) Keepers() (string, []string)             { return "", []string{""} }
+func (*backend) SendToKeeper(string, []byte)             {}
 func (*backend) RelayReport([]byte, bool)                {}
 func (*backend) CutOff() bool                            { return false }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/klauspost/compress/s2"
 
 	"github.com/kvcluster/kvcluster/cluster/disk"
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/server"
 )
@@ -48,8 +49,28 @@ func (b *clusterBackend) CutOff() bool {
 	return !held || self.Stuck != "" // no node relays to a stuck one
 }
 
-// receiveReports passes the reports that other nodes relay to r.
+// methodMisses carries the samples and reports with which nodes measure misses.
+const methodMisses = "node.misses"
+
+// Keepers implements server.Cluster.
+func (b *clusterBackend) Keepers() (self string, all []string) {
+	view := b.m.Node().View()
+	for _, x := range view.Members {
+		if view.Supports(state.Protocol15) && x.Stuck == "" && (x.Name == b.cfg.Name || b.m.Alive(x.Name)) {
+			all = append(all, x.Name)
+		}
+	}
+	return b.cfg.Name, all
+}
+
+// SendToKeeper implements server.Cluster.
+func (b *clusterBackend) SendToKeeper(name string, body []byte) {
+	b.m.NotifyOne(name, methodMisses, body)
+}
+
+// receiveReports passes the reports and the figures of misses that other nodes send to r.
 func (b *clusterBackend) receiveReports(r *server.Router) {
+	b.m.Handle(methodMisses, func(_ context.Context, _ string, req []byte) ([]byte, error) { return nil, r.AcceptMisses(req) })
 	b.m.Handle(methodReport, func(_ context.Context, _ string, req []byte) ([]byte, error) {
 		if size, err := s2.DecodedLen(req); err == nil && size > api.MaxReportBody {
 			return nil, fmt.Errorf("a report of %d bytes exceeds the limit of %d", size, api.MaxReportBody)

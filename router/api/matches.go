@@ -14,8 +14,26 @@ type Matches struct {
 // minUnmatched is more queries than a cold fleet needs to cache a system prompt.
 const minUnmatched = 100
 
-func (d *diagnosis) matches(m *Matches) {
-	if m != nil && m.MatchedBlocks == 0 && m.Unmatched >= minUnmatched {
+// maxCollapsed is the number of models that get a problem of their own.
+const maxCollapsed = 5
+
+// misses names the collapsed models. The general advice remains for a cluster that has not measured a cause.
+func (d *diagnosis) misses(collapsed []ModelMisses, m *Matches) {
+	for i, x := range collapsed {
+		if i == maxCollapsed {
+			d.add("low_hit_rate", Warning, "the hits of %s more have collapsed (see kvcluster misses)", count(len(collapsed)-i, "model"))
+			break
+		}
+		kind, name := "low_hit_rate", x.Model
+		if x.Outcomes.Held() == 0 {
+			kind = "no_matches"
+		}
+		if x.Group != "default" {
+			name += " in routing group " + x.Group
+		}
+		d.add(kind, Warning, "%s hits %.0f %% of its prompt tokens (see kvcluster misses). %s", name, 100*x.HitRate, x.Advice)
+	}
+	if len(collapsed) == 0 && m != nil && m.MatchedBlocks == 0 && m.Unmatched >= minUnmatched {
 		d.add("no_matches", Warning, "none of the last %d queries matched a cached block; if prompts share prefixes, check that the workers publish KV events, "+
 			"and that clients use their tokenizer, block size, adapter and salt", m.Unmatched)
 	}

@@ -57,7 +57,7 @@ func Diagnose(s *Status, members []Member, workers []Worker) []Problem {
 	d.routing(s.Routing)
 	d.workers(workers, members, s.Routing)
 	d.fleets(workers, s.Routing)
-	d.matches(s.Matches)
+	d.misses(s.Misses, s.Matches)
 	slices.SortStableFunc(d, func(a, b Problem) int { return cmp.Compare(a.Severity, b.Severity) })
 	return d
 }

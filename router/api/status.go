@@ -60,7 +60,9 @@ type Status struct {
 	Problems      []Problem      `json:"problems"`           // most severe first
 	Queries       Latency        `json:"query_latency"`      // of /query and /query_by_hash
 
-	Matches *Matches        `json:"matches,omitempty"` // nil without recent queries
+	Matches *Matches `json:"matches,omitempty"` // nil without recent queries
+	// Misses has the models whose hits have collapsed.
+	Misses  []ModelMisses   `json:"misses,omitempty"`
 	Routing *RoutingSummary `json:"routing,omitempty"` // nil without routers
 	// RefusedWorkers names the entries of this node's --workers that are not registered, and the cause.
 	RefusedWorkers string `json:"refused_workers,omitempty"`

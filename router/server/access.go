@@ -135,6 +135,7 @@ var roles = map[operation]auth.Role{
 	{"GET", "/dump"}:           auth.Query,
 	{"GET", "/peers"}:          auth.Query,
 	{"GET", "/status"}:         auth.Query,
+	{"GET", "/misses"}:         auth.Query,
 	{"GET", "/routing"}:        auth.Query,
 	{"GET", "/members"}:        auth.Query,
 	{"GET", "/shards"}:         auth.Query,

@@ -240,13 +240,16 @@ func (r *Router) receiveMatches(body []byte) bool {
 	return true
 }
 
+func (c *call) wholePrompt() api.WholePrompt {
+	if header := c.r.Header[api.WholePromptHeader]; len(header) > 0 {
+		return api.ParseWholePrompt(header[0])
+	}
+	return api.WholePrompt{}
+}
+
 // countMatch counts a query as its whole prompt. A beginning that no rank holds in full does not count, because its
 // client then asks about the whole prompt.
-func (c *call) countMatch(blocks, matched uint64) {
-	var whole api.WholePrompt
-	if header := c.r.Header[api.WholePromptHeader]; len(header) > 0 {
-		whole = api.ParseWholePrompt(header[0])
-	}
+func (c *call) countMatch(blocks, matched uint64, whole api.WholePrompt) {
 	switch {
 	case whole.Blocks == 0:
 		c.router.matches.Count(blocks, matched)

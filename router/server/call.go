@@ -12,6 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/quota"
 	"github.com/kvcluster/kvcluster/router/server/internal/gate"
+	"github.com/kvcluster/kvcluster/router/server/internal/misses"
 	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -38,6 +39,8 @@ type call struct {
 	class         sizeClass    // of body and req
 	input, output *quota.Grant // for the request and for its response
 	large         *quota.Grant // a place among the large bodies
+
+	observed misses.Query // here, so that it needs no allocation
 }
 
 // serve is the API's HTTP handler. It finds the route, runs it, and records metrics and the access log.

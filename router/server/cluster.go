@@ -67,6 +67,10 @@ type Cluster interface {
 	RelayReport(body []byte, final bool)
 	// CutOff reports whether this node has lost contact with the cluster, and may be missing reports.
 	CutOff() bool
+	// Keepers returns this node's name, and the live members among which the measurement of misses is divided. There
+	// are none while a member may lack it. SendToKeeper has another of them call Router.AcceptMisses, and must not wait.
+	Keepers() (self string, all []string)
+	SendToKeeper(name string, body []byte)
 
 	// Members returns every member of the cluster, sorted by name. The slice belongs to the caller.
 	Members() []api.Member

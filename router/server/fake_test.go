@@ -181,6 +181,8 @@ func (*fakeCluster) DrainWorker(context.Context, catalog.Drain) error { return c
 func (*fakeCluster) IngestTotals() (uint64, indexer.Histogram)        { return 0, indexer.Histogram{} }
 func (*fakeCluster) Isolation() (reason, cause string)                { return "", "" }
 func (*fakeCluster) CutLinks() []api.CutLink                          { return nil }
+func (*fakeCluster) Keepers() (string, []string)                      { return "", []string{""} }
+func (*fakeCluster) SendToKeeper(string, []byte)                      {}
 func (*fakeCluster) RelayReport([]byte, bool)                         {}
 func (*fakeCluster) CutOff() bool                                     { return false }
 func (*fakeCluster) Replicas() int                                    { return 1 }

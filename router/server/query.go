@@ -64,11 +64,14 @@ func (c *call) score(g *catalog.Group, q *query.Query) (found *query.Result, err
 		return nil, err
 	}
 	found = c.search.Score(g, q, query.DetailsFor(c.req.Dialect, q), hints)
-	if !c.route.explains {
-		c.countMatch(uint64(q.Blocks(g.BlockSize)), uint64(found.Best()))
-	}
 	asText := !query.WantsCompact(c.req.Dialect, c.r.Header)
 	found.Completeness, err = c.endSearch(found.Hinted, asText)
+	if err == nil && !c.route.explains {
+		whole := c.wholePrompt()
+		c.countMatch(uint64(q.Blocks(g.BlockSize)), uint64(found.Best()), whole)
+		c.observe(g, q, found, whole)
+	}
+	found.Path = nil
 	// Text for all workers of a large fleet costs several times their scores.
 	if err == nil && asText && q.Limits.TopK == 0 && c.ticket.Return(c.r.Context()) != nil {
 		err = errClientLeft

@@ -12,6 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/server/internal/gate"
+	"github.com/kvcluster/kvcluster/router/server/internal/misses"
 	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/router/server/internal/reports"
 )
@@ -47,6 +48,7 @@ type Router struct {
 	listings     *surveyor // for /workers
 	activity     activityHistory
 	matches      matchCounter
+	misses       *misses.Meter
 	process      uint64 // random; tells this node's matches from those of the others
 }
 
@@ -88,10 +90,11 @@ func New(cfg Config, cluster Cluster, logger *slog.Logger) *Router {
 	})
 	r.memory.init(cfg.Memory)
 	r.reports = reports.New(r.cluster.CutOff)
+	r.misses = misses.New(cluster, r.heldBlocks, r.reports.ByModel)
 	r.access = newAccessLog(cfg)
 	r.metrics = newNodeMetrics(r.collect)
 	r.guard = &guard{access: cfg.Access, log: logger}
-	r.RegisterMetrics(metric.Collector(r.guard, &r.memory, gateMetrics{r.gate}))
+	r.RegisterMetrics(metric.Collector(r.guard, &r.memory, gateMetrics{r.gate}, r.misses))
 	for _, p := range cfg.Peers {
 		r.peers.add(p)
 	}
@@ -121,6 +124,7 @@ func (r *Router) mount() {
 	add(route{path: "/drain", post: (*call).drain})
 	add(route{path: "/undrain", post: (*call).undrain})
 	add(route{path: "/workers", get: markStale((*call).workers)})
+	add(route{path: "/misses", get: markStale((*call).misses)})
 	add(route{path: "/routing", get: markStale((*call).routing)})
 	add(route{path: "/routing/report", post: markStale((*call).report), maxBody: api.MaxReportBody}) // so that a router leaves an isolated node
 	add(route{path: "/query", post: (*call).query, maxBody: MaxQueryBody, query: true})

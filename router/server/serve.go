@@ -132,6 +132,7 @@ func (r *Router) Serve(ctx context.Context, s *Server) error {
 	serving, stop := context.WithCancel(ctx)
 	defer stop()
 	r.running.Go(func() { r.recoverFromPeers(serving) })
+	r.running.Go(func() { r.misses.Run(serving) })
 	r.running.Go(func() { r.activity.Run(serving, r.activityTotals) })
 	s.handler.Store(asCluster(r.cfg.ClusterID, r.serve))
 	r.log.Info("serving HTTP", "address", s.main.String(), "tls", s.cfg.Access.TLS != nil)

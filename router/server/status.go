@@ -79,6 +79,7 @@ func (c *call) status() error {
 	out.Index = describeIndex(&node)
 	out.Backlogs = r.describeBacklogs()
 	out.Matches = r.matches.Sum()
+	out.Misses = r.collapsedModels()
 	out.Routing = r.describeRouting()
 	out.Queries = r.metrics.Latency("/query", "/query_by_hash")
 	out.Features = []string{api.FeatureNoFullReports, api.FeatureDynamo, api.FeaturePools}

@@ -36,7 +36,8 @@ type Board struct {
 	common figures
 	others []figures
 	index  []int32 // by place, into others; valid only where the place is apart, so it is never cleared
-	best   uint32  // the longest score that any place has had
+	// The longest score that any place has had, and the longest on a device.
+	best, bestOnDevice uint32
 }
 
 // reset empties the board and sizes it for n places.
@@ -48,6 +49,7 @@ func (b *Board) reset(n int) {
 	}
 	b.others = b.others[:0]
 	b.best = 0
+	b.bestOnDevice = 0
 }
 
 // zeros returns n zero values in the memory of s.
@@ -61,6 +63,7 @@ func zeros[T any](s []T, n int) []T {
 func (b *Board) setCommon(f *figures) {
 	b.common = *f
 	b.best = f.score.Longest()
+	b.bestOnDevice = f.score[indexer.Device]
 }
 
 func (b *Board) markAll(n int) {
@@ -95,11 +98,12 @@ func (b *Board) addApart(p Place) *figures {
 
 // raiseAll is raise for the slots of a table. places is indexed by slot.
 func (b *Board) raiseAll(scores indexer.Table, places []Place) {
-	best := b.best
+	best, onDevice := b.best, b.bestOnDevice
 	for i := range scores {
 		row := &scores[i]
 		d := (*Depths)(&row.Depth)
 		best = max(best, d.Longest())
+		onDevice = max(onDevice, d[indexer.Device])
 		for set := row.Bits; set != 0; set &= set - 1 {
 			if p := places[64*int(row.Word)+bits.TrailingZeros64(set)]; b.Has(p) {
 				b.setApart(p).score.Raise(d)
@@ -109,11 +113,13 @@ func (b *Board) raiseAll(scores indexer.Table, places []Place) {
 		}
 	}
 	b.best = best
+	b.bestOnDevice = onDevice
 }
 
 // raise puts a place on the board. If it already has a score, it keeps the maximum of each tier.
 func (b *Board) raise(p Place, d *Depths) {
 	b.best = max(b.best, d.Longest())
+	b.bestOnDevice = max(b.bestOnDevice, d[indexer.Device])
 	if b.Has(p) {
 		b.setApart(p).score.Raise(d)
 	} else {
@@ -204,6 +210,8 @@ func (b *Board) Extents(yield func(first, end Place) bool) {
 type Result struct {
 	Board
 	Roster *Roster
+	// Path has the hashes of the prompt's blocks. It may refer to the request's body.
+	Path []uint64
 	// Details are the requested tables that the index has supplied.
 	Details indexer.Details
 	// Doubts has the ranks whose scores may be wrong, or is nil.
@@ -212,6 +220,8 @@ type Result struct {
 	Hinted bool
 	// Completeness is left to the caller, who gets it from Scorer.End.
 	Completeness Completeness
+
+	topK int
 }
 
 // Tokens converts a number of blocks.

@@ -31,6 +31,7 @@ type Worker struct {
 type Rank struct {
 	Number uint32
 	worker int32 // index in Roster.Workers
+	isPool bool
 }
 
 // holder is the incarnation that has a rank's slot.
@@ -170,7 +171,7 @@ func (n *Names) addWorker(r *Roster, w catalog.Worker, keys []byte) []byte {
 	for i := range w.Ranks {
 		rank := &w.Ranks[i]
 		r.places[rank.Slot] = Place(len(r.Ranks))
-		r.Ranks = append(r.Ranks, Rank{Number: rank.Rank, worker: int32(len(r.Workers))})
+		r.Ranks = append(r.Ranks, Rank{Number: rank.Rank, worker: int32(len(r.Workers)), isPool: rank.IsPool()})
 		r.holders = append(r.holders, holder{slot: indexer.Slot(rank.Slot), usage: n.usageOf(r.Group.ID, rank)})
 		r.settled = append(r.settled, settledAt(r.Group, rank))
 		r.doubted = append(r.doubted, r.Group.Doubts(rank))

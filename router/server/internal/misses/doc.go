@@ -1,0 +1,15 @@
+// Package misses finds out why prompts miss the caches, and what other capacities would gain.
+//
+//	observe   observer.go  Every node counts what its queries found, and samples their blocks by hash.
+//	exchange  meter.go     Each second, it sends both to the model's keeper: one node, chosen by the model's name.
+//	classify  model.go     The keeper looks each sample up in the model's history (history.go), and adds
+//	                       the outcome to a window (tally.go).
+//	report    report.go    It turns the window into shares and a curve, and sends those to all nodes.
+//	advise    advice.go    The node that is asked adds what routers have reported, and names the cause.
+//
+// Held tokens are counted exactly. Samples only divide the missed ones among their causes, and give reuse distances,
+// as in SHARDS (Waldspurger et al., FAST '15). A block of level n is one of 2^n, so a higher level thins the samples
+// without bias, and every node samples the same blocks.
+//
+// All of it is soft state, and holds only hashes. No query waits for another node or for the keeper's work.
+package misses

@@ -1,0 +1,43 @@
+package misses
+
+import "sync/atomic"
+
+// frequentBlocks remembers the prefix of the blocks that a node has recently missed. A system prompt behind a timestamp
+// may have too few blocks for any to be sampled, although it makes up most tokens. Such blocks are found here.
+//
+// Each entry has the block's short hash and its chain's. The zero value is empty, and safe for concurrent use.
+type frequentBlocks [1 << 14]atomic.Uint64
+
+func (f *frequentBlocks) entry(group uint32, b block) (*atomic.Uint64, uint64) {
+	content := shorten(b.content + uint64(group))
+	return &f[content%uint32(len(f))], uint64(content)<<32 | uint64(shorten(b.chain))
+}
+
+func (f *frequentBlocks) hasOtherPrefix(group uint32, b block) bool {
+	at, value := f.entry(group, b)
+	stored := at.Load()
+	return stored>>32 == value>>32 && stored != value
+}
+
+// scan counts a prompt's missed blocks that had another prefix, and then remembers them all.
+func (f *frequentBlocks) scan(q *Query) (found uint64) {
+	matched := q.matched()
+	var held block
+	for _, hash := range q.Hashes[:matched] {
+		held = held.next(hash)
+	}
+	b := held
+	for _, hash := range q.Hashes[matched:] {
+		b = b.next(hash)
+		if f.hasOtherPrefix(q.Group.ID, b) {
+			found++
+		}
+	}
+	b = held
+	for _, hash := range q.Hashes[matched:] {
+		b = b.next(hash)
+		at, value := f.entry(q.Group.ID, b)
+		at.Store(value)
+	}
+	return found
+}

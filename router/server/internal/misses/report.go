@@ -1,0 +1,138 @@
+package misses
+
+import (
+	"math"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+// report is what a keeper tells all nodes about a model. It lacks the routers' figures and the advice.
+type report struct {
+	api.ModelMisses
+	Level uint8 `json:"level"` // that the nodes sample at
+	// Fitting is the share that was repeated and missed, although the caches had the capacity to keep it.
+	Fitting float64 `json:"fitting"`
+
+	received time.Time
+}
+
+// capacities are the points of the curve.
+var capacities = []float64{0.5, 1, 2, 4, 8}
+
+// report describes the window, and adds the tokens since the last report to m.counted.
+func (m *model) report(now time.Time) report {
+	w := m.window()
+	tokens := float64(w.tokens())
+	causes := w.causes(m.isBlind(now))
+	addOutcomes(&m.counted, &m.uncounted, &causes, 1)
+	m.uncounted = totals{}
+
+	r := report{Level: m.history.keptLevel}
+	r.WindowSeconds = seconds(m.lastQuery.Sub(m.steps[0].began) + batchEvery)
+	r.IdleSeconds = seconds(now.Sub(m.lastQuery))
+	r.HistorySeconds = seconds(min(now.Sub(m.history.began), maxHistory))
+	r.Restarted = m.isRestarted(now)
+	r.Queries = w.Queries
+	r.PromptTokens = w.tokens()
+	r.BlockSize = m.blockSize
+	r.CachedTokens = uint64(m.capacity) * uint64(m.blockSize)
+	r.SequenceHashes = w.Opaque > w.Missed/2
+	addOutcomes(&r.Outcomes, &w.totals, &causes, ratio(1, tokens))
+
+	missed := ratio(float64(w.Missed), tokens)
+	sampled := w.rare() + w.frequent
+	r.Fitting = missed * ratio(w.fitting, sampled)
+	// Two standard deviations of a share of one half, which has the largest.
+	r.Error = missed * min(ratio(math.Sqrt(w.variance), sampled), 1)
+	if r.Outcomes.Evicted > 0 {
+		r.EvictedAfter = &api.Ages{P50Seconds: w.evictedAfter.quantile(0.5), P90Seconds: w.evictedAfter.quantile(0.9)}
+	}
+	if r.Outcomes.ChangedPrefix > 0 {
+		r.DivergesAt = new(uint64(w.divergesAt.quantile(0.5)) * uint64(m.blockSize))
+	}
+
+	perBlock := ratio(float64(m.blockSize), tokens)
+	r.OtherWorker = min(min(ratio(w.gained, w.followed), 1)*w.contested*perBlock, r.Outcomes.Held())
+	r.OtherWorkerEstimated = true
+	r.Curve = w.curve(&r.Outcomes, w.effectiveCapacity(m.capacity), perBlock)
+	r.Unlimited = r.Outcomes.Held() + r.Outcomes.Evicted
+	return r
+}
+
+func seconds(d time.Duration) uint64 { return uint64(max(d, 0) / time.Second) }
+
+// ratio returns 0 if the whole is 0.
+func ratio(part, whole float64) float64 {
+	if whole <= 0 {
+		return 0
+	}
+	return part / whole
+}
+
+// rare returns the missed blocks that were not among the frequent ones.
+func (t *tally) rare() float64 { return t.evicted + t.changed + t.unstored + t.unseen }
+
+// causes returns the parts of totals.Missed. The scans tell how many of those blocks were frequent, and the samples
+// divide that group and the rest.
+func (t *tally) causes(blind bool) (c api.Outcomes) {
+	frequent := ratio(float64(t.Frequent), float64(t.Scanned))
+	c.Evicted = frequent * ratio(t.frequentEvicted, t.frequent)
+	c.ChangedPrefix = frequent - c.Evicted
+	if t.rare() == 0 {
+		c.Unknown = 1 - frequent
+		return c
+	}
+	perBlock := (1 - frequent) / t.rare()
+	c.Evicted += t.evicted * perBlock
+	c.ChangedPrefix += t.changed * perBlock
+	c.New = t.unstored * perBlock
+	if blind {
+		c.Unknown = t.unseen * perBlock
+	} else {
+		c.New += t.unseen * perBlock
+	}
+	return c
+}
+
+// addOutcomes adds the totals to sum, multiplied by scale.
+func addOutcomes(sum *api.Outcomes, t *totals, causes *api.Outcomes, scale float64) {
+	missed := float64(t.Missed) * scale
+	for tier, held := range [numTiers]*float64{&sum.Device, &sum.Host, &sum.Disk, &sum.Pool} {
+		*held += float64(t.Held[tier]) * scale
+	}
+	sum.Evicted += missed * causes.Evicted
+	sum.ChangedPrefix += missed * causes.ChangedPrefix
+	sum.New += missed*causes.New + float64(t.New)*scale
+	sum.Unknown += missed*causes.Unknown + float64(t.Unknown)*scale
+}
+
+// effectiveCapacity returns the reuse distance that best separates held blocks from evicted ones. It is less than what
+// the workers hold, because that includes replies and the blocks that several of them have. Where the samples allow
+// several distances, it is the largest.
+func (t *tally) effectiveCapacity(held float64) (best float64) {
+	wrong, least := 0.0, 0.0 // blocks on the wrong side, relative to a capacity of 0
+	for bucket := 0; lowestOf(bucket) < held; bucket++ {
+		wrong += t.evictedAt.at(bucket) - t.heldAt.at(bucket)
+		if wrong <= least {
+			least = wrong
+			best = min(lowestOf(bucket+1), held)
+		}
+	}
+	return best
+}
+
+// curve moves the measured hit rate by the uses whose distance lies between today's capacity and the other one.
+// perBlock is the share of one block.
+func (t *tally) curve(o *api.Outcomes, capacity, perBlock float64) (points []api.CapacityRate) {
+	below := func(limit float64) float64 { return t.heldAt.below(limit) + t.evictedAt.below(limit) }
+	for _, factor := range capacities {
+		between := below(factor*capacity) - below(capacity)
+		change := max(between*perBlock, -o.Held())
+		if factor > 1 {
+			change = o.Evicted * min(ratio(between, t.evictedAt.total()), 1)
+		}
+		points = append(points, api.CapacityRate{Capacity: factor, HitRate: o.Held() + change})
+	}
+	return points
+}

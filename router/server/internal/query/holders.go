@@ -1,0 +1,50 @@
+package query
+
+import (
+	"math/bits"
+
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
+// HeldByTier returns the longest prefix that an engine has on its device, with its host memory, and with its disk, and
+// the longest that anything holds. A pool announces its blocks as host memory, but counts in the last.
+func (r *Result) HeldByTier() (held Depths) {
+	if r.bestOnDevice == r.best {
+		return Depths{r.best, r.best, r.best, r.best}
+	}
+	r.Extents(func(first, end Place) bool {
+		for p := first; p < end; p++ {
+			if !r.Roster.Ranks[p].isPool {
+				held.Raise(r.Score(p))
+				break
+			}
+		}
+		return true
+	})
+	held[indexer.External] = r.best
+	return held
+}
+
+// CountHolders returns the ranks that have a block on their device, and whether they are at most half of all. The number
+// is 0 if top_k may have cut it, or if a lower tier has the block, from which any rank may load it.
+func (r *Result) CountHolders(position int) (n int, few bool) {
+	count := func(f *figures, ranks int) (known bool) {
+		if int(f.score[indexer.Device]) > position {
+			n += ranks
+			return true
+		}
+		return ranks == 0 || int(f.score.Longest()) <= position
+	}
+	alike := 0
+	for i, word := range r.marks {
+		alike += bits.OnesCount64(word &^ r.apart[i])
+	}
+	known := count(&r.common, alike)
+	for i := range r.others {
+		known = count(&r.others[i], 1) && known
+	}
+	if !known || r.topK > 0 && n >= r.topK {
+		return 0, false
+	}
+	return n, 2*n <= len(r.Roster.Ranks)
+}
