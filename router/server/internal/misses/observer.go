@@ -136,6 +136,7 @@ type observer struct {
 	mu         sync.Mutex
 	began      time.Time
 	maxSamples int
+	scans      int // in the current batch
 	current    batch
 }
 
@@ -186,11 +187,22 @@ func (o *observer) observe(q *Query, frequent *frequentBlocks) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.current.Totals.add(&sum)
-	if diverged.Blocks > 0 && len(o.current.Divergences) < 2*scansPerNode {
-		o.current.Divergences = append(o.current.Divergences, diverged)
+	if sum.Scanned > 0 {
+		o.countScanLocked(diverged)
 	}
 	if len(samples) > 0 {
 		o.addLocked(samples)
+	}
+}
+
+// countScanLocked makes scans rarer during a burst.
+func (o *observer) countScanLocked(d divergence) {
+	if d.Blocks > 0 {
+		o.current.Divergences = append(o.current.Divergences, d)
+	}
+	o.scans++
+	if o.scans%scansPerNode == 0 {
+		o.scanEvery.Store(min(2*o.scanEvery.Load(), 1<<30))
 	}
 }
 
@@ -295,6 +307,7 @@ func (o *observer) take(level uint8, known bool, models int) batch {
 	o.began = time.Now()
 	o.maxSamples = max(minSamples, samplesPerNode/models)
 	o.current = batch{Level: level}
+	o.scans = 0
 	o.level.Store(uint32(level))
 	o.scanEvery.Store(uint32(1 + b.Totals.Queries/uint64(max(minScans, scansPerNode/models))))
 	return b

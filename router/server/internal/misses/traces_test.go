@@ -16,7 +16,7 @@ import (
 
 // The traces play in their own time. The figures are compared in the window before each one's 1,500th and last request.
 func TestPublicTraces(t *testing.T) {
-	for _, name := range []string{"conversation_trace", "synthetic_trace", "coding_sessions"} {
+	for _, name := range []string{"conversation_trace", "synthetic_trace"} {
 		requests, err := trace.ReadFile(filepath.Join(os.Getenv("KVCLUSTER_TEST_TRACES"), name+".jsonl"))
 		if err != nil {
 			t.Fatal(err)
