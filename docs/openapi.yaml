@@ -1220,6 +1220,7 @@ components:
         final: {type: boolean, description: "The router is shutting down"}
         standby: {type: boolean, description: "Dynamo's own indexer serves its requests, so they do not depend on query servers"}
         deployments: {type: array, maxItems: 1024, items: {$ref: "#/components/schemas/DeploymentReport"}}
+        models: {type: array, maxItems: 2048, items: {$ref: "#/components/schemas/ModelReport"}}
         ranks: {type: integer}
         ranks_out: {type: integer}
         ranks_drained: {type: integer}
@@ -1235,6 +1236,14 @@ components:
         reported_predicted_tokens: {type: integer, description: "Predicted for those responses"}
         best_cached_tokens: {type: integer, description: "Predicted for each request's best rank"}
         first_tokens: {type: array, maxItems: 32, items: {type: integer}, description: "Streamed responses by time to first token; bucket i ends at 4 * 2^(i/2) ms"}
+    ModelReport:
+      type: object
+      required: [model_name]
+      properties:
+        model_name: {type: string, maxLength: 4096}
+        prompt_tokens: {type: integer, description: "Of successful generations"}
+        other_worker_tokens: {type: integer, description: "Held by the best rank, and not by the chosen one"}
+        unscored_tokens: {type: integer, description: "Of the requests for which the tokenizer or the index failed"}
     Deployment:
       type: object
       description: A Dynamo namespace with its rollouts

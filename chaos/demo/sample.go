@@ -103,7 +103,7 @@ func (s *Sample) Run(ctx context.Context, cl *client.Client, period time.Duratio
 				s.latest.Store(&Response{Tokens: len(prompt), Err: err})
 			}
 		}
-		scores, err := cl.Query(ctx, client.Query{Model: Model, Tokens: prompt})
+		scores, err := cl.Query(ctx, client.Query{Model: Model, Tokens: prompt, Uncounted: true})
 		if ctx.Err() != nil {
 			return
 		}

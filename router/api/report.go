@@ -9,9 +9,10 @@ import (
 const (
 	MaxReportBody    = 4 << 20
 	MaxReportEngines = 16384
+	MaxReportModels  = 2048
 	MaxReportText    = 256  // a router's name, kind and version, and why a rank is out
 	MaxReportReason  = 1024 // why a rank is unindexed
-	MaxReportID      = 4096 // a worker ID or a routing group, as in a registration
+	MaxReportID      = 4096 // a worker ID, a model or a routing group, as in a registration
 )
 
 // ReportInterval is the time between two reports of a router.
@@ -61,6 +62,18 @@ type RouterReport struct {
 	Engines []EngineReport `json:"engines,omitempty"`
 	// Deployments has those in which a query server has found workers.
 	Deployments []DeploymentReport `json:"deployments,omitempty"`
+	// Models has those with successful requests. Nodes before 1.2 ignore it.
+	Models []ModelReport `json:"models,omitempty"`
+}
+
+// ModelReport is the successful requests of one model of the index in a RouterReport, with those for its adapters.
+type ModelReport struct {
+	Model        string `json:"model_name"`
+	PromptTokens uint64 `json:"prompt_tokens,omitempty"`
+	// OtherWorkerTokens were held by the best rank, and not by the chosen one.
+	OtherWorkerTokens uint64 `json:"other_worker_tokens,omitempty"`
+	// UnscoredTokens are those of the requests for which the tokenizer or the index failed.
+	UnscoredTokens uint64 `json:"unscored_tokens,omitempty"`
 }
 
 // EngineReport is one rank in a RouterReport.

@@ -78,6 +78,8 @@ type Client struct {
 	role    string        // see Options.Role
 	handler http.Handler  // see Options.Handler
 
+	uncounted bool // see Options.Uncounted
+
 	checking atomic.Bool // an isolation check is running or has just run; see avoidIsolated
 	packing  []packing   // parallel to bases
 	tables   rankTables  // cache of QueryRanks
@@ -140,6 +142,7 @@ func newClient(bases []string, opts Options, proxy proxyFunc) *Client {
 		handler: opts.Handler,
 		packing: make([]packing, len(bases)),
 
+		uncounted:  opts.Uncounted,
 		hashBlocks: opts.HashBlocks,
 		hashOffers: make([]hashOffers, len(bases)),
 	}
@@ -209,6 +212,7 @@ type call struct {
 	prompt               []byte // follows body; it is the caller's memory
 	contentType          string // "" = JSON
 	query                *Query // replaces body
+	uncounted            *bool  // of the query, and shared by all its attempts
 	blockSize            int    // at which the client has hashed the query's tokens; 0 = it has not
 	header               http.Header
 	cluster              []string // api.ClusterHeader; nil = none
@@ -286,6 +290,9 @@ func (c *Client) do(ctx context.Context, r call, out any) error {
 // once makes one request, and records what the response says about the node.
 func (c *Client) once(ctx context.Context, at uint32, r call, out any) error {
 	res, err := c.send(ctx, at, &r)
+	if r.query != nil && mayHaveServed(ctx, res, err) {
+		*r.uncounted = true
+	}
 	if res.header != nil {
 		c.identity.observe(at, res.header.Get(api.ClusterHeader))
 		c.avoidIsolated(at, res.header)
@@ -303,6 +310,15 @@ func (c *Client) once(ctx context.Context, at uint32, r call, out any) error {
 		return err
 	}
 	return deliver(c.bases[at], r.path, res, out)
+}
+
+// mayHaveServed reports whether a node may have counted an attempt. The doubtful cases count as served, because a
+// prompt that is counted twice looks evicted. A gateway's 504 is a timeout too.
+func mayHaveServed(ctx context.Context, res response, err error) bool {
+	if err != nil && (timedOut(err) || ctx.Err() != nil) {
+		return true
+	}
+	return res.status == http.StatusOK || res.status == http.StatusGatewayTimeout
 }
 
 // deliver stores a response in out, or returns the error that it stands for.

@@ -38,6 +38,8 @@ type Options struct {
 	// HashBlocks, if set, lets a query send the hashes of its Tokens while the node does not need those. In blocks of
 	// 16 tokens, that is an eighth of the bytes. Set it to prompthash.Blocks.
 	HashBlocks func(q Query, blockSize int) []uint64
+	// Uncounted is Query.Uncounted for all calls, also those of Post. A load generator sets it.
+	Uncounted bool
 	// MemberToken, if set, replaces Token at the nodes that Spread has learned. "" sends none.
 	MemberToken func() string
 	// Logger receives warnings of addresses that belong to another cluster, or that Spread cannot use; nil = slog.Default().

@@ -36,6 +36,10 @@ type Query struct {
 	Hashed Blocks `json:"-"`
 	// Whole is set if QueryRanks gets only the beginning of a prompt. It keeps the match share true.
 	Whole api.WholePrompt `json:"-"`
+	// Uncounted keeps a query that is no user's request, such as a probe, out of api.Misses.
+	Uncounted bool `json:"-"`
+	// SentBefore is the value of api.SentBeforeHeader, in blocks; 0 = none.
+	SentBefore uint32 `json:"-"`
 }
 
 // Media is a multimodal item of a prompt: the engine's identifier for it, and its placeholder tokens.
@@ -48,7 +52,7 @@ type Media struct {
 // Query returns the scores of a prompt. It retries on the next node after a connection
 // failure, a timeout or a 5xx status, unless such retries keep failing. It does not retry
 // after ErrOverloaded. A partial or stale result is not an error: check
-// Scores.Complete.
+// Scores.Complete. A retry is Uncounted if a node may have served an earlier attempt.
 //
 // The prompt is sent as api.PackedQuery to a node that has offered it, and otherwise as JSON.
 // See also Options.HashBlocks.
@@ -74,7 +78,7 @@ func (q Query) call() (call, error) {
 	case q.Tokens == nil:
 		q.Tokens = []uint32{}
 	}
-	return call{method: http.MethodPost, path: path, query: &q, readOnly: true}, nil
+	return call{method: http.MethodPost, path: path, query: &q, uncounted: &q.Uncounted, readOnly: true}, nil
 }
 
 func parseScores(body []byte) (*api.Scores, error) {

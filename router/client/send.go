@@ -54,6 +54,12 @@ func (c *Client) timeLeft(ctx context.Context) time.Duration {
 func (c *Client) headerOf(r *call) http.Header {
 	h := http.Header{}
 	maps.Copy(h, r.header)
+	if c.uncounted || r.query != nil && *r.uncounted {
+		h[api.UncountedHeader] = []string{"1"}
+	}
+	if r.query != nil && r.query.SentBefore > 0 {
+		h[api.SentBeforeHeader] = []string{strconv.FormatUint(uint64(r.query.SentBefore), 10)}
+	}
 	if r.cluster != nil {
 		h[api.ClusterHeader] = r.cluster
 	}

@@ -1,6 +1,7 @@
 package dynamo
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -46,6 +47,8 @@ type scores struct {
 
 // testMark ends a test query to a query server, which must not take it for a frontend's. It is the field Test in msgpack.
 const testMark = "\xaekvcluster_test\xc3"
+
+func isTest(r plane.Request) bool { return bytes.HasSuffix(r.Body, []byte(testMark)) }
 
 func testQuery(model string, hashes []uint64, marked bool) []byte {
 	body, _ := msgpack.Marshal(struct { // these types always encode

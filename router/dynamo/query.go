@@ -98,7 +98,7 @@ func (q *QueryServer) score(scores *queryMemory, r plane.Request) bool {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 2*q.cfg.QueryTimeout)
 	defer cancel()
-	found, err := q.queryNodes(ctx, g, asked.Hashes, blockSize)
+	found, err := q.queryNodes(ctx, client.Query{Model: g.model, Group: g.group, Hashes: asked.Hashes, Uncounted: isTest(r)}, blockSize)
 	if err != nil {
 		if errors.Is(err, client.ErrOverloaded) {
 			q.faults.note(faultQuery, "a query got no scores, because the nodes get too many; give them more CPU, or add nodes")
@@ -127,14 +127,17 @@ func (q *QueryServer) score(scores *queryMemory, r plane.Request) bool {
 
 // queryNodes sends the rest of a very long prompt only if a rank holds all of its beginning. If that fails, the
 // scores of the beginning count as partial.
-func (q *QueryServer) queryNodes(ctx context.Context, g indexGroup, hashes []uint64, blockSize uint64) (*api.RankScores, error) {
-	query := client.Query{Model: g.model, Group: g.group, Hashes: hashes[:min(len(hashes), maxJSONBlocks)], ExternalApart: true}
+func (q *QueryServer) queryNodes(ctx context.Context, query client.Query, blockSize uint64) (*api.RankScores, error) {
+	hashes := query.Hashes
+	query.Hashes = hashes[:min(len(hashes), maxJSONBlocks)]
+	query.ExternalApart = true
 	found, err := q.cfg.Queries.QueryRanks(ctx, query)
 	holdsAll := func(run api.Run) bool { return run.Disk >= maxJSONBlocks*blockSize }
 	if err != nil || len(hashes) <= maxJSONBlocks || !slices.ContainsFunc(found.Runs, holdsAll) {
 		return found, err
 	}
 	query.Hashes = hashes[:min(len(hashes), maxPackedBlocks)]
+	query.Uncounted = true // its beginning has counted
 	whole, err := q.cfg.Queries.QueryRanks(ctx, query)
 	if err != nil {
 		found.Partial = true

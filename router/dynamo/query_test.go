@@ -2,9 +2,13 @@ package dynamo
 
 import (
 	"bytes"
+	"fmt"
+	"net/http"
 	"testing"
+	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
 	plane "github.com/kvcluster/kvcluster/transport/dynamo"
 )
 
@@ -30,6 +34,30 @@ func TestScoresThatMayBeTooHighStayOnlyWhereRoutingNeedsThem(t *testing.T) {
 		}
 		if got.String() != c.want {
 			t.Errorf("%s: scores for %q, want %q", name, &got, c.want)
+		}
+	}
+}
+
+func TestOnlyFrontendsQueriesCountAsTraffic(t *testing.T) {
+	var counted bool
+	node := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		counted = r.Header.Get(api.UncountedHeader) == ""
+		fmt.Fprint(w, `{"instances":{}}`)
+	})
+	index, err := client.NewWithOptions("node", client.Options{Handler: node})
+	if err != nil {
+		t.Fatal(err)
+	}
+	q := &QueryServer{}
+	q.cfg.Queries = index
+	q.cfg.QueryTimeout = time.Minute
+	q.memory = MEMORY
+	q.fleet.Store(&fleet{})
+	q.blockSizes.Store(&map[indexGroup]uint32{{"g", "m"}: 16})
+	for _, marked := range []bool{false, true} {
+		request := plane.Request{Path: pathPrefix + "g", Body: testQuery("m", []uint64{1}, marked)}
+		if scored := q.score(new(queryMemory), request); !scored || counted == marked {
+			t.Errorf("marked %v: scored %v, counted %v", marked, scored, counted)
 		}
 	}
 }

@@ -1,7 +1,6 @@
 package dynamo
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"strings"
@@ -37,7 +36,7 @@ func (t *tallies) of(group string) *tally {
 // noteResponse is called once a response is on its way, so the network works in both directions.
 func (q *QueryServer) noteResponse(r plane.Request) {
 	served, known := q.arrivals.Load(strings.TrimPrefix(r.Path, pathPrefix))
-	if !known || bytes.HasSuffix(r.Body, []byte(testMark)) {
+	if !known || isTest(r) {
 		return
 	}
 	served.(*tally).Add(1)

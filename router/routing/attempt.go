@@ -176,6 +176,7 @@ func (a *Attempt) End(ending Ending, cause error) {
 		c.scheduler.Progress(a.booking)
 	}
 	a.compareUsage()
+	c.models.add(a)
 	c.metrics.attempted(a)
 	c.metrics.forgetUnlisted(c.fleet.Load(), a.target.Worker)
 	c.scheduler.End(a.booking, a.outcome)

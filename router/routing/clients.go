@@ -58,7 +58,7 @@ func (c *Core) routed(basis string, delay time.Duration) {
 	defer c.clients.mu.Unlock()
 	c.clients.Routed++
 	c.clients.RoutingMicros += uint64(delay.Microseconds())
-	if basis == scoring.IndexFailed || basis == scoring.TokenizerFailed {
+	if scoring.Failed(basis) {
 		c.clients.Unscored++
 	}
 }

@@ -106,6 +106,7 @@ type Core struct {
 	peers     *peers.Set
 	metrics   *metrics
 	clients   clients
+	models    modelTokens
 	activity  activity
 	ejected   signal
 
@@ -123,6 +124,7 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 		created:     time.Now(),
 		bodies:      budget.NewWithin(cfg.BodyMemory, cfg.ProcessMemory),
 		peers:       peers.New(cfg.Group, log),
+		models:      modelTokens{sums: map[string]api.ModelReport{}},
 		ejected:     make(signal, 1),
 		responses:   recent.NewShared[uint64, storedResponse](maxResponseOwners),
 		lookups:     make(chan struct{}, maxLookups),

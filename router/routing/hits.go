@@ -42,6 +42,17 @@ func (a *Attempt) countHits(c *api.Counts) {
 	}
 }
 
+// heldElsewhere returns the tokens that the model's best rank held, and the chosen one lacked. The engine's own count
+// shows that of a rank without a score, and of one whose events were still under way.
+func (a *Attempt) heldElsewhere() uint64 {
+	c := &a.outcome.Counts
+	if a.predicted.Expected < 0 && c.ReportedPromptTokens == 0 {
+		return 0
+	}
+	best := min(uint64(a.predicted.BestOfModel), c.PromptTokens)
+	return best - min(best, max(c.PredictedTokens, c.ReportedTokens))
+}
+
 // expectPool lets the response show whether its rank loads from its pool. A marked score may be too high
 // or too low, so the response to it shows nothing. Nor does a response without a prediction.
 func (a *Attempt) expectPool() {

@@ -155,13 +155,15 @@ func (c *Core) nextReport(report api.RouterReport) *api.RouterReport {
 		}
 	}
 	c.reportStatic(&report)
-	report.Engines = fitReport(report.Engines)
+	models, modelBytes := c.models.take()
+	report.Models = models
+	report.Engines = fitReport(report.Engines, api.MaxReportBody-modelBytes)
 	return &report
 }
 
-// fitReport drops the rows that a node would refuse, those in service first.
-func fitReport(rows []api.EngineReport) []api.EngineReport {
-	if rowsThatFit(rows) == len(rows) {
+// fitReport drops the rows that a node would refuse or that exceed a body of some bytes, those in service first.
+func fitReport(rows []api.EngineReport, bytes int) []api.EngineReport {
+	if rowsThatFit(rows, bytes) == len(rows) {
 		return rows
 	}
 	healthy := func(e api.EngineReport) int {
@@ -171,17 +173,17 @@ func fitReport(rows []api.EngineReport) []api.EngineReport {
 		return 0
 	}
 	slices.SortStableFunc(rows, func(a, b api.EngineReport) int { return healthy(a) - healthy(b) })
-	return rows[:rowsThatFit(rows)]
+	return rows[:rowsThatFit(rows, bytes)]
 }
 
-func rowsThatFit(rows []api.EngineReport) int {
+func rowsThatFit(rows []api.EngineReport, bytes int) int {
 	// Upper bounds of the JSON.
 	const (
-		headBytes   = 64 << 10 // all but the rows
+		headBytes   = 64 << 10 // all but the rows and the models
 		rowBytes    = 430      // a row without texts and buckets
 		bucketBytes = 7
 	)
-	left := api.MaxReportBody - headBytes
+	left := bytes - headBytes
 	for i := range rows {
 		e := &rows[i]
 		left -= rowBytes + bucketBytes*len(e.FirstTokens) + escapedSize(e.Instance) + escapedSize(e.OutDetail) + escapedSize(e.UnindexedReason)

@@ -104,6 +104,33 @@ func TestReportsCountEachRequestOnce(t *testing.T) {
 	})
 }
 
+func TestReportsSayWhatEachModelLostToRouting(t *testing.T) {
+	simulateReports(t, 2, http.StatusOK, func(in *inbox) {
+		in.after(time.Second)
+		in.locked(func() { in.engines[1].ranks[0].cached[1] = 40 })
+		serve := func(engine int, usage string) {
+			route, _ := in.route(simRequest{session: 1, tokens: 50})
+			a := route.book(route.request.Targets[engine:engine+1], false)
+			a.Responded(http.StatusOK)
+			a.Observe([]byte(`{"usage":{` + usage + `}}`))
+			a.End(Completed, nil)
+		}
+		const hit = `"prompt_tokens":50,"prompt_tokens_details":{"cached_tokens":32}`
+		serve(1, "")  // the best rank
+		serve(0, "")  // lacks 40
+		serve(0, hit) // lacks 8, as its engine shows
+		in.query = func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) }
+		serve(1, hit)
+		want := []api.ModelReport{{Model: "m", PromptTokens: 200, OtherWorkerTokens: 48, UnscoredTokens: 50}}
+		for range 2 {
+			if got := in.after(api.ReportInterval).Models; !reflect.DeepEqual(got, want) {
+				in.Errorf("got %+v, want %+v", got, want)
+			}
+			want = nil
+		}
+	})
+}
+
 // The engine stops at every point of the probe and report intervals. One second is left for the status command.
 func TestStoppedEngineOfAnIdleRouterIsReportedWithin14Seconds(t *testing.T) {
 	for name, sicken := range sicknesses {
@@ -185,8 +212,17 @@ func TestOversizedReportKeepsTheRanksThatAreOut(t *testing.T) {
 			rows[i] = api.EngineReport{Instance: id, Rank: uint32(i), Counts: counts}
 		}
 		rows[n-1].Out, rows[n-1].OutDetail = api.OutProbe, clip("x"+strings.Repeat("é", 200))
-		rows = fitReport(rows)
-		body, _ := json.Marshal(api.RouterReport{Engines: rows})
+		tokens := modelTokens{sums: map[string]api.ModelReport{}}
+		for i := range 3000 {
+			name := fmt.Sprintf("organization/model-%40d", i)
+			tokens.sums[name] = api.ModelReport{Model: name, PromptTokens: 1<<40 - uint64(i), OtherWorkerTokens: 1 << 38, UnscoredTokens: 1 << 38}
+		}
+		models, modelBytes := tokens.take()
+		if encoded, _ := json.Marshal(models); len(models) < 1000 || len(encoded) > modelBytes || models[0].PromptTokens != 1<<40 {
+			t.Errorf("%d models in %d bytes, of %d reserved", len(models), len(encoded), modelBytes)
+		}
+		rows = fitReport(rows, api.MaxReportBody-modelBytes)
+		body, _ := json.Marshal(api.RouterReport{Engines: rows, Models: models})
 		if len(body) > api.MaxReportBody || len(rows) > api.MaxReportEngines || len(rows) < 100 || len(rows[0].OutDetail) != api.MaxReportText-1 {
 			t.Errorf("%d rows in %d bytes; the first is out for %q", len(rows), len(body), rows[0].OutDetail)
 		}

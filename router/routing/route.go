@@ -241,6 +241,9 @@ func (r *Route) book(targets []*scheduler.Target, confirm bool) *Attempt {
 	b := r.core.scheduler.Book(&r.request, targets, confirm)
 	t := &b.Target
 	scored := r.scored.Of(t)
+	if r.tried == nil {
+		scored.Chosen()
+	}
 	a := &Attempt{
 		route:     r,
 		booking:   b,

@@ -21,6 +21,7 @@ import (
 // A node is in service while it responds. If none of the given ones does, other members take their place.
 func Connect(s *bench.Scenario, servers string, options client.Options) *Cluster {
 	options.Timeout = cmp.Or(options.Timeout, requestTimeout)
+	options.Uncounted = true // the cluster may have users, whose misses it explains
 	c := &Cluster{Scenario: s, Config: Config{Watch: true, Timeout: ReadyTimeout}, given: true, credentials: options}
 	var down []error
 	for server := range strings.SplitSeq(servers, ",") {

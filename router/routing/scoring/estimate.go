@@ -24,7 +24,7 @@ func (p *pass) estimateWhole() (cached int) {
 	if p.known.tokens > 0 && p.known.bytes > 0 {
 		p.out.tokens = p.known.tokens * p.history.Last().Bytes / p.known.bytes
 	}
-	p.locateReply()
+	p.out.reply = p.findReply()
 	return p.cachedUpTo(p.out.reply)
 }
 
@@ -36,8 +36,8 @@ func (s *Scorer) cachedUpTo(at reply) int {
 	return at.from
 }
 
-// locateReply divides the tokens after the latest turn of known length by the bytes of their messages.
-func (p *pass) locateReply() {
+// findReply divides the tokens after the latest turn of known length by the bytes of their messages.
+func (p *pass) findReply() reply {
 	tokens := p.known.tokens
 	bytes := p.known.bytes
 	if tokens == 0 || bytes == 0 {
@@ -46,10 +46,10 @@ func (p *pass) locateReply() {
 	}
 	last := p.history.Last()
 	if last.Replies == 0 || last.Bytes <= bytes {
-		return
+		return reply{}
 	}
 	position := func(at int) int { return tokens + (p.out.tokens-tokens)*max(at-bytes, 0)/(last.Bytes-bytes) }
-	p.out.reply = reply{
+	return reply{
 		template: p.history.Template,
 		from:     position(p.history.Previous().Bytes),
 		to:       position(p.history.ReplyEnd),

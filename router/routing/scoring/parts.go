@@ -34,6 +34,12 @@ func (s *Scorer) scoreParts(ctx context.Context, in Input, q *scheduler.Request,
 			p.q.Prompt.Tokens = first.q.Prompt.Tokens
 		}
 	} else {
+		if first.counting == countNow && len(passes) > 1 {
+			first.counting = countIfChosen
+		}
+		for _, p := range passes {
+			p.counting = first.counting
+		}
 		byTokens(ctx, passes[:min(len(passes), maxScoredParts)])
 	}
 	targets := fitting(passes)

@@ -79,6 +79,9 @@ func (p *pass) byPrefix(ctx context.Context) bool {
 		return true
 	}
 	if !p.confirmsHome(found, home) {
+		if holdsAll(found, len(known.hashes)*known.blockSize) {
+			p.counting = countedBefore
+		}
 		return false
 	}
 	p.use(found, Prefix)

@@ -3,6 +3,7 @@ package scoring
 import (
 	"cmp"
 
+	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/routing/fleet"
 	"github.com/kvcluster/kvcluster/router/routing/peers"
 	"github.com/kvcluster/kvcluster/router/routing/policy"
@@ -28,6 +29,7 @@ type Result struct {
 	prefix     uint64          // the digest of the prefix that was scored; 0 = none
 	served     chan<- struct{} // starts a refresh; may be nil
 	work       request.Work
+	uncounted  *client.Query // see Chosen; may be nil
 
 	// If several models serve the name, the request's own result has only Basis and parts.
 	parts      []part
@@ -41,6 +43,7 @@ type Prediction struct {
 	Own, Pooled int  // in the rank's own cache, and in its pool
 	Expected    int  // Tokens, plus an estimate for the turns after a remembered prefix
 	Best        int  // the highest Expected of any rank; 0 if unknown
+	BestOfModel int  // Best among the ranks of this one's model
 	Prompt      int  // the length of the whole prompt, which is an estimate unless Exact is set
 	Exact       bool // Tokens is a score of the whole prompt
 
@@ -50,7 +53,8 @@ type Prediction struct {
 // Predict returns the prediction for a target of q, given whether it is believed to load from its pool.
 func (r *Result) Predict(q *scheduler.Request, t *scheduler.Target, loadsFromPool bool) Prediction {
 	p := Prediction{Basis: r.Basis, Tokens: -1, Expected: -1, Prompt: cmp.Or(r.tokens, q.Prompt.Tokens)}
-	p.Best = max(r.best(), r.bestOfName)
+	p.BestOfModel = r.best()
+	p.Best = max(p.BestOfModel, r.bestOfName)
 	previous := q.Prompt.Previous
 	unchecked := previous.Evidence == policy.Unchecked && previous.Rank == t.ID
 	d := t.Engine.Dialect()

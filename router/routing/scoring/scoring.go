@@ -10,6 +10,7 @@
 // With scores, the policy also learns the conversation's rank, because a score is only a lower bound.
 // That rank comes from this router's memory (memory.go), or from a peer (shared.go).
 // A name that several models serve takes these ways once for each model (parts.go).
+// Of all these queries, one counts as the request (counting.go).
 // A wrong memory costs at most a cache hit, because the request is forwarded whole.
 package scoring
 
@@ -48,6 +49,9 @@ const (
 	StoredResponse  = "stored_response"
 	SkipsCache      = "skips_cache" // the engine computes the whole prompt, so the index was not asked
 )
+
+// Failed reports whether a basis means that the tokenizer or the index has failed.
+func Failed(basis string) bool { return basis == IndexFailed || basis == TokenizerFailed }
 
 // Estimate returns the tokens of a text that was not tokenized. The cap keeps an upload from
 // counting as millions of tokens.
@@ -111,6 +115,7 @@ type pass struct {
 	informed bool     // the scores show where the prompt is cached
 	readable int      // the most tokens that an engine takes from its cache
 	ids      []uint32 // the prompt's tokens; nil = it was not tokenized
+	counting counting
 }
 
 // Score completes q, drops the targets that cannot hold the prompt, and sets out. The request's ctx must end eventually.
@@ -239,7 +244,7 @@ const otherRoutersFor = 10 * time.Minute
 func (p *pass) placeByHash() {
 	prompt := p.q.Prompt
 	prompt.Conversation = p.Fields.Conversation(p.Path, p.Session)
-	if p.out.Basis == TokenizerFailed || p.out.Basis == IndexFailed {
+	if Failed(p.out.Basis) {
 		return
 	}
 	if p.history.OpensWithMedia {
@@ -305,6 +310,7 @@ func (p *pass) byTokens(ctx context.Context) []uint32 {
 	hashed := p.remember(tokens)
 	salt := p.Fields.Salt()
 	ids := tokens.IDs
+	p.out.tokens = len(ids)
 	if p.readable == 0 {
 		p.out.Basis = SkipsCache
 	} else {
@@ -313,12 +319,11 @@ func (p *pass) byTokens(ctx context.Context) []uint32 {
 	p.separateMedia(tokens)
 	p.q.Prompt = policy.NewPrompt(ids, blockhash.NamespaceSeed(p.Model.Base+"\x00"+p.Model.Lora, salt))
 	p.q.Prompt.BlockSize = p.Model.BlockSize
-	p.out.tokens = len(ids)
 	if p.informed || p.out.Basis == Partial || p.out.Basis == IndexFailed {
 		p.recallByTokens(ids)
 	}
 	if p.informed {
-		p.locateReply()
+		p.out.reply = p.findReply()
 		p.out.learnReply(p.out.Scores.BestOwn())
 	}
 	return ids
@@ -337,6 +342,7 @@ func (p *pass) queryTokens(ctx context.Context, tokens engineapi.Tokens, hashed 
 	if p.readable < len(q.Tokens) { // only /generate has such a limit, and it has neither hashes nor media
 		q.Tokens = q.Tokens[:p.readable]
 	}
+	p.count(&q)
 	found := p.query(ctx, q)
 	if found == nil {
 		return

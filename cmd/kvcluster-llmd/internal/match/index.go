@@ -166,7 +166,8 @@ func (x *Index) probe(ctx context.Context) {
 	if !x.outage() {
 		return
 	}
-	if _, outcome, _ := x.send(ctx, client.Query{Model: *x.failing.Load(), Tokens: make([]uint32, probeTokens)}); outcome != failed {
+	q := client.Query{Model: *x.failing.Load(), Tokens: make([]uint32, probeTokens), Uncounted: true}
+	if _, outcome, _ := x.send(ctx, q); outcome != failed {
 		x.failures.Store(0)
 		x.log.Info("kvcluster answers again")
 	}

@@ -106,10 +106,12 @@ func (x *Index) Match(ctx context.Context, r Request, candidates []Address) *Res
 			continue
 		}
 		blockSize = s.blockSize
+		counted := len(out.lookups) > 0 // under another model
 		for _, p := range r.Prompts[:min(len(r.Prompts), maxPrompts)] {
 			l := &lookup{}
 			out.lookups[s.model] = append(out.lookups[s.model], l)
 			q := client.Query{Model: s.model, Lora: x.adapter(r.Model, s.model), Salt: r.Salt, Tokens: p.Tokens, Multimodal: p.Media, Prefixes: true}
+			q.Uncounted = counted
 			queries.Go(func() { x.look(ctx, f, q, s.blockSize, l) })
 		}
 	}

@@ -84,6 +84,8 @@ func (p parser) reportField(r *api.RouterReport, key []byte) (err error) {
 		err = p.object(func(key []byte) error { return p.clientsField(&r.Clients, key) })
 	case "deployments":
 		err = p.Array(func() error { return p.deployment(r) })
+	case "models":
+		err = p.Array(func() error { return p.model(r) })
 	case "engines":
 		err = p.Array(func() error { return p.engine(r) })
 	default:
@@ -162,6 +164,38 @@ func (p parser) engine(r *api.RouterReport) error {
 	}
 	r.Engines = append(r.Engines, e)
 	return checkCounts(&e.Counts)
+}
+
+func (p parser) model(r *api.RouterReport) error {
+	if len(r.Models) == api.MaxReportModels {
+		return fmt.Errorf("more than %d models", api.MaxReportModels)
+	}
+	var m api.ModelReport
+	err := p.object(func(key []byte) (err error) {
+		switch string(key) {
+		case "model_name":
+			m.Model, err = p.text(api.MaxReportID)
+		case "prompt_tokens":
+			m.PromptTokens, err = p.Uint(maxCount)
+		case "other_worker_tokens":
+			m.OtherWorkerTokens, err = p.Uint(maxCount)
+		case "unscored_tokens":
+			m.UnscoredTokens, err = p.Uint(maxCount)
+		default:
+			err = p.Skip()
+		}
+		return err
+	})
+	switch {
+	case err != nil:
+		return err
+	case m.Model == "":
+		return errors.New("model_name is required")
+	case m.OtherWorkerTokens+m.UnscoredTokens > m.PromptTokens:
+		return errors.New("the tokens of other workers and those without scores exceed the prompt tokens")
+	}
+	r.Models = append(r.Models, m)
+	return nil
 }
 
 func (p parser) deployment(r *api.RouterReport) error {

@@ -123,6 +123,7 @@ type Table struct {
 	ranks   map[rankKey]*rank
 	bytes   int
 	total   window
+	models  modelWindows
 	history []sample
 	ledger  ledger
 	silent  map[*rank]bool                      // those with the doubt of a silent tier
@@ -140,7 +141,16 @@ type Table struct {
 func New(cutOff func() bool) *Table {
 	now := time.Now()
 	origin := now.Add(-now.Sub(now.Truncate(stepLength))) // keeps the monotonic clock
-	return &Table{cutOff: cutOff, created: now, origin: origin, ledger: ledger{}, routers: map[routerKey]*router{}, ranks: map[rankKey]*rank{}, silent: map[*rank]bool{}}
+	return &Table{
+		cutOff:  cutOff,
+		created: now,
+		origin:  origin,
+		ledger:  ledger{},
+		routers: map[routerKey]*router{},
+		ranks:   map[rankKey]*rank{},
+		models:  modelWindows{steps: map[catalog.GroupKey]*[windowSteps]ModelTokens{}},
+		silent:  map[*rank]bool{},
+	}
 }
 
 // Close stops the table's timer.
@@ -202,6 +212,9 @@ func (t *Table) apply(r *router, report *api.RouterReport, rows []api.EngineRepo
 	r.window.add(t.step, &counts)
 	r.clients.add(t.step, report.Clients)
 	t.total.add(t.step, &counts)
+	for _, m := range report.Models {
+		t.models.add(t.step, report.Group, m)
+	}
 	t.stepReported = true
 	t.addRows(r, rows)
 	t.addDeployments(r, report.Deployments)
@@ -387,6 +400,7 @@ func (t *Table) endStep(next int64) {
 		t.history = append(t.history, sample{t.step, s})
 	}
 	t.history = slices.DeleteFunc(t.history, func(s sample) bool { return next-s.step > historySteps })
+	t.models.advance(t.step, next)
 	t.step = next
 	t.stepReported = false
 }

@@ -1,0 +1,57 @@
+package routing
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/routing/scoring"
+)
+
+// maxModelsBytes bounds the JSON of a report's models. It holds about 1,500 with names of usual length.
+const maxModelsBytes = 256 << 10
+
+// modelTokens sums the successful requests since the last report, by the model of the index.
+type modelTokens struct {
+	mu   sync.Mutex
+	sums map[string]api.ModelReport
+}
+
+// add takes an attempt that has ended.
+func (m *modelTokens) add(a *Attempt) {
+	prompt := a.outcome.Counts.PromptTokens
+	if prompt == 0 || a.target.Model == "" {
+		return
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	sum := m.sums[a.target.Model]
+	sum.Model = a.target.Model
+	sum.PromptTokens += prompt
+	if scoring.Failed(a.predicted.Basis) {
+		sum.UnscoredTokens += prompt
+	} else {
+		sum.OtherWorkerTokens += a.heldElsewhere()
+	}
+	m.sums[sum.Model] = sum
+}
+
+// take begins a new period. It returns the busiest models that fit into a report, and an upper bound of their JSON.
+func (m *modelTokens) take() (models []api.ModelReport, bytes int) {
+	const rowBytes = 130 // without the name
+	m.mu.Lock()
+	sums := m.sums
+	m.sums = map[string]api.ModelReport{}
+	m.mu.Unlock()
+	busiestFirst := func(a, b api.ModelReport) int { return cmp.Compare(b.PromptTokens, a.PromptTokens) }
+	for _, sum := range slices.SortedFunc(maps.Values(sums), busiestFirst) {
+		size := rowBytes + escapedSize(sum.Model)
+		if len(sum.Model) <= api.MaxReportID && bytes+size <= maxModelsBytes && len(models) < api.MaxReportModels {
+			models = append(models, sum)
+			bytes += size
+		}
+	}
+	return models, bytes
+}
