@@ -154,7 +154,10 @@ var (
 		without("peers", "peer-ttl peer-token-file peer-ca-file"),
 		without("access-log", "trace-id-header access-log-local-time"),
 	}
-	routerRules = []flagRule{{"token-file ca-file", "for the node in this process, which --admin-token-file and --node-tls-cert-file protect", runsOwnNode}}
+	routerRules = []flagRule{
+		{"token-file ca-file", "for the node in this process, which --admin-token-file and --node-tls-cert-file protect", runsOwnNode},
+		without("access-log", "trace-id-header access-log-local-time"),
+	}
 
 	flagRules = map[string][]flagRule{
 		"serve": nodeRules, "join": nodeRules, "proxy": routerRules, "picker": routerRules,

@@ -64,6 +64,11 @@ func (c *pickerCmd) Run(a *app, line *kong.Context) (err error) {
 			return fmt.Errorf("create a self-signed certificate: %w", err)
 		}
 	}
+	closeLog, err := c.openAccessLog(&cfg.Config)
+	if err != nil {
+		return err
+	}
+	defer closeLog()
 	ctx, stopEngines, err := c.startEngines(a, line, c.Listen, &cfg.Config)
 	if err != nil {
 		return err

@@ -54,6 +54,11 @@ func (c *proxyCmd) Run(a *app, line *kong.Context) (err error) {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
 	defer files.Watch(a.log)()
+	closeLog, err := c.openAccessLog(&core)
+	if err != nil {
+		return err
+	}
+	defer closeLog()
 	ctx, stopEngines, err := c.startEngines(a, line, c.Listen, &core)
 	if err != nil {
 		return err

@@ -67,6 +67,10 @@ type routingFlags struct {
 
 	ConversationMemory string `help:"Memory for the block hashes of conversations, whose later turns then wait for no tokenizer. As much again, and at least 16M, remembers their ranks. 0 = tokenize every request." default:"32M"`
 
+	AccessLog   string `help:"File for the JSON access log, one line per request." type:"path"`
+	TraceHeader string `help:"Request header that is copied into the access log." name:"trace-id-header" default:"x-trace-id"`
+	LocalTime   bool   `help:"Local time instead of UTC in the access log." name:"access-log-local-time"`
+
 	AllowSidecarHeaders bool `help:"Forward the headers and fields that name a prefill engine or another peer to an engine or its sidecar, and serve SGLang's decode engines. Only for trusted clients."`
 	spreadFlag
 	engineKeyFlag
@@ -128,6 +132,18 @@ func (f *routingFlags) routingConfig(engines []string) (routing.Config, error) {
 	cfg.IndexRole = index.Role
 	cfg.IndexToken, cfg.IndexTLS, cfg.IndexRoots = index.Token, index.TLS, index.RootCAs
 	return cfg, err
+}
+
+// openAccessLog sets the log of --access-log, if there is one. Call stop when serving has ended.
+func (f *routingFlags) openAccessLog(cfg *routing.Config) (stop func(), err error) {
+	if f.AccessLog == "" {
+		return func() {}, nil
+	}
+	cfg.AccessLog, err = routing.OpenAccessLog(f.AccessLog, f.TraceHeader, f.LocalTime)
+	if err != nil {
+		return nil, fmt.Errorf("%w: --access-log: %w", errUsage, err)
+	}
+	return cfg.AccessLog.Close, nil
 }
 
 // drainLimit returns --drain, or 0 without it.

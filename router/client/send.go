@@ -27,7 +27,12 @@ func (c *Client) send(ctx context.Context, at uint32, r *call) (response, error)
 	}
 	if d := c.pools[at].direct; d != nil && r.contentType == api.PackedQuery {
 		began := time.Now()
-		switch res, err := d.send(ctx, c.timeout, r, header); {
+		res, err := d.send(ctx, c.timeout, r, header)
+		if err == errIndirect && mayHaveServed(ctx, res, err) {
+			*r.uncounted = true
+			header[api.UncountedHeader] = []string{"1"}
+		}
+		switch {
 		case err == nil:
 			return res, nil
 		case err != errIndirect:

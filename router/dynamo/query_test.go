@@ -51,7 +51,6 @@ func TestOnlyFrontendsQueriesCountAsTraffic(t *testing.T) {
 	q := &QueryServer{}
 	q.cfg.Queries = index
 	q.cfg.QueryTimeout = time.Minute
-	q.memory = MEMORY
 	q.fleet.Store(&fleet{})
 	q.blockSizes.Store(&map[indexGroup]uint32{{"g", "m"}: 16})
 	for _, marked := range []bool{false, true} {

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/netip"
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	filterv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/ext_proc/v3"
@@ -52,6 +53,8 @@ type exchange struct {
 	stream extprocv3.ExternalProcessor_ProcessServer
 	shed   bool   // too many streams are open
 	routed func() // stops the request timeout
+	// refusal is the error that the picker has ended the request with; nil = none. The request timeout sets it too.
+	refusal atomic.Pointer[request.Error]
 
 	phase                     phase
 	requestMode, responseMode filterv3.ProcessingMode_BodySendMode
@@ -93,13 +96,19 @@ func (x *exchange) close() {
 	if x.releaseHeaders != nil {
 		x.releaseHeaders()
 	}
-	if attempt := x.attempt; attempt != nil && x.unobserved && x.local == 0 {
+	attempt := x.attempt
+	staysBooked := attempt != nil && x.unobserved && x.local == 0
+	if !staysBooked {
+		x.end(routing.Canceled)
+	}
+	if x.call != nil {
+		x.call.End(x.refusal.Load())
+	}
+	if staysBooked {
 		time.AfterFunc(x.server.cfg.UnobservedFor, func() {
 			attempt.End(routing.Unobserved, nil)
 			attempt.Delivered()
 		})
-	} else {
-		x.end(routing.Canceled)
 	}
 }
 
@@ -146,14 +155,14 @@ func (x *exchange) handle(m *extprocv3.ProcessingRequest) error {
 }
 
 func (x *exchange) requestHeaders(h *extprocv3.HttpHeaders) error {
+	method := header(h, ":method")
+	path := header(h, ":path")
+	x.call = x.server.front.NewCall(method, path, func(name string) []string { return headerValues(h, name) })
 	if x.shed {
 		return x.refuse(errTooManyStreams)
 	}
 	x.server.core.AwaitStart(x.stream.Context())
-	method := header(h, ":method")
-	path := header(h, ":path")
 	x.phase = awaitingBody
-	x.call = x.server.front.NewCall(method, path, func(name string) []string { return headerValues(h, name) })
 	var refusal *request.Error
 	x.releaseHeaders, refusal = x.server.front.HoldHeaders(x.call.HeaderBytes())
 	if refusal != nil {
@@ -288,6 +297,7 @@ func (x *exchange) passOn(reply replyKind, mode filterv3.ProcessingMode_BodySend
 
 // refuse has the gateway respond to the client in place of an engine.
 func (x *exchange) refuse(e *request.Error) error {
+	x.refusal.Store(e)
 	x.server.front.Refused(e)
 	if err := x.stream.Send(immediateReply(e)); err != nil {
 		return err

@@ -22,6 +22,9 @@ func (x *exchange) responseHeaders(h *extprocv3.HttpHeaders, m *extprocv3.Proces
 		x.attempt = x.attempt.ServedBy(served)
 	}
 	code, _ := strconv.Atoi(header(h, ":status")) // 0 if the gateway hides it
+	if x.call != nil {
+		x.call.Answered(code)
+	}
 	if code >= http.StatusBadRequest && !isFromUpstream(h) {
 		x.local = code
 	}

@@ -177,6 +177,7 @@ func (s *Server) Process(stream extprocv3.ExternalProcessor_ProcessServer) error
 	go func() { done <- x.run() }()
 	select {
 	case <-timeout.C:
+		x.refusal.Store(budget.ErrSlowBody)
 		s.front.Refused(budget.ErrSlowBody)
 		return errRequestTimeout
 	case err := <-done:

@@ -161,7 +161,7 @@ func (c *meteredConn) refused(e *request.Error) {
 	c.inHeaders = false
 	c.mu.Unlock()
 	if first {
-		c.front.Refused(e, "client", c.RemoteAddr().String())
+		c.front.RefusedHeaders(e, "client", c.RemoteAddr().String())
 	}
 }
 

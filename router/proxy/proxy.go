@@ -128,7 +128,13 @@ func (p *Proxy) handler() http.Handler {
 		}
 		if _, pattern := own.Handler(r); pattern != "" {
 			p.serveOwn(own, w, r)
-		} else if refusal := p.serve(w, r); refusal != nil {
+			return
+		}
+		call := p.front.NewCall(r.Method, r.URL.RequestURI(), r.Header.Values)
+		var refusal *request.Error
+		defer func() { call.End(refusal) }() // ReverseProxy panics to abort a broken stream
+		refusal = p.serve(w, r, call)
+		if refusal != nil {
 			p.front.Refused(refusal, "client", r.RemoteAddr, "request", fmt.Sprintf("%.20s %.200s", r.Method, r.URL.Path))
 			refusal.Write(w)
 		}
@@ -137,14 +143,13 @@ func (p *Proxy) handler() http.Handler {
 
 // serve forwards only listed routes, so that the engines' administrative ones stay unreachable.
 // If it returns an error, it has sent no response.
-func (p *Proxy) serve(w http.ResponseWriter, r *http.Request) *request.Error {
+func (p *Proxy) serve(w http.ResponseWriter, r *http.Request, call *routing.Call) *request.Error {
 	release, refusal := p.front.HoldHeaders(headerBytes(r))
 	if refusal != nil {
 		return refusal
 	}
 	defer release()
 	p.core.AwaitStart(r.Context())
-	call := p.front.NewCall(r.Method, r.URL.RequestURI(), r.Header.Values)
 	switch {
 	case !call.Listed() && (r.URL.Path == "/ui" || r.URL.Path == "/status"):
 		return request.NewError(http.StatusNotFound, "unknown_route", "this is the proxy; an index node serves %s, by default on port 8090", r.URL.Path)
@@ -153,7 +158,7 @@ func (p *Proxy) serve(w http.ResponseWriter, r *http.Request) *request.Error {
 			"%.20s %.200q is not proxied; use an inference route such as POST /v1/chat/completions, or add it with --allow-route",
 			r.Method, r.URL.Path)
 	case call.ListsModels() && r.Header.Get("Origin") == "": // a browser needs an engine's CORS headers
-		return p.serveModels(w, r)
+		return p.serveModels(w, r, call)
 	}
 	body, refusal := p.core.NewBody(r.ContentLength)
 	if refusal != nil {
@@ -183,10 +188,11 @@ func headerBytes(r *http.Request) int {
 	return size
 }
 
-func (p *Proxy) serveModels(w http.ResponseWriter, r *http.Request) *request.Error {
+func (p *Proxy) serveModels(w http.ResponseWriter, r *http.Request, call *routing.Call) *request.Error {
 	if refusal := p.front.Authenticate(r.Context(), r.Header.Get("Authorization")); refusal != nil {
 		return refusal
 	}
+	call.Answered(http.StatusOK)
 	w.Header().Set("Content-Type", "application/json")
 	_, _ = w.Write(p.front.ModelList()) // fails only if the client is gone
 	return nil

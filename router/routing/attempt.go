@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"sync/atomic"
+	"time"
 
 	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/routing/health"
@@ -28,6 +29,8 @@ type Attempt struct {
 	status    int // 0 until the engine responds
 	scanner   scan.Response
 	outcome   *scheduler.Outcome // nil until it has ended
+
+	firstToken time.Time // zero unless a stream has had output
 
 	awaitsClient, hasOutput atomic.Bool // for a drain
 }
@@ -69,6 +72,7 @@ func (a *Attempt) ServedBy(address netip.AddrPort) *Attempt {
 	}
 	a.End(Bypassed, nil)
 	if len(targets) == 0 {
+		a.route.last = nil
 		return nil
 	}
 	return a.route.book(targets, false)
@@ -136,6 +140,7 @@ func (a *Attempt) recordFirstOutput() {
 	if !r.stream {
 		return
 	}
+	a.firstToken = time.Now()
 	// Only a retry needs these.
 	r.scored.DropScores()
 	r.request.Credits = nil
@@ -179,6 +184,7 @@ func (a *Attempt) End(ending Ending, cause error) {
 	c.models.add(a)
 	c.metrics.attempted(a)
 	c.metrics.forgetUnlisted(c.fleet.Load(), a.target.Worker)
+	c.metrics.models.forgetUnlisted(c.fleet.Load(), a.target.Model)
 	c.scheduler.End(a.booking, a.outcome)
 	a.relistIfAdaptersChanged(served)
 }

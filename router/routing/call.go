@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+	"time"
 
 	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/scan"
@@ -28,6 +29,12 @@ type Call struct {
 	prefixed bool
 	keyless  bool           // the engine may serve it without its key
 	denied   *request.Error // see Denied
+
+	// For the access log.
+	began  time.Time
+	trace  string
+	routed *Route // nil before Route
+	status int    // see Answered
 }
 
 // NewCall classifies a request by its method, its escaped path and query, and its headers. A
@@ -49,6 +56,10 @@ func (f *Front) NewCall(method, target string, header func(name string) (values 
 		authorization: cmp.Or(header("Authorization")...),
 		contentType:   cmp.Or(header("Content-Type")...),
 		encoding:      encodingOf(header),
+		began:         time.Now(),
+	}
+	if log := f.core.cfg.AccessLog; log != nil {
+		c.trace = strings.Clone(clip(cmp.Or(header(log.traceHeader)...)))
 	}
 	if name := f.core.cfg.SessionHeader; name != "" {
 		c.session = cmp.Or(header(name)...)
@@ -113,6 +124,7 @@ func (c *Call) Route(ctx context.Context, req Request) (*Route, *request.Error) 
 	}
 	req.HasKey = c.hasKey
 	route, refusal := f.core.Route(ctx, req)
+	c.routed = route
 	confirmsModel := refusal == errNoEngine || refusal == errDisaggregated
 	if confirmsModel && req.Lenient && !f.cfg.Gateway {
 		refusal = cmp.Or(f.Authenticate(ctx, c.authorization), refusal)

@@ -58,6 +58,7 @@ type Config struct {
 	ConversationMemory int
 	// AllowSidecarHeaders lets clients name an engine's peers, in headers and in the body.
 	AllowSidecarHeaders bool
+	AccessLog           *AccessLog // nil = none
 }
 
 // Defaults returns the default configuration for an index.

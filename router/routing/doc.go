@@ -6,6 +6,7 @@
 //	book      Route.Next       the scheduler lists the ranks that health allows, and policy chooses one
 //	exchange  Attempt.Observe  the front end forwards it, and shows the response (attempt.go)
 //	account   Attempt.End      one Outcome feeds health, learning, metrics and reports (hits.go)
+//	          Call.End         the request gets its line of the access log (accesslog.go)
 //
 // A retry repeats the last three. A failure of the tokenizer or the index only removes the scores:
 // the request is then routed by its conversation, or by load.

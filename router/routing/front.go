@@ -74,7 +74,7 @@ func NewFront(core *Core, cfg FrontConfig) (*Front, error) {
 
 // Refused counts a request that ends with e, and logs each reason at a bounded rate.
 func (f *Front) Refused(e *request.Error, logArgs ...any) {
-	reason := cmp.Or(e.Code, "unauthorized")
+	reason := reasonOf(e)
 	if reason == request.ErrCanceled.Code {
 		return
 	}
@@ -85,6 +85,8 @@ func (f *Front) Refused(e *request.Error, logArgs ...any) {
 	}
 	f.core.warn("refused a request: "+reason, append([]any{"status", e.Status}, logArgs...)...)
 }
+
+func reasonOf(e *request.Error) string { return cmp.Or(e.Code, "unauthorized") }
 
 // HoldHeaders reserves memory for a request's headers of size bytes, without waiting.
 func (f *Front) HoldHeaders(size int) (release func(), refusal *request.Error) {

@@ -14,10 +14,7 @@ import (
 // only sum its counts. A request without a prediction counts as a predicted miss.
 func (a *Attempt) countHits(c *api.Counts) {
 	s := &a.scanner
-	prompt := a.predicted.Prompt
-	if !a.predicted.Exact {
-		prompt = cmp.Or(s.PromptTokens(), prompt)
-	}
+	prompt := a.promptTokens()
 	ofPrompt := func(tokens int) uint64 { return uint64(min(max(tokens, 0), prompt)) }
 	c.PromptTokens = uint64(prompt)
 	c.BestTokens = ofPrompt(a.predicted.Best)
@@ -40,6 +37,14 @@ func (a *Attempt) countHits(c *api.Counts) {
 	default: // it may not report hits, and may be restarted to do so
 		engine.EarlyMisses.Store(0)
 	}
+}
+
+// promptTokens prefers the engine's count to an estimate.
+func (a *Attempt) promptTokens() int {
+	if a.predicted.Exact {
+		return a.predicted.Prompt
+	}
+	return cmp.Or(a.scanner.PromptTokens(), a.predicted.Prompt)
 }
 
 // heldElsewhere returns the tokens that the model's best rank held, and the chosen one lacked. The engine's own count

@@ -25,6 +25,7 @@ type metrics struct {
 	prompt, actual, unpredicted, retries prometheus.Counter
 	best, reportedPrompt, unannounced    prometheus.Counter
 	routing, firstToken                  prometheus.Histogram
+	models                               modelMetrics
 }
 
 func newMetrics(c *Core) *metrics {
@@ -39,6 +40,7 @@ func newMetrics(c *Core) *metrics {
 		func() float64 { return float64(c.peers.Count()) })
 	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "models_without_workers", Help: "Models whose workers all drain or have recently left."},
 		func() float64 { return float64(len(c.modelsWithoutWorkers())) })
+	f.NewCounterFunc(prometheus.CounterOpts{Name: "access_log_lost_total", Help: "Lines of the access log that could not be written."}, c.cfg.AccessLog.lost)
 	counters := func(name, help string, labels ...string) *prometheus.CounterVec {
 		return f.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
 	}
@@ -67,6 +69,13 @@ func newMetrics(c *Core) *metrics {
 			Help:    "Time from sending a streamed request to an engine until its first output.",
 			Buckets: prometheus.ExponentialBuckets(0.004, 2, 16),
 		}),
+	}
+	m.models = modelMetrics{
+		prompt:         counters("model_prompt_tokens_total", "Prompt tokens of successful requests, by the model of the index.", "model_name"),
+		reportedPrompt: counters("model_reported_prompt_tokens_total", "The part of a model's prompt tokens for which the engine reported its cached tokens.", "model_name"),
+		best:           counters("model_best_cached_tokens_total", "Cached tokens predicted for a model's requests on the rank that held the most.", "model_name"),
+		predicted:      counters("model_predicted_cached_tokens_total", "Cached tokens predicted for a model's requests, by tier: device, host, disk or pool.", "model_name", "tier"),
+		actual:         counters("model_actual_cached_tokens_total", "Cached tokens that a model's engines reported, by the tier that the index predicted for them, or unknown.", "model_name", "tier"),
 	}
 	m.initLabels()
 	return m
@@ -148,6 +157,7 @@ func (m *metrics) attempted(a *Attempt) {
 	if c.PromptTokens == 0 {
 		return
 	}
+	m.models.add(a)
 	m.prompt.Add(float64(c.PromptTokens))
 	m.best.Add(float64(c.BestTokens))
 	m.reportedPrompt.Add(float64(c.ReportedPromptTokens))
@@ -164,5 +174,41 @@ func (m *metrics) attempted(a *Attempt) {
 func (m *metrics) forgetUnlisted(f *fleet.Fleet, worker string) {
 	if !f.Workers[worker] {
 		m.requests.DeletePartialMatch(prometheus.Labels{"worker": worker})
+	}
+}
+
+// modelMetrics divide the hit rates. They are apart from the totals, because further labels would change the results
+// of expressions that do not sum them. Models come from the worker list, and never from a request.
+type modelMetrics struct {
+	prompt, reportedPrompt, best, predicted, actual *prometheus.CounterVec
+}
+
+// add divides a hit by the prediction, because engines do not say from which tier it came. A hit is a prefix, so
+// its tokens lie in the order of the tiers.
+func (m *modelMetrics) add(a *Attempt) {
+	c := &a.outcome.Counts
+	model := a.target.Model
+	m.prompt.WithLabelValues(model).Add(float64(c.PromptTokens))
+	m.reportedPrompt.WithLabelValues(model).Add(float64(c.ReportedPromptTokens))
+	m.best.WithLabelValues(model).Add(float64(c.BestTokens))
+	held := a.predicted.Held
+	ends := [...]uint64{held.GPU, held.CPU, held.Disk, c.PredictedTokens}
+	var from uint64
+	for i, tier := range [...]string{"device", "host", "disk", "pool"} {
+		to := max(from, min(ends[i], c.PredictedTokens))
+		m.predicted.WithLabelValues(model, tier).Add(float64(to - from))
+		m.actual.WithLabelValues(model, tier).Add(float64(min(to, c.ReportedTokens) - min(from, c.ReportedTokens)))
+		from = to
+	}
+	m.actual.WithLabelValues(model, "unknown").Add(float64(c.ReportedTokens - min(from, c.ReportedTokens)))
+}
+
+// forgetUnlisted is metrics.forgetUnlisted for a model.
+func (m *modelMetrics) forgetUnlisted(f *fleet.Fleet, model string) {
+	if f.Models[model] {
+		return
+	}
+	for _, series := range []*prometheus.CounterVec{m.prompt, m.reportedPrompt, m.best, m.predicted, m.actual} {
+		series.DeletePartialMatch(prometheus.Labels{"model_name": model})
 	}
 }

@@ -69,6 +69,11 @@ type Route struct {
 	hidden   bool   // see Request.ResponseHidden
 	discreet bool   // the scores may cover other tenants' prompts, so the client is not told the decision
 	tried    []*upstream.Engine
+
+	// For the access log.
+	model string        // as the request names it
+	delay time.Duration // of parsing and scoring
+	last  *Attempt      // nil if no listed engine got the request
 }
 
 // parsed is what the first stage passes to the second. It shares the body's memory.
@@ -78,7 +83,8 @@ type parsed struct {
 	stored     scoring.Usage // of that response
 }
 
-// Route parses and scores a request. The first Next on the result succeeds.
+// Route parses and scores a request. The first Next on the result succeeds. After a refusal, the result
+// only describes the request.
 func (c *Core) Route(ctx context.Context, req Request) (*Route, *request.Error) {
 	began := time.Now()
 	r := &Route{core: c, scored: scoring.Result{Basis: scoring.NoPrompt}, hidden: req.ResponseHidden}
@@ -87,7 +93,7 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *request.Error) 
 		if !req.Lenient && p.Fleet != nil { // the error tells whether the model exists
 			refusal = cmp.Or(c.authenticate(ctx, p.Fleet, req.Authorization), refusal)
 		}
-		return nil, refusal
+		return r, refusal
 	}
 	switch {
 	case p.Fields == nil || !r.request.Generation:
@@ -97,11 +103,12 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *request.Error) 
 		c.scorer.Continue(p.Input, p.stored, &r.request, &r.scored)
 	}
 	if ctx.Err() != nil {
-		return nil, request.ErrCanceled
+		return r, request.ErrCanceled
 	}
 	r.describeWork(p)
 	r.request.Canceled = ctx.Done()
-	c.routed(r.scored.Basis, time.Since(began))
+	r.delay = time.Since(began)
+	c.routed(r.scored.Basis, r.delay)
 	return r, nil
 }
 
@@ -121,6 +128,7 @@ func (r *Route) parse(req Request) *parsed {
 		p.responseID = p.Fields.Text("previous_response_id")
 	}
 	r.path = p.Path
+	r.model = strings.Clone(clip(p.Fields.Text("model")))
 	p.Work = p.Fields.Work(p.Path)
 	p.HasKey = req.HasKey
 	r.work = p.Work
@@ -255,6 +263,7 @@ func (r *Route) book(targets []*scheduler.Target, confirm bool) *Attempt {
 	b.Unscored = !a.predicted.Exact
 	a.expectPool()
 	r.core.activity.attempts.Store(a, nil)
+	r.last = a
 	r.tried = append(r.tried, t.Engine)
 	if r.hidden {
 		scored.Served(t)

@@ -135,6 +135,9 @@ func (w *watcher) rebuild() {
 	for worker := range old.Workers {
 		c.metrics.forgetUnlisted(f, worker)
 	}
+	for model := range old.Models {
+		c.metrics.models.forgetUnlisted(f, model)
+	}
 	if len(f.All) != len(old.All) {
 		c.log.Info("routable workers changed", "workers", len(f.Workers), "ranks", len(f.All))
 	}

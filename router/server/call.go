@@ -154,7 +154,7 @@ func (c *call) account(start time.Time) {
 	if !c.route.uncounted {
 		c.route.stats.Observe(c.r.Method, c.code, took)
 	}
-	c.router.access.record(c, start, took)
+	c.logAccess(start, took)
 }
 
 // release returns a call and its buffers to their pools.

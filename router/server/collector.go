@@ -52,7 +52,7 @@ func (r *Router) collectStatus(e emitter, node *NodeStatus) {
 	e.Gauge(descModels, float64(len(view.Groups())))
 	e.Gauge(descWorkers, float64(view.NumWorkers()))
 	e.Gauge(descReady, oneIf(r.cluster.Ready().Ready))
-	e.Counter(descLostLog, r.access.lost())
+	e.Counter(descLostLog, r.access.Lost())
 	e.Histogram(descLag, node.Lag)
 	collectEvents(e, node.Events)
 	collectIndex(e, node)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/internal/accesslog"
 	"github.com/kvcluster/kvcluster/router/server/internal/gate"
 	"github.com/kvcluster/kvcluster/router/server/internal/misses"
 	"github.com/kvcluster/kvcluster/router/server/internal/query"
@@ -26,12 +27,12 @@ type Router struct {
 	routes  map[string]*route // by path
 	unknown route             // stands for every path that is not served
 	metrics *nodeMetrics
-	access  *accessLog  // nil if disabled
-	guard   *guard      // checks tokens and origins
-	names   query.Names // maps slots to ranks
-	pool    *query.Pool // searchers
-	gate    *gate.Gate  // admits queries
-	calls   sync.Pool   // *call
+	access  *accesslog.File // nil if disabled
+	guard   *guard          // checks tokens and origins
+	names   query.Names     // maps slots to ranks
+	pool    *query.Pool     // searchers
+	gate    *gate.Gate      // admits queries
+	calls   sync.Pool       // *call
 	memory  requestMemory
 	peers   peerSet                     // listed by /peers
 	hints   atomic.Pointer[query.Hints] // from a peer's dump; nil = none
@@ -91,7 +92,7 @@ func New(cfg Config, cluster Cluster, logger *slog.Logger) *Router {
 	r.memory.init(cfg.Memory)
 	r.reports = reports.New(r.cluster.CutOff)
 	r.misses = misses.New(cluster, r.heldBlocks, r.reports.ByModel)
-	r.access = newAccessLog(cfg)
+	r.access = accesslog.New(cfg.AccessLog)
 	r.metrics = newNodeMetrics(r.collect)
 	r.guard = &guard{access: cfg.Access, log: logger}
 	r.RegisterMetrics(metric.Collector(r.guard, &r.memory, gateMetrics{r.gate}, r.misses))
@@ -158,5 +159,5 @@ func (r *Router) Close() error {
 	r.gate.Close()
 	r.pool.Close()
 	r.reports.Close()
-	return r.access.close()
+	return r.access.Close()
 }

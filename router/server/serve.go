@@ -14,6 +14,7 @@ import (
 	"syscall"
 
 	"github.com/kvcluster/kvcluster/router/auth"
+	"github.com/kvcluster/kvcluster/router/internal/accesslog"
 )
 
 // ErrAddressInUse is wrapped by the error of Run and Listen when another process listens on the port.
@@ -40,8 +41,8 @@ type Server struct {
 // concurrent use. The caller must call Close.
 func Listen(ctx context.Context, cfg Config, starting func() Starting, logger *slog.Logger) (*Server, error) {
 	cfg.applyDefaults()
-	access := newAccessLog(cfg)
-	if err := errors.Join(access.reopen(), access.close()); err != nil {
+	access := accesslog.New(cfg.AccessLog)
+	if err := errors.Join(access.Reopen(), access.Close()); err != nil {
 		return nil, err
 	}
 	main, err := listen(ctx, cfg.Address)
@@ -126,7 +127,7 @@ func (r *Router) Serve(ctx context.Context, s *Server) error {
 	defer r.Close()
 	defer r.running.Wait()
 	defer s.Close()
-	if err := r.access.reopen(); err != nil {
+	if err := r.access.Reopen(); err != nil {
 		return err
 	}
 	serving, stop := context.WithCancel(ctx)

@@ -22,6 +22,7 @@ type Fleet struct {
 	All           []*scheduler.Target // in the order of the worker list
 	Engines       []*upstream.Engine  // in that order
 	Workers       map[string]bool
+	Models        map[string]bool // of the index
 	Catalog       *Catalog
 	WithoutModels int // engines whose model list is not known
 	Unindexed     int // targets
@@ -46,6 +47,7 @@ type rankOfModel struct {
 func (f *Fleet) Next(workers []api.Worker, group string, newEngine func(*url.URL) *upstream.Engine) *Fleet {
 	next := &Fleet{
 		Workers:         map[string]bool{},
+		Models:          map[string]bool{},
 		engines:         map[string]*upstream.Engine{},
 		targets:         map[rankOfModel]*scheduler.Target{},
 		pools:           map[string][]api.ID{},
@@ -79,6 +81,7 @@ func (f *Fleet) add(t *scheduler.Target) {
 	f.All = append(f.All, t)
 	f.targets[rankOfModel{t.Model, t.Key}] = t
 	f.Workers[t.Worker] = true
+	f.Models[t.Model] = true
 	f.shortestContext = min(f.shortestContext, t.MaxTokens)
 	if t.Unindexed {
 		f.Unindexed++

@@ -3,6 +3,7 @@ package scoring
 import (
 	"cmp"
 
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/routing/fleet"
 	"github.com/kvcluster/kvcluster/router/routing/peers"
@@ -47,6 +48,9 @@ type Prediction struct {
 	Prompt      int  // the length of the whole prompt, which is an estimate unless Exact is set
 	Exact       bool // Tokens is a score of the whole prompt
 
+	// Held is the part of Expected that the rank has itself. The rest is in its pool.
+	Held api.Tiers
+
 	OwnDoubt, PoolDoubt fleet.Doubt // of the index, about Own and Pooled
 }
 
@@ -66,13 +70,15 @@ func (r *Result) Predict(q *scheduler.Request, t *scheduler.Target, loadsFromPoo
 		p.Exact = true
 	case r.Basis == StoredResponse && r.tokens > 0:
 		p.Expected = r.expected
+		p.assumeOnDevice(r.expected)
 	case !r.Scores.Known():
 	case t.Unindexed:
 		p.Basis = NoEvents
 	case !d.Has(r.needs) || rankIgnored:
 		p.Pooled = r.Scores.InPool(t)
 	default:
-		p.Own = int(r.Scores.Of(t).Disk)
+		p.Held = r.Scores.Of(t)
+		p.Own = int(p.Held.Disk)
 		p.Pooled = r.Scores.InPool(t)
 		p.OwnDoubt = r.Scores.DoubtOf(t)
 		p.PoolDoubt = r.Scores.DoubtOfPool(t)
@@ -85,9 +91,16 @@ func (r *Result) Predict(q *scheduler.Request, t *scheduler.Target, loadsFromPoo
 		}
 		if unchecked {
 			p.Expected = max(p.Expected, r.expected)
+			p.assumeOnDevice(r.expected)
 		}
 	}
 	return p
+}
+
+// assumeOnDevice takes the estimate for a conversation's latest turns, which its rank has just computed.
+func (p *Prediction) assumeOnDevice(tokens int) {
+	n := uint64(tokens)
+	p.Held = api.Tiers{GPU: max(p.Held.GPU, n), CPU: max(p.Held.CPU, n), Disk: max(p.Held.Disk, n)}
 }
 
 func (r *Result) best() int { return max(r.Scores.Best(), r.expected) }

@@ -1,0 +1,65 @@
+package accesslog
+
+import (
+	"bytes"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+)
+
+func TestQueueFollowsARotation(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "log")
+	q, err := Open(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	read := func(path string) string {
+		text, _ := os.ReadFile(path) // a missing file is empty
+		return string(text)
+	}
+	q.Add([]byte("a\n"))
+	for deadline := time.Now().Add(time.Minute); read(path) == "" && time.Now().Before(deadline); {
+		time.Sleep(time.Millisecond)
+	}
+	if err := os.Rename(path, path+".1"); err != nil {
+		t.Fatal(err)
+	}
+	q.Add([]byte("b\n"))
+	q.Close()
+	q.Add([]byte("c\n"))
+	if read(path+".1") != "a\n" || read(path) != "b\n" || q.Lost() != 1 {
+		t.Errorf("%q, then %q; %d lost", read(path+".1"), read(path), q.Lost())
+	}
+}
+
+func TestStalledDiskBlocksNoCallerAndCountsWhatItLoses(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "pipe")
+	if err := syscall.Mkfifo(path, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	reader, err := os.OpenFile(path, os.O_RDWR, 0) // which does not wait for a writer
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reader.Close()
+	q, err := Open(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer q.Close()
+	line := []byte(strings.Repeat("x", 1023) + "\n")
+	lines := 3 * maxQueued / len(line)
+	for range lines {
+		q.Add(line)
+	}
+	kept := lines - int(q.Lost())
+	written := make([]byte, kept*len(line))
+	_ = reader.SetReadDeadline(time.Now().Add(time.Minute)) // the test's own timeout remains
+	if _, err := io.ReadFull(reader, written); err != nil || kept == lines || !bytes.Equal(written, bytes.Repeat(line, kept)) {
+		t.Errorf("%d of %d lines were kept: %v", kept, lines, err)
+	}
+}

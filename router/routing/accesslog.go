@@ -1,0 +1,153 @@
+package routing
+
+import (
+	"cmp"
+	"fmt"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/internal/accesslog"
+	"github.com/kvcluster/kvcluster/router/internal/wire"
+	"github.com/kvcluster/kvcluster/router/routing/request"
+)
+
+// credentialHeaders must not be copied into the log.
+var credentialHeaders = []string{"Authorization", "Proxy-Authorization", "X-Api-Key", "Api-Key", "Cookie"}
+
+// unknownPath stands for a path that only the client knows, as in a node's log.
+const unknownPath = "unknown"
+
+// AccessLog has one line for each request of a proxy or picker.
+type AccessLog struct {
+	queue       *accesslog.Queue
+	traceHeader string
+	zone        *time.Location
+}
+
+// OpenAccessLog appends to a file. Each line copies the request's traceHeader.
+func OpenAccessLog(path, traceHeader string, localTime bool) (*AccessLog, error) {
+	if slices.Contains(credentialHeaders, http.CanonicalHeaderKey(traceHeader)) {
+		return nil, fmt.Errorf("the trace ID header %s would copy credentials into the access log; choose another header", traceHeader)
+	}
+	queue, err := accesslog.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	return &AccessLog{queue: queue, traceHeader: traceHeader, zone: accesslog.Zone(localTime)}, nil
+}
+
+// Close writes the remaining lines. Call it once, after the front end has stopped.
+func (l *AccessLog) Close() { l.queue.Close() }
+
+func (l *AccessLog) lost() float64 {
+	if l == nil {
+		return 0
+	}
+	return float64(l.queue.Lost())
+}
+
+// RefusedHeaders is Refused for a request that never becomes a Call, because its headers were not read.
+func (f *Front) RefusedHeaders(e *request.Error, logArgs ...any) {
+	f.Refused(e, logArgs...)
+	(&Call{front: f, began: time.Now()}).End(e)
+}
+
+// Answered records the status that the client receives, if it may not be that of the last attempt.
+func (c *Call) Answered(status int) { c.status = status }
+
+// End writes the call's line of the access log. A front end calls it once for each call, with the error that it has
+// sent, or nil. The line has no query string and no header but the trace ID, and of the body only the model's name.
+func (c *Call) End(refusal *request.Error) {
+	l := c.front.core.cfg.AccessLog
+	if l == nil {
+		return
+	}
+	now := time.Now()
+	r := cmp.Or(c.routed, &Route{})
+	line := accesslog.Request{
+		End:    now.In(l.zone),
+		Took:   now.Sub(c.began),
+		Trace:  c.trace,
+		Method: clip(c.method),
+		Path:   c.loggedPath(),
+		Model:  r.model,
+	}
+	var failure string
+	line.Status, failure = c.result(r.last, refusal)
+	if r.last != nil {
+		line.Model = r.last.target.Model
+	}
+	b := line.Append(make([]byte, 0, 512))
+	if failure != "" {
+		b = wire.AppendStringField(b, "error", failure)
+	}
+	b = wire.AppendUintField(b, "attempts", uint64(len(r.tried)))
+	if r.tried != nil {
+		b = accesslog.AppendMillis(b, "routing_ms", r.delay)
+	}
+	if r.last != nil {
+		b = r.last.appendFields(b, c.began)
+	}
+	l.queue.Add(accesslog.EndLine(b))
+}
+
+// loggedPath omits the ID of a stored response, which is enough to read it.
+func (c *Call) loggedPath() string {
+	switch {
+	case !c.listed && !c.prefixed:
+		return unknownPath
+	case strings.HasPrefix(c.route, request.ResponsesPath+"/") && !engineRoutes.contains(c.method, c.route):
+		return request.ResponsesPath + "/*"
+	}
+	return clip(c.route)
+}
+
+// result returns the status that the client has received, or 0, and any failure that the status does not show.
+func (c *Call) result(last *Attempt, refusal *request.Error) (status int, failure string) {
+	switch {
+	case refusal == request.ErrCanceled:
+		return 0, refusal.Code
+	case refusal != nil:
+		return refusal.Status, reasonOf(refusal)
+	case last == nil && c.status == 0:
+		return 0, request.ErrCanceled.Code
+	case last == nil || last.outcome == nil: // the gateway does not show the end
+		return c.status, ""
+	}
+	status = cmp.Or(c.status, last.status)
+	switch label := last.outcome.Label; {
+	case label == strconv.Itoa(status):
+		return status, ""
+	case label == "error":
+		return status, "engine_failed"
+	case status != last.status:
+		return status, "gateway"
+	default:
+		return status, label
+	}
+}
+
+// appendFields omits what is not known.
+func (a *Attempt) appendFields(b []byte, began time.Time) []byte {
+	if !a.firstToken.IsZero() {
+		b = accesslog.AppendMillis(b, "first_token_ms", a.firstToken.Sub(began))
+	}
+	b = wire.AppendStringField(b, "worker", a.target.Worker)
+	b = wire.AppendUintField(b, "rank", uint64(a.target.Rank))
+	b = wire.AppendStringField(b, "basis", a.predicted.Basis)
+	if !a.route.request.Generation {
+		return b
+	}
+	prompt := a.promptTokens()
+	b = wire.AppendUintField(b, "prompt_tokens", uint64(prompt))
+	if a.predicted.Expected >= 0 {
+		b = wire.AppendUintField(b, "predicted_tokens", uint64(min(a.predicted.Expected, prompt)))
+	}
+	if a.outcome != nil && a.outcome.Counts.ReportedPromptTokens > 0 {
+		b = wire.AppendUintField(b, "cached_tokens", a.outcome.Counts.ReportedTokens)
+	}
+	return b
+}
