@@ -36,7 +36,8 @@ func (demoCmd) Help() string {
 	return `Starts a cluster of nodes and mock workers in mixed formats as separate processes, and shows
 their state and the response to a sample query. Simulated users chat with more mock engines
 through a proxy. The dashboard's Routing page shows their traffic, and a curl command lets you
-join in. Kill a node's process (its number is shown) and watch: the others go on. Ctrl-C ends
+join in. Their caches are small, and one system prompt has a timestamp: kvcluster misses finds
+both. Kill a node's process (its number is shown) and watch: the others go on. Ctrl-C ends
 everything.
 
 Examples:
@@ -98,7 +99,7 @@ func (c *demoCmd) Run(a *app) error {
 		return fmt.Errorf("demo: start the proxy: %w", err)
 	}
 	defer chat.Stop()
-	fmt.Fprint(a.stdout, routingLine(nodes[0]), chatCommand(chat))
+	fmt.Fprint(a.stdout, routingLine(nodes[0]), missesLine(nodes[0]), chatCommand(chat))
 	return c.watch(ctx, a, urls, s, chat, nodes, mock)
 }
 
@@ -225,13 +226,17 @@ func processLines(nodes []*rig.Node, brief bool) string {
 		fmt.Fprintf(&b, "%s dashboard at %s/ui   %s\n", n.Name, n.URL, state)
 	}
 	if len(up) > 0 {
-		b.WriteString(routingLine(up[0]))
+		b.WriteString(routingLine(up[0]) + missesLine(up[0]))
 	}
 	return b.String() + "\n"
 }
 
 func routingLine(n *rig.Node) string {
 	return fmt.Sprintf("watch simulated users chat at %s/ui#routing\n", n.URL)
+}
+
+func missesLine(n *rig.Node) string {
+	return fmt.Sprintf("see why their prompts miss: %s misses -s %s\n", os.Args[0], strings.TrimPrefix(n.URL, "http://"))
 }
 
 // proxyAddress is the port after the nodes', or a free one.

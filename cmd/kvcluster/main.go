@@ -56,6 +56,7 @@ type commands struct {
 
 	Status  statusCmd  `cmd:"" role:"query" section:"to inspect it" help:"Show the health, and each problem with its remedy."`
 	Top     topCmd     `cmd:"" role:"query" section:"to inspect it" help:"Watch status live: events, blocks, lag, busiest workers."`
+	Misses  missesCmd  `cmd:"" role:"query" section:"to inspect it" help:"Say why prompts miss the caches, and what more memory would gain."`
 	Members membersCmd `cmd:"" role:"query" section:"to inspect it" help:"List the nodes of the cluster."`
 	Shards  shardsCmd  `cmd:"" role:"query" section:"to inspect it" help:"Show the shard map and moves in progress."`
 	Workers workersCmd `cmd:"" role:"query" section:"to inspect it" help:"List workers and the state of their streams."`

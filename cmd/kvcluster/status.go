@@ -24,7 +24,8 @@ func (statusCmd) Help() string {
 A starting node reports what it is waiting for.
 
 Terms:
-  matched    share of queried blocks that the best worker held, over all nodes
+  matched    share of queried blocks that the best worker held, over all nodes;
+             kvcluster misses divides it by model, and says why the rest missed
   stream     the events of one worker rank; unknown if no ingest node reports it
   lag        time from an engine's publication until this cluster applied the batch
   MEMORY     how full a node is; it drops blocks at 100 %

@@ -2,7 +2,8 @@
 // place, elsewhere as one line per period.
 //
 // Take builds a Snapshot from /status, /workers, /members and /routing. Watch passes consecutive snapshots to a Draw
-// function, which derives rates from them. Everything but OnQuitKey runs on the caller's goroutine, without locks.
+// function, which derives rates from them. Misses draws the response of /misses.
+// Everything but OnQuitKey runs on the caller's goroutine, without locks.
 package live
 
 import (
