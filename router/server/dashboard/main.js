@@ -4,6 +4,7 @@ import { showCluster, showStatus } from "./cluster.js";
 import { $, compact, duration } from "./dom.js";
 import { selectWorker, showGroups } from "./explorer.js";
 import { showFailure, showInterruption, showRecovered } from "./failure.js";
+import { showMisses } from "./misses.js";
 import { Plot } from "./plot.js";
 import { showRouting, showRoutingError, showRoutingLine } from "./routing.js";
 import { initSignIn } from "./signin.js";
@@ -26,7 +27,7 @@ let scrollPending = false; // the target of the URL's fragment will move when th
 let delayMs = pollMs; // before the next poll
 let wake = () => {}; // ends the wait for the next poll
 
-const pages = { "#overview": refreshOverview, "#routing": refreshRouting, "#metrics": refreshMetrics };
+const pages = { "#overview": refreshOverview, "#routing": refreshRouting, "#misses": refreshMisses, "#metrics": refreshMetrics };
 const currentPage = () => (location.hash in pages ? location.hash : "#overview");
 
 async function refresh() {
@@ -58,11 +59,27 @@ async function refreshNames() {
 async function refreshRouting(status) {
   await refreshNames();
   try {
-    showRouting(await request("routing"), names.ranks, status);
+    const [routing, misses] = await Promise.all([request("routing"), requestMisses()]);
+    showRouting(routing, names.ranks, status, misses.models ?? []);
   } catch (error) {
     if (error instanceof Unreachable || error.status === 401) throw error;
     showRoutingError(error);
   }
+}
+
+// requestMisses turns a refusal into a response that says why there are no figures.
+async function requestMisses() {
+  try {
+    return await request("misses");
+  } catch (error) {
+    if (error instanceof Unreachable || error.status === 401) throw error;
+    return { unavailable: error.status === 404 ? "the node that responded is older than 1.2. Upgrade all nodes." : error.message };
+  }
+}
+
+async function refreshMisses() {
+  const [misses] = await Promise.all([requestMisses(), refreshNames()]);
+  showMisses(misses);
 }
 
 async function refreshMetrics() {

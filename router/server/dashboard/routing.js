@@ -66,8 +66,8 @@ export function showRoutingError(error) {
   showNotice(error.status === 404 ? "routing-unsupported" : "routing-error");
 }
 
-// showRouting draws a response of GET /routing. The registered ranks are rows of the worker table.
-export function showRouting(response, registered, status) {
+// showRouting draws a response of GET /routing. The registered ranks are rows of the worker table, and misses has the models of GET /misses.
+export function showRouting(response, registered, status, misses) {
   const { servers = [], routers = [] } = Object.groupBy(response.routers ?? [], (r) => (isQueryServer(r) ? "servers" : "routers"));
   const routing = { ...response, routers, engines: response.engines ?? [], history: response.history ?? [] };
   const deployments = status.deployments ?? [];
@@ -75,7 +75,7 @@ export function showRouting(response, registered, status) {
   showNotice(undefined);
   for (const label of document.querySelectorAll(".window")) label.textContent = `last ${duration(routing.window_seconds)}`;
   $("#matches").hidden = routers.length > 0 && servers.length === 0; // their hit rate says more
-  showMatches(status);
+  showMatches(status, misses);
   showDeployments(deployments);
   showQueryServers(servers);
   $("#routing-data").hidden = routers.length === 0;
@@ -83,7 +83,7 @@ export function showRouting(response, registered, status) {
 
   const rows = engineRows(routing, registered);
   const load = loadAnswer(rows);
-  const answers = { cache: cacheAnswer(routing.total), load, health: healthAnswer(rows) };
+  const answers = { cache: cacheAnswer(routing.total, misses), load, health: healthAnswer(rows) };
   const unknown = routing.routers.every((r) => r.vanished) && { tone: "warning", headline: "Unknown", details: ["No router is reporting."] };
   for (const [name, answer] of Object.entries(answers)) showAnswer($(`#answer-${name} .answer`), unknown || answer);
 
@@ -116,8 +116,8 @@ function showHistory({ history, step_seconds: step, total }) {
   }
 }
 
-function showMatches(status) {
-  showAnswer($("#answer-matches .answer"), matchAnswer(status));
+function showMatches(status, misses) {
+  showAnswer($("#answer-matches .answer"), matchAnswer(status, misses));
   const samples = (status.activity ?? []).map((s) => ({ time: -1000 * s.age_seconds, values: [s.match_share] }));
   matchPlot.show(samples, 0, status.matches && [status.matches.matched_blocks / status.matches.queried_blocks]);
 }

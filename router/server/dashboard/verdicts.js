@@ -84,7 +84,27 @@ function condition(r, typicalMs, routers) {
   return r.requests || r.in_flight ? { state: "serving", tone: "good", ...well } : { state: "idle", tone: "absent", ...well };
 }
 
-export function cacheAnswer(total) {
+// avoidableMisses returns the tokens that larger caches, stable prefixes and better routing could have hit.
+const avoidableMisses = (m) => m.prompt_tokens * (m.outcomes.evicted + m.outcomes.changed_prefix + m.other_worker);
+
+// worstFirst orders the models of GET /misses as kvcluster misses does.
+export const worstFirst = (models) => models.toSorted((a, b) => Boolean(b.collapsed) - Boolean(a.collapsed) || avoidableMisses(b) - avoidableMisses(a));
+
+// collapseAnswer names a model whose hits have collapsed, which the total of all models can hide.
+function collapseAnswer(misses) {
+  const [worst, ...others] = worstFirst(misses.filter((m) => m.collapsed));
+  const more = others.length > 0 && `The page Misses has ${plural(others.length, "more such model")}.`;
+  return worst && answer("warning", `Not for ${worst.model_name}: ${percent(worst.hit_rate)} hit rate`, worst.advice, more);
+}
+
+// mainCause gives the measured cause of the model with the most missed tokens.
+function mainCause(misses) {
+  const missed = (m) => m.prompt_tokens * (1 - m.hit_rate);
+  const [worst] = misses.toSorted((a, b) => missed(b) - missed(a));
+  return worst && `${worst.model_name}: ${worst.advice}`;
+}
+
+export function cacheAnswer(total, misses) {
   const { rate, reported } = hitRate(total);
   if (rate === undefined) return answer("muted", "No traffic", "No prompt has been served recently.");
   const [predicted, actual] = [predictedRate(total), reportedRate(total)];
@@ -104,22 +124,26 @@ export function cacheAnswer(total) {
   if (total.requests * coverage >= minRequests && paired - actual > 0.2) {
     return answer("warning", `Less than predicted: ${percent(actual)}`, source, "Look for stream warnings under Workers.");
   }
+  const collapse = collapseAnswer(misses);
+  if (collapse) return collapse;
   if (rate >= 0.2) return answer("good", `Yes: ${figure}`, source);
-  if (rate >= 0.05) return answer("muted", `A little: ${figure}`, source);
-  return answer("warning", `Hardly: ${figure}`, source, "Prompts share few prefixes, or the caches evict them before their reuse.");
+  if (rate >= 0.05) return answer("muted", `A little: ${figure}`, source, mainCause(misses));
+  return answer("warning", `Hardly: ${figure}`, source, mainCause(misses));
 }
 
 // matchAnswer judges GET /status, for clients that report nothing about their engines.
-export function matchAnswer({ matches, problems, deployments }) {
+export function matchAnswer({ matches, problems, deployments }, misses) {
   if (!matches) return answer("muted", "No queries", "No client has asked for the scores of a whole block recently.");
   const share = matches.matched_blocks / matches.queried_blocks;
   const figure = `${percent(share)} matched`;
   const source = `The best worker held ${whole(matches.matched_blocks)} of ${plural(matches.queried_blocks, "queried block")}.`;
+  const collapse = collapseAnswer(misses);
+  if (collapse) return collapse;
   if (problems.some((p) => p.kind === "no_matches")) return answer("warning", "No: nothing matches", source, "The prompt explorer shows why a prompt has no score.");
   if (deployments?.some((d) => d.failure)) return answer("muted", `${figure}, but requests fail`, source, "Requests that reach no indexer are not counted.");
   if (matches.queries < minRequests) return answer("muted", `${figure} so far`, source);
   if (share >= 0.2) return answer("good", `Yes: ${figure}`, source, "The router may still choose a less busy worker.");
-  return answer("muted", `${share >= 0.05 ? "A little" : "Hardly"}: ${figure}`, source, "Prompts share few prefixes, or the caches evict them before their reuse.");
+  return answer("muted", `${share >= 0.05 ? "A little" : "Hardly"}: ${figure}`, source, mainCause(misses));
 }
 
 // loadAnswer judges each pool, and returns the most notable answer with its pool and mean.

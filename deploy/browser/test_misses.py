@@ -1,0 +1,59 @@
+"""Tests the page about misses: on a node without routers, and with stubbed responses for many models and rare states."""
+
+from harness import HTML, BrowserTest
+from local_cluster import call, wait_for
+from playwright.sync_api import expect
+
+
+def model(name, tokens=1_000_000, **fields):
+    """Returns an entry of GET /misses."""
+    return {
+        "model_name": name, "routing_group": "default", "window_seconds": 120, "idle_seconds": 0, "queries": 900, "prompt_tokens": tokens, "history_seconds": 600,
+        "outcomes": {"device": 0.2, "host": 0.1, "disk": 0.05, "pool": 0.05, "evicted": 0.3, "changed_prefix": 0.15, "new": 0.1, "unknown": 0.05}, "error": 0.012,
+        "evicted_after": {"p50_seconds": 14, "p90_seconds": 95}, "diverges_at_token": 0, "block_size": 16, "other_worker": 0.03, "unscored": 0, "hit_rate": 0.37,
+        "cached_tokens": 96_000, "curve": [{"capacity": 2**i / 2, "hit_rate": 0.3 + i / 10} for i in range(5)], "unlimited_hit_rate": 0.7,
+        "cause": "capacity", "advice": "The caches are too small.",
+    } | fields
+
+
+class MissesTest(BrowserTest):
+    def test_queries_without_a_router(self) -> None:
+        url = self.cluster.start("n1", member=False)
+        call(url + "/register", {"instance_id": 1, "model_name": HTML, "block_size": 4, "endpoint": "ipc:///nowhere"})
+        page = self.open(url, "#misses", width=390)
+        expect(page.locator("#misses-note")).to_contain_text("No figures yet")
+        call(url + "/query", {"model_name": HTML, "token_ids": list(range(4000))})
+        section = page.locator("#miss-models section")
+        expect(section.locator("h2 span")).to_have_text([HTML, "0% hit rate"])
+        expect(section.locator(".advice")).not_to_be_empty()
+        expect(section.locator(".curve")).to_contain_text("unlimited")
+
+    def test_many_models_and_rare_states(self) -> None:
+        url = self.cluster.start("n1", "--workers", "1=ipc:///nowhere", "--block-size", "4", "--model-name", "m", member=False)
+        response = {"models": [model(f"model-{i}", tokens=i) for i in range(500)]}
+        response["models"][7] |= {"collapsed": True, "hit_rate": 0.12, "advice": HTML}
+        self.stubs["/misses"] = lambda route: route.fulfill(json=response)
+        page = self.open(url, "#misses")
+        sections = page.locator("#miss-models section")
+        expect(sections).to_have_count(10)
+        expect(sections.first.locator("h2 span")).to_have_text(["model-7", "12% hit rate, collapsed"])
+        expect(sections.nth(1)).to_contain_text("model-499")
+        for text in (HTML, "evicted 30%", "last used 14 s earlier", "tokens 0 to 15", "3% were held only by another worker", "2×50%", "±1.2 points"):
+            expect(sections.first).to_contain_text(text)
+        widths = sections.first.locator(".strip div").evaluate_all("all => all.map(e => e.offsetWidth / e.parentElement.offsetWidth)")
+        for width, share in zip(widths, model("")["outcomes"].values(), strict=True):
+            self.assertAlmostEqual(width, share, delta=0.02)
+        page.get_by_label("Search models").fill("model-123")
+        expect(sections).to_have_count(1)
+        self.check_layout(page, "misses")
+
+        call(url + "/query", {"model_name": "m", "token_ids": [1, 2, 3, 4]})
+        wait_for("the query's figures", lambda: call(url + "/status").get("matches"))
+        page.get_by_role("link", name="Routing", exact=True).click()
+        expect(page.locator("#answer-matches")).to_contain_text(f"Not for model-7: 12% hit rate{HTML}")
+
+        page.get_by_role("link", name="Misses", exact=True).click()
+        response = {"models": [], "unavailable": "n2 is old"}
+        expect(page.locator("#misses-note")).to_contain_text("n2 is old")
+        self.stubs["/misses"] = lambda route: route.fulfill(status=404, body="")
+        expect(self.open(url, "#misses").locator("#misses-note")).to_contain_text("older than 1.2")

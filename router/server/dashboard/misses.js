@@ -1,0 +1,91 @@
+// The page that says why each model's prompts miss the caches, from GET /misses.
+import { $, bar, compact, duration, el, percent, update, whole } from "./dom.js";
+import { worstFirst } from "./verdicts.js";
+import { groupLabel } from "./workers.js";
+
+const maxModels = 10;
+const minIdleSeconds = 15; // above the time that a node's figures take to reach the measuring node
+const outcomes = ["device", "host", "disk", "pool", "evicted", "changed_prefix", "new", "unknown"];
+const noFigures = "No figures yet. They appear about 5 s after a router's first query. The prompt explorer does not count.";
+
+const search = $("#misses input");
+const share = (value) => (value > 0 && value < 0.005 ? "<1%" : percent(value));
+const age = (seconds) => (seconds < 1 ? "<1 s" : duration(Math.round(seconds)));
+const label = (m) => groupLabel({ model: m.model_name, group: m.routing_group });
+let latest = { models: [] };
+
+export function showMisses(response) {
+  latest = response;
+  draw();
+}
+
+function draw() {
+  const all = latest.models ?? [];
+  const wanted = search.value.trim().toLowerCase();
+  const found = worstFirst(all.filter((m) => label(m).toLowerCase().includes(wanted)));
+  search.hidden = all.length <= 1 && !wanted;
+  $("#misses-note").textContent = note(all.length, found.length);
+  update($("#miss-models"), found.slice(0, maxModels).map(modelSection));
+}
+
+function note(all, found) {
+  if (latest.unavailable) return `The cluster cannot measure misses: ${latest.unavailable}`;
+  if (all === 0) return noFigures;
+  if (found === 0) return "No model with recent queries has that name.";
+  if (found > maxModels) return `The ${maxModels} of ${whole(found)} models that lose most. Search for the others.`;
+  return "Prompt tokens, by what the best worker had of them.";
+}
+
+function modelSection(m) {
+  const rate = el("span", { className: m.collapsed ? "warning" : "" }, `${share(m.hit_rate)} hit rate${m.collapsed ? ", collapsed" : ""}`);
+  return el("section", {},
+    el("h2", { className: "toolbar" }, el("span", {}, label(m)), rate),
+    el("p", { className: "advice" }, m.advice),
+    el("div", { className: "halves" }, outcomePart(m), curvePart(m)),
+    el("p", { className: "muted" }, windowText(m)));
+}
+
+function outcomePart(m) {
+  const present = outcomes.filter((name) => m.outcomes[name] > 0);
+  const text = (name) => `${name.replace("_", " ")} ${share(m.outcomes[name])}`;
+  const segments = present.map((name) => {
+    const segment = el("div", { className: `outcome-${name}`, title: text(name) });
+    segment.style.flexGrow = m.outcomes[name];
+    return segment;
+  });
+  return el("div", {},
+    el("h3", {}, "Prompt tokens"),
+    el("div", { className: "strip", ariaHidden: "true" }, ...segments),
+    el("div", { className: "legend" }, ...present.map((name) => el("span", { className: `outcome-${name}` }, text(name)))),
+    ...findings(m).map((finding) => el("p", {}, finding)));
+}
+
+function findings(m) {
+  const { evicted_after: ages, diverges_at_token: position } = m;
+  return [
+    ages && `Evicted tokens were last used ${age(ages.p50_seconds)} earlier (median), and 90% within ${age(ages.p90_seconds)}.`,
+    position !== undefined && `Changed prompts diverge within tokens ${whole(position)} to ${whole(position + m.block_size - 1)} (median).`,
+    m.other_worker > 0 && `${share(m.other_worker)} were held only by another worker${m.other_worker_estimated ? " (estimated)" : ""}.`,
+    m.unscored > 0 && `${share(m.unscored)} were routed without scores.`,
+  ].filter(Boolean);
+}
+
+function curvePart(m) {
+  const points = (m.curve ?? []).map((p) => [p.capacity === 1 ? "now" : `${p.capacity}×`, p.hit_rate]);
+  points.push(["unlimited", m.unlimited_hit_rate]);
+  return el("div", {},
+    el("h3", {}, "Best possible hit rate by capacity", el("span", { className: "muted" }, ` now ${compact(m.cached_tokens)} tokens`)),
+    el("div", { className: "curve" }, ...points.flatMap(([capacity, rate]) => [el("span", {}, capacity), bar(rate, 1, share(rate))])));
+}
+
+function windowText(m) {
+  return [
+    `${age(m.window_seconds)}, ${compact(m.queries)} queries, ${compact(m.prompt_tokens)} tokens`,
+    `misses ±${(100 * m.error).toFixed(1)} points`,
+    m.idle_seconds >= minIdleSeconds && `no query for ${age(m.idle_seconds)}`,
+    m.restarted && `the history began only ${age(m.history_seconds)} ago`,
+    m.sequence_hashes && "queries have sequence hashes, so changed prefixes count as new",
+  ].filter(Boolean).join(" · ");
+}
+
+search.addEventListener("input", draw);
