@@ -80,6 +80,16 @@ routed() {
 }
 until_true 30 routed || fail "no predicted and reported hits"
 
+say "misses finds the chats' evictions and changed prefix, and status has no problem"
+explained() {
+	run misses --server "$dashboard"
+	grep -qE 'x evicted [1-9]' "$work/out.log" && grep -qE '~ changed prefix [1-9]' "$work/out.log" || { sleep 1 && false; }
+}
+until_true 60 explained || fail "no evicted tokens, or no changed prefix"
+grep -qx demo "$work/out.log" && fail "the sample queries count as traffic"
+run status --server "$dashboard"
+grep -q 'health  *good' "$work/out.log" || fail "the demo has a problem"
+
 say "a node is killed, and the others go on"
 kill -9 "$(sed -n 's/^node n2 at .*, process \([0-9]*\)$/\1/p' "$work/demo.out")"
 survived() { [ "$(grep -c ' nodes=2/3 .* events/s=[1-9]' "$work/demo.out")" -ge 4 ]; }
@@ -132,6 +142,7 @@ run query --model smoke --hashes --tokens "$hash" --explain --instance "$instanc
 [ -s "$work/out.log" ] || fail "no explanation"
 run status
 run status --json
+run misses
 run workers --json
 run top --count 2 --period 200ms
 run version

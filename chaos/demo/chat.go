@@ -30,6 +30,8 @@ type Chat struct {
 
 const (
 	busyEngines, idleEngines = 4, 2
+	// busyCapacity, in blocks, lasts for about one mean pause, so that users who pause longer find their chat evicted.
+	busyCapacity = 512
 	// ChatEngines is the number of engines behind the proxy.
 	ChatEngines = busyEngines + idleEngines
 )
@@ -37,7 +39,7 @@ const (
 // StartChat registers the engines at the nodes, and starts the proxy and the users. The proxy reports the given version.
 func StartChat(ctx context.Context, nodes []string, listen, version string) (_ *Chat, err error) {
 	quiet := slog.New(slog.DiscardHandler)
-	busy, err := mockfleet.Start(busyEngines, mockengine.Config{Model: trafficModel, Capacity: 2048, PrefillRate: 4000, Buffer: 500}, nil, quiet)
+	busy, err := mockfleet.Start(busyEngines, mockengine.Config{Model: trafficModel, Capacity: busyCapacity, PrefillRate: 4000, Buffer: 500}, nil, quiet)
 	if err != nil {
 		return nil, err
 	}
@@ -78,7 +80,7 @@ func StartChat(ctx context.Context, nodes []string, listen, version string) (_ *
 	}
 	address := l.Addr().String()
 	for i := range uint64(trafficUsers) {
-		user := chatUser{url: "http://" + address + "/v1/chat/completions", random: rand.New(rand.NewPCG(i, 1)), thinkTime: 2 * time.Second}
+		user := chatUser{url: "http://" + address + "/v1/chat/completions", random: rand.New(rand.NewPCG(i, 1)), thinkTime: trafficThinkTime}
 		running.Go(func() { user.run(ctx) })
 	}
 	return &Chat{Address: address, Stop: stop}, nil

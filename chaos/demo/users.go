@@ -16,10 +16,13 @@ import (
 
 const (
 	// trafficModel is the model that the demo's simulated users chat with.
-	trafficModel = "assistant"
-	trafficUsers = 20
+	trafficModel     = "assistant"
+	trafficUsers     = 60
+	trafficThinkTime = 7 * time.Second
 	// trafficApps is the number of system prompts, each of which many conversations share.
 	trafficApps = 6
+	// clockApp puts the time into its system prompt, after clockPosition words. That changes the prefix of all later tokens.
+	clockApp, clockPosition = 0, 40
 )
 
 type chatMessage struct {
@@ -41,14 +44,15 @@ func (u chatUser) run(ctx context.Context) {
 }
 
 func (u chatUser) converse(ctx context.Context) error {
-	app := rand.New(rand.NewPCG(u.random.Uint64N(trafficApps), 0))
-	messages := []chatMessage{{"system", randomWords(app, 200, 500)}}
+	app := u.random.Uint64N(trafficApps)
+	messages := []chatMessage{{Role: "system"}}
 	for range 2 + u.random.IntN(6) {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-time.After(time.Duration(u.random.Int64N(int64(2 * u.thinkTime)))):
 		}
+		messages[0].Content = systemPrompt(app, time.Now())
 		messages = append(messages, chatMessage{"user", randomWords(u.random, 20, 400)})
 		reply, err := u.send(ctx, messages)
 		if err != nil {
@@ -57,6 +61,14 @@ func (u chatUser) converse(ctx context.Context) error {
 		messages = append(messages, chatMessage{"assistant", reply})
 	}
 	return nil
+}
+
+func systemPrompt(app uint64, now time.Time) string {
+	words := strings.Fields(randomWords(rand.New(rand.NewPCG(app, 0)), 200, 500))
+	if app == clockApp {
+		words[clockPosition] = now.Format(time.RFC3339Nano)
+	}
+	return strings.Join(words, " ")
 }
 
 // send streams one completion and returns its text.
