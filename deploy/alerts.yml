@@ -464,6 +464,16 @@ groups:
           summary: "engines find only {{ $value | humanizePercentage }} of the cached tokens that the index predicts"
           description: "The index credits blocks that the engines lack. Check kvcluster workers for stream warnings, and that each serving URL belongs to the engine that publishes the worker's events."
           runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterpredictedhitsmissing
+      - alert: KVClusterHitRateFell
+        # Compares the last 5 minutes with the last day, across the nodes that have measured the model.
+        # It leaves out models that usually hit less than 10 %, or that get less than 100 tokens a second.
+        expr: avg_over_time(max by (job, namespace, service, model_name, routing_group) (kvcluster_hit_rate)[5m:30s]) / (avg_over_time(max by (job, namespace, service, model_name, routing_group) (kvcluster_hit_rate)[1d:5m]) > 0.1 and sum by (job, namespace, service, model_name, routing_group) (rate(kvcluster_prompt_tokens_total[5m])) > 100) < 0.5
+        for: 15m
+        labels: {severity: warn}
+        annotations:
+          summary: "the hit rate of {{ $labels.model_name }} is {{ $value | humanizePercentage }} of its usual one"
+          description: "Engines compute more prompts again. Run kvcluster misses for the cause and its remedy."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterhitratefell
       - alert: KVClusterDynamoUnconfirmed
         expr: max by (job, namespace, service, deployment) (kvcluster_deployment_unconfirmed) > 0
         for: 5m

@@ -182,6 +182,11 @@ func (b *binary) scrape(t *testing.T) (samples []string) {
 		samples = append(samples, routed...)
 	}
 	if problem == "" {
+		var measured []string
+		measured, problem = scrapeMisses(ctx, address)
+		samples = append(samples, measured...)
+	}
+	if problem == "" {
 		var served []string
 		served, problem = b.scrapeQueryServer(ctx, address)
 		samples = append(samples, served...)

@@ -65,6 +65,16 @@ func (b *binary) scrapeProxy(ctx context.Context, nodeFile string) (samples []st
 	return nil, "proxy: " + ctx.Err().Error() + "; " + problem
 }
 
+// scrapeMisses returns the node's samples once it has measured the queries of scrapeProxy.
+func scrapeMisses(ctx context.Context, nodeFile string) (samples []string, problem string) {
+	for ; ctx.Err() == nil; time.Sleep(200 * time.Millisecond) {
+		if samples, problem = metricsOf(nodeFile, "kvcluster_hit_rate_by_capacity"); problem == "" {
+			return samples, ""
+		}
+	}
+	return nil, "misses: " + ctx.Err().Error() + "; " + problem
+}
+
 // scrapeQueryServer is scrapeProxy for Dynamo's query server. It adds the node's samples for a deployment.
 func (b *binary) scrapeQueryServer(ctx context.Context, nodeFile string) (samples []string, problem string) {
 	node, err := os.ReadFile(nodeFile)

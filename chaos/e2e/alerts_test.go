@@ -241,6 +241,40 @@ func TestAlertsAndCountersUnderFaults(t *testing.T) {
 	counters.stop()
 }
 
+// The fault is a timestamp at the start of a prompt that used to hit.
+func TestAlertOfAFallingHitRate(t *testing.T) {
+	testtier.Long.Require(t)
+	overlap(t, mostlyIdle)
+	const alert = "KVClusterHitRateFell"
+	node := startCluster(t, 0).start("n1").url
+	e := newManualEngine(t, newSockets(t), node, "m", 1, nil)
+	prompt := makePrompt(1, 0, 64, 0)
+	e.store(prompt, 0, 64, indexer.Device)
+	e.settle(prompt)
+	var usual float64
+	await(t, time.Minute, func() string {
+		e.score(prompt)
+		_, text := call(t, "GET", node+"/metrics", nil, nil)
+		if usual = routerSeries(t, alertRules(t)[alert], text)[0]; usual < 0.8 {
+			time.Sleep(100 * time.Millisecond)
+			return fmt.Sprintf("the hit rate is %v before the fault", usual)
+		}
+		return ""
+	})
+	fell := expectRouterAlert(t, node, alert, func(sums []float64) float64 {
+		if rate, tokens := sums[0], sums[2]; tokens > 0 {
+			return rate / usual
+		}
+		return 1
+	})
+	fell(func() {
+		for range 10 {
+			prompt[0]++
+			e.score(prompt)
+		}
+	})
+}
+
 // encodeStore returns the events that store a one-block prompt, without queueing them.
 func encodeStore(e *manualEngine, prompt []uint32) []encode.Event {
 	e.store(prompt, 0, 1, indexer.Device)
