@@ -228,6 +228,17 @@ paths:
           description: Starting is returned until the node has joined its cluster
           content: {application/json: {schema: {anyOf: [{$ref: "#/components/schemas/Status"}, {$ref: "#/components/schemas/Starting"}]}}}
         default: {$ref: "#/components/responses/Error"}
+  /misses:
+    get:
+      operationId: misses
+      summary: Why the prompts of each model miss the caches, and the hit rate by capacity
+      parameters:
+        - {name: model, in: query, description: Only this model, schema: {type: string}}
+      responses:
+        "200":
+          description: The models with recent queries
+          content: {application/json: {schema: {$ref: "#/components/schemas/Misses"}}}
+        default: {$ref: "#/components/responses/Error"}
   /routing:
     get:
       operationId: routing
@@ -1051,6 +1062,65 @@ components:
         query_p50_seconds: {type: number}
         query_p99_seconds: {type: number}
         match_share: {type: number, description: "Of the status's matches at that time, from 0 to 1"}
+    Misses:
+      type: object
+      required: [models]
+      properties:
+        models: {type: array, items: {$ref: "#/components/schemas/ModelMisses"}, description: By model and routing group}
+        unavailable: {type: string, description: Why the cluster cannot measure this yet}
+    ModelMisses:
+      type: object
+      description: The recent queries of one model and routing group. Shares and rates are parts of prompt_tokens, from 0 to 1.
+      required: [model_name, routing_group, window_seconds, queries, prompt_tokens, outcomes, hit_rate, cause, advice]
+      properties:
+        model_name: {type: string}
+        routing_group: {type: string}
+        node: {type: string, description: The member that measures the model}
+        window_seconds: {type: integer}
+        idle_seconds: {type: integer, description: Since the last query}
+        queries: {type: integer}
+        prompt_tokens: {type: integer}
+        history_seconds: {type: integer, description: "How long ago a block may have been used, and still count as seen before"}
+        restarted: {type: boolean, description: "The caches are older than the history, as after a failover"}
+        outcomes:
+          type: object
+          description: What the best worker had of the tokens. The shares sum to 1.
+          properties:
+            device: {type: number}
+            host: {type: number}
+            disk: {type: number}
+            pool: {type: number}
+            evicted: {type: number, description: "Queried before with the same prefix, and no longer held"}
+            changed_prefix: {type: number, description: Queried before with another prefix}
+            new: {type: number}
+            unknown: {type: number, description: "The history is too short, or the response was partial"}
+        error: {type: number, description: "Bounds the error of each outcome that is not held, with 95 % confidence. The held ones are exact."}
+        evicted_after:
+          type: object
+          description: The time since the last use of the evicted tokens
+          properties:
+            p50_seconds: {type: number}
+            p90_seconds: {type: number}
+        diverges_at_token: {type: integer, description: The median position of the first block that differs in a changed prefix}
+        block_size: {type: integer}
+        sequence_hashes: {type: boolean, description: "Most queries had only such hashes, in which a changed prefix looks new"}
+        other_worker: {type: number, description: "Held, but not by the worker that the router chose"}
+        other_worker_estimated: {type: boolean, description: No proxy or picker reported other_worker}
+        unscored: {type: number, description: The share of their own prompt tokens that proxies and pickers routed without scores}
+        hit_rate: {type: number, description: The held share without other_worker}
+        cached_tokens: {type: integer, description: What the model's workers hold together}
+        curve:
+          type: array
+          description: The best possible hit rate by capacity
+          items:
+            type: object
+            properties:
+              capacity: {type: number, description: "0.5, 1, 2, 4 or 8 times cached_tokens"}
+              hit_rate: {type: number}
+        unlimited_hit_rate: {type: number, description: For caches that evict nothing}
+        cause: {type: string, enum: [none, capacity, changed_prefix, routing, unscored, no_match, no_reuse, unknown]}
+        advice: {type: string, description: One sentence about the cause}
+        collapsed: {type: boolean, description: "The cause has taken most of the possible hits, and /status has a problem"}
     Matches:
       type: object
       description: The recent queries at all nodes; absent without any

@@ -41,7 +41,7 @@ func TestOpenAPIListsEveryResponseField(t *testing.T) {
 		"Status": api.Status{}, "Starting": api.Starting{}, "Readiness": api.Readiness{}, "Worker": api.Worker{}, "Member": api.Member{},
 		"Shards": api.Shards{}, "Snapshot": api.Snapshot{}, "Explanation": api.Explanation{}, "Scores": scores{}, "Drain": api.Drain{},
 		"Routing": api.Routing{}, "RouterReport": api.RouterReport{}, "WorkerChanges": api.WorkerChanges{},
-		"ExploreRequest": api.ExploreRequest{}, "Exploration": api.Exploration{},
+		"ExploreRequest": api.ExploreRequest{}, "Exploration": api.Exploration{}, "Misses": api.Misses{},
 	} {
 		compareWithSchema(t, name, reflect.TypeOf(value), specOf(t).Components.Schemas[name].Value)
 	}
