@@ -1032,6 +1032,7 @@ components:
         query_latency: {$ref: "#/components/schemas/Latency"}
         routing: {$ref: "#/components/schemas/RoutingSummary"}
         matches: {$ref: "#/components/schemas/Matches"}
+        misses: {type: array, items: {$ref: "#/components/schemas/ModelMisses"}, description: The models whose hits have collapsed}
         deployments: {type: array, items: {$ref: "#/components/schemas/Deployment"}, description: "Those of Dynamo, by name"}
         open_access: {$ref: "#/components/schemas/OpenAccess"}
         query_servers_missing: {type: boolean, description: "A deployment's workers are alive, and all query servers that served it have stopped"}

@@ -30,8 +30,8 @@ type Chat struct {
 
 const (
 	busyEngines, idleEngines = 4, 2
-	// busyCapacity, in blocks, lasts for about one mean pause, so that users who pause longer find their chat evicted.
-	busyCapacity = 512
+	// busyCapacity, in blocks, is so small that users find their chat evicted after a long pause.
+	busyCapacity = 640
 	// ChatEngines is the number of engines behind the proxy.
 	ChatEngines = busyEngines + idleEngines
 )

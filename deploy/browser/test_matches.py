@@ -18,8 +18,8 @@ class MatchesTest(BrowserTest):
                 call(other + "/query", {"model_name": "demo", "token_ids": [token] * 16})
 
         query(7)
-        expect(answer).to_contain_text("No: nothing matches")
-        expect(page.locator("#problems")).to_contain_text("none of the last 100 queries")
+        expect(answer).to_contain_text("Not for demo: 0% hit rate")
+        expect(page.locator("#problems")).to_contain_text("demo hits 0 % of its prompt tokens")
         self.check_layout(page, "matches-none")
 
         query(0)  # all prompts of the mock begin so
@@ -28,7 +28,7 @@ class MatchesTest(BrowserTest):
         expect(answer).to_contain_text("Yes: 50% matched")
         expect(page.locator("#query-servers tbody tr")).to_contain_text(HTML)
         expect(page.locator("#routing-data")).to_be_hidden()
-        self.assertNotRegex(page.locator("main").inner_text(), "proxy|No engines|No traffic|none of the last")
+        self.assertNotRegex(page.locator("main").inner_text(), "proxy|No engines|No traffic|none of the last|demo hits")
         self.check_layout(page, "matches-dynamo")
         failing = [{"name": "code", "served_by": "none", "role": "shadow", "failure": "no indexer"}]
         call(url + "/routing/report", {"name": HTML, "kind": "dynamo", "number": 2, "deployments": failing})

@@ -38,7 +38,7 @@ class MissesTest(BrowserTest):
         expect(sections).to_have_count(10)
         expect(sections.first.locator("h2 span")).to_have_text(["model-7", "12% hit rate, collapsed"])
         expect(sections.nth(1)).to_contain_text("model-499")
-        for text in (HTML, "evicted 30%", "last used 14 s earlier", "tokens 0 to 15", "3% were held only by another worker", "2×50%", "±1.2 points"):
+        for text in (HTML, "evicted 30%", "last used 14 s earlier", "tokens 1 to 16", "3% were held only by another worker", "2×50%", "±1.2 points"):
             expect(sections.first).to_contain_text(text)
         widths = sections.first.locator(".strip div").evaluate_all("all => all.map(e => e.offsetWidth / e.parentElement.offsetWidth)")
         for width, share in zip(widths, model("")["outcomes"].values(), strict=True):

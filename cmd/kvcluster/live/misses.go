@@ -88,7 +88,7 @@ func (p *missPage) model(m *api.ModelMisses) {
 		p.paragraph("evicted", fmt.Sprintf("last used %s earlier (median); 90%% within %s", age(ages.P50Seconds), age(ages.P90Seconds)))
 	}
 	if m.DivergesAt != nil {
-		p.paragraph("changed", fmt.Sprintf("prompts diverge within tokens %d to %d (median)", *m.DivergesAt, *m.DivergesAt+uint64(max(m.BlockSize, 1))-1))
+		p.paragraph("changed", fmt.Sprintf("prompts diverge within tokens %d to %d (median)", *m.DivergesAt+1, *m.DivergesAt+uint64(m.BlockSize)))
 	}
 	if losses := routerLosses(m); losses != "" {
 		p.paragraph("routers", losses)

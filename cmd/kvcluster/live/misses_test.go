@@ -29,7 +29,7 @@ func TestMissesOfOneModel(t *testing.T) {
             █ device 25%   ░ pool <1%   x evicted 50%
             ~ changed prefix 12%   · new 12%
   evicted   last used 14s earlier (median); 90% within 1m35s
-  changed   prompts diverge within tokens 32 to 47 (median)
+  changed   prompts diverge within tokens 33 to 48 (median)
   routers   5% were held only by another worker (estimated);
             2% were routed without scores
   capacity  best possible hit rate; the workers hold 96k

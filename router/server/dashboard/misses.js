@@ -64,7 +64,7 @@ function findings(m) {
   const { evicted_after: ages, diverges_at_token: position } = m;
   return [
     ages && `Evicted tokens were last used ${age(ages.p50_seconds)} earlier (median), and 90% within ${age(ages.p90_seconds)}.`,
-    position !== undefined && `Changed prompts diverge within tokens ${whole(position)} to ${whole(position + m.block_size - 1)} (median).`,
+    position !== undefined && `Changed prompts diverge within tokens ${whole(position + 1)} to ${whole(position + m.block_size)} (median).`,
     m.other_worker > 0 && `${share(m.other_worker)} were held only by another worker${m.other_worker_estimated ? " (estimated)" : ""}.`,
     m.unscored > 0 && `${share(m.unscored)} were routed without scores.`,
   ].filter(Boolean);
