@@ -151,6 +151,7 @@ func stringsIn(list ...ast.Expr) (texts []string) {
 var metricSections = []struct{ title, pattern string }{
 	{"Nodes: health and cluster", `.`},
 	{"Nodes: queries", `^kvcluster_(answers|matched|partial|quer(ied|y)|reads?|served|stale)_`},
+	{"Nodes: misses, from the node that measures the model", `^kvcluster_(hit_rate|miss_|prompt_tokens_)`},
 	{"Nodes: ingest", `^kvcluster_(behind|degraded|event|ingest|lag|stream)_`},
 	{"Nodes: index and memory", `^kvcluster_(index|lane|memory|translators)_`},
 	{"Nodes: replication", `^kvcluster_(fanout|fill|forwarded|link|owner|resyncs?)_`},

@@ -467,11 +467,11 @@ groups:
       - alert: KVClusterHitRateFell
         # Compares the last 5 minutes with the last day, across the nodes that have measured the model.
         # It leaves out models that usually hit less than 10 %, or that get less than 100 tokens a second.
-        expr: avg_over_time(max by (job, namespace, service, model_name, routing_group) (kvcluster_hit_rate)[5m:30s]) / (avg_over_time(max by (job, namespace, service, model_name, routing_group) (kvcluster_hit_rate)[1d:5m]) > 0.1 and sum by (job, namespace, service, model_name, routing_group) (rate(kvcluster_prompt_tokens_total[5m])) > 100) < 0.5
+        expr: avg_over_time(max by (job, namespace, service, model, routing_group) (kvcluster_hit_rate)[5m:30s]) / (avg_over_time(max by (job, namespace, service, model, routing_group) (kvcluster_hit_rate)[1d:5m]) > 0.1 and sum by (job, namespace, service, model, routing_group) (rate(kvcluster_prompt_tokens_total[5m])) > 100) < 0.5
         for: 15m
         labels: {severity: warn}
         annotations:
-          summary: "the hit rate of {{ $labels.model_name }} is {{ $value | humanizePercentage }} of its usual one"
+          summary: "the hit rate of {{ $labels.model }} is {{ $value | humanizePercentage }} of its usual one"
           description: "Engines compute more prompts again. Run kvcluster misses for the cause and its remedy."
           runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterhitratefell
       - alert: KVClusterDynamoUnconfirmed

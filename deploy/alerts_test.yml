@@ -690,29 +690,29 @@ tests:
     # This fault begins at 20m, because the rule needs a usual rate.
     interval: 30s
     input_series:
-      - {series: 'kvcluster_hit_rate{instance="n1", job="kvcluster", model_name="chat", routing_group="default"}', values: 0.8x39 0.1x20 stale}
-      - {series: 'kvcluster_prompt_tokens_total{instance="n1", job="kvcluster", model_name="chat", routing_group="default", outcome="new"}', values: 0+30000x60 stale}
-      - {series: 'kvcluster_hit_rate{instance="n2", job="kvcluster", model_name="chat", routing_group="default"}', values: _x62 0.1x28}
-      - {series: 'kvcluster_prompt_tokens_total{instance="n2", job="kvcluster", model_name="chat", routing_group="default", outcome="new"}', values: _x62 0+30000x28}
-      - {series: 'kvcluster_hit_rate{instance="n1", job="kvcluster", model_name="code", routing_group="default"}', values: 0.85x90}
-      - {series: 'kvcluster_prompt_tokens_total{instance="n1", job="kvcluster", model_name="code", routing_group="default", outcome="new"}', values: 0+900000x90}
+      - {series: 'kvcluster_hit_rate{instance="n1", job="kvcluster", model="chat", routing_group="default"}', values: 0.8x39 0.1x20 stale}
+      - {series: 'kvcluster_prompt_tokens_total{instance="n1", job="kvcluster", model="chat", routing_group="default", outcome="new"}', values: 0+30000x60 stale}
+      - {series: 'kvcluster_hit_rate{instance="n2", job="kvcluster", model="chat", routing_group="default"}', values: _x62 0.1x28}
+      - {series: 'kvcluster_prompt_tokens_total{instance="n2", job="kvcluster", model="chat", routing_group="default", outcome="new"}', values: _x62 0+30000x28}
+      - {series: 'kvcluster_hit_rate{instance="n1", job="kvcluster", model="code", routing_group="default"}', values: 0.85x90}
+      - {series: 'kvcluster_prompt_tokens_total{instance="n1", job="kvcluster", model="code", routing_group="default", outcome="new"}', values: 0+900000x90}
     promql_expr_test:
       - {expr: &KVClusterHitRateFell 'ALERTS{alertname="KVClusterHitRateFell", alertstate="firing"}', eval_time: 35m}
       - expr: *KVClusterHitRateFell
         eval_time: 40m
         exp_samples:
-          - {labels: 'ALERTS{alertname="KVClusterHitRateFell", alertstate="firing", severity="warn", job="kvcluster", model_name="chat", routing_group="default"}', value: 1}
+          - {labels: 'ALERTS{alertname="KVClusterHitRateFell", alertstate="firing", severity="warn", job="kvcluster", model="chat", routing_group="default"}', value: 1}
   - name: KVClusterHitRateFell not for an idle model, one that never had hits, or a failover
     interval: 30s
     input_series:
-      - {series: 'kvcluster_hit_rate{instance="n1", job="kvcluster", model_name="idle", routing_group="default"}', values: 0.8x39 0x50}
-      - {series: 'kvcluster_prompt_tokens_total{instance="n1", job="kvcluster", model_name="idle", routing_group="default", outcome="new"}', values: 0+30000x39 1170000x50}
-      - {series: 'kvcluster_hit_rate{instance="n1", job="kvcluster", model_name="unique", routing_group="default"}', values: 0.04x39 0x50}
-      - {series: 'kvcluster_prompt_tokens_total{instance="n1", job="kvcluster", model_name="unique", routing_group="default", outcome="new"}', values: 0+30000x90}
-      - {series: 'kvcluster_hit_rate{instance="n1", job="kvcluster", model_name="moved", routing_group="default"}', values: 0.8x39 stale}
-      - {series: 'kvcluster_prompt_tokens_total{instance="n1", job="kvcluster", model_name="moved", routing_group="default", outcome="new"}', values: 0+30000x39 stale}
-      - {series: 'kvcluster_hit_rate{instance="n2", job="kvcluster", model_name="moved", routing_group="default"}', values: _x42 0 0.8x47}
-      - {series: 'kvcluster_prompt_tokens_total{instance="n2", job="kvcluster", model_name="moved", routing_group="default", outcome="new"}', values: _x42 0+30000x48}
+      - {series: 'kvcluster_hit_rate{instance="n1", job="kvcluster", model="idle", routing_group="default"}', values: 0.8x39 0x50}
+      - {series: 'kvcluster_prompt_tokens_total{instance="n1", job="kvcluster", model="idle", routing_group="default", outcome="new"}', values: 0+30000x39 1170000x50}
+      - {series: 'kvcluster_hit_rate{instance="n1", job="kvcluster", model="unique", routing_group="default"}', values: 0.04x39 0x50}
+      - {series: 'kvcluster_prompt_tokens_total{instance="n1", job="kvcluster", model="unique", routing_group="default", outcome="new"}', values: 0+30000x90}
+      - {series: 'kvcluster_hit_rate{instance="n1", job="kvcluster", model="moved", routing_group="default"}', values: 0.8x39 stale}
+      - {series: 'kvcluster_prompt_tokens_total{instance="n1", job="kvcluster", model="moved", routing_group="default", outcome="new"}', values: 0+30000x39 stale}
+      - {series: 'kvcluster_hit_rate{instance="n2", job="kvcluster", model="moved", routing_group="default"}', values: _x42 0 0.8x47}
+      - {series: 'kvcluster_prompt_tokens_total{instance="n2", job="kvcluster", model="moved", routing_group="default", outcome="new"}', values: _x42 0+30000x48}
     promql_expr_test:
       - {expr: *KVClusterHitRateFell, eval_time: 40m}
       - {expr: *KVClusterHitRateFell, eval_time: 45m}

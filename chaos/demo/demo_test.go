@@ -60,7 +60,7 @@ func TestDemoUserHitsTheCache(t *testing.T) {
 	go func() { ended <- fleet.Engines[0].Run(ctx) }()
 	user := chatUser{url: fleet.URLs[0] + "/v1/chat/completions", random: rand.New(rand.NewPCG(1, 1)), thinkTime: time.Microsecond}
 	reply, sendErr := user.send(ctx, []chatMessage{{"user", "hello"}})
-	err = user.converse(ctx)
+	err = user.converse(ctx, clockApp+1)
 	cancel()
 	<-ended
 	if words := len(strings.Fields(reply)); words < 30 || sendErr != nil || err != nil || len(cached) < 3 {
@@ -69,6 +69,14 @@ func TestDemoUserHitsTheCache(t *testing.T) {
 	for i := 2; i < len(cached); i++ {
 		if cached[i] < max(200, cached[i-1])+20+30 { // the system prompt, and the shortest message and reply
 			t.Errorf("cached tokens by request: %v", cached)
+		}
+	}
+}
+
+func TestOnlyOneSystemPromptChanges(t *testing.T) {
+	for app := range uint64(trafficApps) {
+		if changes := systemPrompt(app, time.Unix(1, 0)) != systemPrompt(app, time.Unix(1, 1)); changes != (app == clockApp) {
+			t.Errorf("the system prompt of app %d changes: %v", app, changes)
 		}
 	}
 }

@@ -39,12 +39,11 @@ type chatUser struct {
 
 func (u chatUser) run(ctx context.Context) {
 	for ctx.Err() == nil {
-		_ = u.converse(ctx) // the dashboard counts failed requests, and the user starts over
+		_ = u.converse(ctx, u.random.Uint64N(trafficApps)) // the dashboard counts failed requests, and the user starts over
 	}
 }
 
-func (u chatUser) converse(ctx context.Context) error {
-	app := u.random.Uint64N(trafficApps)
+func (u chatUser) converse(ctx context.Context, app uint64) error {
 	messages := []chatMessage{{Role: "system"}}
 	for range 2 + u.random.IntN(6) {
 		select {

@@ -331,13 +331,14 @@ func (m *Meter) CollectMetrics(out metric.Sink) {
 		if x.Node != self || x.IdleSeconds >= seconds(maxIdle) {
 			continue
 		}
-		labels := []string{"model", x.Model, "routing_group", x.Group}
-		out.Gauge("kvcluster_hit_rate", "Share of a model's recent prompt tokens that the chosen workers held.", x.HitRate, labels...)
-		out.Gauge("kvcluster_miss_cause", "1 for the main cause of a model's recent misses.", 1, append(labels, "cause", x.Cause)...)
+		out.Gauge("kvcluster_hit_rate", "Share of a model's recent prompt tokens that the chosen workers held.",
+			x.HitRate, "model", x.Model, "routing_group", x.Group)
+		out.Gauge("kvcluster_miss_cause", "1 for the main cause of a model's recent misses.",
+			1, "model", x.Model, "routing_group", x.Group, "cause", x.Cause)
 		for _, p := range append(x.Curve, api.CapacityRate{Capacity: math.Inf(1), HitRate: x.Unlimited}) {
 			capacity := strconv.FormatFloat(p.Capacity, 'g', -1, 64)
 			out.Gauge("kvcluster_hit_rate_by_capacity", "Best possible hit rate of a model's recent prompts, with a multiple of today's caches.",
-				p.HitRate, append(labels, "capacity", capacity)...)
+				p.HitRate, "model", x.Model, "routing_group", x.Group, "capacity", capacity)
 		}
 	}
 }
