@@ -31,7 +31,7 @@ type Chat struct {
 const (
 	busyEngines, idleEngines = 4, 2
 	// busyCapacity, in blocks, is so small that users find their chat evicted after a long pause.
-	busyCapacity = 640
+	busyCapacity = 832
 	// ChatEngines is the number of engines behind the proxy.
 	ChatEngines = busyEngines + idleEngines
 )

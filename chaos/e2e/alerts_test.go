@@ -268,11 +268,12 @@ func TestAlertOfAFallingHitRate(t *testing.T) {
 		return 1
 	})
 	fell(func() {
-		for range 10 {
+		for range 100 { // a problem needs that many
 			prompt[0]++
 			e.score(prompt)
 		}
 	})
+	awaitProblem(t, node, "low_hit_rate")
 }
 
 // encodeStore returns the events that store a one-block prompt, without queueing them.
