@@ -57,3 +57,15 @@ class MissesTest(BrowserTest):
         expect(page.locator("#misses-note")).to_contain_text("n2 is old")
         self.stubs["/misses"] = lambda route: route.fulfill(status=404, body="")
         expect(self.open(url, "#misses").locator("#misses-note")).to_contain_text("older than 1.2")
+
+    def test_verdict_of_routers_has_the_measured_cause(self) -> None:
+        page = self.open(self.cluster.start("n1", member=False), "#misses")
+        script = """async ([cached, misses]) => {
+            const total = { requests: 100, prompt_tokens: 100, predicted_cached_tokens: cached };
+            const { headline, details } = (await import("/ui/verdicts.js")).cacheAnswer(total, misses);
+            return [headline, details.at(-1)];
+        }"""
+        beside_healthy = [model("large", hit_rate=0.85), model("small", tokens=1000, hit_rate=0.12, collapsed=True, advice="Move the timestamp.")]
+        self.assertEqual(page.evaluate(script, [80, beside_healthy]), ["Not for small: 12% hit rate", "Move the timestamp."])
+        unique = [model("m", hit_rate=0.01, advice="Prompts share little.")]
+        self.assertEqual(page.evaluate(script, [1, unique]), ["Hardly: 1% predicted", "m: Prompts share little."])

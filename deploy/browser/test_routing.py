@@ -188,7 +188,7 @@ class RoutingTest(BrowserTest):
         script = """async ([routing, workers]) => {
             const [v, { flatten }] = await Promise.all([import("/ui/verdicts.js"), import("/ui/workers.js")]);
             const rows = v.engineRows(routing, flatten(workers, [], 0));
-            return { cache: v.cacheAnswer(routing.total).headline, load: v.loadAnswer(rows).headline, health: v.healthAnswer(rows).headline };
+            return { cache: v.cacheAnswer(routing.total, []).headline, load: v.loadAnswer(rows).headline, health: v.healthAnswer(rows).headline };
         }"""
         for question, engines, want in [
             ("cache", fleet([0, 0]), "No traffic"),
