@@ -71,11 +71,11 @@ func newMetrics(c *Core) *metrics {
 		}),
 	}
 	m.models = modelMetrics{
-		prompt:         counters("model_prompt_tokens_total", "Prompt tokens of successful requests, by the model of the index.", "model_name"),
-		reportedPrompt: counters("model_reported_prompt_tokens_total", "The part of a model's prompt tokens for which the engine reported its cached tokens.", "model_name"),
-		best:           counters("model_best_cached_tokens_total", "Cached tokens predicted for a model's requests on the rank that held the most.", "model_name"),
-		predicted:      counters("model_predicted_cached_tokens_total", "Cached tokens predicted for a model's requests, by tier: device, host, disk or pool.", "model_name", "tier"),
-		actual:         counters("model_actual_cached_tokens_total", "Cached tokens that a model's engines reported, by the tier that the index predicted for them, or unknown.", "model_name", "tier"),
+		prompt:         counters("model_prompt_tokens_total", "Prompt tokens of successful requests, by the model of the index.", "model"),
+		reportedPrompt: counters("model_reported_prompt_tokens_total", "The part of a model's prompt tokens for which the engine reported its cached tokens.", "model"),
+		best:           counters("model_best_cached_tokens_total", "Cached tokens predicted for a model's requests on the rank that held the most.", "model"),
+		predicted:      counters("model_predicted_cached_tokens_total", "Cached tokens predicted for a model's requests, by tier: device, host, disk or pool.", "model", "tier"),
+		actual:         counters("model_actual_cached_tokens_total", "Cached tokens that a model's engines reported, by the tier that the index predicted for them, or unknown.", "model", "tier"),
 	}
 	m.initLabels()
 	return m
@@ -209,6 +209,6 @@ func (m *modelMetrics) forgetUnlisted(f *fleet.Fleet, model string) {
 		return
 	}
 	for _, series := range []*prometheus.CounterVec{m.prompt, m.reportedPrompt, m.best, m.predicted, m.actual} {
-		series.DeletePartialMatch(prometheus.Labels{"model_name": model})
+		series.DeletePartialMatch(prometheus.Labels{"model": model})
 	}
 }

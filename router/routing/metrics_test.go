@@ -20,21 +20,21 @@ func TestHitRatesAreDividedByModelAndTier(t *testing.T) {
 			s.complete(strings.Replace(tokenPrompt(1, 1000), `"m"`, `"`+model+`"`, 1))
 		}
 		s.wantMetrics(
-			`model_prompt_tokens_total{model_name="blue"} 1000`,
-			`model_reported_prompt_tokens_total{model_name="green"} 1000`,
-			`model_best_cached_tokens_total{model_name="blue"} 900`,
-			`model_predicted_cached_tokens_total{model_name="blue",tier="device"} 400`,
-			`model_predicted_cached_tokens_total{model_name="blue",tier="host"} 300`,
-			`model_predicted_cached_tokens_total{model_name="blue",tier="disk"} 200`,
-			`model_predicted_cached_tokens_total{model_name="blue",tier="pool"} 0`,
-			`model_actual_cached_tokens_total{model_name="blue",tier="host"} 300`,
-			`model_actual_cached_tokens_total{model_name="blue",tier="disk"} 50`,
-			`model_actual_cached_tokens_total{model_name="green",tier="unknown"} 30`,
+			`model_prompt_tokens_total{model="blue"} 1000`,
+			`model_reported_prompt_tokens_total{model="green"} 1000`,
+			`model_best_cached_tokens_total{model="blue"} 900`,
+			`model_predicted_cached_tokens_total{model="blue",tier="device"} 400`,
+			`model_predicted_cached_tokens_total{model="blue",tier="host"} 300`,
+			`model_predicted_cached_tokens_total{model="blue",tier="disk"} 200`,
+			`model_predicted_cached_tokens_total{model="blue",tier="pool"} 0`,
+			`model_actual_cached_tokens_total{model="blue",tier="host"} 300`,
+			`model_actual_cached_tokens_total{model="blue",tier="disk"} 50`,
+			`model_actual_cached_tokens_total{model="green",tier="unknown"} 30`,
 			"prompt_tokens_total 2000", // the totals have no further labels
 			"actual_cached_tokens_total 780",
 		)
 		s.index.List(u.workers[:2]...)
 		routingtest.Await(s.T, "false", func() string { return fmt.Sprint(strings.Contains(s.metrics(), "green")) })
-		s.wantMetrics(`model_prompt_tokens_total{model_name="blue"} 1000`, "prompt_tokens_total 2000")
+		s.wantMetrics(`model_prompt_tokens_total{model="blue"} 1000`, "prompt_tokens_total 2000")
 	})
 }

@@ -155,7 +155,7 @@ func TestEnginesAreCreditedWithWhatOnlyThePoolHolds(t *testing.T) {
 			fmt.Sprint("best_cached_tokens_total ", hits),
 			fmt.Sprint(`predicted_cached_tokens_total{reported="true"} `, hits),
 			fmt.Sprint("actual_cached_tokens_total ", hits),
-			fmt.Sprint(`model_actual_cached_tokens_total{model_name="m",tier="pool"} `, hits),
+			fmt.Sprint(`model_actual_cached_tokens_total{model="m",tier="pool"} `, hits),
 			"unannounced_cached_tokens_total 0",
 		)
 		if !s.leavesBusyEngine() {
