@@ -201,6 +201,12 @@ func call(t testing.TB, method, url string, body, out any) (int, string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	return send(t, req, out)
+}
+
+// send is call for a request that has its own headers.
+func send(t testing.TB, req *http.Request, out any) (int, string) {
+	t.Helper()
 	req.Header.Set("Content-Type", "application/json")
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
@@ -213,7 +219,7 @@ func call(t testing.TB, method, url string, body, out any) (int, string) {
 	}
 	if out != nil && resp.StatusCode/100 == 2 {
 		if err := json.Unmarshal(ans, out); err != nil {
-			t.Fatalf("%s %s: %v in %s", method, url, err, ans)
+			t.Fatalf("%s %s: %v in %s", req.Method, req.URL, err, ans)
 		}
 	}
 	return resp.StatusCode, string(ans)

@@ -1,0 +1,110 @@
+package server
+
+import (
+	"encoding/json"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+// missesAfter returns the figures of the queries that play sends. The model has four engines and a pool.
+func missesAfter(t *testing.T, play func(f *fixture)) (m api.ModelMisses) {
+	synctest.Test(t, func(t *testing.T) {
+		f := setup(t, Config{})
+		for _, worker := range []string{"a", "b", "c", "d"} {
+			f.register(worker, 0)
+		}
+		f.mustPost("/register", `{"instance_id":"pool","endpoint":"tcp://h:1","model_name":"m","block_size":4,"pool_parts":1}`, 201)
+		go f.router.misses.Run(t.Context())
+		play(f)
+		time.Sleep(11 * time.Second)
+		var all api.Misses
+		if err := json.Unmarshal([]byte(f.get("/misses").body), &all); err != nil {
+			t.Fatal(err)
+		}
+		if len(all.Models) > 0 {
+			m = all.Models[0]
+		}
+	})
+	return m
+}
+
+func (f *fixture) queryTenBlocks(fields string, header ...string) {
+	f.t.Helper()
+	body := `{"model_name":"m","block_hashes":[1,2,3,4,5,6,7,8,9,10]` + fields + `}`
+	if got := f.do("POST", "/query_by_hash", "application/json", body, header...); got.status != 200 {
+		f.t.Fatalf("%s: %d %s", body, got.status, got.body)
+	}
+}
+
+func TestMissesByTier(t *testing.T) {
+	all := api.Outcomes{Device: 0.1, Host: 0.2, Disk: 0.3, Pool: 0.2, New: 0.2}
+	for name, c := range map[string]struct {
+		fields string
+		header []string
+		want   api.Outcomes
+	}{
+		"every tier":                   {want: all},
+		"top_k":                        {fields: `,"top_k":4`, want: all},
+		"candidates":                   {fields: `,"candidates":["a","b"]`, want: api.Outcomes{Device: 0.1, Host: 0.2, New: 0.7}},
+		"uncounted":                    {header: []string{api.UncountedHeader, "1"}},
+		"a beginning that is not held": {header: []string{api.WholePromptHeader, "15/20"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := missesAfter(t, func(f *fixture) {
+				f.fake.hold("a", 0, indexer.Device, 0, 1)
+				f.fake.hold("b", 0, indexer.Host, 0, 1, 2, 3)
+				f.fake.hold("c", 0, indexer.Disk, 0, 1, 2, 3, 4, 5, 6)
+				f.fake.hold("pool", 0, indexer.Host, 0, 1, 2, 3, 4, 5, 6, 7, 8)
+				f.queryTenBlocks(c.fields, c.header...)
+			})
+			if m.Outcomes != c.want {
+				t.Errorf("got %+v, want %+v", m.Outcomes, c.want)
+			}
+		})
+	}
+}
+
+func TestMissesCountTheWholePrompt(t *testing.T) {
+	m := missesAfter(t, func(f *fixture) {
+		f.fake.hold("a", 0, indexer.Device, 0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10)
+		f.queryTenBlocks("", api.WholePromptHeader, "15/20")
+	})
+	if m.PromptTokens != 80 || m.Outcomes != (api.Outcomes{Device: 0.75, New: 0.25}) {
+		t.Errorf("%+v", m)
+	}
+}
+
+// A prompt gains a holder between two queries. That shows a routing loss only if a query sees all holders.
+func TestMissesCountHolders(t *testing.T) {
+	for name, c := range map[string]struct {
+		fields string
+		lower  bool
+		want   float64
+	}{
+		"all holders":            {want: 1},
+		"below top_k":            {fields: `,"top_k":3`, want: 1},
+		"cut by top_k":           {fields: `,"top_k":1`},
+		"candidates":             {fields: `,"candidates":["a","b"]`},
+		"loaded from lower tier": {lower: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := missesAfter(t, func(f *fixture) {
+				if c.lower {
+					f.fake.hold("pool", 0, indexer.Host, 0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10)
+				}
+				for _, worker := range []string{"a", "b"} {
+					f.fake.hold(worker, 0, indexer.Device, 0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10)
+					f.queryTenBlocks(c.fields)
+					time.Sleep(time.Second)
+				}
+			})
+			if m.OtherWorker != c.want || m.Outcomes.Device != 1 {
+				t.Errorf("%+v", m)
+			}
+		})
+	}
+}
