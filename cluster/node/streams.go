@@ -46,6 +46,7 @@ func streamStatus(now time.Time, s *stream.SourceStatus, r *stream.RankStatus) s
 		Sequence:       -1,
 		Acknowledged:   -1,
 		Batches:        r.Counters.Batches,
+		Removals:       r.Counters.Events[event.Removed][stream.Applied],
 		Gaps:           s.Counters.Gaps,
 		Replays:        s.Counters.Replays,
 		Incarnations:   1 + r.Counters.Incarnations,

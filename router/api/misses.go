@@ -64,7 +64,7 @@ type Outcomes struct {
 	Host          float64 `json:"host"`
 	Disk          float64 `json:"disk"`
 	Pool          float64 `json:"pool"`
-	Evicted       float64 `json:"evicted"`        // queried before with the same prefix, and no longer held
+	Evicted       float64 `json:"evicted"`        // computed before with the same prefix, and no longer held
 	ChangedPrefix float64 `json:"changed_prefix"` // queried before with another prefix
 	New           float64 `json:"new"`
 	Unknown       float64 `json:"unknown"` // the history is too short, or the response was partial

@@ -28,16 +28,19 @@ func (r *Router) collapsedModels() []api.ModelMisses {
 	return slices.DeleteFunc(r.misses.Misses().Models, func(m api.ModelMisses) bool { return !m.Collapsed })
 }
 
-// heldBlocks returns the blocks that the ranks of each model hold. A rank's lower tiers repeat its upper ones.
-func (r *Router) heldBlocks() map[catalog.GroupKey]uint64 {
+// cacheFills sums up the ranks of each model. A rank's lower tiers repeat its upper ones.
+func (r *Router) cacheFills() map[catalog.GroupKey]misses.Fill {
 	view := r.cluster.View()
-	held := map[catalog.GroupKey]uint64{}
+	fills := map[catalog.GroupKey]misses.Fill{}
 	for _, s := range r.cluster.Streams() {
 		if g, ok := view.GroupByID(s.Group); ok {
-			held[g.Key] += slices.Max(s.Held[:])
+			fill := fills[g.Key]
+			fill.Blocks += slices.Max(s.Held[:])
+			fill.Evicting = fill.Evicting || s.Removals > 0
+			fills[g.Key] = fill
 		}
 	}
-	return held
+	return fills
 }
 
 // observe passes a user's query to the measurement of misses. Like countMatch, it skips a beginning that no rank holds in

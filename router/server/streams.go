@@ -57,10 +57,11 @@ type StreamStatus struct {
 
 	Batches      uint64 `msgpack:"Batches"`
 	Events       uint64 `msgpack:"Events"`
-	Gaps         uint64 `msgpack:"Gaps"`    // sequence gaps seen
-	Losses       uint64 `msgpack:"Losses"`  // gaps that replay did not recover
-	Replays      uint64 `msgpack:"Replays"` // replay requests sent
-	Incarnations uint64 `msgpack:"Lives"`   // incarnations of this rank at this ingest node; 1 = no restart
+	Removals     uint64 `msgpack:"Removals"` // the events that removed blocks
+	Gaps         uint64 `msgpack:"Gaps"`     // sequence gaps seen
+	Losses       uint64 `msgpack:"Losses"`   // gaps that replay did not recover
+	Replays      uint64 `msgpack:"Replays"`  // replay requests sent
+	Incarnations uint64 `msgpack:"Lives"`    // incarnations of this rank at this ingest node; 1 = no restart
 	// Inherited counts the blocks taken over from a previous ingest node. Loose counts those of them that lie
 	// below a removed block, so that their engine hashes cannot be checked.
 	Inherited uint64 `msgpack:"Inherited"`

@@ -33,78 +33,130 @@ func advise(r report, routed reports.ModelTokens) api.ModelMisses {
 		m.Unscored = min(float64(routed.Unscored)/float64(routed.Prompt), 1)
 	}
 	m.HitRate = held - m.OtherWorker
+	r.ModelMisses = m
 
-	var loss float64
-	m.Cause, loss = mainCause(&m, r.Fitting)
-	m.Advice = adviceFor(&m)
+	main := r.mainCause()
+	m.Cause = main.cause
+	m.Advice = main.advice()
 	current := m.Queries >= minQueries && m.IdleSeconds < seconds(maxIdle)
-	m.Collapsed = current && (held == 0 || loss >= severeLoss && loss > m.HitRate)
+	proved := main.loss > 0 && main.cause != api.CauseUnknown
+	m.Collapsed = current && proved && (held == 0 || main.loss >= severeLoss && main.loss > m.HitRate)
 	round(&m)
 	return m
 }
 
+// finding is a cause, and the share of the tokens that it has cost.
+type finding struct {
+	cause  string
+	loss   float64
+	advice func() string
+}
+
 // mainCause returns the largest avoidable loss, or else what can be said about the rest.
-func mainCause(m *api.ModelMisses, fitting float64) (cause string, loss float64) {
-	o := &m.Outcomes
-	// Caches that keep nothing of what they have room for do not lack capacity.
-	if o.Held() < almostNone && fitting > almostNone && fitting > max(o.Evicted/2, o.ChangedPrefix) {
-		return api.CauseNoMatch, fitting
+func (r *report) mainCause() (main finding) {
+	o := &r.Outcomes
+	// Caches that keep nothing of what they have room for do not lack capacity. A hybrid model misses its first repeat.
+	if o.Held() < almostNone && r.Fitting > almostNone && r.Fitting > max(o.Evicted/2, o.ChangedPrefix, r.Lost*2) && !r.Hybrid {
+		return finding{api.CauseNoMatch, r.Fitting, r.onNoMatch}
 	}
-	for _, candidate := range []struct {
-		cause string
-		loss  float64
-	}{
-		{api.CauseCapacity, o.Evicted},
-		{api.CauseChangedPrefix, o.ChangedPrefix},
-		{api.CauseRouting, m.OtherWorker},
-		{api.CauseUnscored, m.Unscored},
+	for _, f := range []finding{
+		{api.CauseCapacity, r.forCapacity(), r.onCapacity},
+		{api.CauseChangedPrefix, o.ChangedPrefix, r.onChangedPrefix},
+		{api.CauseRouting, r.OtherWorker, r.onRouting},
+		{api.CauseUnscored, r.Unscored, r.onUnscored},
+		{api.CauseUnknown, r.Lost, r.onLost},
+		{api.CauseUnknown, r.Unexplained, r.onUnexplained},
+		{api.CauseUnknown, r.Unstored, r.onUnstored},
 	} {
-		if candidate.loss > loss {
-			cause = candidate.cause
-			loss = candidate.loss
+		if f.loss > main.loss {
+			main = f
 		}
 	}
 	switch {
-	case loss >= worthAdvice:
-		return cause, loss
+	case main.loss >= worthAdvice:
+		return main
+	case o.Unknown+main.loss >= severeLoss && o.Unknown > main.loss:
+		return finding{cause: api.CauseUnknown, advice: r.onUnknown}
 	case o.Held() >= ampleReuse:
-		return api.CauseNone, 0
-	case o.Unknown > o.New || m.SequenceHashes:
-		return api.CauseUnknown, 0
+		return finding{cause: api.CauseNone, advice: r.onHealth}
+	case r.PromptTokens < 2*r.Queries*uint64(r.BlockSize):
+		return finding{cause: api.CauseUnknown, advice: r.onShortPrompts}
+	case o.Unknown > o.New:
+		return finding{cause: api.CauseUnknown, advice: r.onUnknown}
+	case r.SequenceHashes:
+		return finding{cause: api.CauseUnknown, advice: r.onSequenceHashes}
 	}
-	return api.CauseNoReuse, 0
+	return finding{cause: api.CauseNoReuse, advice: r.onNoReuse}
 }
 
-func adviceFor(m *api.ModelMisses) string {
-	o := &m.Outcomes
-	switch m.Cause {
-	case api.CauseCapacity:
-		after := time.Duration(m.EvictedAfter.P50Seconds) * time.Second
-		return fmt.Sprintf("The caches are too small: %s of the tokens were evicted before their next use about %v later, and %s.",
-			percent(o.Evicted), max(after, time.Second), gainOfCapacity(m))
-	case api.CauseChangedPrefix:
-		return fmt.Sprintf("Prompts change in tokens %d to %d, so %s of the tokens miss although they were sent before: "+
-			"move what varies there, such as a timestamp, to the end.",
-			*m.DivergesAt+1, *m.DivergesAt+uint64(m.BlockSize), percent(o.ChangedPrefix))
-	case api.CauseRouting:
-		return fmt.Sprintf("Requests go to workers that lack their prefix, although another holds %s of the tokens: "+
-			"let the router follow the scores, or add workers if the best ones are overloaded.", percent(m.OtherWorker))
-	case api.CauseUnscored:
-		return fmt.Sprintf("Routers got no scores for %s of the tokens: their logs say whether the tokenizer or the index fails.", percent(m.Unscored))
-	case api.CauseNoMatch:
-		return "Prompts repeat, but never match a cached block: check that the workers publish KV events, " +
-			"and that clients use their tokenizer, block size, adapter and salt."
-	case api.CauseNoReuse:
-		return fmt.Sprintf("Prompts share little: %s of the tokens are new, so neither memory nor routing would gain much.", percent(o.New))
-	case api.CauseUnknown:
-		if o.Unknown > o.New {
-			return fmt.Sprintf("%s of the tokens are either new or were evicted: the last %v do not show which, so ask again later.",
-				percent(o.Unknown), time.Duration(m.HistorySeconds)*time.Second)
-		}
-		return fmt.Sprintf("%s of the tokens are either new or follow a changed prefix: sequence hashes do not show which, "+
-			"so query by tokens or block hashes.", percent(o.New))
+func (r *report) onCapacity() string {
+	after := time.Duration(r.EvictedAfter.P50Seconds) * time.Second
+	return fmt.Sprintf("The caches are too small: %s of the tokens were evicted before their next use about %v later, and %s.",
+		percent(r.Outcomes.Evicted), max(after, time.Second), gainOfCapacity(&r.ModelMisses))
+}
+
+func (r *report) onChangedPrefix() string {
+	return fmt.Sprintf("Prompts change in tokens %d to %d, so %s of the tokens miss although they were sent before: "+
+		"move what varies there, such as a timestamp, to the end.",
+		*r.DivergesAt+1, *r.DivergesAt+uint64(r.BlockSize), percent(r.Outcomes.ChangedPrefix))
+}
+
+func (r *report) onRouting() string {
+	return fmt.Sprintf("Requests go to workers that lack their prefix, although another holds %s of the tokens: "+
+		"let the router follow the scores, or add workers if the best ones are overloaded.", percent(r.OtherWorker))
+}
+
+func (r *report) onUnscored() string {
+	return fmt.Sprintf("Routers got no scores for %s of the tokens: their logs say whether the tokenizer or the index fails.", percent(r.Unscored))
+}
+
+func (*report) onNoMatch() string {
+	return "Prompts repeat, but never match a cached block: check that the workers publish KV events, " +
+		"and that clients use their tokenizer, block size, adapter and salt."
+}
+
+func (r *report) onLost() string {
+	return fmt.Sprintf("%s of the tokens were either lost when workers restarted or left, or were evicted: ask again later.", percent(r.Lost))
+}
+
+func (r *report) onUnexplained() string {
+	reasons := "either a query's candidates exclude their worker, or some workers lose them early or publish no events"
+	if r.Hybrid {
+		reasons = "either this hybrid model has no checkpoint where the prompts part, or the workers' events do not match them"
 	}
-	return fmt.Sprintf("Few misses are avoidable: unlimited caches would hit %s.", percent(m.Unlimited))
+	return fmt.Sprintf("%s of the tokens were sent before and miss, although the caches have room for them: %s.", percent(r.Unexplained), reasons)
+}
+
+func (r *report) onUnstored() string {
+	return fmt.Sprintf("%s of the tokens repeat a prompt of the last %d s that no worker has announced: "+
+		"either engines are still computing it, or their events do not match.", percent(r.Unstored), storeSeconds)
+}
+
+func (r *report) onHealth() string {
+	return fmt.Sprintf("Few misses are avoidable: unlimited caches would hit %s.", percent(r.Unlimited))
+}
+
+func (r *report) onShortPrompts() string {
+	return fmt.Sprintf("Prompts average %d tokens, and only whole blocks of %d can hit: either they share little, or the blocks are too large.",
+		r.PromptTokens/r.Queries, r.BlockSize)
+}
+
+func (r *report) onUnknown() string {
+	if !r.Restarted {
+		return fmt.Sprintf("%s of the tokens were either held or missed: the responses were partial, or are too few, so ask again later.",
+			percent(r.Outcomes.Unknown))
+	}
+	return fmt.Sprintf("%s of the tokens are either new or were evicted: the last %v do not show which, so ask again later.",
+		percent(r.Outcomes.Unknown), time.Duration(r.HistorySeconds)*time.Second)
+}
+
+func (r *report) onSequenceHashes() string {
+	return fmt.Sprintf("%s of the tokens are either new or follow a changed prefix: sequence hashes do not show which, "+
+		"so query by tokens or block hashes.", percent(r.Outcomes.New))
+}
+
+func (r *report) onNoReuse() string {
+	return fmt.Sprintf("Prompts share little: %s of the tokens are new, so neither memory nor routing would gain much.", percent(r.Outcomes.New))
 }
 
 // gainOfCapacity names the smallest capacity that gains most of what any could.
@@ -118,7 +170,7 @@ func gainOfCapacity(m *api.ModelMisses) string {
 		}
 	}
 	if point.HitRate-held < almostNone {
-		return fmt.Sprintf("only more than %g times the capacity would keep them", point.Capacity)
+		return fmt.Sprintf("only more than %g times the capacity would keep them", m.Curve[len(m.Curve)-1].Capacity)
 	}
 	return fmt.Sprintf("%g times the capacity would hit %s instead of %s", point.Capacity, percent(point.HitRate), percent(held))
 }

@@ -3,7 +3,7 @@
 //	observe   observer.go  Every node counts what its queries found, and samples their blocks by hash.
 //	exchange  meter.go     Each second, it sends both to the model's keeper: one node, chosen by the model's name.
 //	classify  model.go     The keeper looks each sample up in the model's history (history.go), and adds
-//	                       the outcome to a window (tally.go).
+//	                       the outcome to a window (tally.go). It also follows the workers' fill and restarts (caches.go).
 //	report    report.go    It turns the window into shares and a curve, and sends those to all nodes.
 //	advise    advice.go    The node that is asked adds what routers have reported, and names the cause.
 //

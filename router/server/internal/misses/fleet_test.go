@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -19,8 +20,9 @@ const blockSize = 16
 
 // cache is an engine's prefix cache. It evicts the least recently used block, and a prompt's last block first.
 type cache struct {
-	order  list.List
-	blocks map[uint64]*list.Element
+	order    list.List
+	blocks   map[uint64]*list.Element
+	evicting bool
 }
 
 func (c *cache) match(chain []uint64) (n int) {
@@ -40,6 +42,7 @@ func (c *cache) store(chain []uint64, capacity int) {
 	}
 	for len(c.blocks) > capacity {
 		delete(c.blocks, c.order.Remove(c.order.Back()).(uint64))
+		c.evicting = true
 	}
 }
 
@@ -52,7 +55,8 @@ type fleet struct {
 	ignoreScores bool
 	caches       []*cache
 	turn         int
-	matches      []int // of the latest prompt
+	matches      []int    // of the latest prompt
+	reply        []uint64 // that the engine generates for the next prompt, and caches
 
 	chains           map[uint64]bool
 	contents         map[content]bool
@@ -80,7 +84,8 @@ func (f *fleet) CountHolders(position int) (n int, few bool) {
 
 // serve routes a prompt to the best engine, or in turn if that gains little, and returns the longest match.
 func (f *fleet) serve(prompt []uint64) uint32 {
-	chain := blockhash.AppendSequence(nil, prompt)
+	computed := blockhash.AppendSequence(nil, slices.Concat(prompt, f.reply))
+	chain := computed[:len(prompt)]
 	f.turn = (f.turn + 1) % len(f.caches)
 	best := f.turn
 	for i, c := range f.caches {
@@ -95,7 +100,7 @@ func (f *fleet) serve(prompt []uint64) uint32 {
 	if f.ignoreScores || f.matches[best]-f.matches[f.turn] < len(prompt)/10 {
 		chosen = f.turn
 	}
-	f.caches[chosen].store(chain, f.capacity)
+	f.caches[chosen].store(computed, f.capacity)
 
 	f.total += float64(len(prompt))
 	f.elsewhere += float64(f.matches[best] - f.matches[chosen])
@@ -115,7 +120,9 @@ func (f *fleet) serve(prompt []uint64) uint32 {
 		default:
 			f.truth.New++
 		}
-		f.chains[chain[i]] = true
+	}
+	for _, hash := range computed {
+		f.chains[hash] = true
 	}
 	for _, c := range contents {
 		f.contents[c] = true
@@ -171,7 +178,7 @@ func newSite(t testing.TB, nodes int) *site {
 	for i := range nodes {
 		name := fmt.Sprint("n", i)
 		s.alive = append(s.alive, name)
-		s.meters = append(s.meters, New(siteNode{s, name}, s.capacities, func() map[catalog.GroupKey]reports.ModelTokens { return s.routed }))
+		s.meters = append(s.meters, New(siteNode{s, name}, s.fills, func() map[catalog.GroupKey]reports.ModelTokens { return s.routed }))
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
@@ -186,16 +193,16 @@ func newSite(t testing.TB, nodes int) *site {
 	return s
 }
 
-func (s *site) capacities() map[catalog.GroupKey]uint64 {
+func (s *site) fills() map[catalog.GroupKey]Fill {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	held := map[catalog.GroupKey]uint64{}
+	fills := map[catalog.GroupKey]Fill{}
 	for key, f := range s.fleets {
 		for _, c := range f.caches {
-			held[key] += uint64(len(c.blocks))
+			fills[key] = Fill{Blocks: fills[key].Blocks + uint64(len(c.blocks)), Evicting: fills[key].Evicting || c.evicting}
 		}
 	}
-	return held
+	return fills
 }
 
 func keyOf(model string) catalog.GroupKey {
@@ -246,6 +253,8 @@ type chats struct {
 	open, turns   int  // at a time, and in each
 	system, turn  int  // blocks of the system prompt, and the mean of a turn
 	stamped       bool // the third block of the system prompt differs in every request
+	reply         int  // blocks, which the next turn repeats
+	lastReply     []uint64
 	rng           *rand.Rand
 	conversations [][]uint64
 	left          []int
@@ -277,6 +286,8 @@ func (c *chats) next() []uint64 {
 	c.left[i]--
 	c.conversations[i] = c.blocks(c.conversations[i], c.turn/2+c.rng.IntN(c.turn+1))
 	prompt := append([]uint64{}, c.conversations[i]...)
+	c.lastReply = c.blocks(nil, c.reply)
+	c.conversations[i] = append(c.conversations[i], c.lastReply...)
 	if c.stamped {
 		prompt[2] = c.rng.Uint64()
 	}

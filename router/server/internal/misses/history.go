@@ -12,6 +12,9 @@ type use struct {
 	holders        uint16 // if it was held by few ranks, and else 0
 	level          uint8
 	superseded     bool
+	first          bool // the history had no earlier use
+	held           bool
+	missing        uint8 // the seconds for which frequent uses have missed it, up to storeSeconds
 }
 
 // history holds a model's sampled blocks in the order of their last use, and so gives their reuse distances.
@@ -45,6 +48,9 @@ type reuse struct {
 	distance float64 // the distinct blocks that were used since, with itself
 	seconds  float64
 	holders  uint16
+	once     bool // it had been used only once
+	// awaited means that it was first missed so recently that an engine may still be computing it.
+	awaited bool
 }
 
 // weight returns the blocks that a sample stands for.
@@ -57,7 +63,7 @@ func (h *history) secondOf(t time.Time) uint32 { return uint32(max(t.Sub(h.began
 
 // touch records a use, and returns the previous one.
 func (h *history) touch(s *sample, at time.Time) (r reuse) {
-	now := use{chain: s.Chain, content: s.Content, second: h.secondOf(at), level: s.Level}
+	now := use{chain: s.Chain, content: s.Content, second: h.secondOf(at), level: s.Level, held: s.Flags&isHeld != 0}
 	if s.Flags&hasFewHolders != 0 {
 		now.holders = s.Holders
 	}
@@ -75,11 +81,17 @@ func (h *history) touch(s *sample, at time.Time) (r reuse) {
 		r.distance = h.blocks() - float64(h.countBefore(int(i)))*h.weight()
 		r.seconds = max(float64(now.second)-float64(last.second), 0)
 		r.holders = last.holders
+		r.once = last.first
+		if !last.held && r.seconds < storeSeconds {
+			now.missing = min(last.missing+uint8(r.seconds), storeSeconds)
+			r.awaited = now.missing < storeSeconds
+		}
 		last.superseded = true
 		if last.level >= h.level {
 			h.uncount(int(i))
 		}
 	}
+	now.first = !r.samePrefix
 	h.push(now)
 	return r
 }

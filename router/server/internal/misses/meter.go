@@ -22,7 +22,7 @@ import (
 const (
 	batchEvery  = time.Second
 	reportEvery = 5 * batchEvery
-	// upkeepEvery is the period in which a keeper also reports idle models, measures capacities and ages histories.
+	// upkeepEvery is the period in which a keeper also reports idle models, measures busy ones' caches and ages histories.
 	upkeepEvery = 6 * reportEvery
 	// reportTTL allows for one lost report.
 	reportTTL = 2*upkeepEvery + reportEvery
@@ -48,9 +48,9 @@ type Node interface {
 
 // Meter is one node's part in the measurement. It is safe for concurrent use.
 type Meter struct {
-	node       Node
-	capacities func() map[catalog.GroupKey]uint64
-	routed     func() map[catalog.GroupKey]reports.ModelTokens
+	node   Node
+	fills  func() map[catalog.GroupKey]Fill
+	routed func() map[catalog.GroupKey]reports.ModelTokens
 
 	observers atomic.Pointer[map[uint32]*observer] // by group ID; replaced under mu
 	frequent  frequentBlocks
@@ -62,15 +62,15 @@ type Meter struct {
 	counted map[catalog.GroupKey]api.Outcomes // of this one
 }
 
-// New returns a meter. capacities returns the blocks that each model's workers hold, and routed what routers report.
-func New(node Node, capacities func() map[catalog.GroupKey]uint64, routed func() map[catalog.GroupKey]reports.ModelTokens) *Meter {
+// New returns a meter. fills describes each model's caches, and routed returns what routers report.
+func New(node Node, fills func() map[catalog.GroupKey]Fill, routed func() map[catalog.GroupKey]reports.ModelTokens) *Meter {
 	m := &Meter{
-		node:       node,
-		capacities: capacities,
-		routed:     routed,
-		kept:       map[catalog.GroupKey]*model{},
-		reports:    map[catalog.GroupKey]report{},
-		counted:    map[catalog.GroupKey]api.Outcomes{},
+		node:    node,
+		fills:   fills,
+		routed:  routed,
+		kept:    map[catalog.GroupKey]*model{},
+		reports: map[catalog.GroupKey]report{},
+		counted: map[catalog.GroupKey]api.Outcomes{},
 	}
 	m.observers.Store(&map[uint32]*observer{})
 	return m
@@ -228,9 +228,32 @@ func (m *Meter) classify() {
 		}
 		kept.accept(b, b.ended)
 	}
+	m.inspectCaches()
 	now := time.Now()
 	for _, kept := range m.kept {
 		kept.classify(m.historyLimit(), now)
+	}
+}
+
+// inspectCaches measures all models if one needs it, because that asks every node about every rank.
+func (m *Meter) inspectCaches() {
+	if len(m.kept) == 0 {
+		return
+	}
+	now, view := time.Now(), m.node.View()
+	needed := false
+	for key, kept := range m.kept {
+		if g, ok := view.Group(key); ok {
+			kept.follow(g, now)
+		}
+		needed = needed || kept.needsFill(now)
+	}
+	if needed {
+		fills := m.fills()
+		for key, kept := range m.kept {
+			fill, known := fills[key]
+			kept.setFill(fill, known, now)
+		}
 	}
 }
 
@@ -257,16 +280,12 @@ func (m *Meter) forget() {
 func (m *Meter) sendReports(upkeep bool) {
 	now := time.Now()
 	self, keepers := m.node.Keepers()
-	capacities := sync.OnceValue(m.capacities) // it asks every node about every rank
 	var out message
 	for key, kept := range m.kept {
 		keeper, _ := keeperOf(key, keepers)
 		active := now.Sub(kept.lastQuery) < reportEvery+settle
 		if keeper != self || !active && !upkeep {
 			continue
-		}
-		if filling := now.Sub(kept.history.began) < upkeepEvery; active && (upkeep || filling) || !kept.measured {
-			kept.setCapacity(capacities()[key])
 		}
 		r := kept.report(now)
 		r.Model = key.Model

@@ -48,6 +48,8 @@ func play(d time.Duration, request func()) {
 
 func awaitReport() { time.Sleep(reportEvery + 2*settle) }
 
+func unmatched(q *Query) { q.Held = [numTiers]uint32{} }
+
 // Each cause is planted beside a healthy model.
 func TestPlantedCauses(t *testing.T) {
 	bySequence := func(q *Query) {
@@ -68,7 +70,7 @@ func TestPlantedCauses(t *testing.T) {
 		"scores are ignored":             {chats: chats{open: 41, turns: 4, system: 8, turn: 50}, capacity: 1e5, ignoreScores: true, cause: api.CauseRouting, says: "follow the scores", collapsed: true},
 		"no reuse":                       {chats: chats{open: 1, turns: 1, system: 4, turn: 100}, capacity: 1e4, cause: api.CauseNoReuse, says: "are new"},
 		"a timestamp in sequence hashes": {chats: chats{open: 30, turns: 4, system: 60, turn: 20, stamped: true}, capacity: 1e5, edit: bySequence, cause: api.CauseUnknown, says: "either new or follow a changed prefix"},
-		"another tokenizer":              {chats: healthyChats, capacity: 1e5, edit: func(q *Query) { q.Held = [numTiers]uint32{} }, cause: api.CauseNoMatch, says: "tokenizer", collapsed: true},
+		"another tokenizer":              {chats: healthyChats, capacity: 1e5, edit: unmatched, cause: api.CauseNoMatch, says: "tokenizer", collapsed: true},
 	} {
 		for _, nodes := range []int{1, 3} {
 			t.Run(fmt.Sprint(name, "/", nodes), func(t *testing.T) {
@@ -215,8 +217,8 @@ func TestIdleModelKeepsItsFiguresForAnHour(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
 		s.add("m", newFleet(1, 1000))
-		traffic := chats{open: 1, turns: 1, turn: 10}.begin(1)
-		play(20*time.Second, func() { s.query("m", traffic.next(), nil) })
+		traffic := chats{open: 1, turns: 1, system: 10, turn: 10}.begin(1)
+		play(20*time.Second, func() { s.query("m", traffic.next(), unmatched) })
 		awaitReport()
 		if m := s.find("m"); !m.Collapsed {
 			t.Errorf("without any match: %+v", m)

@@ -41,9 +41,8 @@ type model struct {
 	lastQuery time.Time
 	crowded   bool // a node could not have afforded denser samples, since the last call of age
 
-	capacity     float64 // the blocks that the workers hold
-	measured     bool    // capacity has been set
-	inherited    bool    // the workers held much more than the history has seen
+	caches
+	firstTokens  uint64 // that were queried in the first reportEvery
 	lastEviction reuse
 
 	uncounted totals       // since the last report
@@ -64,6 +63,9 @@ func (m *model) accept(b *batch, now time.Time) {
 	m.advance(now)
 	m.lastQuery = now
 	m.uncounted.add(&b.Totals)
+	if now.Sub(m.history.began) < reportEvery {
+		m.firstTokens += b.Totals.tokens()
+	}
 	current := m.current()
 	current.totals.add(&b.Totals)
 	for _, d := range b.Divergences {
@@ -93,6 +95,7 @@ func (m *model) advance(now time.Time) {
 func (m *model) classify(limit int, now time.Time) {
 	slices.SortStableFunc(m.waiting, func(a, b timedSample) int { return a.at.Compare(b.at) })
 	h, t := m.history, &m.current().tally
+	blind := m.isBlind(now)
 	done := 0
 	for ; done < len(m.waiting) && now.Sub(m.waiting[done].at) >= settle; done++ {
 		s := &m.waiting[done]
@@ -100,21 +103,38 @@ func (m *model) classify(limit int, now time.Time) {
 			continue
 		}
 		before := h.touch(&s.sample, s.at)
-		switch {
-		case s.Level < h.level:
-		case s.Flags&isHeld != 0:
-			t.addHeld(&s.sample, &before, h.weight())
-		default:
-			m.addMissed(t, &s.sample, before)
+		if s.Level >= h.level {
+			m.add(t, s, before, blind)
 		}
 		h.fit(limit, now)
 	}
 	m.waiting = slices.Clone(m.waiting[done:])
 }
 
-func (t *tally) addHeld(s *sample, before *reuse, weight float64) {
+func (m *model) add(t *tally, s *timedSample, before reuse, blind bool) {
+	weight := m.history.weight()
+	lost := 0.0
+	if before.samePrefix {
+		lost = m.lostSince(s.at.Add(-time.Duration(before.seconds) * time.Second))
+		t.exposed += weight * lost
+	}
+	if s.Flags&isHeld != 0 {
+		t.addHeld(&s.sample, &before, weight, blind)
+	} else if evicted := m.addMissed(t, &s.sample, before); evicted && lost > 0 {
+		t.acrossLoss += weight
+	}
+}
+
+func (t *tally) addHeld(s *sample, before *reuse, weight float64, blind bool) {
 	if before.samePrefix {
 		t.heldAt.add(before.distance, weight)
+	}
+	switch {
+	case blind: // a block from before the history would pass for a reply
+	case !before.samePrefix:
+		t.heldReplies += weight
+	case before.once:
+		t.heldAgain += weight
 	}
 	if s.Flags&hasFewHolders != 0 {
 		t.contested += weight
@@ -126,17 +146,19 @@ func (t *tally) addHeld(s *sample, before *reuse, weight float64) {
 	}
 }
 
-func (m *model) addMissed(t *tally, s *sample, before reuse) {
+func (m *model) addMissed(t *tally, s *sample, before reuse) (evicted bool) {
 	weight := m.history.weight()
 	t.variance += weight * (weight - 1)
-	evicted := before.samePrefix
-	if evicted && before.distance <= m.capacity/2 || evicted && m.capacity == 0 {
+	unstored := before.awaited && (!m.evicting || before.distance <= m.capacity/8)
+	evicted = before.samePrefix && !unstored
+	if evicted && (!m.evicting || before.distance <= m.capacity/2) {
 		t.fitting += weight
-		// An engine is still computing the earlier request.
-		evicted = before.seconds >= storeSeconds || m.capacity > 0 && before.distance > m.capacity/8
 	}
 	if evicted {
 		m.lastEviction = before
+		if before.once {
+			t.evictedAgain += weight
+		}
 	} else if !before.samePrefix && s.Flags&wasSent != 0 {
 		// The index has not seen that turn, but it left the cache with the turns before it.
 		evicted = true
@@ -163,6 +185,7 @@ func (m *model) addMissed(t *tally, s *sample, before reuse) {
 	default:
 		t.unseen += weight
 	}
+	return evicted
 }
 
 // age expires the history, and lets it take denser samples if it and the nodes can afford them.
@@ -171,12 +194,10 @@ func (m *model) age(limit int, now time.Time) {
 	m.crowded = false
 }
 
-func (m *model) setCapacity(blocks uint64) {
-	if !m.measured {
-		m.inherited = blocks*uint64(m.blockSize) > 2*m.window().tokens()
-	}
-	m.measured = true
-	m.capacity = float64(blocks)
+// needsFill reports whether queries may have changed the caches since they were measured. A young model's grow fast.
+func (m *model) needsFill(now time.Time) bool {
+	period := min(now.Sub(m.history.began)/4, upkeepEvery)
+	return m.measuredAt.Before(m.lastQuery.Add(storeSeconds*time.Second)) && now.Sub(m.measuredAt) >= period
 }
 
 // isBlind reports whether the history is too short to have seen any block that the caches have evicted.
@@ -184,8 +205,9 @@ func (m *model) isBlind(now time.Time) bool {
 	return m.isRestarted(now) && m.history.blocks() < m.capacity
 }
 
+// isRestarted reports whether the workers held much more at first than the first queries explain.
 func (m *model) isRestarted(now time.Time) bool {
-	return m.inherited && now.Sub(m.history.began) < maxHistory
+	return m.atFirst*float64(m.blockSize) > 2*float64(m.firstTokens) && now.Sub(m.history.began) < maxHistory
 }
 
 func (m *model) window() *tally {

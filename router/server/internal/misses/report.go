@@ -13,6 +13,13 @@ type report struct {
 	Level uint8 `json:"level"` // that the nodes sample at
 	// Fitting is the share that was repeated and missed, although the caches had the capacity to keep it.
 	Fitting float64 `json:"fitting"`
+	// Unstored is the part of the new tokens that repeated a prompt which an engine may still have been computing.
+	Unstored float64 `json:"unstored"`
+	// Lost is the part of the evicted tokens that restarts and removals of ranks explain. Unexplained is the part that
+	// neither they nor the capacity do.
+	Lost        float64 `json:"lost"`
+	Unexplained float64 `json:"unexplained"`
+	Hybrid      bool    `json:"hybrid"`
 
 	received time.Time
 }
@@ -43,8 +50,9 @@ func (m *model) report(now time.Time) report {
 	missed := ratio(float64(w.Missed), tokens)
 	sampled := w.rare() + w.frequent
 	r.Fitting = missed * ratio(w.fitting, sampled)
-	// Two standard deviations of a share of one half, which has the largest.
-	r.Error = missed * min(ratio(math.Sqrt(w.variance), sampled), 1)
+	r.Unstored = missed * ratio(w.unstored, sampled)
+	// Two standard deviations of a share of one half, which has the largest, and the replies, which are only inferred.
+	r.Error = missed * min(ratio(math.Sqrt(w.variance)+w.evictedReplies(), sampled), 1)
 	if r.Outcomes.Evicted > 0 {
 		r.EvictedAfter = &api.Ages{P50Seconds: w.evictedAfter.quantile(0.5), P90Seconds: w.evictedAfter.quantile(0.9)}
 	}
@@ -55,9 +63,37 @@ func (m *model) report(now time.Time) report {
 	perBlock := ratio(float64(m.blockSize), tokens)
 	r.OtherWorker = min(min(ratio(w.gained, w.followed), 1)*w.contested*perBlock, r.Outcomes.Held())
 	r.OtherWorkerEstimated = true
-	r.Curve = w.curve(&r.Outcomes, w.effectiveCapacity(m.capacity), perBlock)
-	r.Unlimited = r.Outcomes.Held() + r.Outcomes.Evicted
+	r.Hybrid = m.hybrid
+	r.Lost = r.Outcomes.Evicted * ratio(min(w.acrossLoss, w.exposed), w.evictedAt.total())
+	capacity := w.effectiveCapacity(m.capacity)
+	if early := m.missedEarly(w); early > 0 {
+		r.Unexplained = max(r.Outcomes.Evicted*early-r.Lost, 0)
+		capacity = m.capacity // the reuse distances do not show it
+	}
+	r.Curve = w.curve(r.Outcomes.Held(), r.forCapacity(), capacity, perBlock)
+	r.Unlimited = r.Outcomes.Held() + r.forCapacity()
 	return r
+}
+
+// forCapacity returns the share that larger caches would have kept.
+func (r *report) forCapacity() float64 { return max(r.Outcomes.Evicted-r.Lost-r.Unexplained, 0) }
+
+// missedEarly returns the part of the evicted blocks that were missed too soon for a lack of capacity, or else 0.
+//
+// A distance below half of the caches is no proof alone, because they also hold copies, and output that is never sent
+// again. So older blocks must have been held. A hybrid model is exempt, because it holds blocks that it cannot reuse.
+func (m *model) missedEarly(t *tally) float64 {
+	if !m.evicting {
+		return 1
+	}
+	const fewOlder = 0.05 // of the evicted blocks
+	evicted := t.evictedAt.total()
+	early := t.evictedAt.below(m.capacity / 2)
+	reach := t.heldAt.quantile(1 - ratio(fewOlder*evicted, t.heldAt.total()))
+	if early <= evicted/2 || !m.hybrid && t.evictedAt.below(reach) <= evicted/2 {
+		return 0
+	}
+	return early / evicted
 }
 
 func seconds(d time.Duration) uint64 { return uint64(max(d, 0) / time.Second) }
@@ -73,6 +109,16 @@ func ratio(part, whole float64) float64 {
 // rare returns the missed blocks that were not among the frequent ones.
 func (t *tally) rare() float64 { return t.evicted + t.changed + t.unstored + t.unseen }
 
+// maxReplies bounds the replies per block of the turn before them. More held blocks that no query has shown come from
+// traffic that the index does not see.
+const maxReplies = 2
+
+// evictedReplies estimates the unseen blocks that an engine had generated. The evicted turns have as long replies as the
+// held ones.
+func (t *tally) evictedReplies() float64 {
+	return min(t.evictedAgain*min(ratio(t.heldReplies, t.heldAgain), maxReplies), t.unseen)
+}
+
 // causes returns the parts of totals.Missed. The scans tell how many of those blocks were frequent, and the samples
 // divide that group and the rest.
 func (t *tally) causes(blind bool) (c api.Outcomes) {
@@ -84,13 +130,14 @@ func (t *tally) causes(blind bool) (c api.Outcomes) {
 		return c
 	}
 	perBlock := (1 - frequent) / t.rare()
-	c.Evicted += t.evicted * perBlock
+	replies := t.evictedReplies()
+	c.Evicted += (t.evicted + replies) * perBlock
 	c.ChangedPrefix += t.changed * perBlock
 	c.New = t.unstored * perBlock
 	if blind {
-		c.Unknown = t.unseen * perBlock
+		c.Unknown = (t.unseen - replies) * perBlock
 	} else {
-		c.New += t.unseen * perBlock
+		c.New += (t.unseen - replies) * perBlock
 	}
 	return c
 }
@@ -123,16 +170,16 @@ func (t *tally) effectiveCapacity(held float64) (best float64) {
 }
 
 // curve moves the measured hit rate by the uses whose distance lies between today's capacity and the other one.
-// perBlock is the share of one block.
-func (t *tally) curve(o *api.Outcomes, capacity, perBlock float64) (points []api.CapacityRate) {
+// evicted is the most that it can gain, and perBlock the share of one block.
+func (t *tally) curve(held, evicted, capacity, perBlock float64) (points []api.CapacityRate) {
 	below := func(limit float64) float64 { return t.heldAt.below(limit) + t.evictedAt.below(limit) }
 	for _, factor := range capacities {
 		between := below(factor*capacity) - below(capacity)
-		change := max(between*perBlock, -o.Held())
+		change := max(between*perBlock, -held)
 		if factor > 1 {
-			change = o.Evicted * min(ratio(between, t.evictedAt.total()), 1)
+			change = evicted * min(ratio(between, t.evictedAt.total()), 1)
 		}
-		points = append(points, api.CapacityRate{Capacity: factor, HitRate: o.Held() + change})
+		points = append(points, api.CapacityRate{Capacity: factor, HitRate: held + change})
 	}
 	return points
 }

@@ -16,6 +16,14 @@ type tally struct {
 	variance                  float64 // of the sum of the missed blocks
 	fitting                   float64 // the missed blocks that the caches had the capacity to keep
 
+	// Engines also cache their replies, which the next turn is the first to query. So a held block that was never queried
+	// is a reply. It comes with the second use of the turn before it.
+	heldReplies, heldAgain, evictedAgain float64
+
+	// acrossLoss counts the evicted blocks whose last use was before a rank ended. exposed is how many of all the blocks
+	// that were used again those ranks would have had.
+	acrossLoss, exposed float64
+
 	// contested counts the uses of blocks that few ranks held. followed is those that a later use shows the result
 	// of, and gained the holders that were added in between.
 	contested, followed, gained float64
@@ -35,6 +43,11 @@ func (t *tally) add(o *tally) {
 	t.frequentEvicted += o.frequentEvicted
 	t.variance += o.variance
 	t.fitting += o.fitting
+	t.heldReplies += o.heldReplies
+	t.heldAgain += o.heldAgain
+	t.evictedAgain += o.evictedAgain
+	t.acrossLoss += o.acrossLoss
+	t.exposed += o.exposed
 	t.contested += o.contested
 	t.followed += o.followed
 	t.gained += o.gained

@@ -3,9 +3,13 @@
 package misses
 
 import (
+	"bytes"
+	"cmp"
+	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,19 +18,79 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
+// request is a prompt and its reply, in blocks.
+type request struct {
+	at            time.Duration
+	prompt, reply []uint64
+}
+
+// maxRequests is the length at which a trace is cut.
+const maxRequests = 4000
+
 // The traces play in their own time. The figures are compared in the window before each one's 1,500th and last request.
 func TestPublicTraces(t *testing.T) {
-	for _, name := range []string{"conversation_trace", "synthetic_trace"} {
-		requests, err := trace.ReadFile(filepath.Join(os.Getenv("KVCLUSTER_TEST_TRACES"), name+".jsonl"))
-		if err != nil {
-			t.Fatal(err)
-		}
+	for name, read := range map[string]func(*testing.T, string) []request{
+		"conversation_trace": readMooncake,
+		"synthetic_trace":    readMooncake,
+		"coding_sessions":    readSessions,
+	} {
 		for nodes, capacity := range map[int]int{1: 15_000, 3: 50_000} {
 			t.Run(fmt.Sprint(name, "/", nodes), func(t *testing.T) {
+				requests := read(t, filepath.Join(os.Getenv("KVCLUSTER_TEST_TRACES"), name+".jsonl"))
 				synctest.Test(t, func(t *testing.T) { playTrace(t, requests, nodes, capacity) })
 			})
 		}
 	}
+}
+
+func readMooncake(t *testing.T, path string) (requests []request) {
+	all, err := trace.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i, r := range all.Head(maxRequests).Requests {
+		requests = append(requests, request{at: r.Time, prompt: blockhash.AppendTokens(nil, all.AppendTokens(nil, i), blockSize, 0)})
+	}
+	return requests
+}
+
+// readSessions reads coding sessions, and begins one every two seconds. A line has the length of the shared tool
+// definitions, and each turn's input, output, tokens in common with the previous turn, and pause in seconds.
+func readSessions(t *testing.T, path string) (requests []request) {
+	const tokensPerBlock = 64 // as recorded
+	data, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	text := chats{}.begin(1)
+	tools := text.blocks(nil, 1<<12)
+	var began time.Duration
+	for line := range bytes.Lines(data) {
+		var session struct {
+			Shared int
+			Turns  [][4]float64
+		}
+		if err := json.Unmarshal(line, &session); err != nil {
+			t.Fatal(err)
+		}
+		began += 2 * time.Second
+		r := request{at: began, prompt: tools}
+		for i, turn := range session.Turns {
+			input, output, common := int(turn[0])/tokensPerBlock, int(turn[1])/tokensPerBlock, int(turn[2])/tokensPerBlock
+			if i == 0 {
+				common = session.Shared / tokensPerBlock
+			} else if common >= len(r.prompt)-1 { // the turn continues the previous one, and so repeats its reply
+				common = len(r.prompt) + len(r.reply)
+			}
+			kept := slices.Concat(r.prompt, r.reply)[:min(common, input)]
+			r.at += time.Duration((turn[3] + 1) * float64(time.Second))
+			r.prompt = text.blocks(kept, input-len(kept))
+			r.reply = text.blocks(nil, output)
+			requests = append(requests, r)
+		}
+	}
+	slices.SortStableFunc(requests, func(a, b request) int { return cmp.Compare(a.at, b.at) })
+	return requests[:min(len(requests), maxRequests)]
 }
 
 // outcomesAt is the truth of some fleets up to a time.
@@ -35,24 +99,24 @@ type outcomesAt struct {
 	fleets []fleet
 }
 
-func playTrace(t *testing.T, requests *trace.Trace, nodes, capacity int) {
+func playTrace(t *testing.T, requests []request, nodes, capacity int) {
 	s := newSite(t, nodes)
 	fleets := []*fleet{s.add("m", newFleet(4, capacity)), newFleet(4, 2*capacity), newFleet(4, 4*capacity)}
 	began := time.Now()
 	var before []outcomesAt
-	for i, r := range requests.Requests[:min(len(requests.Requests), 4000)] {
-		time.Sleep(time.Until(began.Add(r.Time)))
+	for i, r := range requests {
+		time.Sleep(time.Until(began.Add(r.at)))
 		now := outcomesAt{at: time.Now()}
 		for _, f := range fleets {
 			now.fleets = append(now.fleets, fleet{truth: f.truth, total: f.total})
+			f.reply = r.reply
 		}
 		before = append(before, now)
-		prompt := blockhash.AppendTokens(nil, requests.AppendTokens(nil, i), blockSize, 0)
-		s.query("m", prompt, nil)
+		s.query("m", r.prompt, nil)
 		for _, f := range fleets[1:] {
-			f.serve(prompt)
+			f.serve(r.prompt)
 		}
-		if i+1 != 1500 && i+1 != min(len(requests.Requests), 4000) {
+		if i+1 != 1500 && i+1 != len(requests) {
 			continue
 		}
 		awaitReport()

@@ -1,0 +1,92 @@
+package misses
+
+import (
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// Fill describes the caches of a model's workers together.
+type Fill struct {
+	Blocks   uint64
+	Evicting bool // an engine has removed blocks
+}
+
+// caches is what a keeper knows of a model's workers, apart from the queries.
+type caches struct {
+	capacity float64 // the blocks that they hold
+	evicting bool
+	hybrid   bool
+
+	measuredAt time.Time
+	atFirst    float64 // the capacity when the history began
+
+	group  *catalog.Group
+	losses []loss // of the last maxHistory, oldest first
+}
+
+// loss is the end of some ranks' caches, by a restart or a removal.
+type loss struct {
+	at time.Time
+	// The shares of the ranks, summed over the earlier losses, and with this one.
+	before, after float64
+}
+
+// setFill keeps the capacity if the ingest nodes have not responded.
+func (c *caches) setFill(f Fill, known bool, now time.Time) {
+	if known {
+		c.capacity = float64(f.Blocks)
+	}
+	if c.measuredAt.IsZero() {
+		c.atFirst = c.capacity
+	}
+	c.evicting = c.evicting || f.Evicting // a new ingest node counts from 0
+	c.measuredAt = now
+}
+
+// follow notes the ranks that have ended since the last call.
+func (c *caches) follow(g *catalog.Group, now time.Time) {
+	earlier := c.group
+	c.group = g
+	c.hybrid = g.Traits.Hybrid
+	if earlier == nil || earlier == g {
+		return
+	}
+	ended := 0
+	for slot := range g.ChangedSlots(earlier) {
+		was, live := earlier.Holder(slot)
+		if is, _ := g.Holder(slot); live && is.Incarnation != was.Incarnation {
+			ended++
+		}
+	}
+	if ended == 0 {
+		return
+	}
+	ranks := 0
+	for slot := range uint32(earlier.NumSlots()) {
+		if _, live := earlier.Holder(slot); live {
+			ranks++
+		}
+	}
+	c.losses = slices.Clone(c.lossesSince(now.Add(-maxHistory)))
+	sum := 0.0
+	if len(c.losses) > 0 {
+		sum = c.losses[len(c.losses)-1].after
+	}
+	c.losses = append(c.losses, loss{at: now, before: sum, after: sum + float64(ended)/float64(ranks)})
+}
+
+func (c *caches) lossesSince(t time.Time) []loss {
+	first, _ := slices.BinarySearchFunc(c.losses, t, func(l loss, t time.Time) int { return l.at.Compare(t) })
+	return c.losses[first:]
+}
+
+// lostSince returns the share of the ranks that have ended since a time.
+func (c *caches) lostSince(t time.Time) float64 {
+	losses := c.lossesSince(t)
+	if len(losses) == 0 {
+		return 0
+	}
+	return min(losses[len(losses)-1].after-losses[0].before, 1)
+}
