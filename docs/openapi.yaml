@@ -1091,7 +1091,7 @@ components:
             host: {type: number}
             disk: {type: number}
             pool: {type: number}
-            evicted: {type: number, description: "Queried before with the same prefix, and no longer held"}
+            evicted: {type: number, description: "Computed before with the same prefix, and no longer held"}
             changed_prefix: {type: number, description: Queried before with another prefix}
             new: {type: number}
             unknown: {type: number, description: "The history is too short, or the response was partial"}

@@ -27,7 +27,7 @@ The models that lose most come first.
 
 Terms:
   device, host, disk, pool   held in that tier
-  evicted          queried before, and no longer held
+  evicted          computed before, and no longer held
   changed prefix   queried before, but after other tokens, such as a timestamp
   new              not queried before
   unknown          the history is too short, or the response was partial

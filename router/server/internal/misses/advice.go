@@ -55,8 +55,8 @@ type finding struct {
 // mainCause returns the largest avoidable loss, or else what can be said about the rest.
 func (r *report) mainCause() (main finding) {
 	o := &r.Outcomes
-	// Caches that keep nothing of what they have room for do not lack capacity. A hybrid model misses its first repeat.
-	if o.Held() < almostNone && r.Fitting > almostNone && r.Fitting > max(o.Evicted/2, o.ChangedPrefix, r.Lost*2) && !r.Hybrid {
+	// Caches that keep nothing of what they have room for do not lack capacity.
+	if o.Held() < almostNone && r.Fitting > almostNone && r.Fitting > max(o.Evicted/2, o.ChangedPrefix, r.Lost*2) {
 		return finding{api.CauseNoMatch, r.Fitting, r.onNoMatch}
 	}
 	for _, f := range []finding{
@@ -120,11 +120,12 @@ func (r *report) onLost() string {
 }
 
 func (r *report) onUnexplained() string {
-	reasons := "either a query's candidates exclude their worker, or some workers lose them early or publish no events"
 	if r.Hybrid {
-		reasons = "either this hybrid model has no checkpoint where the prompts part, or the workers' events do not match them"
+		return fmt.Sprintf("%s of the tokens were sent before and miss: either this hybrid model has no checkpoint where the prompts part, "+
+			"or the caches are too small.", percent(r.Unexplained))
 	}
-	return fmt.Sprintf("%s of the tokens were sent before and miss, although the caches have room for them: %s.", percent(r.Unexplained), reasons)
+	return fmt.Sprintf("%s of the tokens were sent before and miss, although the caches have room for them: "+
+		"either a query's candidates exclude their worker, or some workers lose them early or publish no events.", percent(r.Unexplained))
 }
 
 func (r *report) onUnstored() string {

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -138,6 +139,24 @@ func TestEvictedRepliesAreNotNew(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Our routers say where the reply ends, so none is left to infer.
+func TestReportedRepliesCountOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1)
+		f := s.add("m", newFleet(4, 400))
+		traffic := chats{open: 60, turns: 3, system: 3, turn: 10, reply: 15}.begin(1)
+		play(110*time.Second, func() {
+			prompt := traffic.next()
+			f.reply = traffic.lastReply
+			sent := slices.IndexFunc(blockhash.AppendSequence(nil, prompt), func(hash uint64) bool { return !f.chains[hash] })
+			s.query("m", prompt, func(q *Query) { q.SentBefore = uint32(sent) })
+		})
+		awaitReport()
+		m := s.find("m")
+		compareOutcomes(t, &m.Outcomes, f)
+	})
 }
 
 func TestTrafficThatCannotHitIsNoProblem(t *testing.T) {

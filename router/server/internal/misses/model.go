@@ -113,6 +113,10 @@ func (m *model) classify(limit int, now time.Time) {
 
 func (m *model) add(t *tally, s *timedSample, before reuse, blind bool) {
 	weight := m.history.weight()
+	if !before.samePrefix && s.Flags&wasSent != 0 {
+		// The index has not seen that turn, but it left the cache with the turns before it.
+		before = reuse{samePrefix: true, distance: m.lastEviction.distance, seconds: m.lastEviction.seconds}
+	}
 	lost := 0.0
 	if before.samePrefix {
 		lost = m.lostSince(s.at.Add(-time.Duration(before.seconds) * time.Second))
@@ -156,15 +160,9 @@ func (m *model) addMissed(t *tally, s *sample, before reuse) (evicted bool) {
 	}
 	if evicted {
 		m.lastEviction = before
-		if before.once {
+		if before.once && s.Flags&wasSent == 0 { // otherwise the client has counted the reply
 			t.evictedAgain += weight
 		}
-	} else if !before.samePrefix && s.Flags&wasSent != 0 {
-		// The index has not seen that turn, but it left the cache with the turns before it.
-		evicted = true
-		before = m.lastEviction
-	}
-	if evicted {
 		t.evictedAt.add(before.distance, weight)
 		t.evictedAfter.add(before.seconds, weight)
 	}
