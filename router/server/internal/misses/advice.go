@@ -12,7 +12,7 @@ import (
 // These are shares of the prompt tokens.
 const (
 	worthAdvice = 0.10 // a smaller loss is not named
-	severeLoss  = 0.25 // a smaller one is no collapse
+	severeLoss  = 0.25 // a smaller one is no collapse, unless hardly any hits are left
 	ampleReuse  = 0.30 // with less held and no loss, the advice is about the prompts
 	almostNone  = 0.01
 )
@@ -40,7 +40,10 @@ func advise(r report, routed reports.ModelTokens) api.ModelMisses {
 	m.Advice = main.advice()
 	current := m.Queries >= minQueries && m.IdleSeconds < seconds(maxIdle)
 	proved := main.loss > 0 && main.cause != api.CauseUnknown
-	m.Collapsed = current && proved && (held == 0 || main.loss >= severeLoss && main.loss > m.HitRate)
+	severe := main.loss >= severeLoss && main.loss > m.HitRate
+	// A change of varying length hides most of its cost, because it moves the later tokens within their blocks.
+	nearlyAll := main.loss >= worthAdvice && main.loss > 3*m.HitRate
+	m.Collapsed = current && proved && (held == 0 || severe || nearlyAll)
 	round(&m)
 	return m
 }

@@ -159,6 +159,25 @@ func TestReportedRepliesCountOnce(t *testing.T) {
 	})
 }
 
+func TestTimestampOfVaryingLengthIsAProblem(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1)
+		s.add("m", newFleet(1, 1000))
+		traffic := chats{open: 10, turns: 4, system: 6, turn: 20, stamped: true}.begin(1)
+		play(30*time.Second, func() {
+			prompt, length := traffic.next(), s.rng.Uint64N(16)
+			for i := 3; i < len(prompt); i++ {
+				prompt[i] += length
+			}
+			s.query("m", prompt, nil)
+		})
+		awaitReport()
+		if m := s.find("m"); m.Cause != api.CauseChangedPrefix || !m.Collapsed || m.Outcomes.ChangedPrefix >= severeLoss {
+			t.Errorf("%+v", m)
+		}
+	})
+}
+
 func TestTrafficThatCannotHitIsNoProblem(t *testing.T) {
 	for name, c := range map[string]struct {
 		copies, blocks int
