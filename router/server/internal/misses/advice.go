@@ -66,7 +66,7 @@ func (r *report) mainCause() (main finding) {
 		{api.CauseCapacity, r.forCapacity(), r.onCapacity},
 		{api.CauseChangedPrefix, o.ChangedPrefix, r.onChangedPrefix},
 		{api.CauseRouting, r.OtherWorker, r.onRouting},
-		{api.CauseUnscored, r.Unscored, r.onUnscored},
+		{api.CauseUnscored, r.Unscored * r.Unlimited, r.onUnscored}, // scores gain only what could hit
 		{api.CauseUnknown, r.Lost, r.onLost},
 		{api.CauseUnknown, r.Unexplained, r.onUnexplained},
 		{api.CauseUnknown, r.Unstored, r.onUnstored},

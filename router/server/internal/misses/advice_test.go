@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/server/internal/reports"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -181,17 +182,20 @@ func TestTimestampOfVaryingLengthIsAProblem(t *testing.T) {
 func TestTrafficThatCannotHitIsNoProblem(t *testing.T) {
 	for name, c := range map[string]struct {
 		copies, blocks int
+		unscored       uint64
 		edit           func(*Query)
 		cause, says    string
 	}{
-		"nothing is shared":        {copies: 1, blocks: 20, cause: api.CauseNoReuse, says: "share little"},
-		"shorter than a block":     {copies: 1, edit: func(q *Query) { q.MoreNew = 12 }, cause: api.CauseUnknown, says: "average 12 tokens"},
-		"copies that come at once": {copies: 8, blocks: 20, edit: unmatched, cause: api.CauseUnknown, says: "still computing"},
+		"nothing is shared":           {copies: 1, blocks: 20, cause: api.CauseNoReuse, says: "share little"},
+		"nothing is shared or scored": {copies: 1, blocks: 20, unscored: 75, cause: api.CauseNoReuse, says: "share little"},
+		"shorter than a block":        {copies: 1, edit: func(q *Query) { q.MoreNew = 12 }, cause: api.CauseUnknown, says: "average 12 tokens"},
+		"copies that come at once":    {copies: 8, blocks: 20, edit: unmatched, cause: api.CauseUnknown, says: "still computing"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := newSite(t, 1)
 				s.add("m", newFleet(1, 1000))
+				s.routed = map[catalog.GroupKey]reports.ModelTokens{keyOf("m"): {Prompt: 100, Unscored: c.unscored}}
 				text := chats{}.begin(1)
 				play(20*time.Second, func() {
 					for _, prompt := range slices.Repeat([][]uint64{text.blocks(nil, c.blocks)}, c.copies) {
