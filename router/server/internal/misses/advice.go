@@ -80,6 +80,8 @@ func (r *report) mainCause() (main finding) {
 		return main
 	case o.Unknown+main.loss >= severeLoss && o.Unknown > main.loss:
 		return finding{cause: api.CauseUnknown, advice: r.onUnknown}
+	case r.OtherWorkerEstimated && r.Unfollowed >= max(worthAdvice, o.Held()/2):
+		return finding{cause: api.CauseUnknown, advice: r.onUnfollowed}
 	case o.Held() >= ampleReuse:
 		return finding{cause: api.CauseNone, advice: r.onHealth}
 	case r.PromptTokens < 2*r.Queries*uint64(r.BlockSize):
@@ -134,6 +136,10 @@ func (r *report) onUnexplained() string {
 func (r *report) onUnstored() string {
 	return fmt.Sprintf("%s of the tokens repeat a prompt of the last %d s that no worker has announced: "+
 		"either engines are still computing it, or their events do not match.", percent(r.Unstored), storeSeconds)
+}
+
+func (*report) onUnfollowed() string {
+	return "Either few misses are avoidable, or the router ignores the scores: too few prompts come a third time to show which."
 }
 
 func (r *report) onHealth() string {

@@ -102,6 +102,22 @@ func TestPlantedCauses(t *testing.T) {
 	}
 }
 
+// Only the system prompt is queried three times, and it spreads over the workers under any router.
+func TestShortChatsDoNotBlameTheRouter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1)
+		f := s.add("m", newFleet(4, 1e5))
+		traffic := chats{open: 21, turns: 2, system: 3, turn: 40}.begin(1)
+		play(time.Minute, func() { s.query("m", traffic.next(), nil) })
+		awaitReport()
+		m := s.find("m")
+		near(t, "another worker", m.OtherWorker, f.elsewhere/f.total)
+		if m.Cause != api.CauseUnknown || m.Collapsed || !strings.Contains(m.Advice, "or the router ignores") {
+			t.Errorf("%+v", m)
+		}
+	})
+}
+
 // The curve is compared with fleets that get the same prompts, and have the other capacities.
 func TestCurve(t *testing.T) {
 	for _, capacity := range []int{500, 1500, 4000} {

@@ -20,6 +20,8 @@ type report struct {
 	Lost        float64 `json:"lost"`
 	Unexplained float64 `json:"unexplained"`
 	Hybrid      bool    `json:"hybrid"`
+	// Unfollowed is the held share of which no later use has shown whether the chosen rank had it.
+	Unfollowed float64 `json:"unfollowed"`
 
 	received time.Time
 }
@@ -61,8 +63,9 @@ func (m *model) report(now time.Time) report {
 	}
 
 	perBlock := ratio(float64(m.blockSize), tokens)
-	r.OtherWorker = min(min(ratio(w.gained, w.followed), 1)*w.contested*perBlock, r.Outcomes.Held())
+	r.OtherWorker = min(w.misrouted()*perBlock, r.Outcomes.Held())
 	r.OtherWorkerEstimated = true
+	r.Unfollowed = max(w.contested-maxUsesPerResult*w.followed, 0) * perBlock
 	r.Hybrid = m.hybrid
 	r.Lost = r.Outcomes.Evicted * ratio(min(w.acrossLoss, w.exposed), w.evictedAt.total())
 	capacity := w.effectiveCapacity(m.capacity)
@@ -104,6 +107,15 @@ func ratio(part, whole float64) float64 {
 		return 0
 	}
 	return part / whole
+}
+
+// maxUsesPerResult is how many uses of contested blocks a chat of three turns has for each whose result shows, with a margin.
+const maxUsesPerResult = 4
+
+// misrouted estimates the held blocks that the chosen rank lacked. A few results, as of a system prompt that spreads, say
+// nothing about the other uses.
+func (t *tally) misrouted() float64 {
+	return min(ratio(t.gained, t.followed), 1) * min(t.contested, maxUsesPerResult*t.followed)
 }
 
 // rare returns the missed blocks that were not among the frequent ones.
