@@ -16,7 +16,7 @@ func TestRosterMutants(t *testing.T) {
 		{"a failed trial is repeated", "quarantine.go", "return !to.onProbation", "OLD || MUTANT", "4", "swap places without end"},
 		{"speeds are not compared", "quarantine.go", "to.speed() < slowerThan", "!MUTANT && OLD", "4", "in place of the worst"},
 		{"half may be quarantined", "quarantine.go", "2*n < len(r.records)", "OLD || MUTANT", "4", "no minority|in place of the worst"},
-		{"the others need no room", "quarantine.go", "peers.haveRoom()", "(OLD || MUTANT)", "3", "too few members|in place of the worst"},
+		{"the others need no room", "quarantine.go", "peers.haveHeadroom()", "(OLD || MUTANT)", "3", "too few members|in place of the worst"},
 		{"a last replica is not recalled", "rules.go", "return member.rung == bottom", "OLD && !MUTANT", "5", "a last replica is quarantined"},
 		{"a reduced share never grows", "rules.go", "case !d.mayClimb(member)", "OLD || MUTANT && !member.inQuarantine()", "4", "a remedy does not end"},
 		{"the others need no memory", "quarantine.go", "d.fits(member.Name)", "(OLD || MUTANT)", "3-all", "fit nowhere"},

@@ -13,11 +13,12 @@ class MatchesTest(BrowserTest):
         page = self.open(url, "#routing")
         answer = page.locator("#answer-matches")
 
-        def query(token: int) -> None:
+        def query(token: int, pause_ms: int = 0) -> None:
             for _ in range(100):
                 call(other + "/query", {"model_name": "demo", "token_ids": [token] * 16})
+                page.wait_for_timeout(pause_ms)
 
-        query(7)
+        query(7, pause_ms=150)  # for its first 10 s, a prompt may miss because an engine is still computing it
         expect(answer).to_contain_text("Not for demo: 0% hit rate")
         expect(page.locator("#problems")).to_contain_text("demo hits 0 % of its prompt tokens")
         self.check_layout(page, "matches-none")
