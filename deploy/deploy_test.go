@@ -90,7 +90,7 @@ func checkDamageIsDetected(t *testing.T, f files, b *binary) {
 		{"../docs/engines.md", "--replay tcp://10.0.0.7", "--replay-endpoint tcp://10.0.0.7", "--replay-endpoint"},
 		{"README.md", "`COMMAND=serve`", "`COMMAND=join`", "arguments"},
 		{"../README.md", "kvcluster status", "kvcluster state", "no command"},
-		{"../docs/troubleshooting.md", "--explain", "--why", "--why"},
+		{"../docs/runbook.md", "--explain", "--why", "--why"},
 		{"README.md", "`alerts.yml`", "alerts", "alerts.yml"},
 	} {
 		broken := maps.Clone(f)

@@ -40,7 +40,7 @@ paths:
       operationId: queryByHash
       summary: Score a prompt given as block hashes
       parameters:
-        - {name: X-Kvcluster-Whole-Prompt, in: header, description: "See monitoring.md, Matches", schema: {type: string}}
+        - {name: X-Kvcluster-Whole-Prompt, in: header, description: "See api.md, Queries for a prefix", schema: {type: string}}
         - {name: X-Kvcluster-Block-Size, in: header, description: "See api.md, Hashes in place of tokens", schema: {type: integer}}
         - {name: X-Kvcluster-Timeout-Ms, in: header, description: "See api.md, Too many queries", schema: {type: integer}}
         - {name: X-Kvcluster-Rank-Table, in: header, description: The rank table that a client of compact scores has, schema: {type: string}}

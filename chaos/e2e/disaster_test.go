@@ -22,7 +22,7 @@ func (c *processes) succeeds(args ...string) string {
 	return output
 }
 
-// The procedures of docs/operating.md and docs/restoring.md, one after the other on one fleet: a change of the replica
+// The procedures of docs/operating.md, one after the other on one fleet: a change of the replica
 // count, recovery from the last data directory, and a restore from exported workers.
 func TestDisasterRecovery(t *testing.T) {
 	testtier.Long.Require(t)

@@ -196,7 +196,7 @@ func parseShed(req []byte, partitions int) (arg uint64, set partitionSet, err er
 	return binary.LittleEndian.Uint64(req), bytes.Clone(req[8:]), nil
 }
 
-// memoryLimiter is both ends of these RPCs, which keep a member within its budget (docs/memory.md).
+// memoryLimiter is both ends of these RPCs, which keep a member within its budget (docs/cluster.md).
 // It is safe for concurrent use.
 type memoryLimiter struct {
 	peers  *peers.Directory

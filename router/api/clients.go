@@ -88,6 +88,6 @@ func (d *diagnosis) unannouncedHits(s *RoutingSummary) {
 	}
 	if n := len(routers); n > 0 {
 		d.add("unannounced_hits", Warning, "engines hit more than they announce: %s; unless kvcluster workers shows lost events, "+
-			"a host or disk tier probably publishes no KV events; for LMCache, set enable_kv_events: true (see docs/troubleshooting.md)", firstOf(routers, n))
+			"a host or disk tier probably publishes no KV events; for LMCache, set enable_kv_events: true (see docs/runbook.md)", firstOf(routers, n))
 	}
 }

@@ -20,7 +20,7 @@ const (
 	grace     = 15 * time.Second
 )
 
-// The formula of docs/scaling.md.
+// The formula of docs/cluster.md.
 const (
 	replicaBytes, streamBytes = 20, 17 // per block
 	nodeBytes, workerBytes    = 100 * mib, mib / 10

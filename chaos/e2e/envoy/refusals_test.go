@@ -77,12 +77,12 @@ func startBalancer(t *testing.T, nodes []*rig.Node, settings object) balancer {
 
 // documentedOutlierDetection returns the settings that users copy.
 func documentedOutlierDetection(t *testing.T) (settings object) {
-	page, err := os.ReadFile("../../../docs/gateways.md")
+	page, err := os.ReadFile("../../../docs/api.md")
 	must(t, err)
 	const key = "outlier_detection:"
 	_, rest, found := strings.Cut(string(page), "```yaml\n"+key)
 	if !found {
-		t.Fatalf("docs/gateways.md has no YAML that begins with %q", key)
+		t.Fatalf("docs/api.md has no YAML that begins with %q", key)
 	}
 	block, _, _ := strings.Cut(rest, "```")
 	must(t, yaml.Unmarshal([]byte(key+block), &settings))

@@ -38,7 +38,7 @@ func heapBytes() int {
 	return int(stats.HeapAlloc)
 }
 
-// In docs/scaling.md, a device cache turns over in 146,000 requests. A silent tier matters only after that.
+// In docs/cluster.md, a device cache turns over in 146,000 requests. A silent tier matters only after that.
 func TestTurnsOutlastTheDeviceCacheWithinTheirMemory(t *testing.T) {
 	for _, c := range []struct{ memory, turns int }{{0, 200_000}, {32 << 20, 400_000}, {64 << 20, 800_000}} {
 		before := heapBytes()

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// The bounds of docs/guarantees.md and docs/recovery.md.
+// The bounds of docs/guarantees.md.
 const (
 	// transit bounds the age of an unmarked score while no fault is active.
 	transit = 250 * time.Millisecond
