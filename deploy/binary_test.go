@@ -58,6 +58,7 @@ func build(t *testing.T) *binary {
 	for _, m := range commandLine.FindAllStringSubmatch(b.help(t), -1) {
 		b.commands[m[1]] = parseHelp(b.help(t, m[1]))
 	}
+	b.commands["bench load"] = parseHelp(b.help(t, "bench", "load"))
 	for _, name := range []string{"serve", "join", "mock", "register", "members"} {
 		if len(b.commands[name].flags) < 5 {
 			t.Fatalf("help of %s is not understood: %+v", name, b.commands[name])
@@ -116,6 +117,9 @@ func parseHelp(help string) command {
 func (b *binary) check(args []string) error {
 	if len(args) == 0 {
 		return errors.New("no command")
+	}
+	if len(args) > 1 && args[0] == "bench" {
+		args = append([]string{"bench " + args[1]}, args[2:]...)
 	}
 	c, ok := b.commands[args[0]]
 	if !ok {
