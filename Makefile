@@ -73,7 +73,7 @@ test-kubernetes: build ## the Helm chart and discovery against a real API server
 run: build ## three nodes, mock workers and a proxy with chat traffic; dashboard at http://127.0.0.1:8090/ui (Ctrl-C stops them)
 	@$(BIN) demo
 
-# Tests declare their tier in their own source; see docs/testing.md. deploy/make/tiers.mk has the stages.
+# Tests declare their tier in their own source; see CONTRIBUTING.md. deploy/make/tiers.mk has the stages.
 .PHONY: test test-system test-long
 test: setup ## go test ./... and the smoke test
 	@deploy/stages.sh build --beside smoke test-quick

@@ -22,7 +22,6 @@ const sharedDirectory = "/usr/share/kvcluster"
 // It skips what only a build of an image needs, because that takes the source.
 func filesOfTheManual(t *testing.T) (paths []string) {
 	pages, _ := filepath.Glob("../docs/*.md") // the pattern is valid
-	pages = slices.DeleteFunc(pages, func(page string) bool { return page == "../docs/testing.md" })
 	mention := regexp.MustCompile(`\bdeploy/[\w@*./-]*\w`)
 	needsNoPackage := regexp.MustCompile(`\.md$|Dockerfile$|^deploy/(compose\.yaml|secrets)`)
 	for _, page := range append(pages, "../README.md", "README.md") {

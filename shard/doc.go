@@ -7,7 +7,7 @@
 // (both in balance.go). All three prefer a partition's owner on the consistent hash ring (ring.go).
 //
 // The caller requests one step at a time (PlaceConfig.MaxMoves) and must complete each before the next.
-// docs/design/decisions/0016-placement-comes-to-rest.md explains why the steps converge.
+// Decision 16 in docs/design/decisions.md explains why the steps converge.
 //
 // Spread (spread.go) assigns owners to the stripes of hot partitions; docs/design/placement.md explains it.
 package shard

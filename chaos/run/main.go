@@ -1,4 +1,4 @@
-// Command run is the chaos run: make chaos builds and starts it (docs/testing.md).
+// Command run is the chaos run: make chaos builds and starts it (README.md).
 package main
 
 import (

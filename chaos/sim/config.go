@@ -38,7 +38,7 @@ type Config struct {
 	// Steady keeps the engines' caches at one size, and forbids any node to exceed its budget (budgets.go).
 	Steady bool
 	// Holes lets engines evict blocks that have descendants. A failover loses some of those descendants
-	// (docs/design/decisions/0007), so the first reassignment ends this mode (endHoles), and no step causes one.
+	// (decision 7 in docs/design), so the first reassignment ends this mode (endHoles), and no step causes one.
 	Holes bool
 	// Pinned keeps the leader from moving replicas for balance or away from dead members.
 	Pinned bool

@@ -162,5 +162,5 @@
 //
 // In the build of chaos/internal/replay, a seed and a run number determine everything. A failure then prints
 // the command that repeats it, and its fewest steps (repeat_test.go). In a plain build the seed determines
-// only the schedule. docs/testing.md has the commands.
+// only the schedule. CONTRIBUTING.md has the commands.
 package sim

@@ -1,4 +1,4 @@
-// Package testtier lets a test declare that plain go test omits or shortens it. See docs/testing.md.
+// Package testtier lets a test declare that plain go test omits or shortens it. See CONTRIBUTING.md.
 package testtier
 
 import (

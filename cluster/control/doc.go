@@ -46,7 +46,7 @@
 //     join is undone (Control.Withdraw), unless the node already holds data that the cluster needs.
 //   - A member that is dead for Config.RemoveAfter is removed, unless no other can replace it (evict.go).
 //   - A node never bootstraps if it has data, was started with join, or sees a node with data in gossip.
-//     Nodes that start together choose the bootstrap node beforehand (docs/design/decisions/0015).
+//     Nodes that start together choose the bootstrap node beforehand (decision 15 in docs/design).
 //
 // # Voters
 //

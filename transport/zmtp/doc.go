@@ -1,7 +1,7 @@
 // Package zmtp passes messages between the nodes of a cluster. It implements transport.Mesh with ZMTP 3.0,
 // the wire protocol of ZeroMQ. A node listens as a ROUTER and connects to each peer as a DEALER, with its
 // name as the identity of both. It interoperates with libzmq sockets at either end, but does not use libzmq,
-// with which an RPC cost four times as much (docs/design/decisions/0014-links-speak-zmtp-without-libzmq.md).
+// with which an RPC cost four times as much (decision 14 in docs/design/decisions.md).
 //
 // The package does not interpret or resend messages and has no sessions; transport/link adds those. It
 // identifies a peer only by the name in its handshake. It implements the subset of ZMTP that links need: the

@@ -5,6 +5,9 @@
 // kvcluster runs as the real package policy (replicas.go) with a model of its conversation memory
 // (conversations.go), and its rivals as their published formulas (formulas.go).
 //
+// A load holds if 90 % of the requests meet two targets. The first token may take 1 s longer than an idle engine's
+// prefill of the whole prompt. The later tokens may take four times as long as on an idle engine, plus 0.5 s in all.
+//
 // # Workloads
 //
 // Sessions arrive as a Poisson process, and the first fifth of the requests only warms the caches.

@@ -1,5 +1,5 @@
 // Command overload checks and measures clusters whose nodes have limited network cards or CPU.
-// make overload and make bench-scale-out build and start it (docs/testing.md).
+// make overload and make bench-scale-out build and start it (CONTRIBUTING.md).
 //
 // Nodes have default settings, a tmpfs and GOMAXPROCS=2. A card is a tc tbf with a 50 ms queue, and a CPU share stops
 // the process whenever it has used its time. Forty queries per second ask the ready nodes for one worker's latest,
@@ -93,6 +93,13 @@
 //
 // If the fleet itself stalls for 50 ms, a matching share of that second's marks is excused. Such a second does not
 // count as recovered either.
+//
+// Each row needs about 0.6 cores. The rows at peak load run alone, and need an idle machine with two cores.
+// Two checks can fail on fast cores:
+//
+//   - slow-cpu and slow-cpu-leader allow 1 % of marked responses. If the slow node keeps up with its replicas, it gets
+//     streams on trial, which marks 1.1 to 1.7 % with 500 workers.
+//   - surge-retries allows 5 s for the recovery, while its load fills its own core.
 package main
 
 import (

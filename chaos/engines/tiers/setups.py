@@ -1,4 +1,11 @@
-"""The set-ups that compare.py runs. Each has two models with the same tokens, and an engine with two ranks."""
+"""The set-ups that compare.py runs. Each has two models with the same tokens, and an engine with two ranks.
+
+The programs are real, with these exceptions:
+
+lmcache-process  The weights, and LMCache's copies from and to the device, are replaced.
+lmcache-server   The weights are replaced.
+mooncake*        The models, the CUDA driver, and SGLang's scheduler and cache controller are replaced.
+"""
 
 import os
 from collections.abc import Callable

@@ -4,7 +4,7 @@
 //	reports -----Observe--->    |
 //	                            +-----Decide--> rules table ---> commands --> Raft --> view
 //
-// docs/design/members.md prints both tables, and a test keeps it equal to them. Raft stores the outcome of every rule, and
+// DESIGN.md prints both tables, and a test keeps it equal to them. Raft stores the outcome of every rule, and
 // every node follows the views, so a new leader continues the shares and their backoffs. It lacks only the reports.
 //
 // The package has no I/O, clock or locks.

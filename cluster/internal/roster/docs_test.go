@@ -24,7 +24,7 @@ func names(s States) string {
 }
 
 func TestDocsHaveBothTables(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/design/members.md")
+	page, err := os.ReadFile("DESIGN.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -46,6 +46,6 @@ func TestDocsHaveBothTables(t *testing.T) {
 		documented = append(documented, row[1]) // without the last column
 	}
 	if diff := cmp.Diff(implemented, documented); diff != "" {
-		t.Errorf("docs/design/members.md differs from the code (-code +page):\n%s", diff)
+		t.Errorf("DESIGN.md differs from the code (-code +page):\n%s", diff)
 	}
 }

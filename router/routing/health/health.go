@@ -1,7 +1,7 @@
 // Package health decides which engine ranks may receive requests. It is pure: the caller reports
 // events with their time, and makes the probes and tests.
 //
-// Only Rank.Apply changes a state, by the table of transitions. A test keeps docs/design/engine-health.md equal
+// Only Rank.Apply changes a state, by the table of transitions. A test keeps DESIGN.md equal
 // to that table. Among the ranks of one condition, Share limits those that fail more than others.
 package health
 

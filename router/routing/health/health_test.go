@@ -24,7 +24,7 @@ var (
 )
 
 func TestDocsListEveryTransition(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/design/engine-health.md")
+	page, err := os.ReadFile("DESIGN.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -40,7 +40,7 @@ func TestDocsListEveryTransition(t *testing.T) {
 		want = append(want, fmt.Sprintf("| %s | %s%s | **%s** |", strings.Join(from, ", "), strings.Join(events, ", "), guardNames[row.when], stateNames[row.to]))
 	}
 	if got := regexp.MustCompile(`(?m)^\|[^|]+\|[^|]+\| \*\*\w+\*\* \|`).FindAllString(string(page), -1); !slices.Equal(got, want) {
-		t.Errorf("docs/design/engine-health.md must have these rows:\n%s", strings.Join(want, "\n"))
+		t.Errorf("DESIGN.md must have these rows:\n%s", strings.Join(want, "\n"))
 	}
 }
 

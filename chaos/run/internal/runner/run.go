@@ -1,4 +1,4 @@
-// Package runner injects seeded faults into clusters of real processes (docs/testing.md).
+// Package runner injects seeded faults into clusters of real processes (chaos/run/README.md).
 //
 // Run starts one hub process per cluster. The hub owns the cluster's private network
 // (package netlab), its nodes and its traffic, and leaves a history for package check.

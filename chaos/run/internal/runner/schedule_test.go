@@ -91,7 +91,7 @@ func TestReplacementClusterSkipsTheRestOfAPair(t *testing.T) {
 }
 
 func TestManualListsEveryKindWithItsProblems(t *testing.T) {
-	page, err := os.ReadFile("../../../../docs/testing.md")
+	page, err := os.ReadFile("../../README.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -99,7 +99,7 @@ func TestManualListsEveryKindWithItsProblems(t *testing.T) {
 		_, row, found := strings.Cut(string(page), "\n| `"+k.name+"` |")
 		row, _, _ = strings.Cut(row, "\n")
 		if !found || slices.ContainsFunc(k.problems, func(p string) bool { return !strings.Contains(row, "`"+p+"`") }) {
-			t.Errorf("docs/testing.md needs a row for %s with the problems %v", k.name, k.problems)
+			t.Errorf("chaos/run/README.md needs a row for %s with the problems %v", k.name, k.problems)
 		}
 	}
 }
