@@ -58,7 +58,9 @@ func build(t *testing.T) *binary {
 	for _, m := range commandLine.FindAllStringSubmatch(b.help(t), -1) {
 		b.commands[m[1]] = parseHelp(b.help(t, m[1]))
 	}
-	b.commands["bench load"] = parseHelp(b.help(t, "bench", "load"))
+	for _, name := range []string{"load", "goodput"} {
+		b.commands["bench "+name] = parseHelp(b.help(t, "bench", name))
+	}
 	for _, name := range []string{"serve", "join", "mock", "register", "members"} {
 		if len(b.commands[name].flags) < 5 {
 			t.Fatalf("help of %s is not understood: %+v", name, b.commands[name])

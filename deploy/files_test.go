@@ -20,7 +20,8 @@ func load() (files, error) {
 	f := files{}
 	for _, name := range []string{"Dockerfile", "Dockerfile.dockerignore", "compose.yaml", "prometheus.yml", "alerts.yml", "alerts_test.yml", "grafana.json",
 		"kvcluster.service", "kvcluster@.service", "node.env", "engines/vllm.json", "engines/sglang.json", "README.md", "../go.mod", "../README.md", "../docs/operating.md",
-		"../docs/getting-started.md", "../docs/runbook.md", "../docs/cluster.md", "../docs/guarantees.md", "../docs/metrics.md", "../docs/engines.md"} {
+		"../docs/getting-started.md", "../docs/runbook.md", "../docs/cluster.md", "../docs/guarantees.md", "../docs/metrics.md", "../docs/engines.md",
+		"../docs/pools.md", "../docs/dynamo.md", "../docs/proxy.md", "../docs/security.md"} {
 		b, err := os.ReadFile(name)
 		if err != nil {
 			return nil, err
@@ -225,13 +226,13 @@ func checkReadme(f files, b *binary) (errs []error) {
 			errs = append(errs, fmt.Errorf("%s is not mentioned", name))
 		}
 	}
-	for _, name := range []string{"README.md", "../docs/operating.md", "../docs/getting-started.md", "../docs/runbook.md", "../docs/engines.md"} {
+	for _, name := range []string{"README.md", "../docs/operating.md", "../docs/getting-started.md", "../docs/runbook.md", "../docs/engines.md", "../docs/cluster.md", "../docs/dynamo.md"} {
 		for _, err := range checkCommands(f[name], b) {
 			errs = append(errs, fmt.Errorf("%s: %w", name, err))
 		}
 	}
 	// Each of these pages alone has fewer commands than checkCommands expects.
-	return append(errs, checkCommands(f["../README.md"]+f["../docs/cluster.md"]+f["../docs/guarantees.md"], b)...)
+	return append(errs, checkCommands(f["../README.md"]+f["../docs/guarantees.md"]+f["../docs/pools.md"]+f["../docs/proxy.md"]+f["../docs/security.md"], b)...)
 }
 
 // shellSuffix matches what sends a command to the background or into a pipe.
