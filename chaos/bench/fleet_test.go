@@ -40,13 +40,13 @@ func TestFleetInItsShortForm(t *testing.T) {
 	for _, name := range strings.Fields(`register_s register_cpu_s idle_cpu_ms_per_s metrics_cpu_ms dump_cpu_s failover_s
 		failover_cpu_s unregister_s unregister_cpu_s descriptors rss_mib memory_descriptors_per_worker tools_workers_kib
 		tools_command_ms kill_moved_streams return_moved_streams join_moved_streams stop_moved_streams
-		stop_unmarked_percent restart_moved_streams replace_queries`) {
+		stop_unmarked_percent restart_moved_streams replace_queries usage_import_s usage_dashboard_ms usage_start_scores_s`) {
 		if s := figures[name]; !(s.Median > 0) {
 			t.Errorf("%s is %v", name, s.Median)
 		}
 	}
 	// In such short windows, noise can make a difference of CPU times negative.
-	for _, name := range strings.Fields("add_cpu_ms churn_query_cpu_ms proxy_request_cpu_ms kill_cpu_ms_per_stream") {
+	for _, name := range strings.Fields("queries_some_cpu_ms add_cpu_ms churn_query_cpu_ms proxy_request_cpu_ms kill_cpu_ms_per_stream") {
 		if s := figures[name]; s.Median == 0 || math.IsNaN(s.Median) || math.IsInf(s.Median, 0) {
 			t.Errorf("%s is %v", name, s.Median)
 		}

@@ -176,9 +176,11 @@ func (benchFleetCmd) Help() string {
 and runs the selected phases in this order. Events and checked queries run meanwhile.
 
   memory      a node's memory and open files per worker with an empty cache
+  usage       time of import, of each route and command, and of a start from snapshots
   register    the whole fleet registers; all later phases include this one
   idle, metrics, dump   CPU without traffic, of /metrics, and of /dump
   tools       time and size of /status, /workers, /metrics and kvcluster status
+  queries     CPU of a further query, at 10 and 30 times --query-rate
   add         CPU of one registration
   churn       CPU of a query while ten workers a second come or go
   proxy       CPU of a request through kvcluster proxy, with the nodes' part

@@ -99,6 +99,18 @@ func (l *load) firstCalls() int {
 	return l.tasks[0].calls
 }
 
+// queryRates measures a further query at two rates. A cost that follows any activity makes the first ones dearer.
+func (r *fleetRun) queryRates() {
+	at := func(factor float64) *load {
+		return &load{tasks: []*task{{rate: factor * r.cfg.QueryRate, do: r.queries.sendRandom}}}
+	}
+	steady, some, many := &load{}, at(loadFactor), at(3*loadFactor)
+	r.alternate(nil, steady, some, many)
+	r.setOwn("steady_cores", steady.Cores())
+	r.setOwn("some_cpu_ms", some.costOver(steady))
+	r.setOwn("many_cpu_ms", many.costOver(steady))
+}
+
 // add measures single registrations. They are so far apart that each gets its own Raft entry.
 func (r *fleetRun) add() {
 	extra := r.engines.open(r.maxCalls(addRate), smallCache, 0)

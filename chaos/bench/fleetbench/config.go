@@ -26,7 +26,7 @@ type Config struct {
 	Baseline string // another one to interleave with; "" = none
 	Workers  []int  // fleet sizes, ascending
 	Repeat   int
-	// Phases selects from memoryPhase and phases, or is "all". They run in a fixed order. nil = defaultPhases.
+	// Phases selects from separatePhases and phases, or is "all". They run in a fixed order. nil = defaultPhases.
 	Phases []string
 	// Arrivals, if not 0, replaces the usual phases: that many workers arrive through kvcluster dynamo.
 	Arrivals int
@@ -61,6 +61,8 @@ func (c *Config) Validate() error {
 		return fmt.Errorf("%w: workers %v: expected fleet sizes in ascending order", bench.ErrJob, c.Workers)
 	case c.Quiet < 0 || min(c.Idle, c.Window, c.Timeout) <= 0:
 		return fmt.Errorf("%w: quiet time %v, idle time %v, window %v and timeout %v: expected positive durations", bench.ErrJob, c.Quiet, c.Idle, c.Window, c.Timeout)
+	case c.selects("usage") && c.Workers[0] < minUsageWorkers:
+		return fmt.Errorf("%w: workers %v: the phase usage needs at least %d", bench.ErrJob, c.Workers, minUsageWorkers)
 	case !(c.EventRate > 0 && c.QueryRate > 0):
 		return fmt.Errorf("%w: event rate %v and query rate %v: expected positive rates", bench.ErrJob, c.EventRate, c.QueryRate)
 	}
@@ -69,7 +71,7 @@ func (c *Config) Validate() error {
 		bench.Within("--repeat", 1, math.MaxInt32, c.Repeat),
 		bench.Within("--arrivals", 0, math.MaxInt32, c.Arrivals),
 		bench.Within("--cache-blocks", smallCache, largestCache, c.cacheBlocks()),
-		bench.Among("phase", append(bench.Map(phases, func(p phase) string { return p.name }), memoryPhase.name, allPhases), c.Phases...),
+		bench.Among("phase", append(bench.Map(slices.Concat(separatePhases, phases), func(p phase) string { return p.name }), allPhases), c.Phases...),
 		bench.Among("kind of prompt", []string{SharedPrompts, OwnPrompts}, c.Prompts...),
 	)
 }
@@ -91,8 +93,11 @@ type phase struct {
 	undoes string
 }
 
-// memoryPhase has a cluster of its own, because no cache may ever have held a block.
-var memoryPhase = phase{name: "memory", run: (*fleetRun).memory}
+// separatePhases each have a cluster of their own, which must never have had a worker.
+var separatePhases = []phase{
+	{name: "memory", run: (*fleetRun).memory},
+	{name: "usage", run: (*fleetRun).usage},
+}
 
 // phases share one cluster, in this order.
 var phases = []phase{
@@ -101,6 +106,7 @@ var phases = []phase{
 	{name: "metrics", run: (*fleetRun).scrape},
 	{name: "dump", run: (*fleetRun).dump},
 	{name: "tools", run: (*fleetRun).tools},
+	{name: "queries", run: (*fleetRun).queryRates},
 	{name: "add", run: (*fleetRun).add},
 	{name: "churn", run: (*fleetRun).churn},
 	{name: "proxy", run: (*fleetRun).proxy},

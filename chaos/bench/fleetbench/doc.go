@@ -38,11 +38,14 @@
 //
 // # Costs of single calls
 //
-// The phases add, churn and proxy alternate between loads in time slices of a fifth of Config.Window, and subtract the
+// The phases queries, add, churn and proxy alternate between loads in time slices of a fifth of Config.Window, and subtract the
 // CPU of the load without the measured calls (calls.go). Work that follows a call by more than a slice is missed.
 // The ratio of the phase churn depends on its query rate, because the queries between two changes share the cost of one.
 // The difference is small beside the steady CPU of a large fleet, so it needs an idle machine, or a longer window.
 //
 // The phase memory has a cluster of its own, whose engines publish nothing. Its figures are a node's mean growth over
 // the empty cluster, divided by all workers.
+//
+// The phase usage has one too, with two models (usage.go). It imports the fleet, and times each route and command once at
+// each node, beside events and checked queries. At last it stops all nodes, and starts them from their snapshots.
 package fleetbench

@@ -102,10 +102,12 @@ type engines struct {
 }
 
 // open starts n engines with full caches of that many blocks. With 0 blocks, they have published nothing.
-func (e *engines) open(n, blocks int, rate float64) group {
+func (e *engines) open(n, blocks int, rate float64) group { return e.openAs(e.config, n, blocks, rate) }
+
+// openAs is open for engines that differ from the others.
+func (e *engines) openAs(c pacedfleet.Config, n, blocks int, rate float64) group {
 	first := len(e.snapshot())
 	for left := n; left > 0; left -= generatorWorkers {
-		c := e.config
 		c.Workers = min(left, generatorWorkers)
 		c.Capacity = blocks
 		c.PromptBlocks = min(blocks/4, maxPromptBlocks)

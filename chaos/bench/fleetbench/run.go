@@ -127,8 +127,10 @@ func (r *fleetRun) measure(s *bench.Scenario) {
 		r.withCluster(s, phase{name: "arrivals", run: (*fleetRun).arrivals})
 		return
 	}
-	if r.cfg.selects(memoryPhase.name) {
-		r.withCluster(s, memoryPhase)
+	for _, p := range separatePhases {
+		if r.cfg.selects(p.name) {
+			r.withCluster(s, p)
+		}
 	}
 	if plan := r.cfg.plan(); len(plan) > 0 {
 		r.withCluster(s, plan...)
@@ -197,11 +199,14 @@ func (r *fleetRun) setMarks(outcomes driver.Outcomes) {
 
 // startProfiles saves CPU profiles of the running nodes until stop. A profile's length is fixed in advance, so each
 // node gets a series. The one that stop interrupts is shorter than the rest at the end of a phase.
-func (r *fleetRun) startProfiles() (stop func()) {
+func (r *fleetRun) startProfiles() (stop func()) { return r.profileAs(r.phase) }
+
+// profileAs is startProfiles for a part of a phase.
+func (r *fleetRun) profileAs(name string) (stop func()) {
 	if r.keep == "" {
 		return func() {}
 	}
-	route, prefix := fmt.Sprint("profile?seconds=", math.Ceil(r.cfg.Window.Seconds()/2)), filepath.Join(r.keep, r.phase)
+	route, prefix := fmt.Sprint("profile?seconds=", math.Ceil(r.cfg.Window.Seconds()/2)), filepath.Join(r.keep, name)
 	return r.Background(func(s *bench.Scenario) {
 		s.Each(fleetNodes+1, fleetNodes+1, func(i int) {
 			for part := 1; ; s.Sleep(pollInterval / 50) {
@@ -224,7 +229,7 @@ func (r *fleetRun) keepLogs(dir string) {
 	}
 	for _, log := range bench.Must(filepath.Glob(filepath.Join(dir, "*.log"))) {
 		kept := filepath.Join(r.keep, filepath.Base(log))
-		earlier, _ := os.ReadFile(kept) // only after the phase memory
+		earlier, _ := os.ReadFile(kept) // only after a separate phase
 		bench.Check(os.WriteFile(kept, append(earlier, bench.Must(os.ReadFile(log))...), 0o644))
 	}
 }
