@@ -26,10 +26,6 @@ func (allReadable) Unreadable(dst []indexer.Slot, _, _ uint64, _ indexer.GroupID
 	return dst
 }
 
-func (allReadable) UnreadableIn(dst []indexer.Slot, _ uint64, _ indexer.GroupID, _ []indexer.PartitionID, _ iter.Seq2[indexer.Slot, uint64]) []indexer.Slot {
-	return dst
-}
-
 func (allReadable) UnreadableOf(*indexer.SlotSet, uint64, uint64, indexer.GroupID, indexer.PartitionID, indexer.SlotSet, []*receive.Incarnations) {
 }
 

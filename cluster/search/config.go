@@ -92,9 +92,6 @@ type Owner interface {
 	// UnreadableOf is Unreadable for a set of slots.
 	UnreadableOf(dst *indexer.SlotSet, since, index uint64, g indexer.GroupID, p indexer.PartitionID,
 		wanted indexer.SlotSet, incarnations []*receive.Incarnations)
-	// UnreadableIn checks many partitions at once, at this moment. It may return a slot several times.
-	UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID, partitions []indexer.PartitionID,
-		incarnations iter.Seq2[indexer.Slot, uint64]) []indexer.Slot
 }
 
 func (c *Config) applyDefaults() {

@@ -128,12 +128,14 @@ func (n *rigNode) UnreadableOf(dst *indexer.SlotSet, since, index uint64, g inde
 	}
 }
 
-// UnreadableIn implements Owner.
-func (n *rigNode) UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID, partitions []indexer.PartitionID, incarnations iter.Seq2[indexer.Slot, uint64]) []indexer.Slot {
-	for _, p := range partitions {
-		dst = n.Unreadable(dst, n.Mark(), index, g, p, incarnations)
+func eachIncarnation(slots indexer.SlotSet, incarnations []*receive.Incarnations) iter.Seq2[indexer.Slot, uint64] {
+	return func(yield func(indexer.Slot, uint64) bool) {
+		for slot := range slots.All {
+			if !yield(slot, incarnations[slot/64][slot%64]) {
+				return
+			}
+		}
 	}
-	return dst
 }
 
 func (n *rigNode) peek(ctx context.Context, peer string, g indexer.GroupID, slot indexer.Slot, _ uint64, parts []indexer.PartitionID, visit func(indexer.PartitionID, indexer.Extent) error) error {

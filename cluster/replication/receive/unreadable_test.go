@@ -2,6 +2,7 @@ package receive
 
 import (
 	"maps"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -16,7 +17,7 @@ type evenSessions struct{ Links }
 
 func (evenSessions) Current(s link.Session) bool { return s.Number%2 == 0 }
 
-func TestUnreadableInAgreesWithUnreadable(t *testing.T) {
+func TestUnreadableNowAgreesWithUnreadable(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	rarely := func(usual, n uint64) uint64 {
 		if r.IntN(30) == 0 {
@@ -44,14 +45,23 @@ func TestUnreadableInAgreesWithUnreadable(t *testing.T) {
 			}
 		}
 		index, group := 5+r.Uint64N(2), indexer.GroupID(rarely(0, 2))
+		var wanted, unreadable indexer.SlotSet
+		chunks := make([]*Incarnations, 8)
+		for k := range chunks {
+			chunks[k] = new(Incarnations)
+		}
+		for s, incarnation := range incarnations {
+			wanted.Add(s)
+			chunks[s/chunkSlots][s%chunkSlots] = incarnation
+		}
 		var partitions []indexer.PartitionID
 		var want []indexer.Slot
 		for p := range indexer.PartitionID(r.IntN(6)) {
 			partitions = append(partitions, p)
 			want = o.Unreadable(want, o.Mark(), index, group, p, maps.All(incarnations))
+			o.UnreadableOf(&unreadable, math.MaxUint64, index, group, p, wanted, chunks)
 		}
-		got := o.UnreadableIn(nil, index, group, partitions, maps.All(incarnations))
-		slices.Sort(got)
+		got := slices.Collect(unreadable.All)
 		slices.Sort(want)
 		if want = slices.Compact(want); !slices.Equal(got, want) {
 			t.Fatalf("partitions %v, index %d: got %v, want %v", partitions, index, got, want)
