@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/url"
 	"slices"
 	"strings"
 
@@ -79,7 +80,8 @@ func (c *unregisterCmd) unregister(a *app, cl *client.Client) (response []byte, 
 }
 
 func (c *unregisterCmd) lookUp(a *app, cl *client.Client) (api.Worker, error) {
-	workers, err := registeredWorkers(a, cl)
+	var workers []api.Worker
+	err := cl.Get(a.ctx, "/workers", url.Values{"streams": {"false"}, "instance_id": {c.Instance}}, &workers)
 	if err != nil {
 		return api.Worker{}, err
 	}

@@ -1,0 +1,92 @@
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+// importTo imports two ranks for each worker into an empty node that responds to registrations with status.
+func importTo(t *testing.T, workers int, status func(client.Registration) int) (code int, output string) {
+	cleanEnvironment(t)
+	var entries []string
+	for i := range 2 * workers {
+		entries = append(entries, fmt.Sprintf(`{"instance_id":"w%d","dp_rank":%d,"model_name":"m","block_size":16,"endpoint":"ipc:///nonexistent/%d"}`, i%workers, i/workers, i))
+	}
+	file := filepath.Join(t.TempDir(), "workers.json")
+	if err := os.WriteFile(file, []byte("["+strings.Join(entries, ",")+"]"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /workers", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "[]") })
+	mux.HandleFunc("POST /register", func(w http.ResponseWriter, req *http.Request) {
+		var r client.Registration
+		if err := json.NewDecoder(req.Body).Decode(&r); err != nil {
+			t.Error(err)
+		}
+		w.WriteHeader(status(r))
+	})
+	node := httptest.NewServer(mux)
+	defer node.Close()
+	code, out, errs := kvcluster(t, "import", file, "-s", node.URL)
+	return code, out + errs
+}
+
+func TestImportOverlapsWorkersButNotTheirRanks(t *testing.T) {
+	var mu sync.Mutex
+	waiting, done := 0, map[string]bool{}
+	full := make(chan struct{})
+	code, output := importTo(t, 2*concurrentImports, func(r client.Registration) int {
+		mu.Lock()
+		waiting++
+		if waiting == concurrentImports {
+			close(full)
+		}
+		if r.Rank == 1 && !done[string(r.Instance)] {
+			t.Errorf("rank 1 of %s overtook rank 0", r.Instance)
+		}
+		mu.Unlock()
+		select {
+		case <-full:
+		case <-time.After(20 * time.Second):
+			return http.StatusInternalServerError
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		done[string(r.Instance)] = true
+		return http.StatusCreated
+	})
+	if code != exitOK || !strings.Contains(output, fmt.Sprintf("imported %d ranks", 4*concurrentImports)) {
+		t.Errorf("exit code %d: %s", code, output)
+	}
+}
+
+func TestFailedImportStopsAndCountsWhatWasRegistered(t *testing.T) {
+	const workers, limit = 1000, 100
+	var mu sync.Mutex
+	requests := 0
+	code, output := importTo(t, workers, func(client.Registration) int {
+		mu.Lock()
+		defer mu.Unlock()
+		requests++
+		if requests > limit {
+			return http.StatusInternalServerError
+		}
+		return http.StatusCreated
+	})
+	if code == exitOK || !strings.Contains(output, fmt.Sprint(limit, " ranks were imported")) {
+		t.Errorf("exit code %d: %s", code, output)
+	}
+	if requests > limit+concurrentImports+1 {
+		t.Errorf("%d requests followed the failure", requests-limit)
+	}
+}
