@@ -32,7 +32,7 @@ func at(h rig.Host, port int) string { return fmt.Sprint(h.IP(), ":", port) }
 
 func bearer(token string) []string { return []string{"Authorization", "Bearer " + token} }
 
-// memberLine is the command of docs/cluster.md, without the key. The hosts share their name and files.
+// memberLine is the command of docs/cluster.md, without its secrets. The hosts share their name and files.
 func memberLine(h rig.Host) string {
 	return fmt.Sprintf("serve --seeds 10.77.0.1,10.77.0.2,10.77.0.3 --host %s --data n%d --listen 0.0.0.0:8090 --name n%[2]d --machine m%[2]d", h.IP(), h)
 }
