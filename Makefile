@@ -287,9 +287,9 @@ bench-dynamo: build dynamo ## only the real-time row of bench-peer, which needs 
 bench-realtime: build ## 2,000 workers in real time through nodes, proxy and picker, beside the binary BASELINE if set; REALTIME_ARGS selects rows
 	$(BIN) bench realtime --out bench-out $(addprefix --baseline ,$(BASELINE)) $(REALTIME_ARGS)
 
-GROWTH_ROWS ?= growth1,growth3,growth8,growth16
+GROWTH_ROWS ?= growth-2m,growth-4m,growth-chat
 .PHONY: bench-growth
-bench-growth: build ## the CPU that one load and further load cost on 1, 3, 8 and 16 nodes (GROWTH_ROWS), beside the binary BASELINE if set; REALTIME_ARGS adds flags
+bench-growth: build ## the CPU of one node over that of the busiest of eight, at three loads (GROWTH_ROWS), beside the binary BASELINE if set; REALTIME_ARGS adds flags
 	$(BIN) bench realtime --only $(GROWTH_ROWS) --out bench-out/growth $(addprefix --baseline ,$(BASELINE)) $(REALTIME_ARGS)
 
 bench-release: build ## ingest CPU, query CPU and query latency beside the binary BASELINE; RELEASE_ARGS selects rows

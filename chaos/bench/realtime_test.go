@@ -40,13 +40,13 @@ func TestRealtimeInItsShortForm(t *testing.T) {
 func TestGrowthInItsShortForm(t *testing.T) {
 	testtier.Long.Require(t)
 	t.Parallel()
-	c := compare.Config{Ours: []string{buildCommand(t)}, Only: []string{"growth1"}, Repeat: 1, Quick: true}
+	c := compare.Config{Ours: []string{buildCommand(t)}, Only: []string{"growth-chat"}, Repeat: 1, Quick: true}
 	for _, c.OwnFirstBlocks = range []bool{false, true} {
 		r, err := realtimebench.Measure(t.Context(), c)
 		if err != nil {
 			t.Fatalf("own first blocks %t: %v", c.OwnFirstBlocks, err)
 		}
-		for _, key := range []string{"cores", "busiest", "doubled", "lag50"} {
+		for _, key := range []string{"one.cores", "eight.busiest", "factor", "eight.lag50", "eight.query50"} {
 			if got := r.Rows[0].Figures["kvcluster."+key].Median; got <= 0 {
 				t.Errorf("own first blocks %t: %s is %v", c.OwnFirstBlocks, key, got)
 			}

@@ -42,7 +42,7 @@ func (c *Cluster) createHosts() {
 		bench.Check(rig.InterceptSyncs())
 	}
 	if c.Limits.Apart {
-		c.onNodeCore = reserveCore()
+		c.onNodeCore = ReserveCore(c.Scenario)
 	}
 	for i := 0; i < c.Limits.Hosts && c.Limits.CardMbit > 0; i++ {
 		c.LimitCardOf(i, c.Limits.CardMbit)
@@ -66,23 +66,30 @@ func (c *Cluster) confine(l *rig.Launcher, i int) []string {
 // OnNodeCore wraps a command, so that it runs on the core of Limits.Apart.
 func (c *Cluster) OnNodeCore(command ...string) []string { return slices.Concat(c.onNodeCore, command) }
 
-// reserveCore moves this process, and those that it starts, off one core. It returns a command that runs a program there.
-func reserveCore() (wrapper []string) {
+// ReserveCore moves this process, and those that it starts, off one core until the scenario ends. It returns a command
+// that runs a program there.
+func ReserveCore(s *bench.Scenario) (wrapper []string) {
 	allowed := meter.AllowedCPUs()
 	bench.Require(len(allowed) >= 2, bench.ErrJob, "the nodes and the load need a core each, and this process may use only one")
-	var others unix.CPUSet
-	for _, core := range allowed[1:] {
-		others.Set(core)
+	runOn(allowed[1:])
+	s.Cleanup(func() { runOn(allowed) })
+	return []string{"taskset", "--cpu-list", strconv.Itoa(allowed[0])}
+}
+
+// runOn confines all threads of this process to some cores.
+func runOn(cores []int) {
+	var set unix.CPUSet
+	for _, core := range cores {
+		set.Set(core)
 	}
 	for range 2 { // the second pass finds the threads that began during the first
 		for _, thread := range bench.Must(os.ReadDir("/proc/self/task")) {
 			id, _ := strconv.Atoi(thread.Name())
-			err := unix.SchedSetaffinity(id, &others)
-			bench.Require(err == nil || errors.Is(err, unix.ESRCH), bench.ErrCluster, "move thread %d off core %d: %w", id, allowed[0], err)
+			err := unix.SchedSetaffinity(id, &set)
+			bench.Require(err == nil || errors.Is(err, unix.ESRCH), bench.ErrCluster, "move thread %d to cores %v: %w", id, cores, err)
 		}
 	}
-	runtime.GOMAXPROCS(others.Count())
-	return []string{"taskset", "--cpu-list", strconv.Itoa(allowed[0])}
+	runtime.GOMAXPROCS(len(cores))
 }
 
 // LimitCardOf changes the card of node i.

@@ -17,6 +17,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/bench/report"
 	"github.com/kvcluster/kvcluster/chaos/bench/workload"
 	"github.com/kvcluster/kvcluster/chaos/mock/mockdynamo"
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
 const (
@@ -41,8 +42,9 @@ type Run struct {
 
 	batchRate, queryRate float64
 	window               time.Duration
-	operationRate        float64  // in the ingest window
-	hashes               []uint64 // of prepareQuery
+	operationRate        float64        // in the ingest window
+	router               *client.Client // sends the queries, for all workers; nil = the nodes take them in turn, with top_k
+	hashes               []uint64       // of prepareQuery
 }
 
 // NewRun returns a run with the given requests and queries per second.
@@ -118,6 +120,12 @@ func (r *Run) prepareQuery(turn, worker int) func() bool {
 		}
 	}
 	q := r.Query(r.Newest(worker).Tokens)
+	if r.router != nil {
+		return func() bool {
+			scores, err := r.router.QueryRanks(c, q)
+			return err == nil && !scores.Partial && !scores.Stale
+		}
+	}
 	q.TopK = workload.TopK
 	return func() bool {
 		scores, err := c.Pick(turn).HTTP.Query(c, q)

@@ -13,8 +13,9 @@
 // In the served rows, all processes have default settings, and queries go through Dynamo's request plane and list every
 // worker. A cluster's CPU and memory include its query server.
 //
-// In the growth rows, nodes have default settings and take the queries in turn, so a baseline whose routers do not
-// spread them gets the same load. The CPU per further request is what twice the events and queries add.
+// The growth rows play one load to one node and then to eight, with default settings. The nodes share one core, which the
+// generator does not use. Queries come from the routers' client. One node's CPU over that of the busiest of eight says how
+// many times a node's work the cluster does for the same CPU per node.
 //
 // The reference rows play the loads at which NVIDIA has measured Dynamo's indexer, in the same way as the served rows. They
 // lower the rates of events and queries alike until the node and the fleet keep up, and report that part of the load.
@@ -118,7 +119,7 @@ func Measure(ctx context.Context, c compare.Config) (*report.Report, error) {
 			if c.OwnFirstBlocks && bench.Selects(c.Only, r.Name) {
 				// In the other rows, first blocks would repeat, or every worker needs a score.
 				allowed := r.Name == "one" || r.Name == "eight" || strings.HasPrefix(r.Name, "growth")
-				bench.Require(allowed, bench.ErrJob, "row %s has no prompts with their own first blocks; select one, eight or growthN with --only", r.Name)
+				bench.Require(allowed, bench.ErrJob, "row %s has no prompts with their own first blocks; select one, eight or a growth row with --only", r.Name)
 				rows[i].Title += ", prompts with their own first blocks"
 			}
 		}
