@@ -98,6 +98,7 @@ func (l growthLoad) measure(b *compare.Bench, a *compare.Paced) report.Figures {
 	}
 	r.router = a.Cluster.RouterClient(a.Cluster.RequestTimeout)
 	r.whileSettled(!b.Quick, func() {
+		r.play(load{length: 2 * r.window, events: 1, queries: 1}) // buffers and heaps reach their size
 		p := r.play(load{length: r.window, events: 1, queries: 1})
 		r.operationRate = p.operations
 		r.Figures["cores"] = p.cores
