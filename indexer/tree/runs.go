@@ -82,19 +82,27 @@ func (l *Lane) directory(c *replicaRecord) []uint64 {
 
 // findRun returns the record of a run with live names, or nil.
 func (l *Lane) findRun(c *replicaRecord, r uint32) *piece {
-	k := r / chunkRuns
-	if k >= hi(c[1]) {
+	if p := l.runPiece(c, r); p != nil && p[1] != 0 {
+		return p
+	}
+	return nil
+}
+
+// runPiece returns the place of run r in its chunk without reading it, or nil if there is no such chunk.
+func (l *Lane) runPiece(c *replicaRecord, r uint32) *piece {
+	word := l.directoryWord(c, r)
+	if word == nil || ref(*word) == 0 {
 		return nil
 	}
-	chunk := ref(*l.arena.word(ref(c[1]), int(k)))
-	if chunk == 0 {
-		return nil
+	return (*piece)(l.arena.at(ref(*word) + ref(r%chunkRuns)))
+}
+
+// directoryWord returns the word that refers to the chunk of run r, or nil if the directory ends before it.
+func (l *Lane) directoryWord(c *replicaRecord, r uint32) *uint64 {
+	if k := r / chunkRuns; k < hi(c[1]) {
+		return l.arena.word(ref(c[1]), int(k))
 	}
-	p := (*piece)(l.arena.at(chunk + ref(r%chunkRuns)))
-	if p[1] == 0 {
-		return nil
-	}
-	return p
+	return nil
 }
 
 // unitsOf returns the size of the chunk to which a directory word refers.

@@ -5,6 +5,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/kvcluster/kvcluster/indexer"
 )
 
 // thread is the goroutine that runs one lane. It applies frames from the rings of all writers in turn, runs
@@ -141,17 +143,22 @@ func (t *thread) busy() time.Duration {
 
 // batch applies up to batchFrames frames from each ring, and reports whether there were any.
 func (t *thread) batch() (worked bool) {
+	var space [batchFrames]indexer.Frame
 	for _, r := range *t.rings.Load() {
-		before := r.done
-		for range batchFrames {
+		frames := space[:0]
+		for len(frames) < batchFrames {
 			f := r.take()
 			if f == nil {
 				break
 			}
-			worked = true
+			frames = append(frames, f)
+		}
+		t.lane.prefetch(frames)
+		for _, f := range frames {
 			t.lane.Apply(f)
 		}
-		if r.done != before {
+		if len(frames) > 0 {
+			worked = true
 			t.steps.Add(1)
 		}
 		if took := r.publish(); took > 0 {

@@ -111,11 +111,14 @@ func (w *sessionWorker) end() {
 // acknowledged. It reports whether the worker may continue.
 func (w *sessionWorker) batch(ctx context.Context, items []uint64) bool {
 	w.markPending()
-	for len(items) > 0 {
+	for i := 0; len(items) > 0; i++ {
 		select {
 		case <-w.ended:
 			return false
 		default:
+		}
+		if i%prefetchItems == 0 {
+			w.prefetch(items)
 		}
 		var n uint64
 		var payload []byte

@@ -64,6 +64,22 @@ func (d *Decoder) unpack(payload []byte) (indexer.Frame, error) {
 	return f, nil
 }
 
+// Peek guesses the group, partition and slot of a packed frame whose slot has had a frame before. It is only a hint:
+// the payload is not validated, and payloads before it may still change the slot's group.
+func (d *Decoder) Peek(payload []byte) (h indexer.Header, ok bool) {
+	if len(payload) == 0 || Kind(payload[0]) != kindPackedNext {
+		return h, false
+	}
+	r := unpacker{b: payload[1:]}
+	r.number() // of operations
+	slot, partition := r.number(), r.number()
+	known := d.header(slot)
+	if r.bad || known == nil {
+		return h, false
+	}
+	return indexer.Header{Group: indexer.GroupID(known.group), Partition: indexer.PartitionID(partition), Slot: indexer.Slot(slot)}, true
+}
+
 // unpacker parses one packed frame.
 type unpacker struct {
 	b      []byte  // the remaining input

@@ -63,7 +63,7 @@ func (p *prompts) frame(sequence uint64) indexer.Frame {
 // other messages are interleaved.
 func TestSessions(t *testing.T) {
 	r := rand.New(rand.NewPCG(5, 6))
-	sent, bytes, blocks, named := 0, 0, 0, 0
+	sent, bytes, blocks, named, peeked := 0, 0, 0, 0, 0
 	for range 60 {
 		// The smallest window, of 1,024 blocks, wraps often, even within one store.
 		p, d := wire.NewPacker(1<<(10+r.IntN(12))), &wire.Decoder{}
@@ -81,6 +81,12 @@ func TestSessions(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+			if h, ok := d.Peek(b); ok {
+				peeked++
+				if want := f.Header(); h.Group != want.Group || h.Partition != want.Partition || h.Slot != want.Slot {
+					t.Fatalf("frame %d has the header %+v, and Peek says %+v", n, want, h)
+				}
+			}
 			m, err := d.Decode(b)
 			if err != nil || !slices.Equal(m.Frame, f) {
 				t.Fatalf("frame %d came back as another, %v", n, err)
@@ -93,6 +99,9 @@ func TestSessions(t *testing.T) {
 	}
 	if named < blocks/3 || bytes > 16*(blocks-named)+60*sent {
 		t.Errorf("%d of %d blocks were named in %d frames of %d bytes", named, blocks, sent, bytes)
+	}
+	if peeked == 0 {
+		t.Error("Peek knew no frame")
 	}
 }
 
@@ -172,6 +181,7 @@ func FuzzSession(f *testing.F) {
 		p := wire.NewPacker(0)
 		for len(all) > 2 {
 			n := min(int(binary.LittleEndian.Uint16(all)), len(all)-2)
+			d.Peek(all[2 : 2+n])
 			m, err := d.Decode(all[2 : 2+n])
 			all = all[2+n:]
 			if err != nil {
