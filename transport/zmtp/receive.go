@@ -3,13 +3,11 @@ package zmtp
 import (
 	"bufio"
 	"errors"
-	"io"
 	"net"
-	"syscall"
 	"time"
-	"unsafe"
 
 	"github.com/kvcluster/kvcluster/transport/internal/framing"
+	"github.com/kvcluster/kvcluster/transport/rawconn"
 )
 
 const (
@@ -41,23 +39,17 @@ func (m *mesh) read(c *net.TCPConn) (name string, err error) {
 	if err := errors.Join(keepAlive(c), c.SetReadDeadline(time.Now().Add(handshakeTimeout))); err != nil {
 		return "", err
 	}
-	raw, err := c.SyscallConn()
-	if err != nil {
-		return "", err
-	}
-	in, out := io.Reader(reader{raw}), io.Writer(c)
+	conn := rawconn.Wrap(c)
 	if m.security != nil {
-		secured, err := m.security.Server(c)
-		if err != nil {
+		if conn, err = m.security.Server(conn); err != nil {
 			return "", err
 		}
-		defer secured.Close()
-		in, out = secured, secured
+		defer conn.Close()
 	}
-	if _, err := out.Write(framing.AppendHandshake(nil, router, m.cfg.Name)); err != nil { // cannot block on a new socket
+	if _, err := conn.Write(framing.AppendHandshake(nil, router, m.cfg.Name)); err != nil { // cannot block on a new socket
 		return "", err
 	}
-	r := bufio.NewReaderSize(in, maxReady) // an unidentified client gets only this small buffer
+	r := bufio.NewReaderSize(conn, maxReady) // an unidentified client gets only this small buffer
 	if name, err = readHandshake(r, dealer); err != nil {
 		return "", err
 	}
@@ -96,32 +88,4 @@ func (m *mesh) handle(from string, message []byte) {
 	if m.ctx.Err() == nil {
 		m.cfg.Handler(from, message)
 	}
-}
-
-// reader reads a socket with raw system calls, which never block and do not notify the runtime. It waits for
-// input in the runtime's poller.
-type reader struct{ syscall.RawConn }
-
-// Read implements io.Reader.
-func (r reader) Read(b []byte) (n int, err error) {
-	var errno syscall.Errno
-	pollErr := r.RawConn.Read(func(fd uintptr) bool {
-		for {
-			var got uintptr
-			got, _, errno = syscall.RawSyscall(syscall.SYS_READ, fd, uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b)))
-			if errno != syscall.EINTR {
-				n = int(got)
-				return errno != syscall.EAGAIN
-			}
-		}
-	})
-	switch {
-	case pollErr != nil:
-		return 0, pollErr
-	case errno != 0:
-		return 0, errno
-	case n == 0:
-		return 0, io.EOF
-	}
-	return n, nil
 }
