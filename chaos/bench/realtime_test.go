@@ -57,12 +57,12 @@ func TestGrowthInItsShortForm(t *testing.T) {
 func TestReferenceLoadsInTheirShortForm(t *testing.T) {
 	testtier.Long.Require(t)
 	t.Parallel()
-	c := compare.Config{Ours: []string{buildCommand(t)}, Only: []string{"reference16", "reference1"}, Repeat: 1, Quick: true}
+	c := compare.Config{Ours: []string{buildCommand(t)}, Only: []string{"reference16", "reference16-router", "reference1", "reference1-router"}, Repeat: 1, Quick: true}
 	r, err := realtimebench.Measure(t.Context(), c)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for i, queries := range []float64{1944, 780} {
+	for i, queries := range []float64{1944, 1944, 780, 780} {
 		figure := func(key string) float64 { return r.Rows[i].Figures["kvcluster."+key].Median }
 		if want := queries * figure("share") / 100; math.Abs(figure("queries")-want) > want/20 {
 			t.Errorf("%s: %v queries per second, want %v", r.Rows[i].Name, figure("queries"), want)

@@ -27,7 +27,7 @@ type fleetLoadFlags struct {
 
 type benchRealtimeCmd struct {
 	Baseline string   `help:"Another kvcluster binary to compare with in interleaved runs." type:"existingfile" placeholder:"FILE"`
-	Only     []string `help:"Rows to measure: one, eight, page1, idle, proxy, picker, growth-2m, growth-4m, growth-chat, reference16, reference1. Default: the first six."`
+	Only     []string `help:"Rows to measure: one, eight, page1, idle, proxy, picker, growth-2m, growth-4m, growth-chat, reference16, reference1, reference16-router, reference1-router. Default: the first six."`
 	Repeat   int      `help:"Runs of each binary." default:"5" short:"n"`
 	fleetLoadFlags
 	OwnFirstBlocks bool   `help:"Begin every prompt with its own block, instead of one system prompt. For the rows one and eight, and the growth rows."`
@@ -51,6 +51,7 @@ Rows:
   reference16    cores of "kvcluster dynamo" for NVIDIA's reference load: 3.49 M block operations and
                  1,944 queries per second, or the largest part of it that this machine keeps up with
   reference1     the same at page size 1: 22 M operations and 780 queries. Both ignore --rate and --queries.
+                 With the suffix -router, both play vLLM's events and the routers' queries to one node.
 
 Examples:
   kvcluster bench realtime --only one --repeat 1

@@ -96,7 +96,7 @@ func (l growthLoad) measure(b *compare.Bench, a *compare.Paced) report.Figures {
 	if l.queried {
 		r.queryRate = cmp.Or(b.Queries, requests)
 	}
-	r.router = a.Cluster.RouterClient(a.Cluster.RequestTimeout)
+	r.queryAsRouter()
 	r.whileSettled(!b.Quick, func() {
 		r.play(load{length: 2 * r.window, events: 1, queries: 1}) // buffers and heaps reach their size
 		p := r.play(load{length: r.window, events: 1, queries: 1})

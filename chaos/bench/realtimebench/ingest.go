@@ -53,6 +53,9 @@ func NewRun(a *compare.Paced, requests, queries float64, window time.Duration) *
 	return &Run{Paced: a, Figures: report.Figures{}, batchRate: requests * float64(a.Batches), queryRate: queries, window: window}
 }
 
+// queryAsRouter sends the queries through the routers' client, with their time limit.
+func (r *Run) queryAsRouter() { r.router = r.Cluster.RouterClient(driver.RouterTimeout) }
+
 // load is what play sends.
 type load struct {
 	length          time.Duration

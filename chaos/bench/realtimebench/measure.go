@@ -17,8 +17,9 @@
 // generator does not use. Queries come from the routers' client. One node's CPU over that of the busiest of eight says how
 // many times a node's work the cluster does for the same CPU per node.
 //
-// The reference rows play the loads at which NVIDIA has measured Dynamo's indexer, in the same way as the served rows. They
-// lower the rates of events and queries alike until the node and the fleet keep up, and report that part of the load.
+// The reference rows play the loads at which NVIDIA has measured Dynamo's indexer, in the same way as the served rows, or
+// in vLLM's format with the routers' client. They lower the rates of events and queries alike until the node and the fleet keep up,
+// and report that part of the load.
 //
 // In the routing rows, every worker has its own HTTP address, responds at once and publishes nothing. A fresh
 // router with one core gets completions of 2,048 tokens, one at a time, and its idle CPU is subtracted.

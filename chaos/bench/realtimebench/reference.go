@@ -23,6 +23,8 @@ type referenceLoad struct {
 	operations, queries float64 // per second
 	batches             int     // of a request; each has a removal and a store
 	capacity            int     // of a worker, in blocks; far below a real cache at page size 1
+	// routed plays vLLM's format and the routers' client to a node. Otherwise kvcluster dynamo gets Dynamo's formats.
+	routed bool
 }
 
 var referenceLoads = []referenceLoad{
@@ -49,18 +51,21 @@ var referenceFigures = []figure{
 	{key: "generator", title: "generator's CPU", unit: "cores", noRatio: true},
 }
 
-// referenceRows play the reference loads in Dynamo's format to kvcluster dynamo with its own node.
+// referenceRows play each reference load to kvcluster dynamo with its own node, and to a node with routers.
 func referenceRows(other string) (rows []compare.Row) {
 	for _, load := range referenceLoads {
 		title := fmt.Sprintf("%g M block operations and %g queries per second at block size %d", load.operations/1e6, load.queries, load.pageSize)
-		rows = append(rows, fleetRow(fmt.Sprint("reference", load.pageSize), title, other, load.prepare, referenceFigures...))
+		name := fmt.Sprint("reference", load.pageSize)
+		rows = append(rows, fleetRow(name, title, other, load.prepare, referenceFigures...))
+		load.routed = true
+		rows = append(rows, fleetRow(name+"-router", title+", from routers", other, load.prepare, referenceFigures...))
 	}
 	return rows
 }
 
 func (l referenceLoad) fleet(b *compare.Bench) pacedfleet.Config {
 	fleet := b.Fleet()
-	fleet.Dynamo = true
+	fleet.Dynamo = !l.routed
 	fleet.PageSize = l.pageSize
 	fleet.Batches = l.batches
 	if !b.Quick {
@@ -80,6 +85,9 @@ func (l referenceLoad) prepare(b *compare.Bench) compare.Repetition {
 			bench.Require(first[arm] < len(referenceShares), bench.ErrCluster, "the node kept up with no part of the load; use an idle machine")
 			share := referenceShares[first[arm]]
 			r := NewRun(a, share*l.queries, share*l.queries, windowOf(b))
+			if l.routed {
+				r.queryAsRouter()
+			}
 			s.Stage("measure %.0f %% of the load", 100*share)
 			if r.keepsUp() {
 				r.Figures["share"] = 100 * share
