@@ -32,7 +32,7 @@ func (c *exportCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	workers, err := registeredWorkers(a, cl)
+	workers, err := cl.Registrations(a.ctx)
 	if err != nil {
 		return err
 	}

@@ -8,8 +8,6 @@ import (
 	"fmt"
 	"net/http"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/kvcluster/kvcluster/indexer/bounded"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
@@ -17,9 +15,6 @@ import (
 	"github.com/kvcluster/kvcluster/router/workerfile"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
-
-// concurrentImports is the number of entries that Raft writes and sends at once.
-const concurrentImports = 64
 
 type importCmd struct {
 	serverFlags
@@ -60,7 +55,7 @@ func (c *importCmd) Run(a *app) error {
 	}
 	var workers []api.Worker
 	err = whenStarted(a, c.Timeout, func() (err error) {
-		workers, err = registeredWorkers(a, cl)
+		workers, err = cl.Registrations(a.ctx)
 		return err
 	})
 	if err != nil {
@@ -87,8 +82,7 @@ func (r *rankImport) String() string {
 	return fmt.Sprintf("worker %s rank %d", client.Printable(string(r.Instance)), r.Rank)
 }
 
-// importRanks registers several workers at a time, so that they share Raft's disk writes. A worker's ranks keep their order.
-// After a failure it starts no further worker.
+// importRanks registers the ranks of each worker in their order. After a failure it starts no further worker.
 func importRanks(ctx context.Context, cl *client.Client, ranks, others []workerfile.Entry) []rankImport {
 	outcomes := compareRanks(ranks, others)
 	byWorker := map[api.ID][]*rankImport{}
@@ -96,29 +90,24 @@ func importRanks(ctx context.Context, cl *client.Client, ranks, others []workerf
 		r := &outcomes[i]
 		byWorker[r.Instance] = append(byWorker[r.Instance], r)
 	}
-	running, failed := errgroup.WithContext(context.Background()) // requests in flight must finish, to be counted
-	running.SetLimit(concurrentImports)
-	for i := range outcomes {
-		r := &outcomes[i]
-		own := byWorker[r.Instance]
-		if r != own[0] {
-			continue
-		}
-		// Features are checked here, so that only one request waits for a node's status.
-		if failed.Err() != nil || requireFeatures(ctx, cl, own) != nil {
-			break
-		}
-		running.Go(func() error {
-			for _, r := range own {
-				r.apply(ctx, cl)
-				if r.failure != nil {
-					return r.failure
-				}
+	supported := func(yield func([]*rankImport) bool) {
+		for i := range outcomes {
+			own := byWorker[outcomes[i].Instance]
+			// Features are checked here, so that only one request waits for a node's status.
+			if own[0] == &outcomes[i] && (requireFeatures(ctx, cl, own) != nil || !yield(own)) {
+				return
 			}
-			return nil
-		})
+		}
 	}
-	_ = running.Wait() // the outcomes have all errors
+	_ = workerfile.ChangeAll(supported, func(own []*rankImport) error { // the outcomes have all errors
+		for _, r := range own {
+			r.apply(ctx, cl)
+			if r.failure != nil {
+				return r.failure
+			}
+		}
+		return nil
+	})
 	return outcomes
 }
 

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/router/workerfile"
 )
 
 // importTo imports two ranks for each worker into an empty node that responds to registrations with status.
@@ -45,10 +46,10 @@ func TestImportOverlapsWorkersButNotTheirRanks(t *testing.T) {
 	var mu sync.Mutex
 	waiting, done := 0, map[string]bool{}
 	full := make(chan struct{})
-	code, output := importTo(t, 2*concurrentImports, func(r client.Registration) int {
+	code, output := importTo(t, 2*workerfile.Concurrency, func(r client.Registration) int {
 		mu.Lock()
 		waiting++
-		if waiting == concurrentImports {
+		if waiting == workerfile.Concurrency {
 			close(full)
 		}
 		if r.Rank == 1 && !done[string(r.Instance)] {
@@ -65,7 +66,7 @@ func TestImportOverlapsWorkersButNotTheirRanks(t *testing.T) {
 		done[string(r.Instance)] = true
 		return http.StatusCreated
 	})
-	if code != exitOK || !strings.Contains(output, fmt.Sprintf("imported %d ranks", 4*concurrentImports)) {
+	if code != exitOK || !strings.Contains(output, fmt.Sprintf("imported %d ranks", 4*workerfile.Concurrency)) {
 		t.Errorf("exit code %d: %s", code, output)
 	}
 }
@@ -86,7 +87,7 @@ func TestFailedImportStopsAndCountsWhatWasRegistered(t *testing.T) {
 	if code == exitOK || !strings.Contains(output, fmt.Sprint(limit, " ranks were imported")) {
 		t.Errorf("exit code %d: %s", code, output)
 	}
-	if requests > limit+concurrentImports+1 {
+	if requests > limit+workerfile.Concurrency {
 		t.Errorf("%d requests followed the failure", requests-limit)
 	}
 }

@@ -174,7 +174,7 @@ func (c *registerCmd) warnOfMistakes(a *app, cl *client.Client, r client.Registr
 	if c.Pool == "" && c.ServingURL == "" {
 		return
 	}
-	workers, err := registeredWorkers(a, cl)
+	workers, err := cl.Registrations(a.ctx)
 	existing, exportErr := workerfile.Entries(workers)
 	if err := cmp.Or(err, exportErr); err != nil {
 		fmt.Fprintln(a.stderr, "warning: cannot compare the registration with the other workers:", err)
@@ -210,7 +210,7 @@ func (c *registerCmd) register(a *app, cl *client.Client, r client.Registration)
 
 // explainConflict names a wrong block size, or adds the command that removes the conflicting registration.
 func explainConflict(a *app, cl *client.Client, r client.Registration, refusal error) error {
-	workers, _ := registeredWorkers(a, cl) // without the list, the error is returned unchanged
+	workers, _ := cl.Registrations(a.ctx) // without the list, the error is returned unchanged
 	others := slices.DeleteFunc(slices.Clone(workers), func(w api.Worker) bool { return w.Instance == r.Instance })
 	if err := checkBlockSize(r, others); err != nil {
 		return err
@@ -314,7 +314,7 @@ func (c *registerCmd) registrations(a *app, cl *client.Client) ([]client.Registr
 func (c *registerCmd) complete(a *app, cl *client.Client, r *client.Registration, isPool bool) error {
 	var workers []api.Worker
 	err := whenStarted(a, c.Timeout, func() (err error) {
-		workers, err = registeredWorkers(a, cl)
+		workers, err = cl.Registrations(a.ctx)
 		return err
 	})
 	if err != nil {
@@ -365,12 +365,6 @@ func (c *registerCmd) discover(a *app, r client.Registration, address string) ([
 	fmt.Fprintf(a.stderr, "%s: model %s, block size %d, ranks %d\n", u, client.Printable(r.Model), r.BlockSize, len(d.Sources))
 	d.ModelPath = cmp.Or(c.ModelPath, d.ModelPath)
 	return d.Registrations(r), nil
-}
-
-// registeredWorkers lists the workers without their streams, so that no ingest node can delay it.
-func registeredWorkers(a *app, cl *client.Client) (workers []api.Worker, err error) {
-	err = cl.Get(a.ctx, "/workers", url.Values{"streams": {"false"}}, &workers)
-	return workers, err
 }
 
 // completeRegistration gives r the model, routing group and block size that it lacks, if only one choice fits.

@@ -21,6 +21,14 @@ func (c *Client) Workers(ctx context.Context) ([]api.Worker, error) {
 	return workers, err
 }
 
+// Registrations is Workers without the states of the streams, which all show as pending. It needs no other node, and
+// costs far less in a large fleet.
+func (c *Client) Registrations(ctx context.Context) ([]api.Worker, error) {
+	var workers []api.Worker
+	err := c.do(ctx, call{method: http.MethodGet, path: "/workers?streams=false", readOnly: true}, &workers)
+	return workers, err
+}
+
 // WorkerList is a version of a routing group's workers, as in api.RoutingView. Versions share the maps of unchanged
 // workers.
 type WorkerList struct {

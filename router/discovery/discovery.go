@@ -64,13 +64,10 @@ type Discoverer struct {
 	describes chan struct{} // semaphore
 	tasks     sync.WaitGroup
 
-	// carried are the servers whose drain by an operator must outlast a new registration.
-	// Only reconcile uses it.
-	carried map[api.ID]bool
-
 	mu      sync.Mutex
 	engines map[api.ID]*engine
 	listed  map[string]bool // entries of cfg.Namespaces that have had a full list
+	carried map[api.ID]bool // servers whose drain by an operator must outlast a new registration
 }
 
 var dnsLabel = regexp.MustCompile(`^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$`)

@@ -8,9 +8,11 @@ import (
 	"maps"
 	"net/url"
 	"slices"
+	"sync"
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/router/workerfile"
 )
 
 type removal struct {
@@ -30,7 +32,7 @@ type addition struct {
 // reconcile applies the difference between the pods and the worker list. One refused worker
 // does not hold up the others.
 func (d *Discoverer) reconcile(ctx context.Context) error {
-	workers, err := d.index.Workers(ctx)
+	workers, err := d.index.Registrations(ctx)
 	if err != nil {
 		return fmt.Errorf("list workers: %w", err)
 	}
@@ -71,35 +73,51 @@ func (s server) wanted(withReports bool) []client.Registration {
 }
 
 func (d *Discoverer) applyPlan(ctx context.Context, removals []removal, additions []addition) error {
-	var first error
 	// Removals go first, because a new pod may have the IP of a deleted one.
-	for _, r := range removals {
-		d.carryDrain(r.worker)
-		err := d.index.Unregister(ctx, r.worker.Instance, r.worker.Model)
-		switch {
-		case err == nil:
-			d.log.Info("unregistered", "worker", r.worker.Instance, "reason", r.reason)
-		case !errors.Is(err, client.ErrNotFound):
-			return fmt.Errorf("unregister %s: %w", r.worker.Instance, err)
+	if err := workerfile.ChangeAll(slices.Values(removals), func(r removal) error { return d.remove(ctx, r) }); err != nil {
+		return err
+	}
+	var mu sync.Mutex
+	var failures []error
+	add := func(a addition) error {
+		err := d.add(ctx, a)
+		if err != nil {
+			mu.Lock()
+			defer mu.Unlock()
+			failures = append(failures, err)
+		}
+		if refused(err) {
+			return nil
+		}
+		return err
+	}
+	for _, stage := range replacementsFirst(additions, removals) {
+		if workerfile.ChangeAll(slices.Values(stage), add) != nil {
+			break
 		}
 	}
-	failed := 0
-	for _, a := range replacementsFirst(additions, removals) {
-		if err := d.add(ctx, a); err != nil {
-			failed, first = failed+1, cmp.Or(first, err)
-			if !refused(err) {
-				break
-			}
-		}
+	if len(failures) > 1 {
+		return fmt.Errorf("%w (and %d more workers)", failures[0], len(failures)-1)
 	}
-	if failed > 1 {
-		return fmt.Errorf("%w (and %d more workers)", first, failed-1)
+	return cmp.Or(failures...)
+}
+
+func (d *Discoverer) remove(ctx context.Context, r removal) error {
+	d.mu.Lock()
+	d.carryDrainLocked(r.worker)
+	d.mu.Unlock()
+	err := d.index.Unregister(ctx, r.worker.Instance, r.worker.Model)
+	switch {
+	case err == nil:
+		d.log.Info("unregistered", "worker", r.worker.Instance, "reason", r.reason)
+	case !errors.Is(err, client.ErrNotFound):
+		return fmt.Errorf("unregister %s: %w", r.worker.Instance, err)
 	}
-	return first
+	return nil
 }
 
 // replacementsFirst keeps a changed server from losing its place to a new one, in an index without memory for both.
-func replacementsFirst(additions []addition, removals []removal) []addition {
+func replacementsFirst(additions []addition, removals []removal) (stages [][]addition) {
 	removed := map[api.ID]bool{}
 	for _, r := range removals {
 		removed[serverOf(r.worker.Instance)] = true
@@ -112,10 +130,10 @@ func replacementsFirst(additions []addition, removals []removal) []addition {
 			others = append(others, a)
 		}
 	}
-	return append(replacements, others...)
+	return [][]addition{replacements, others}
 }
 
-func (d *Discoverer) carryDrain(w api.Worker) {
+func (d *Discoverer) carryDrainLocked(w api.Worker) {
 	if slices.Contains(w.DrainedBy, api.ByOperator) {
 		d.carried[serverOf(w.Instance)] = true
 	}
@@ -170,7 +188,7 @@ func (d *Discoverer) plan(workers []api.Worker, withReports bool) (removals []re
 				s.unindexable = fmt.Sprintf("its blocks have %d tokens; it gets scores once the workers with blocks of %d are gone", s.base.BlockSize, size)
 			default:
 				blockSizes[g] = size
-				d.carryDrain(standIn)
+				d.carryDrainLocked(standIn)
 			}
 			additions = append(additions, addition{
 				server:       s,
@@ -269,12 +287,12 @@ func (d *Discoverer) updateDrains(ctx context.Context, workers []api.Worker) err
 	d.mu.Lock()
 	maps.DeleteFunc(d.carried, func(id api.ID, _ bool) bool { return d.engines[podOf(id)] == nil })
 	d.mu.Unlock()
-	for _, w := range workers {
+	return workerfile.ChangeAll(slices.Values(workers), func(w api.Worker) error {
 		if err := d.updateDrain(ctx, w); err != nil && !errors.Is(err, client.ErrNotFound) {
 			return fmt.Errorf("change the drain of %s: %w", w.Instance, err)
 		}
-	}
-	return nil
+		return nil
+	})
 }
 
 // updateDrain makes discovery's drain of a worker follow its pod. It never undoes an operator's drain.
@@ -283,11 +301,8 @@ func (d *Discoverer) updateDrain(ctx context.Context, w api.Worker) error {
 	if !known || w.Group == api.RefusedGroup {
 		return nil
 	}
-	if d.carried[serverOf(w.Instance)] {
-		if _, err := d.index.Drain(ctx, w.Instance, api.ByOperator); err != nil {
-			return err
-		}
-		delete(d.carried, serverOf(w.Instance))
+	if err := d.restoreDrain(ctx, w.Instance); err != nil {
+		return err
 	}
 	switch drained := slices.Contains(w.DrainedBy, api.ByDiscovery); {
 	case reason != "" && !drained:
@@ -301,6 +316,23 @@ func (d *Discoverer) updateDrain(ctx context.Context, w api.Worker) error {
 		}
 		d.log.Info("undrained", "worker", w.Instance, "reason", "its pod is ready")
 	}
+	return nil
+}
+
+// restoreDrain repeats an operator's drain of the worker that this one replaces.
+func (d *Discoverer) restoreDrain(ctx context.Context, worker api.ID) error {
+	d.mu.Lock()
+	carried := d.carried[serverOf(worker)]
+	d.mu.Unlock()
+	if !carried {
+		return nil
+	}
+	if _, err := d.index.Drain(ctx, worker, api.ByOperator); err != nil {
+		return err
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	delete(d.carried, serverOf(worker))
 	return nil
 }
 

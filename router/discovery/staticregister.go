@@ -89,7 +89,7 @@ func (s *Static) Release(ctx context.Context) {
 // releaseDropped takes this router from the maintainers of the workers that have left its command line, in any group.
 // It runs only at the start, so that two routers with one name cannot keep undoing each other's work.
 func (s *Static) releaseDropped(ctx context.Context) error {
-	workers, err := s.index.Workers(ctx)
+	workers, err := s.index.Registrations(ctx)
 	if err != nil {
 		return err
 	}

@@ -1,5 +1,5 @@
 // Package workerfile has the format of kvcluster export and import, a JSON array with one entry per registered rank,
-// and the checks that only a whole list of registrations allows.
+// the checks that only a whole list of registrations allows, and the way to send such a list.
 package workerfile
 
 import (
