@@ -126,7 +126,7 @@ func TestEveryDialectNamesTheWorkersInDoubt(t *testing.T) {
 				t.Fatalf("round %d, %s: got %v, want %v, and no partial response", round, form.name, got, want)
 			}
 		}
-		for _, w := range r.describeRegistrations(f.view, nil) {
+		for _, w := range r.describeWorkers(f.view, nil, nil) {
 			var got []string
 			for _, d := range w.Listeners["0"].Doubts {
 				got = append(got, d.Reason)

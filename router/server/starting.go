@@ -76,7 +76,7 @@ func serveStoredWorkers(w http.ResponseWriter, r *http.Request, stored func() *c
 		return false
 	}
 	noStreams := Router{reports: new(reports.Table)} // only a stream's warnings need its configuration
-	out := noStreams.describeRegistrations(view, r.URL.Query())
+	out := noStreams.describeWorkers(view, nil, r.URL.Query())
 	w.Header().Set(unconfirmedHeader, "true")
 	w.Header().Set("Content-Type", "application/json")
 	_ = json.NewEncoder(w).Encode(out) // fails only if the client has gone

@@ -33,7 +33,7 @@ func (c *call) workers() error {
 		return err
 	}
 	if !withStreams {
-		return c.respondWorkers(c.router.describeRegistrations(c.router.cluster.View(), params))
+		return c.respondWorkers(c.router.describeWorkers(c.router.cluster.View(), nil, params))
 	}
 	if routing {
 		if err := c.require(auth.Query, "the routing view"); err != nil {
@@ -47,7 +47,7 @@ func (c *call) workers() error {
 	}
 	filtered := params.Has("model_name") || params.Has("routing_group") || params.Has("instance_id")
 	if filtered || !c.seesSalts() {
-		return c.respondWorkers(filterWorkers(slices.Clone(survey.workers()), params))
+		return c.respondWorkers(c.router.describeWorkers(survey.view, survey.streams, params))
 	}
 	body, err := survey.listing()
 	if err == nil {
@@ -62,14 +62,12 @@ func (c *call) seesSalts() bool {
 	return !a.Closure.IsClosed() || a.admitsWhenClosed(c.r, c.caller, demand{role: auth.Query})
 }
 
-// respondWorkers may change the slice, but not the workers' maps, which a survey shares.
 func (c *call) respondWorkers(workers []api.Worker) error {
 	if !c.seesSalts() {
-		for i, w := range workers {
-			workers[i].Listeners = map[string]api.Listener{}
+		for _, w := range workers {
 			for rank, l := range w.Listeners {
 				l.Salt = ""
-				workers[i].Listeners[rank] = l
+				w.Listeners[rank] = l
 			}
 		}
 	}
@@ -92,19 +90,13 @@ func wantsStreams(params url.Values) (bool, error) {
 	}
 }
 
-// describeRegistrations lists the selected workers from the catalog alone.
-func (r *Router) describeRegistrations(view *catalog.View, params url.Values) []api.Worker {
+// describeWorkers lists the workers that params select. Without streams, it reads the catalog alone.
+func (r *Router) describeWorkers(view *catalog.View, streams rankStreams, params url.Values) []api.Worker {
 	workers := []api.Worker{}
 	for w := range selectedWorkers(view, params) {
-		workers = append(workers, r.describeWorker(w, nil))
+		workers = append(workers, r.describeWorker(w, streams))
 	}
 	return workers
-}
-
-func filterWorkers(workers []api.Worker, params url.Values) []api.Worker {
-	return slices.DeleteFunc(workers, func(w api.Worker) bool {
-		return !selected(params, w.Model, w.Group) || !admits(params, "instance_id", string(w.Instance))
-	})
 }
 
 func selected(params url.Values, model, group string) bool {
