@@ -122,9 +122,16 @@ func awaitClusterID(ctx context.Context, seeds []string, g *gossip.Gossip) (stri
 	}
 }
 
-// rememberPeers saves the gossip addresses of live peers whenever the membership changes, so that this node
-// finds them after a restart without a seed.
-func rememberPeers(ctx context.Context, dataDir *disk.Dir, g *gossip.Gossip) {
+// peerWatcher is the part of gossip that rememberPeers uses.
+type peerWatcher interface {
+	Watch() <-chan struct{}
+	Peers() []gossip.Peer
+}
+
+// rememberPeers saves the gossip addresses of live peers whenever one of them is new, so that this node finds them after
+// a restart without a seed. A death saves nothing: when a whole cluster stops, each node would keep only those that outlast it.
+func rememberPeers(ctx context.Context, dataDir *disk.Dir, g peerWatcher) {
+	saved := dataDir.Peers()
 	changed := g.Watch()
 	for {
 		var addrs []string
@@ -133,8 +140,9 @@ func rememberPeers(ctx context.Context, dataDir *disk.Dir, g *gossip.Gossip) {
 				addrs = append(addrs, p.Address)
 			}
 		}
-		if len(addrs) > 0 {
-			_ = dataDir.SavePeers(addrs) // only a hint; the disk monitor reports a full disk
+		isNew := slices.ContainsFunc(addrs, func(address string) bool { return !slices.Contains(saved, address) })
+		if isNew && dataDir.SavePeers(addrs) == nil { // only a hint; the disk monitor reports a full disk
+			saved = addrs
 		}
 		select {
 		case <-ctx.Done():

@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -136,4 +137,30 @@ func TestJoinWithoutItsShareSaysWhy(t *testing.T) {
 			t.Error(got)
 		}
 	})
+}
+
+// fixedPeers never change.
+type fixedPeers []gossip.Peer
+
+func (f fixedPeers) Peers() []gossip.Peer { return f }
+func (fixedPeers) Watch() <-chan struct{} { return nil }
+
+func TestStoppedPeersStaySavedUntilANewOneAppears(t *testing.T) {
+	dir, err := disk.Open(t.TempDir(), discard)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer dir.Close()
+	for _, step := range []struct{ alive, want string }{{"a b", "a b"}, {"b", "a b"}, {"", "a b"}, {"b c", "b c"}} {
+		var peers fixedPeers
+		for _, address := range []string{"a", "b", "c"} {
+			peers = append(peers, gossip.Peer{Address: address, Alive: strings.Contains(step.alive, address)})
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		rememberPeers(ctx, dir, peers)
+		if got := dir.Peers(); !slices.Equal(got, strings.Fields(step.want)) {
+			t.Errorf("with %q alive, %q are saved, want %q", step.alive, got, step.want)
+		}
+	}
 }
