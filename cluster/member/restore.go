@@ -98,7 +98,7 @@ func (s *snapshotStore) giveToOwner(k snapshot.Kept) bool {
 			positions = append(positions, x)
 		}
 	}
-	return s.deps.Owner.Keep(k.SlotIncarnation, positions, k.Empty, k.Cursor)
+	return s.deps.Owner.Keep(k.SlotIncarnation, positions, k.Filled, k.Cursor)
 }
 
 // omitUnusable deletes the incarnations whose loaded replicas do not fit the cluster or the memory budget.

@@ -31,9 +31,10 @@ type Loaded struct {
 	// Rejected is the path of a snapshot that could not be used, or "".
 	Rejected string
 	index    indexer.Index
-	writer   indexer.Writer       // open until Keep or Close; nil if nothing was loaded
-	indexErr error                // a failure of the index, as opposed to one of the file
-	b        indexer.FrameBuilder // reused for all frames
+	writer   indexer.Writer               // open until Keep or Close; nil if nothing was loaded
+	indexErr error                        // a failure of the index, as opposed to one of the file
+	b        indexer.FrameBuilder         // reused for all frames
+	seen     map[indexer.PartitionID]bool // of the current slot
 }
 
 // Kept describes the loaded replicas of one slot.
@@ -41,7 +42,7 @@ type Kept struct {
 	wire.SlotIncarnation
 	Cursor           wire.Cursor
 	AppliedPositions []wire.AppliedPosition       // their applied positions
-	Empty            map[indexer.PartitionID]bool // partitions whose replica has no content
+	Filled           map[indexer.PartitionID]bool // partitions whose replica has content; a small cache fills few
 	Blocks           uint64                       // in all of them
 }
 
@@ -57,7 +58,7 @@ type Kept struct {
 func Load(ctx context.Context, dir Dir, h Header, index indexer.Index, log *slog.Logger, free func() int64) (*Loaded, error) {
 	path := dir.Path(FileName)
 	_ = dir.Remove(tmpName) // left by a process that was killed during Save
-	l := &Loaded{index: index}
+	l := &Loaded{index: index, seen: map[indexer.PartitionID]bool{}}
 	start := time.Now()
 	file, err := dir.Open(FileName)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -136,19 +137,20 @@ func (l *Loaded) slot(s Slot) error {
 	if err != nil {
 		return fmt.Errorf("%w: %v: %w", ErrDamaged, s.SlotIncarnation, err)
 	}
-	k := Kept{SlotIncarnation: s.SlotIncarnation, Cursor: s.Cursor, Empty: map[indexer.PartitionID]bool{}}
+	k := Kept{SlotIncarnation: s.SlotIncarnation, Cursor: s.Cursor, Filled: map[indexer.PartitionID]bool{}}
 	l.Slots = append(l.Slots, k) // before the first frame, so that discard purges a partly loaded slot
-	seen := map[indexer.PartitionID]bool{}
+	k.AppliedPositions = make([]wire.AppliedPosition, 0, len(replicas))
+	clear(l.seen)
 	for _, c := range replicas {
-		if uint32(c.Partition) >= l.Header.Partitions || seen[c.Partition] || !c.Open {
+		if uint32(c.Partition) >= l.Header.Partitions || l.seen[c.Partition] || !c.Open {
 			return fmt.Errorf("%w: partition %d of %v", ErrDamaged, c.Partition, s.SlotIncarnation)
 		}
-		seen[c.Partition] = true
+		l.seen[c.Partition] = true
 		k.AppliedPositions = append(k.AppliedPositions, wire.AppliedPosition{Partition: c.Partition, AssignmentEpoch: c.AssignmentEpoch, Sequence: c.Sequence})
 		if len(c.Extents) == 0 {
-			k.Empty[c.Partition] = true
 			continue
 		}
+		k.Filled[c.Partition] = true
 		h := indexer.Header{Group: s.Group, Partition: c.Partition, Slot: s.Slot, Incarnation: s.Incarnation, AssignmentEpoch: c.AssignmentEpoch, Sequence: c.Sequence}
 		if err := wire.Rebuild(&l.b, h, c.Extents, rebuildFrameWords, func(_, _ bool, f indexer.Frame) error {
 			l.indexErr = l.writer.Write(f)
@@ -210,7 +212,7 @@ func (l *Loaded) Keep(ctx context.Context, fate Fate, enter func(Kept) bool) (in
 				positions = append(positions, x)
 				continue
 			}
-			if k.Empty[x.Partition] {
+			if !k.Filled[x.Partition] {
 				continue
 			}
 			l.b.Reset(indexer.Header{Group: k.Group, Partition: x.Partition, Slot: k.Slot, Incarnation: k.Incarnation, AssignmentEpoch: x.AssignmentEpoch, Sequence: x.Sequence})

@@ -146,10 +146,10 @@ func (o *Owner) Enter(index uint64, incarnations iter.Seq[wire.SlotIncarnation])
 // They are closed but intact, so only an ingest node that calls Adopt can continue them. A resync replaces
 // them, and the end of the incarnation purges them.
 //
-// c is the cursor that is valid for them, or zero. empty lists the partitions without content. If the
+// c is the cursor that is valid for them, or zero. filled lists the partitions with content. If the
 // incarnation has ended or the slot has a newer one, Keep does nothing and reports false, and the caller must
 // purge the content. Call Keep before Run.
-func (o *Owner) Keep(l wire.SlotIncarnation, positions []wire.AppliedPosition, empty map[indexer.PartitionID]bool, c wire.Cursor) bool {
+func (o *Owner) Keep(l wire.SlotIncarnation, positions []wire.AppliedPosition, filled map[indexer.PartitionID]bool, c wire.Cursor) bool {
 	if c.Incarnation != l.Incarnation {
 		c = wire.Cursor{}
 	}
@@ -169,7 +169,7 @@ func (o *Owner) Keep(l wire.SlotIncarnation, positions []wire.AppliedPosition, e
 		r.epoch.Store(sl, x.AssignmentEpoch)
 		r.sequence.Store(x.Sequence)
 		s := state(closed | kept)
-		if !empty[x.Partition] {
+		if filled[x.Partition] {
 			s |= written
 		}
 		r.state.Store(sl, s)

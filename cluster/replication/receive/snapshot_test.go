@@ -71,7 +71,7 @@ func keepTwo(w *world) (*stream, error) {
 		return nil, err
 	}
 	positions := []wire.AppliedPosition{{Partition: 0, AssignmentEpoch: 4, Sequence: s.seq}, {Partition: 6, AssignmentEpoch: 4}}
-	if !w.owner.Keep(s.SlotIncarnation, positions, map[indexer.PartitionID]bool{6: true}, wire.Cursor{SlotIncarnation: s.SlotIncarnation, AssignmentEpoch: 4, Sequence: 9, Digest: 7}) {
+	if !w.owner.Keep(s.SlotIncarnation, positions, map[indexer.PartitionID]bool{0: true}, wire.Cursor{SlotIncarnation: s.SlotIncarnation, AssignmentEpoch: 4, Sequence: 9, Digest: 7}) {
 		return nil, errors.New("not kept")
 	}
 	if have, want := w.have(s, 0), s.want(0); have != want {
@@ -127,7 +127,7 @@ func keptAgain(w *world, old *stream) (*stream, error) {
 		return nil, err
 	}
 	positions := []wire.AppliedPosition{{Partition: 0, AssignmentEpoch: 4, Sequence: s.seq}, {Partition: 6, AssignmentEpoch: 4}}
-	if !w.owner.Keep(s.SlotIncarnation, positions, map[indexer.PartitionID]bool{6: true}, wire.Cursor{SlotIncarnation: s.SlotIncarnation, AssignmentEpoch: 4, Sequence: 9, Digest: 7}) {
+	if !w.owner.Keep(s.SlotIncarnation, positions, map[indexer.PartitionID]bool{0: true}, wire.Cursor{SlotIncarnation: s.SlotIncarnation, AssignmentEpoch: 4, Sequence: 9, Digest: 7}) {
 		return nil, errors.New("not kept")
 	}
 	return s, nil
