@@ -213,6 +213,7 @@ func (c *benchReleaseCmd) Run(a *app) error {
 
 type benchStreamsCmd struct {
 	Routers     []streamsbench.Policy `help:"Routers to compare: ${enum}." enum:"proxy,envoy,smg" default:"proxy,envoy,smg"`
+	Only        string                `help:"Run only the requests whose name contains this text, as in 'new tokens, 2 events'." placeholder:"TEXT"`
 	Repeat      int                   `help:"Runs of each case; the table shows their median and range." default:"3"`
 	Flags       map[string]string     `help:"Additional flags for a router, as in smg='--cache-threshold 0.1'." placeholder:"ROUTER=FLAGS"`
 	Rivals      string                `help:"Directory with smg." default:"bin/.routers/bin" placeholder:"DIR"`
@@ -239,7 +240,11 @@ func (c *benchStreamsCmd) Run(a *app) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
-	return streamsbench.Streams{Programs: programs, Traffic: streamsbench.StreamTraffic, Policies: c.Routers, Repeats: c.Repeat, Log: a.log}.Run(a.ctx, a.stdout)
+	traffic := slices.DeleteFunc(slices.Clone(streamsbench.StreamTraffic), func(t streamsbench.Traffic) bool { return !strings.Contains(t.Name, c.Only) })
+	if len(traffic) == 0 {
+		return fmt.Errorf("%w: --only %q selects no request; use a part of a name in the table", errUsage, c.Only)
+	}
+	return streamsbench.Streams{Programs: programs, Traffic: traffic, Policies: c.Routers, Repeats: c.Repeat, Log: a.log}.Run(a.ctx, a.stdout)
 }
 
 func (c *benchStreamsCmd) programs() (p streamsbench.Programs, err error) {

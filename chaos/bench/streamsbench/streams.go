@@ -98,7 +98,7 @@ func (s Streams) Run(ctx context.Context, w io.Writer) error {
 			}
 			for _, p := range s.Policies {
 				router := routers.Spreads()[string(p)]
-				fmt.Fprintf(table, "%s\t%s\t%.1f ms\t%.1f to %.1f\t%.1f ms\n", t.Name, p, router.Median, router.Min, router.Max, report.Median(nodes.Figures[string(p)]))
+				fmt.Fprintf(table, "%s\t%s\t%.2f ms\t%.2f to %.2f\t%.2f ms\n", t.Name, p, router.Median, router.Min, router.Max, report.Median(nodes.Figures[string(p)]))
 			}
 		}
 		bench.Check(table.Flush())
