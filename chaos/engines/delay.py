@@ -25,7 +25,8 @@ from scenario import BLOCK, events_config
 from servers import VLLM, await_http, start
 
 CONTEXT = 140_000
-FIRST_TURNS = 5
+FIRST_TURNS = 9
+LONG_FIRST_TURN = 100_000  # tokens from which LIMITS also bound the wait of a first turn
 # The highest time to first byte and API CPU, over those of a direct request.
 LIMITS = {"proxy": (1.15, 1.3), "four proxies": (1.2, 1.6)}
 MAX_REUSE_LOSS = 1.0  # percentage points
@@ -123,19 +124,25 @@ def measure_delay(site: Site, corpus: Corpus, arms: dict[str, Arm], size: int, t
             yield f"{name} at {size} tokens: {delay:.2f} times the wait and {cpu:.2f} times the CPU (limits {LIMITS[name]}), and {reuse(later):.1f}% reuse"
 
 
-def measure_first_turns(corpus: Corpus, arms: dict[str, Arm], size: int) -> None:
-    """Begin conversations of that size through each arm, in random order. The proxy tokenizes these before it routes them."""
+def measure_first_turns(site: Site, corpus: Corpus, arms: dict[str, Arm], size: int) -> Iterator[str]:
+    """Begin conversations of that size through each arm, in random order. Each finds idle engines. Yield the misses."""
     waits: dict[str, list[float]] = {name: [] for name in arms}
-    order = random.Random(size)
+    api, order = dict.fromkeys(arms, 0.0), random.Random(size)
+    spent = site.settled_cpu()
     for seed in range(FIRST_TURNS):
         for name in order.sample(list(arms), len(arms)):
             agent = Agent(corpus, f"{name}, {size}, first turn {seed}", seed)
             agent.work(size)
             waits[name].append(agent.ask(arms[name][seed % len(arms[name])]).seconds)
-    print(f"\n{FIRST_TURNS} first turns of {size} tokens\n{'':13} {'first byte':>10}  over direct (quartiles)")
+            spent, before = site.settled_cpu(), spent
+            api[name] += spent - before
+    print(f"\n{FIRST_TURNS} first turns of {size} tokens\n{'':13} {'first byte':>10}  {'over direct (quartiles)':23} {'API CPU':>8}")
     for name, seconds in waits.items():
         low, delay, high = statistics.quantiles(s / d for s, d in zip(seconds, waits["direct"]))
-        print(f"{name:13} {1000 * statistics.median(seconds):7.0f} ms  {delay:.2f} ({low:.2f} to {high:.2f})", flush=True)
+        print(f"{name:13} {1000 * statistics.median(seconds):7.0f} ms  {f'{delay:.2f} ({low:.2f} to {high:.2f})':23} "
+              f"{1000 * api[name] / FIRST_TURNS:5.0f} ms", flush=True)
+        if name in LIMITS and size >= LONG_FIRST_TURN and delay > LIMITS[name][0]:
+            yield f"{name}, first turns of {size} tokens: {delay:.2f} times the wait (limit {LIMITS[name][0]})"
 
 
 def measure_bursts(site: Site, corpus: Corpus, arm: Arm) -> Iterator[str]:
@@ -215,7 +222,7 @@ def run(args: argparse.Namespace) -> Iterator[str]:
                             "proxy": site.proxies(routers, 1, *PATIENT), "four proxies": site.proxies(routers, 4, *PATIENT)}
                     for size in args.sizes:
                         yield from measure_delay(site, corpus, arms, size, args.turns)
-                        measure_first_turns(corpus, arms, size)
+                        yield from measure_first_turns(site, corpus, arms, size)
             if "bursts" in args.only:
                 yield from measure_bursts(site, corpus, site.proxies(stack, 1))
     for name in args.templates if "templates" in args.only else ():

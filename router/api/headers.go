@@ -1,6 +1,7 @@
 package api
 
 import (
+	"fmt"
 	"strconv"
 	"strings"
 )
@@ -59,3 +60,14 @@ func ParseWholePrompt(header string) WholePrompt {
 // Integers are little-endian. A node that accepts it lists it in the Accept-Post header of its
 // responses to queries; other nodes respond to it with 415.
 const PackedQuery = "application/vnd.kvcluster.packed"
+
+// HeldBeforeHeader carries a HeldBefore as "DEVICE,HOST,DISK,POOL". It changes Matches and Misses, and no score.
+const HeldBeforeHeader = "X-Kvcluster-Held-Before"
+
+// HeldBefore is the leading blocks of a prompt that the index held when the prompt was routed: on a device, and then
+// with host memory, disks and pools. A client that sends the prompt only after an engine has received it states them,
+// and names no candidates.
+type HeldBefore [4]uint32
+
+// String returns the value of HeldBeforeHeader.
+func (h HeldBefore) String() string { return fmt.Sprintf("%d,%d,%d,%d", h[0], h[1], h[2], h[3]) }

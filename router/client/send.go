@@ -65,6 +65,9 @@ func (c *Client) headerOf(r *call) http.Header {
 	if r.query != nil && r.query.SentBefore > 0 {
 		h[api.SentBeforeHeader] = []string{strconv.FormatUint(uint64(r.query.SentBefore), 10)}
 	}
+	if r.query != nil && r.query.HeldBefore != (api.HeldBefore{}) {
+		h[api.HeldBeforeHeader] = []string{r.query.HeldBefore.String()}
+	}
 	if r.cluster != nil {
 		h[api.ClusterHeader] = r.cluster
 	}

@@ -147,6 +147,7 @@ func (a *Attempt) recordFirstOutput() {
 	r.request.PoolCredits = nil
 	r.request.Targets = nil
 
+	a.correctLength()
 	a.booking.Buffered = a.scanner.Buffered()
 	waited := r.core.scheduler.FirstToken(a.booking)
 	if r.request.Generation {
@@ -181,6 +182,7 @@ func (a *Attempt) End(ending Ending, cause error) {
 		c.scheduler.Progress(a.booking)
 	}
 	a.compareUsage()
+	a.correctLength()
 	c.models.add(a)
 	c.metrics.attempted(a)
 	c.metrics.forgetUnlisted(c.fleet.Load(), a.target.Worker)

@@ -24,7 +24,7 @@ import (
 
 const chatBlock = 16
 
-// chatSite is four engines with prefix caches, and an exact index of them. A word such as w7 is a
+// chatSite is four engines with prefix caches, and an exact index of them. A word such as w7, a or b is a
 // token, and img7 is an image of two blocks.
 type chatSite struct {
 	*scenario
@@ -43,6 +43,8 @@ func tokensOf(r *http.Request) (q client.Query) {
 		if strings.HasPrefix(word, "img") {
 			q.Multimodal = append(q.Multimodal, client.Media{Identifier: word, Offset: len(q.Tokens), Length: 2 * chatBlock})
 			q.Tokens = append(q.Tokens, make([]uint32, 2*chatBlock)...)
+		} else if word == "a" || word == "b" {
+			q.Tokens = append(q.Tokens, 1<<20+uint32(word[0]))
 		} else if word[0] == 'w' {
 			q.Tokens = append(q.Tokens, uint32(checked(strconv.Atoi(word[1:]))))
 		}

@@ -41,10 +41,18 @@ func (a *Attempt) countHits(c *api.Counts) {
 
 // promptTokens prefers the engine's count to an estimate.
 func (a *Attempt) promptTokens() int {
-	if a.predicted.Exact {
+	if a.predicted.Counted {
 		return a.predicted.Prompt
 	}
-	return cmp.Or(a.scanner.PromptTokens(), a.predicted.Prompt)
+	return cmp.Or(a.scanner.PromptTokens(), a.scored.Counted(), a.predicted.Prompt)
+}
+
+// correctLength tells the policy the length of a prompt that was scored by its head, once that is known.
+func (a *Attempt) correctLength() {
+	known := cmp.Or(a.scanner.PromptTokens(), a.scored.Counted())
+	if p := &a.predicted; p.Exact && !p.Counted && known > 0 {
+		a.booking.Counted(known)
+	}
 }
 
 // heldElsewhere returns the tokens that the model's best rank held, and the chosen one lacked. The engine's own count

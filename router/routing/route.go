@@ -115,7 +115,7 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *request.Error) 
 func (r *Route) parse(req Request) *parsed {
 	req.Body.Complete()
 	body, _ := req.Body.Bytes()
-	p := &parsed{Input: scoring.Input{Session: req.Session, Client: req.Client}}
+	p := &parsed{Input: scoring.Input{Session: req.Session, Client: req.Client, ResponseHidden: req.ResponseHidden}}
 	p.Authorization = req.Authorization
 	p.Reserve = req.Body.Charge
 	p.Bytes = len(body)
@@ -260,7 +260,7 @@ func (r *Route) book(targets []*scheduler.Target, confirm bool) *Attempt {
 		predicted: scored.Predict(&r.request, t, b.LoadsFromPool),
 		scanner:   scan.Response{Dialect: t.Engine.Dialect(), WantID: r.path == request.ResponsesPath},
 	}
-	b.Unscored = !a.predicted.Exact
+	b.Unscored = !a.predicted.Counted
 	a.expectPool()
 	r.core.activity.attempts.Store(a, nil)
 	r.last = a

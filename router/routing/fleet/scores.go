@@ -155,13 +155,16 @@ func (s Scores) Best() int {
 }
 
 // BestOwn is Best without the pools.
-func (s Scores) BestOwn() (tokens int) {
+func (s Scores) BestOwn() int { return int(s.OwnTiers().Disk) }
+
+// OwnTiers returns the best score of any rank in each tier, without the pools.
+func (s Scores) OwnTiers() (best api.Tiers) {
 	for _, run := range s.runs {
-		if int(run.Disk) > tokens && s.engines(run) > 0 {
-			tokens = int(run.Disk)
+		if s.engines(run) > 0 {
+			best = api.Tiers{GPU: max(best.GPU, run.GPU), CPU: max(best.CPU, run.CPU), Disk: max(best.Disk, run.Disk)}
 		}
 	}
-	return tokens
+	return best
 }
 
 // Holders returns how many of the listed ranks hold a number of tokens, without their pools.

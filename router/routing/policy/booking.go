@@ -27,6 +27,7 @@ type Booking struct {
 
 	waiting, decoding bool    // a stream before and after its first token
 	work, ahead       float64 // its prefill, and the backlog that it found; see prefillWork
+	misjudged         float64 // what work lacks; see Counted
 	arrivals          int     // Load.arrivals, including it
 	workMark          float64 // Load.work, including it
 	// The start of the phase under way: the booking, or the first token of a stream.
@@ -51,7 +52,7 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 		Unscored: p.Unscored,
 		work:     prefillWork(int(c.indexed+max(c.Awaited, c.pooled)), p.Tokens),
 		ahead:    max(k.prefillEnd-now.Seconds(), 0) / token,
-		credited: l.credits.grant(k, p.strides[min(int(c.indexed)/Stride, len(p.strides)):]),
+		credited: l.credits.grant(k, p.beyond(int(c.indexed))),
 	}
 	if c.Awaited > 0 {
 		b.Credited = int(c.indexed + c.Awaited)
@@ -110,6 +111,15 @@ func (l *Ledger) expectFirstToken(now time.Duration, k *Load) {
 // workKnown reports whether its prefill can show the rank's speed.
 func (b *Booking) workKnown() bool { return !b.Unscored && !b.uncertain }
 
+// Counted replaces the estimated length of a scored prompt, so that its prefill can show the rank's speed.
+func (b *Booking) Counted(tokens int) {
+	b.misjudged = prefillWork(0, tokens) - prefillWork(0, b.prompt)
+	b.Unscored = false
+}
+
+// prefill returns the work before its first token.
+func (b *Booking) prefill() float64 { return b.ahead + max(b.work+b.misjudged, 0) }
+
 // later returns the prefill work that reached the rank after the request.
 func (b *Booking) later() float64 { return max(b.load.work-b.workMark, 0) }
 
@@ -133,9 +143,9 @@ func (l *Ledger) FirstToken(now time.Duration, b *Booking) {
 	switch {
 	case waited:
 	case b.workKnown():
-		l.learn(k, now-b.since, b.ahead+b.work, passes)
+		l.learn(k, now-b.since, b.prefill(), passes)
 	default:
-		l.timeAssumedHit(b, now-b.since, b.ahead+b.work, passes)
+		l.timeAssumedHit(b, now-b.since, b.prefill(), passes)
 	}
 	k.prefillEnd = now.Seconds() + token*b.later() // engines prefill in order of arrival
 	b.decoding = true
@@ -169,7 +179,7 @@ func (l *Ledger) learnFromDuration(now time.Duration, b *Booking, outputTokens i
 	if b.decoding {
 		passes--
 	} else {
-		work += b.ahead + b.work
+		work += b.prefill()
 	}
 	requests := (b.requests + float64(k.requests)) / 2
 	context := (b.context + float64(k.context)) / 2

@@ -35,13 +35,19 @@ type expiry struct {
 // longest prefix that the index reports. It marks the ranks that have a junction.
 func (c *credits) apply(p *Prompt, candidates []Candidate) (longest int) {
 	var marked []*Load
-	for i, stride := range p.strides {
-		for _, h := range c.holders[stride] {
+	credit := func(hash uint64, tokens int) {
+		for _, h := range c.holders[hash] {
 			if h.load.credited == 0 {
 				marked = append(marked, h.load)
 			}
-			h.load.credited = int32((i + 1) * Stride)
+			h.load.credited = max(h.load.credited, int32(tokens), 1)
 		}
+	}
+	for i, stride := range p.strides {
+		credit(stride, (i+1)*Stride)
+	}
+	for i, step := range p.Text { // up to one further step follows the last
+		credit(step, p.Tokens*(i+1)/(len(p.Text)+1))
 	}
 	for i := range candidates {
 		c := &candidates[i]

@@ -49,7 +49,7 @@ func (t *popularity) apply(p *Prompt, candidates []Candidate) {
 	switch {
 	case depth > 0:
 		t.leave(p, depth, fork, candidates)
-	case p.Tokens > openingTokens:
+	case p.hashed > openingTokens:
 		opening, known := t.prefixes.Get(p.prefixKey(0))
 		opening.use(t.clock, opening.decay(t.clock, window))
 		t.prefixes.Put(p.prefixKey(0), opening)
@@ -57,7 +57,7 @@ func (t *popularity) apply(p *Prompt, candidates []Candidate) {
 			t.leave(p, 0, opening, candidates)
 		}
 	}
-	if p.Tokens > openingTokens {
+	if p.hashed > openingTokens {
 		t.recordTail(p)
 	}
 	p.hashAfter = nil
@@ -91,7 +91,7 @@ func usesPerCopy(depth int) float32 { return float32(min(max(depth, 1), usesPerH
 func (t *popularity) recordTail(p *Prompt) {
 	n := len(p.strides)
 	last, _ := t.prefixes.Get(p.prefixKey(n))
-	last.tailLength = uint16(p.Tokens - n*Stride)
+	last.tailLength = uint16(p.hashed - n*Stride)
 	last.tailHash = p.hashAfter(n, int(last.tailLength)-templateTail)
 	t.prefixes.Put(p.prefixKey(n), last)
 }
@@ -180,7 +180,7 @@ func (h *holders) spread(copies float32, candidates []Candidate) {
 // branches reports whether p is independent of the last request that ended after fork. The
 // next turn of a conversation is not. A repeated prompt is, while its holders are busy.
 func branches(p *Prompt, depth int, fork prefix, busy bool) bool {
-	rest := p.Tokens - depth*Stride
+	rest := p.hashed - depth*Stride
 	tail := int(fork.tailLength)
 	switch {
 	case rest < tail || p.hashAfter(depth, tail-templateTail) != fork.tailHash:

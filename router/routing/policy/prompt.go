@@ -1,6 +1,10 @@
 package policy
 
-import "github.com/kvcluster/kvcluster/indexer/blockhash"
+import (
+	"slices"
+
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
+)
 
 const (
 	// Stride is the step, in tokens, in which prefixes are compared.
@@ -39,11 +43,14 @@ type Prompt struct {
 	SkipsCache bool
 	// Adapter identifies its LoRA adapter; 0 = none.
 	Adapter uint64
+	// Text has a hash for each of some equal steps of its text. They stand for the strides that a head lacks.
+	Text []uint64
 
 	counted   bool // in the uses of its adapter, which a retry must not raise
 	loadCosts loadCosts
 	spill     spill
 
+	hashed    int                       // the leading tokens that strides and hashAfter cover; see Extend
 	strides   []uint64                  // element i names the first (i+1) × Stride tokens
 	hashAfter func(depth, n int) uint64 // nil once counted in the popularity, which a retry must not raise
 }
@@ -63,7 +70,19 @@ func NewPrompt(tokens []uint32, namespace uint64) *Prompt {
 // NewHashedPrompt describes a prompt by one hash for each multiple of Stride tokens. hashAfter
 // hashes the n tokens after the first depth strides, and returns 0 unless n is positive.
 func NewHashedPrompt(tokens int, strides []uint64, hashAfter func(depth, n int) uint64) *Prompt {
-	return &Prompt{Tokens: tokens, strides: strides, hashAfter: hashAfter}
+	return &Prompt{Tokens: tokens, hashed: tokens, strides: strides, hashAfter: hashAfter}
+}
+
+// Extend makes the tokens the head of a prompt of an estimated length.
+func (p *Prompt) Extend(tokens int) { p.Tokens = max(tokens, p.hashed+1) }
+
+// beyond returns the hashes under which a rank that holds some tokens is credited with the rest.
+func (p *Prompt) beyond(cached int) []uint64 {
+	strides := p.strides[min(cached/Stride, len(p.strides)):]
+	if p.hashed < p.Tokens {
+		return slices.Concat(strides, p.Text)
+	}
+	return strides
 }
 
 // Prefixes returns a hash for each multiple of Stride tokens. All routers compute the same ones.

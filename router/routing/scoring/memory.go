@@ -27,6 +27,7 @@ type prefix struct {
 	hashes            []uint64
 	rest              uint64 // see restOf
 	blockSize, tokens int
+	ofHead            bool // it has only the hashes of a head and an estimated length, until the whole prompt is tokenized
 	refreshing        atomic.Bool
 	contradicted      atomic.Bool // an engine reported fewer cached tokens
 }
@@ -108,6 +109,15 @@ func (m *memory) turn(key uint64) (turn, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.ranks.Get(key)
+}
+
+// sight records a key, and reports whether it was known.
+func (m *memory) sight(key uint64) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	t, known := m.ranks.Get(key)
+	m.ranks.Put(key, t)
+	return known
 }
 
 // contradict has the next turn of a prefix tokenized first, which also shows whether it was rewritten.

@@ -3,6 +3,7 @@ package scoring
 import (
 	"cmp"
 	"context"
+	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
@@ -17,7 +18,7 @@ const (
 	MinBytes = 4 << 10
 	// RefreshBelow is the share of a request's bytes that its prefix must cover, or be refreshed.
 	RefreshBelow = 0.75
-	// refreshMemory bounds the refreshes that wait or run.
+	// refreshMemory bounds the prompts that wait for a tokenizer in the background, or have one.
 	refreshMemory = 16 << 20
 	// templateTail is the tokens at the end of a prompt that the next turn may render differently.
 	templateTail = 16
@@ -67,9 +68,7 @@ func (p *pass) byPrefix(ctx context.Context) bool {
 	if known.contradicted.Load() || !p.appends() {
 		return false
 	}
-	// Near the end of the shortest context, only the exact length tells which ranks can hold the prompt.
-	most := known.tokens + last.Bytes - known.Bytes + p.Fields.OutputTokens()
-	if len(p.Fleet.Fitting(p.q.Targets, most)) != len(p.Fleet.Fitting(p.q.Targets, known.tokens)) {
+	if !p.fitsEqually(known.tokens, known.tokens+last.Bytes-known.Bytes+p.Fields.OutputTokens()) {
 		return false
 	}
 	cached := p.estimateWhole()
@@ -97,6 +96,11 @@ func (p *pass) byPrefix(ctx context.Context) bool {
 	return true
 }
 
+// fitsEqually reports whether the same ranks can hold two lengths. Otherwise only the exact length tells which can.
+func (p *pass) fitsEqually(least, most int) bool {
+	return len(p.Fleet.Fitting(p.q.Targets, most)) == len(p.Fleet.Fitting(p.q.Targets, least))
+}
+
 // confirmsHome reports whether the scores of the remembered prefix show that the conversation is still at home.
 func (p *pass) confirmsHome(found *api.RankScores, home *scheduler.Target) bool {
 	whole := len(p.known.prefix.hashes) * p.known.prefix.blockSize
@@ -114,7 +118,7 @@ func (p *pass) refresh(request context.Context) {
 	if !p.remembers() || mediaFailed || !old.refreshing.CompareAndSwap(false, true) {
 		return
 	}
-	served := make(chan struct{}, 1)
+	served := make(chan uint64, 1)
 	job := p.Job
 	p.out.served = served
 	held, _ := p.refreshes.NewBody(0) // only a length can be refused
@@ -124,19 +128,26 @@ func (p *pass) refresh(request context.Context) {
 		replaced := false // a request that has already recalled old must then not refresh it again
 		defer func() { old.refreshing.Store(replaced) }()
 		defer held.Release()
-		if !held.Charge(job.Bytes) {
+		if !held.Charge(job.Bytes) || awaitRank(request, served, nil) == 0 {
 			return
-		}
-		select {
-		case <-served:
-		case <-request.Done():
-			if len(served) == 0 {
-				return
-			}
 		}
 		if tokens, err := p.cfg.Tokenize(p.ctx, job); err == nil {
 			p.remember(tokens)
 			replaced = true
 		}
 	}()
+}
+
+// awaitRank returns the rank that serves a request, or 0 if the request ends or timeout fires before.
+func awaitRank(request context.Context, served <-chan uint64, timeout <-chan time.Time) uint64 {
+	select {
+	case rank := <-served:
+		return rank
+	case <-request.Done():
+	case <-timeout:
+	}
+	if len(served) > 0 {
+		return <-served
+	}
+	return 0
 }

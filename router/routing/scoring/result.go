@@ -2,6 +2,7 @@ package scoring
 
 import (
 	"cmp"
+	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
@@ -27,8 +28,9 @@ type Result struct {
 	tokens     int      // of the prompt, counted or derived from an earlier turn; 0 = unknown
 	expected   int      // the estimated hit at its home, if it was scored by a prefix or continues a stored response
 	reply      reply
-	prefix     uint64          // the digest of the prefix that was scored; 0 = none
-	served     chan<- struct{} // starts a refresh; may be nil
+	prefix     uint64        // the digest of the prefix that was scored; 0 = none
+	served     chan uint64   // takes the rank, and starts the tokenizing in the background; may be nil
+	counted    *atomic.Int64 // see Counted; nil unless it was scored by its head
 	work       request.Work
 	uncounted  *client.Query // see Chosen; may be nil
 
@@ -45,8 +47,9 @@ type Prediction struct {
 	Expected    int  // Tokens, plus an estimate for the turns after a remembered prefix
 	Best        int  // the highest Expected of any rank; 0 if unknown
 	BestOfModel int  // Best among the ranks of this one's model
-	Prompt      int  // the length of the whole prompt, which is an estimate unless Exact is set
+	Prompt      int  // the length of the whole prompt, which is an estimate unless Counted is set
 	Exact       bool // Tokens is a score of the whole prompt
+	Counted     bool
 
 	// Held is the part of Expected that the rank has itself. The rest is in its pool.
 	Held api.Tiers
@@ -94,7 +97,16 @@ func (r *Result) Predict(q *scheduler.Request, t *scheduler.Target, loadsFromPoo
 			p.assumeOnDevice(r.expected)
 		}
 	}
+	p.Counted = p.Exact && r.counted == nil
 	return p
+}
+
+// Counted returns the length of a prompt that was scored by its head, or 0 while that is unknown.
+func (r *Result) Counted() int {
+	if r.counted == nil {
+		return 0
+	}
+	return int(r.counted.Load())
 }
 
 // assumeOnDevice takes the estimate for a conversation's latest turns, which its rank has just computed.
@@ -117,9 +129,13 @@ func (r *Result) DropScores() {
 
 // Served records that the conversation is now cached on t.
 func (r *Result) Served(t *scheduler.Target) {
-	r.remember(t)
+	r.remember(t.ID)
 	select {
-	case r.served <- struct{}{}:
+	case <-r.served: // a gateway has used another engine
+	default:
+	}
+	select {
+	case r.served <- t.ID:
 	default:
 	}
 }
@@ -129,16 +145,16 @@ func (r *Result) Measured(t *scheduler.Target, tokens int) {
 	if tokens != r.tokens {
 		r.tokens = tokens
 		r.keys = nil // a later request of the session may have gone elsewhere
-		r.remember(t)
+		r.remember(t.ID)
 	}
 }
 
-func (r *Result) remember(t *scheduler.Target) {
+func (r *Result) remember(rank uint64) {
 	if r.digest != 0 {
-		r.scorer.memory.served(r.digest, turn{rank: t.ID, tokens: r.tokens})
+		r.scorer.memory.served(r.digest, turn{rank: rank, tokens: r.tokens})
 	}
 	for _, key := range r.keys {
-		served := peers.Turn{Key: key, Rank: t.ID, Tokens: uint32(r.tokens)}
+		served := peers.Turn{Key: key, Rank: rank, Tokens: uint32(r.tokens)}
 		r.scorer.Learn(served)
 		if r.scorer.cfg.HasPeers {
 			r.scorer.cfg.Announce(served)

@@ -3,13 +3,14 @@
 //  1. A later turn is scored by the remembered block hashes of an earlier one, if turns of its kind
 //     are trusted to keep them (turns.go) and the index confirms that the conversation's rank still
 //     holds them. It waits for no tokenizer (prefix.go).
-//  2. The whole prompt is tokenized (tokenizer.go) and scored.
-//  3. If that fails or cannot see the whole prompt, the request stays with its conversation: on the
+//  2. A long first turn is scored by the tokens of its head, if no cache reaches the end of that (head.go).
+//  3. The whole prompt is tokenized (tokenizer.go) and scored.
+//  4. If that fails or cannot see the whole prompt, the request stays with its conversation: on the
 //     remembered rank, or else on one that all replicas derive from its first messages.
 //
 // With scores, the policy also learns the conversation's rank, because a score is only a lower bound.
 // That rank comes from this router's memory (memory.go), or from a peer (shared.go).
-// A name that several models serve takes these ways once for each model (parts.go).
+// A name that several models serve takes these ways, except the second, once for each model (parts.go).
 // Of all these queries, one counts as the request (counting.go).
 // A wrong memory costs at most a cache hit, because the request is forwarded whole.
 package scoring
@@ -79,6 +80,7 @@ type Scorer struct {
 	replies    *recent.Shared[uint64, bool] // by History.Template: engines hit the previous reply too
 	hashUntil  atomic.Int64                 // see placeByHash; Unix seconds
 	turnChecks turnChecks
+	models     modelTraits
 	refreshes  *budget.Memory // for their bodies and tokens
 }
 
@@ -91,6 +93,7 @@ func New(ctx context.Context, cfg Config) *Scorer {
 		replies:    recent.NewShared[uint64, bool](maxKinds),
 		refreshes:  budget.New(refreshMemory),
 		turnChecks: turnChecks{kinds: recent.New[turnKind, kindChecks](maxKinds)},
+		models:     modelTraits{recent.NewShared[modelTrait, struct{}](maxKinds)},
 		memory:     memory{limit: cfg.Memory, ranks: recent.New[uint64, turn](maxTurns(cfg.Memory)), prefixes: map[uint64]*list.Element{}},
 	}
 }
@@ -102,6 +105,8 @@ type Input struct {
 	Work    request.Work
 	Session string
 	Client  string // its credentials, which separate its conversations from those of other clients
+	// ResponseHidden says that Result.Served is called before the engine has the request.
+	ResponseHidden bool
 }
 
 // pass is the scoring of one request.
@@ -116,6 +121,10 @@ type pass struct {
 	readable int      // the most tokens that an engine takes from its cache
 	ids      []uint32 // the prompt's tokens; nil = it was not tokenized
 	counting counting
+
+	text []uint64        // see request.Fields.TextParts
+	head []uint32        // the tokens with which the prompt begins, by its head; nil = it has none
+	held *api.HeldBefore // the scores of the head; nil unless they stand for the prompt's
 }
 
 // Score completes q, drops the targets that cannot hold the prompt, and sets out. The request's ctx must end eventually.
@@ -126,7 +135,7 @@ func (s *Scorer) Score(ctx context.Context, in Input, q *scheduler.Request, out 
 		p = s.scoreParts(ctx, in, q, out)
 	} else {
 		p = s.newPass(in, q, out)
-		if p.scorable() && !p.byPrefix(ctx) {
+		if p.scorable() && !p.byPrefix(ctx) && !p.byHead(ctx) {
 			p.ids = p.byTokens(ctx)
 		}
 		q.Targets = in.Fleet.Fitting(q.Targets, p.contextNeeded())
@@ -191,7 +200,7 @@ func (p *pass) complete() {
 	if p.informed && p.Needs.Has(request.Truncates) && p.cutLeft() {
 		return // it no longer begins like its earlier turns
 	}
-	p.setPrevious(p.ids != nil)
+	p.setPrevious(p.ids != nil || p.held != nil)
 	prompt.Previous.Tokens = min(prompt.Previous.Tokens, p.readable)
 }
 
@@ -300,13 +309,10 @@ func (p *pass) previousTokens() int {
 func (p *pass) byTokens(ctx context.Context) []uint32 {
 	tokens, err := p.cfg.Tokenize(ctx, p.Job)
 	if err != nil {
-		if !errors.Is(err, request.ErrNoPrompt) && ctx.Err() == nil {
-			p.cfg.Warn("cannot tokenize; routing by conversation and load", "error", err)
-			p.out.Basis = TokenizerFailed
-			p.refresh(ctx)
-		}
+		p.tokenizerFailed(ctx, err)
 		return nil
 	}
+	p.checkHead(tokens.IDs)
 	hashed := p.remember(tokens)
 	salt := p.Fields.Salt()
 	ids := tokens.IDs
@@ -317,7 +323,8 @@ func (p *pass) byTokens(ctx context.Context) []uint32 {
 		p.queryTokens(ctx, tokens, hashed, salt)
 	}
 	p.separateMedia(tokens)
-	p.q.Prompt = policy.NewPrompt(ids, blockhash.NamespaceSeed(p.Model.Base+"\x00"+p.Model.Lora, salt))
+	p.q.Prompt = policy.NewPrompt(ids, p.namespace())
+	p.q.Prompt.Text = p.text
 	p.q.Prompt.BlockSize = p.Model.BlockSize
 	if p.informed || p.out.Basis == Partial || p.out.Basis == IndexFailed {
 		p.recallByTokens(ids)
@@ -327,6 +334,19 @@ func (p *pass) byTokens(ctx context.Context) []uint32 {
 		p.out.learnReply(p.out.Scores.BestOwn())
 	}
 	return ids
+}
+
+func (p *pass) tokenizerFailed(ctx context.Context, err error) {
+	if !errors.Is(err, request.ErrNoPrompt) && ctx.Err() == nil {
+		p.cfg.Warn("cannot tokenize; routing by conversation and load", "error", err)
+		p.out.Basis = TokenizerFailed
+		p.refresh(ctx)
+	}
+}
+
+// hidesAdapter reports whether the engines' events may lack the request's adapter.
+func (p *pass) hidesAdapter() bool {
+	return p.Model.Lora != "" && p.Model.Dialects.Has(request.EventsMayOmitAdapters)
 }
 
 // queryTokens scores the part of a prompt that an engine may take from its cache.
@@ -348,8 +368,7 @@ func (p *pass) queryTokens(ctx context.Context, tokens engineapi.Tokens, hashed 
 		return
 	}
 	p.use(found, Cache)
-	unnamed := p.Model.Lora != "" && p.Model.Dialects.Has(request.EventsMayOmitAdapters)
-	p.informed = p.out.Scores.Holders(0) > 0 || !found.Partial && !unnamed
+	p.informed = p.out.Scores.Holders(0) > 0 || !found.Partial && !p.hidesAdapter()
 	if p.hasUnlocatedMedia(tokens) { // the scores end at the first image
 		p.use(found, Prefix)
 		p.informed = p.informed && !p.history.OpensWithMedia && p.known.rank == 0
@@ -382,6 +401,7 @@ func (p *pass) query(ctx context.Context, q client.Query) *api.RankScores {
 	q.Model = p.Model.Base
 	found, err := p.cfg.Query(ctx, q)
 	if err == nil {
+		p.models.learn(q.Model, found)
 		return found
 	}
 	if ctx.Err() == nil {

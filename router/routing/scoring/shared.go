@@ -62,7 +62,7 @@ func (p *pass) recallSession() {
 // recallByTokens finds the earlier turns that the messages do not show.
 func (p *pass) recallByTokens(tokens []uint32) {
 	p.compareWithSession(tokens)
-	p.recallPlainPrompt()
+	p.recallPlainPrompt(len(tokens))
 }
 
 // SessionPrefixes returns the lengths at which a prompt is compared with its session's next one, longest first.
@@ -98,12 +98,12 @@ func (p *pass) compareWithSession(tokens []uint32) {
 }
 
 // recallPlainPrompt finds the longest earlier prompt that a tokenized one without messages extends.
-func (p *pass) recallPlainPrompt() {
-	prefixes := p.q.Prompt.Prefixes()
-	kept := (p.q.Prompt.Tokens - templateTail) / policy.Stride
+func (p *pass) recallPlainPrompt(tokens int) {
+	kept := (tokens - templateTail) / policy.Stride
 	if len(p.history.Marks) > 0 || kept == 0 {
 		return
 	}
+	prefixes := p.q.Prompt.Prefixes()
 	p.out.keys = append(p.out.keys, prefixes[kept-1])
 	for i, key := range slices.Backward(prefixes) {
 		if served, ok := p.memory.turn(key); ok {

@@ -124,6 +124,7 @@ type Job struct {
 	Media               bool                       // each server would fetch and process it again
 	HasKey              func(context.Context) bool // the engines accept the client; nil = they do
 	Background          bool                       // no request waits for it
+	Required            bool                       // in the background, but no later turn would try again
 }
 
 var errNoTokenizer = errors.New("no tokenizer is available")
@@ -142,14 +143,22 @@ func (p *Tokenizers) Tokenize(ctx context.Context, job Job) (engineapi.Tokens, e
 	case job.HasKey != nil && job.Fields.MayNameURL() && !job.HasKey(ctx):
 		return engineapi.Tokens{}, request.ErrNoPrompt
 	case job.Background:
-		return p.askIdle(ctx, job)
+		return p.askInBackground(ctx, job)
 	}
 	return p.askTokenizers(ctx, job)
 }
 
-// askIdle asks one server that tokenizes nothing else for this replica, and gives it time.
-func (p *Tokenizers) askIdle(ctx context.Context, job Job) (engineapi.Tokens, error) {
-	e := p.nextTokenizer(job, nil, idle, true)
+// tokenizingTime returns a time within which an idle server tokenizes a request.
+func tokenizingTime(bytes int) time.Duration { return hedgeDelay + time.Duration(bytes)*hedgePerByte }
+
+// askInBackground asks one server, and gives it time. Unless the job is required, that server must tokenize nothing
+// else for this replica.
+func (p *Tokenizers) askInBackground(ctx context.Context, job Job) (engineapi.Tokens, error) {
+	worst := idle
+	if job.Required {
+		worst = slow
+	}
+	e := p.nextTokenizer(job, nil, worst, true)
 	if e == nil {
 		return engineapi.Tokens{}, errNoTokenizer
 	}
@@ -182,7 +191,7 @@ func (p *Tokenizers) askTokenizers(ctx context.Context, job Job) (engineapi.Toke
 		asked = append(asked, e)
 		running++
 		if !job.Media {
-			hedge.Reset(hedgeDelay + time.Duration(job.Bytes)*hedgePerByte)
+			hedge.Reset(tokenizingTime(job.Bytes))
 		}
 		go func() {
 			tokens, err := e.tokenize(ctx, job)

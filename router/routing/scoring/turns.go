@@ -48,6 +48,12 @@ func (c *turnChecks) keeps(k turnKind) (keeps, seen bool) {
 	return (seen || k.presumed()) && x.required == 0, seen
 }
 
+// distrusts reports whether the kind has lately changed the earlier tokens.
+func (c *turnChecks) distrusts(k turnKind) bool {
+	keeps, seen := c.keeps(k)
+	return seen && !keeps
+}
+
 // trusted counts a turn that was not tokenized, and reports whether a check is due.
 func (c *turnChecks) trusted(k turnKind) (due bool) {
 	c.mu.Lock()
@@ -91,7 +97,10 @@ func (p *pass) appends() bool {
 // learn compares the prefix of a tokenized request with the remembered one.
 func (p *pass) learn(now *prefix, tokens []uint32) {
 	old := p.known.prefix
-	if old == nil || old.Digest == now.Digest || old.blockSize != now.blockSize {
+	if old == nil || old.ofHead {
+		return
+	}
+	if old.Digest == now.Digest || old.blockSize != now.blockSize {
 		return
 	}
 	same := 0

@@ -1,0 +1,180 @@
+package request
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/tidwall/gjson"
+	"github.com/zeebo/xxh3"
+)
+
+// A head is a request whose long texts are shortened from some position on. It keeps every message and field, because
+// chat templates move tools and system prompts, and render a message by those that follow it. A marker replaces each
+// omitted text. Up to the first marker, wherever the template puts that, the head has the tokens of the request.
+
+const (
+	// marker is two words that are one token each, in an order that is found without knowing their IDs.
+	marker      = " a a b a b b a a a b "
+	markerOrder = "aababbaaab"
+	// edgeBytes remain at each end of a shortened text, where templates look for tags such as </tool_response>.
+	edgeBytes = 16
+	// minOmitted bytes are worth a marker.
+	minOmitted = 128
+	// PartBytes is the step in which the texts of requests are compared.
+	PartBytes = 4 << 10
+)
+
+// textField returns the field with the messages or the text of a request, or "" if it brings its tokens.
+func (f Fields) textField(path string) string {
+	switch {
+	case isTokenArray(f.plainPrompt(path)):
+		return ""
+	case path == ResponsesPath:
+		return "input"
+	case path == CompletionsPath:
+		return "prompt"
+	case path == GeneratePath:
+		return "text"
+	}
+	return "messages"
+}
+
+// TextParts returns a hash for each multiple of PartBytes of the messages or the text, as they are written. It covers
+// all else that shapes their tokens. All routers compute the same ones.
+func (f Fields) TextParts(path string, seed uint64) (parts []uint64) {
+	name := f.textField(path)
+	text := f[name].Raw
+	if name == "" || len(text) < PartBytes {
+		return nil
+	}
+	for _, shaping := range shapingFields {
+		if shaping != name {
+			seed = xxh3.HashStringSeed(f[shaping].Raw, seed)
+		}
+	}
+	parts = make([]uint64, len(text)/PartBytes)
+	for i := range parts {
+		seed = xxh3.HashStringSeed(text[i*PartBytes:][:PartBytes], seed)
+		parts[i] = seed
+	}
+	return parts
+}
+
+// Head returns the request with at least keep bytes of its messages or its text unchanged, and the bytes that it
+// omits. It returns nil unless those are at least worth, and reserve grants the memory.
+func (f Fields) Head(path string, keep, worth int, reserve func(bytes int) bool) (head Fields, omitted int) {
+	name := f.textField(path)
+	s := shortener{text: f[name].Raw, keep: keep}
+	if name == "" || len(s.text) < keep+worth {
+		return nil, 0
+	}
+	s.value("", s.text, 0)
+	if s.omitted < worth || !reserve(len(s.text)-s.omitted) {
+		return nil, 0
+	}
+	head = maps.Clone(f)
+	head[name] = gjson.Parse(strings.Join(append(s.kept, s.text[s.done:]), ""))
+	return head, s.omitted
+}
+
+// BeforeMarker returns the tokens of a head up to its first marker, or nil if they show none. A text that looks like
+// a marker only makes them fewer.
+func BeforeMarker(tokens []uint32) []uint32 {
+	for i := 0; i+len(markerOrder) <= len(tokens); i++ {
+		if beginsWithMarker(tokens[i:]) {
+			return tokens[:i]
+		}
+	}
+	return nil
+}
+
+func beginsWithMarker(tokens []uint32) bool {
+	words := [2]uint32{tokens[0], tokens[strings.IndexByte(markerOrder, 'b')]}
+	for i := range len(markerOrder) {
+		if tokens[i] != words[markerOrder[i]-'a'] {
+			return false
+		}
+	}
+	return words[0] != words[1]
+}
+
+// textKeys lead to the texts of a message, which engines pass to the template as they are. "" is an item of a list.
+var textKeys = []string{"", `"content"`, `"text"`, `"output"`, `"reasoning"`, `"reasoning_content"`, `"thinking"`}
+
+// shortener walks the valid JSON of a prompt.
+type shortener struct {
+	text    string
+	keep    int
+	message string   // the text from the current message on; "" in a plain prompt
+	kept    []string // the result for text[:done]
+	done    int
+	omitted int
+}
+
+// value reads the value with which from begins, and returns the text after it.
+func (s *shortener) value(key, from string, depth int) (rest string) {
+	leadsToText := slices.Contains(textKeys, key)
+	nests := from[0] == '[' || from[0] == '{'
+	if leadsToText && nests && depth < 2*maxNesting {
+		if depth == 1 {
+			s.message = from
+		}
+		return eachItem(from, func(key, from string) string { return s.value(key, from, depth+1) })
+	}
+	value, rest := cutValue(from)
+	if leadsToText && value[0] == '"' {
+		s.shorten(len(s.text)-len(from), value)
+	}
+	return rest
+}
+
+// shorten takes a quoted string and its position.
+func (s *shortener) shorten(at int, quoted string) {
+	from := max(s.keep-at, 1+edgeBytes)
+	to := len(quoted) - 1 - edgeBytes
+	if to-from < minOmitted || at < s.keep && s.rendersAsWhole(quoted) {
+		return
+	}
+	from = characterStart(quoted, from)
+	to = characterStart(quoted, to)
+	if to-from > len(marker) {
+		s.kept = append(s.kept, s.text[s.done:at+from], marker)
+		s.done = at + to
+		s.omitted += to - from - len(marker)
+	}
+}
+
+// rendersAsWhole reports whether the end of a text may change the tokens of its beginning. Templates drop a reply up
+// to the end of its reasoning, and some tokenizers reformat a tool's JSON.
+func (s *shortener) rendersAsWhole(quoted string) bool {
+	role := gjson.Get(s.message, "role").Str
+	if s.message == "" || role == "user" || role == "system" || role == "developer" {
+		return false
+	}
+	return role == "assistant" || quoted[1] == '{' || quoted[1] == '['
+}
+
+// characterStart returns the last position up to i at which a quoted string can be split.
+func characterStart(quoted string, i int) int {
+	for i > 1 && (!utf8.RuneStart(quoted[i]) || insideEscape(quoted, i) || isLowSurrogate(quoted[i:])) {
+		i--
+	}
+	return i
+}
+
+func insideEscape(quoted string, i int) bool {
+	from := max(i-len(`\u0000`)+1, 0)
+	last := strings.LastIndexByte(quoted[from:i], '\\')
+	if last < 0 {
+		return false
+	}
+	through := quoted[:from+last+1]
+	beginsEscape := (len(through)-len(strings.TrimRight(through, `\`)))%2 == 1
+	return beginsEscape && (len(through) == i || quoted[len(through)] == 'u')
+}
+
+func isLowSurrogate(s string) bool {
+	return len(s) > 3 && strings.EqualFold(s[:3], `\ud`) && strings.IndexByte("cdefCDEF", s[3]) >= 0
+}
