@@ -11,9 +11,9 @@ import (
 	"net/url"
 	"os"
 	"strconv"
-	"sync"
 	"time"
 
+	"github.com/kvcluster/kvcluster/router/internal/idle"
 	"github.com/kvcluster/kvcluster/transport/rawconn"
 )
 
@@ -31,10 +31,7 @@ const maxDirectResponse = 16 << 20
 // Whatever is unusual is left to net/http, because a query may be repeated.
 type direct struct {
 	host, prefix string
-
-	mu       sync.Mutex
-	idle     []*directConn // the most recently used last
-	expiring bool          // a timer will call expire
+	idle         idle.Pool[*directConn]
 }
 
 type directConn struct {
@@ -42,7 +39,6 @@ type directConn struct {
 	limited io.LimitedReader
 	in      *bufio.Reader
 	out     bytes.Buffer
-	used    time.Time
 }
 
 // errIndirect means that a call must go through net/http.
@@ -60,17 +56,16 @@ func newDirect(base string, proxy proxyFunc) *direct {
 			return nil
 		}
 	}
-	return &direct{host: u.Host, prefix: u.EscapedPath()}
+	return &direct{host: u.Host, prefix: u.EscapedPath(), idle: idle.Pool[*directConn]{PerAddress: maxIdle, Timeout: idleTimeout}}
 }
 
 func (d *direct) send(ctx context.Context, timeout time.Duration, r *call, header http.Header) (response, error) {
-	now := time.Now()
 	deadline := time.Time{}
 	if timeout > 0 {
-		deadline = now.Add(timeout)
+		deadline = time.Now().Add(timeout)
 	}
-	c := d.take()
-	if c == nil {
+	c, ok := d.idle.Take(d.host)
+	if !ok {
 		conn, err := (&net.Dialer{Deadline: deadline, Timeout: 30 * time.Second}).DialContext(ctx, "tcp", d.host)
 		if err != nil {
 			return response{}, err
@@ -83,14 +78,14 @@ func (d *direct) send(ctx context.Context, timeout time.Duration, r *call, heade
 	_ = c.SetDeadline(deadline) // a closed connection fails below
 	keep := context.AfterFunc(ctx, func() { c.Close() })
 	res, reusable, err := d.exchange(c, r, header)
-	c.used = now
 	if keep() && reusable {
-		d.put(c)
+		_ = c.SetDeadline(time.Time{})
+		d.idle.Put(d.host, c)
 	} else {
 		c.Close()
 	}
 	if err != nil && ctx.Err() == nil && !errors.Is(err, os.ErrDeadlineExceeded) {
-		d.closeIdle() // the node may have closed them all
+		d.idle.Close() // the node may have closed them all
 		err = errIndirect
 	}
 	return res, err
@@ -120,57 +115,4 @@ func (d *direct) exchange(c *directConn, r *call, header http.Header) (_ respons
 	}
 	reusable = err == nil && !resp.Close && c.in.Buffered() == 0
 	return response{resp.StatusCode, resp.Header, body}, reusable, err
-}
-
-// take returns an idle connection, or nil.
-func (d *direct) take() (c *directConn) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if last := len(d.idle) - 1; last >= 0 {
-		c = d.idle[last]
-		d.idle = d.idle[:last]
-	}
-	return c
-}
-
-func (d *direct) put(c *directConn) {
-	_ = c.SetDeadline(time.Time{})
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.idle = append(d.idle, c)
-	if len(d.idle) > maxIdle {
-		d.closeOldest()
-	}
-	if !d.expiring {
-		d.expiring = true
-		time.AfterFunc(idleTimeout, d.expire)
-	}
-}
-
-// expire closes old connections, even if the client never returns to this node.
-func (d *direct) expire() {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	for len(d.idle) > 0 && time.Since(d.idle[0].used) >= idleTimeout {
-		d.closeOldest()
-	}
-	d.expiring = len(d.idle) > 0
-	if d.expiring {
-		time.AfterFunc(idleTimeout-time.Since(d.idle[0].used), d.expire)
-	}
-}
-
-func (d *direct) closeIdle() {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	for len(d.idle) > 0 {
-		d.closeOldest()
-	}
-}
-
-// closeOldest needs mu.
-func (d *direct) closeOldest() {
-	d.idle[0].Close()
-	d.idle[0] = nil
-	d.idle = d.idle[1:]
 }

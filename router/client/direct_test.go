@@ -4,18 +4,15 @@ import (
 	"context"
 	"errors"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/transport/rawconn"
 )
 
 func respondEmpty(w http.ResponseWriter, r *http.Request) {
@@ -135,33 +132,4 @@ func TestHandlerReplacesTheAddress(t *testing.T) {
 	if err := packingClient(t, node(t, http.NotFound), Options{Handler: http.HandlerFunc(respondEmpty)})(t.Context()); err != nil {
 		t.Error(err)
 	}
-}
-
-func TestIdleConnectionsCloseWithoutAFurtherQuery(t *testing.T) {
-	server := httptest.NewServer(http.HandlerFunc(respondEmpty))
-	defer server.Close()
-	var conns [2]*directConn
-	for i := range conns {
-		conn, err := net.Dial("tcp", server.Listener.Addr().String())
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer conn.Close()
-		conns[i] = &directConn{Conn: rawconn.New(conn.(*net.TCPConn))}
-	}
-	synctest.Test(t, func(t *testing.T) {
-		var d direct
-		for _, c := range conns {
-			c.used = time.Now()
-			d.put(c)
-			time.Sleep(idleTimeout * 2 / 3)
-		}
-		closed := func(i int) bool { return conns[i].SetDeadline(time.Time{}) != nil }
-		if !closed(0) || closed(1) {
-			t.Errorf("closed: the old connection %t, the recent one %t", closed(0), closed(1))
-		}
-		if time.Sleep(idleTimeout); !closed(1) {
-			t.Error("the second connection stays open")
-		}
-	})
 }

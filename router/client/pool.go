@@ -98,7 +98,7 @@ func (p *pool) failed(ctx context.Context) {
 	p.lastReset = time.Now()
 	p.replaceTransport()
 	if p.direct != nil {
-		p.direct.closeIdle()
+		p.direct.idle.Close()
 	}
 }
 
@@ -112,6 +112,6 @@ func (p *pool) closeIdle() {
 	p.mu.Unlock()
 	transport.CloseIdleConnections()
 	if p.direct != nil {
-		p.direct.closeIdle()
+		p.direct.idle.Close()
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/router/routing"
 	"github.com/kvcluster/kvcluster/router/routing/request"
+	"github.com/kvcluster/kvcluster/transport/rawconn"
 )
 
 const headerTimeout = 10 * time.Second
@@ -35,7 +36,7 @@ func (l meteredListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &meteredConn{Conn: accepted, front: l.front, inHeaders: true}
+	c := &meteredConn{Conn: rawconn.Wrap(accepted), front: l.front, inHeaders: true}
 	if secure, ok := accepted.(*tls.Conn); ok {
 		return meteredTLSConn{c, secure}, nil
 	}

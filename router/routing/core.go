@@ -95,7 +95,8 @@ type Core struct {
 
 	index     *client.Client // for queries
 	reports   *client.Client // for reports, which must not share a connection with queries
-	transport *http.Transport
+	transport *upstream.Transport
+	engines   *upstream.Config
 	newEngine func(*url.URL) *upstream.Engine
 
 	bodies    *budget.Memory
@@ -140,7 +141,7 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 		return nil, err
 	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
-	engines := &upstream.Config{
+	c.engines = &upstream.Config{
 		Transport:     c.transport,
 		Authorization: c.EngineAuthorization(),
 		ProbeTimeout:  cfg.ProbeTimeout,
@@ -150,7 +151,7 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 		AdaptersUsed:  func(e *upstream.Engine, names []string) { c.scheduler.EngineUsedAdapters(e, names) },
 		ClientsPair:   cfg.AllowSidecarHeaders,
 	}
-	c.newEngine = func(u *url.URL) *upstream.Engine { return upstream.New(c.ctx, u, engines) }
+	c.newEngine = func(u *url.URL) *upstream.Engine { return upstream.New(c.ctx, u, c.engines) }
 	var dedicated []*upstream.Engine
 	for _, u := range cfg.Tokenizers {
 		dedicated = append(dedicated, c.newEngine(u))
@@ -237,7 +238,7 @@ func (c *Core) query(ctx context.Context, q client.Query) (*api.RankScores, erro
 func (c *Core) NewBody(length int64) (*budget.Body, *request.Error) { return c.bodies.NewBody(length) }
 
 // Transport returns the connection pool to the engines.
-func (c *Core) Transport() http.RoundTripper { return c.transport }
+func (c *Core) Transport() http.RoundTripper { return c.engines.Transport }
 
 // EngineAuthorization returns the Authorization value of the configured key, or "".
 func (c *Core) EngineAuthorization() string { return engineapi.Bearer(c.cfg.EngineKey) }

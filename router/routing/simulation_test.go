@@ -128,7 +128,7 @@ func (s *simulation) start() {
 	if err != nil {
 		s.Fatal(err)
 	}
-	core.transport.RegisterProtocol("http", cmp.Or[http.RoundTripper](s.transport, s))
+	core.engines.Transport = cmp.Or[http.RoundTripper](s.transport, s)
 	s.core = core
 	s.began = time.Now()
 	stop := core.Start()

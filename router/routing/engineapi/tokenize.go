@@ -11,6 +11,7 @@ import (
 	"io"
 	"net/http"
 	"slices"
+	"sync"
 
 	"github.com/tidwall/gjson"
 
@@ -63,10 +64,16 @@ func (e Engine) tokens(ctx context.Context, path string, parts []string, key str
 	return tokens, err
 }
 
+// readers hold the text of about 20,000 token IDs, which are then parsed in place.
+var readers = sync.Pool{New: func() any { return bufio.NewReaderSize(nil, 128<<10) }}
+
 // readTokens returns the first array under a quoted key. It stops soon after, because a render
 // response continues with image tensors many times the size of the request.
 func readTokens(response io.Reader, key string, reserve func(int) bool) (Tokens, error) {
-	r := bufio.NewReaderSize(response, 32<<10)
+	r := readers.Get().(*bufio.Reader)
+	defer readers.Put(r)
+	defer r.Reset(nil)
+	r.Reset(response)
 	for {
 		segment, err := readThroughBracket(r, reserve)
 		if err != nil {
@@ -119,11 +126,15 @@ func readMedia(rest []byte, tokens int) (media []client.Media) {
 	return media
 }
 
+// readThroughBracket returns a text that is valid until the next read.
 func readThroughBracket(r *bufio.Reader, reserve func(int) bool) (segment []byte, err error) {
 	for {
 		part, err := r.ReadSlice(']')
 		if len(segment)+len(part) > maxTokenText || reserve != nil && !reserve(memoryPerByte*len(part)) {
 			return nil, ErrTooManyTokens
+		}
+		if err == nil && segment == nil {
+			return part, nil
 		}
 		segment = append(segment, part...)
 		if errors.Is(err, io.EOF) {

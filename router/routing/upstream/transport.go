@@ -4,9 +4,12 @@ import (
 	"net"
 	"net/http"
 	"time"
+
+	"github.com/kvcluster/kvcluster/router/internal/idle"
 )
 
 const (
+	maxIdle     = 256 // connections to one engine
 	dialTimeout = 2 * time.Second
 	// idleTimeout is below the 5 s keep-alive of vLLM and SGLang. A request sent while the engine closes the
 	// connection could not be retried safely. It also bounds the lifetime of a pool whose connections are dead.
@@ -16,18 +19,39 @@ const (
 	deadAfter = 45 * time.Second
 )
 
-// NewTransport returns a connection pool for engines.
-func NewTransport() *http.Transport {
+// Transport is a connection pool for engines.
+type Transport struct {
+	*http.Transport
+	idle idle.Pool[*directConn]
+}
+
+// RoundTrip implements http.RoundTripper.
+func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
+	if isDirect(req) {
+		return t.sendDirectly(req)
+	}
+	return t.Transport.RoundTrip(req)
+}
+
+// CloseIdleConnections closes the connections without a request.
+func (t *Transport) CloseIdleConnections() {
+	t.Transport.CloseIdleConnections()
+	t.idle.Close()
+}
+
+// NewTransport returns an empty pool.
+func NewTransport() *Transport {
 	dialer := &net.Dialer{
 		Timeout:         dialTimeout,
 		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: deadAfter / 3, Interval: deadAfter / 9, Count: 6},
 		Control:         limitRetransmission,
 	}
-	return &http.Transport{
+	general := &http.Transport{
 		DialContext:         dialer.DialContext,
 		TLSHandshakeTimeout: dialTimeout,
-		MaxIdleConnsPerHost: 256,
+		MaxIdleConnsPerHost: maxIdle,
 		IdleConnTimeout:     idleTimeout,
 		DisableCompression:  true,
 	}
+	return &Transport{general, idle.Pool[*directConn]{PerAddress: maxIdle, Timeout: idleTimeout}}
 }

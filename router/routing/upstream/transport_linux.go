@@ -2,6 +2,7 @@ package upstream
 
 import (
 	"syscall"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -12,4 +13,22 @@ func limitRetransmission(_, _ string, conn syscall.RawConn) error {
 	return conn.Control(func(fd uintptr) {
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(deadAfter.Milliseconds())) // a sandbox may lack it
 	})
+}
+
+// seesClosure says that isQuiet works.
+const seesClosure = true
+
+// isQuiet reports whether an idle connection has received nothing, not even its end.
+func isQuiet(conn syscall.Conn) (quiet bool) {
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		return false
+	}
+	err = raw.Control(func(fd uintptr) {
+		var b byte
+		// See package rawconn for the reason of a raw call.
+		_, _, errno := unix.RawSyscall(unix.SYS_READ, fd, uintptr(unsafe.Pointer(&b)), 1)
+		quiet = errno == unix.EAGAIN
+	})
+	return quiet && err == nil
 }
