@@ -213,15 +213,16 @@ def measure_template(args: argparse.Namespace, corpus: Corpus, name: str) -> Ite
 def run(args: argparse.Namespace) -> Iterator[str]:
     write_model(args.directory / "model", args.tokenizer, CONTEXT)
     corpus = Corpus(args.tokenizer)
-    if {"delay", "bursts"} & set(args.only):
+    if {"delay", "first-turns", "bursts"} & set(args.only):
         with ExitStack() as stack:
             site = Site(stack, args, "full", 1_000_000)
-            if "delay" in args.only:
+            if {"delay", "first-turns"} & set(args.only):
                 with ExitStack() as routers:
                     arms = {"direct": site.ports[:1], "smg": site.smg(routers),
                             "proxy": site.proxies(routers, 1, *PATIENT), "four proxies": site.proxies(routers, 4, *PATIENT)}
                     for size in args.sizes:
-                        yield from measure_delay(site, corpus, arms, size, args.turns)
+                        if "delay" in args.only:
+                            yield from measure_delay(site, corpus, arms, size, args.turns)
                         yield from measure_first_turns(site, corpus, arms, size)
             if "bursts" in args.only:
                 yield from measure_bursts(site, corpus, site.proxies(stack, 1))
@@ -238,14 +239,14 @@ def run(args: argparse.Namespace) -> Iterator[str]:
 
 
 def main() -> None:
-    parts = ["delay", "bursts", "templates", "eviction", "hybrid"]
+    parts = ["delay", "first-turns", "bursts", "templates", "eviction", "hybrid"]
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binary", type=Path, required=True, help="kvcluster binary to measure")
     parser.add_argument("--baseline", type=Path, help="another kvcluster binary, whose proxy runs beside it in templates")
     parser.add_argument("--templates", nargs="+", default=templates.TEMPLATES, help="names of trl's chat templates")
     parser.add_argument("--smg", type=Path, required=True, help="smg program")
     parser.add_argument("--tokenizer", type=Path, required=True, help="tokenizer.json of a model")
-    parser.add_argument("--only", nargs="+", choices=parts, default=parts, help="parts to run")
+    parser.add_argument("--only", nargs="+", choices=parts, default=parts, help="parts to run; delay includes first-turns")
     parser.add_argument("--sizes", nargs="+", type=int, default=[32_000, 100_000], help="mean tokens of a prompt, 1,000 to 100,000")
     parser.add_argument("--turns", type=int, default=32, help="later turns of a conversation, 4 to 100")
     parser.add_argument("--replicas", nargs="+", type=int, choices=range(1, 9), default=[1, 4], help="proxies in eviction and hybrid")

@@ -66,8 +66,9 @@ func (f Fields) TextParts(path string, seed uint64) (parts []uint64) {
 // omits. It returns nil unless those are at least worth, and reserve grants the memory.
 func (f Fields) Head(path string, keep, worth int, reserve func(bytes int) bool) (head Fields, omitted int) {
 	name := f.textField(path)
-	s := shortener{text: f[name].Raw, keep: keep}
-	if name == "" || len(s.text) < keep+worth {
+	s := shortener{text: f[name].Raw}
+	s.keep = withEscapes(s.text, keep)
+	if name == "" || len(s.text) < s.keep+worth {
 		return nil, 0
 	}
 	s.value("", s.text, 0)
@@ -77,6 +78,17 @@ func (f Fields) Head(path string, keep, worth int, reserve func(bytes int) bool)
 	head = maps.Clone(f)
 	head[name] = gjson.Parse(strings.Join(append(s.kept, s.text[s.done:]), ""))
 	return head, s.omitted
+}
+
+// withEscapes returns where some bytes of text end, if an escaped character counts as two. Many clients escape all
+// letters of other scripts.
+func withEscapes(text string, bytes int) (end int) {
+	for from := 0; from < bytes && bytes < len(text); {
+		escapes := strings.Count(text[from:bytes], `\u`)
+		from = bytes
+		bytes += escapes * len("0000")
+	}
+	return bytes
 }
 
 // BeforeMarker returns the tokens of a head up to its first marker, or nil if they show none. A text that looks like

@@ -75,6 +75,13 @@ func FuzzHead(f *testing.F) {
 	})
 }
 
+func TestEscapesDoNotShortenAHead(t *testing.T) {
+	_, head := headOf(t, CompletionsPath, `{"prompt":"`+strings.Repeat(`\u0436`, 5000)+`"}`, 2000)
+	if kept := strings.Index(head["prompt"].Str, marker); kept < 1900 || kept > 2000 {
+		t.Errorf("it has %d bytes", kept)
+	}
+}
+
 func TestMarkerIsFoundInAnyVocabulary(t *testing.T) {
 	tokens := []uint32{5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 6}
 	before := slices.Clone(tokens)

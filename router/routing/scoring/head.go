@@ -33,7 +33,7 @@ const (
 	// chunkTokens bounds the unit in which a lower tier holds a prompt. LMCache's default is 256.
 	chunkTokens = 1024
 	// maxTokenBytes is more than most texts have for each token.
-	maxTokenBytes = 6
+	maxTokenBytes = 8
 	// minOmitted bytes take vLLM about 25 ms, which is worth a further request.
 	minOmitted = 32 << 10
 	// headTurn is no trait of a message, and stands for the step from a head to its whole prompt.
@@ -188,7 +188,7 @@ func (p *pass) rememberHead() *prefix {
 		ofHead:    true,
 	}
 	head.refreshing.Store(true)
-	p.memory.replace(nil, head)
+	p.memory.replace(p.known.prefix, head)
 	return head
 }
 
@@ -201,11 +201,14 @@ func (p *pass) finishLater(request context.Context, held *budget.Body) {
 	later.Reserve = held.Charge
 	later.Background = true
 	later.Required = true
+	later.known = earlierTurns{}
 	head := p.rememberHead()
-	later.known.prefix = head
 	later.q = &scheduler.Request{}
 	later.out = &Result{scorer: p.Scorer, digest: p.out.digest, counted: p.out.counted}
 	go func() {
+		if head != nil { // if it is still there, the next turn replaces it
+			defer head.refreshing.Store(false)
+		}
 		// Many responses show nothing before their end.
 		tokenized := time.NewTimer(tokenizingTime(later.Bytes))
 		defer tokenized.Stop()
@@ -213,7 +216,6 @@ func (p *pass) finishLater(request context.Context, held *budget.Body) {
 		if later.ResponseHidden {
 			<-tokenized.C
 		} else if rank = awaitRank(request, served, tokenized.C); rank == 0 && request.Err() != nil {
-			later.memory.replace(head, nil)
 			held.Release()
 			return
 		}
@@ -233,7 +235,6 @@ func (p *pass) finishLater(request context.Context, held *budget.Body) {
 func (p *pass) finish() *Result {
 	tokens, err := p.cfg.Tokenize(p.ctx, p.Job)
 	if err != nil {
-		p.memory.replace(p.known.prefix, nil)
 		return nil
 	}
 	ids := tokens.IDs
@@ -253,7 +254,6 @@ func (p *pass) finish() *Result {
 			HeldBefore: *p.held,
 		})
 	}
-	p.known = earlierTurns{}
 	if len(p.history.Marks) == 0 { // only a plain prompt is found by its strides
 		p.q.Prompt = policy.NewPrompt(ids, p.namespace())
 	}

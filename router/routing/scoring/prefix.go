@@ -90,7 +90,7 @@ func (p *pass) byPrefix(ctx context.Context) bool {
 	p.informed = true
 	p.out.prefix = known.Digest
 	checkDue := p.turnChecks.trusted(p.kind())
-	if checkDue || float64(known.Bytes) < RefreshBelow*float64(last.Bytes) {
+	if checkDue || known.ofHead || float64(known.Bytes) < RefreshBelow*float64(last.Bytes) {
 		p.refresh(ctx)
 	}
 	return true
