@@ -2,7 +2,7 @@
 // bytes, and make the calls below. A request passes through five stages, one way:
 //
 //	parse     Call.Route       its route and key (call.go), body (body.go), fields, work and ranks (route.go)
-//	score     Scorer.Score     the index's scores for its remembered prefix or its tokens
+//	score     Scorer.Score     the index's scores for its remembered prefix, its head or its tokens
 //	book      Route.Next       the scheduler lists the ranks that health allows, and policy chooses one
 //	exchange  Attempt.Observe  the front end forwards it, and shows the response (attempt.go)
 //	account   Attempt.End      one Outcome feeds health, learning, metrics and reports (hits.go)

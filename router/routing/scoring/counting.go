@@ -9,6 +9,7 @@ import (
 )
 
 // The index explains misses from its queries (api.Misses), so exactly one query of each request must count there.
+// That of a prompt which was scored by its head follows later (head.go).
 
 // counting says when the query of a pass's whole prompt counts.
 type counting int

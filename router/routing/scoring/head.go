@@ -161,7 +161,7 @@ func deepest(found *api.RankScores) int {
 		tokens = max(tokens, run.Disk)
 	}
 	for _, own := range found.Prefixes {
-		tokens = max(tokens, own.FullAttention)
+		tokens = max(tokens, own.FullAttention, own.CPU, own.Disk, own.External)
 	}
 	return int(tokens)
 }
