@@ -64,8 +64,9 @@ type Decoder struct {
 	extra      []ExtraKey
 	objects    []Object
 	objectKeys arena[byte]
-	series     series // the open series of removals
-	released   int    // bytes released to the garbage collector since the last Rest
+	lastTokens decodedTokens // the batch's latest list that is still in the arena
+	series     series        // the open series of removals
+	released   int           // bytes released to the garbage collector since the last Rest
 	// announce, if set, is called for events before their batch is fully decoded; see Announce.
 	announce func(hasParent bool, parent uint64, hashes []uint64)
 
@@ -143,6 +144,7 @@ func (d *Decoder) reset() {
 	d.events, d.extra = d.events[:0], d.extra[:0]
 	d.hashes.reset()
 	d.tokens.reset()
+	d.lastTokens = decodedTokens{}
 	d.objects = d.objects[:0]
 	d.objectKeys.reset()
 }
@@ -155,6 +157,7 @@ func (d *Decoder) shrink() {
 	if n > d.cfg.Retain {
 		d.objects, d.objectKeys.list = nil, nil
 		d.series = series{}
+		d.lastTokens = decodedTokens{}
 		d.events, d.hashes.list, d.tokens.list, d.extra = nil, nil, nil, nil
 		d.released += n
 	}
@@ -375,6 +378,7 @@ func (d *Decoder) event(b []byte, i int) (int, error) {
 		}
 		d.hashes.rollback(hashes)
 		d.tokens.rollback(tokens)
+		d.lastTokens = decodedTokens{}
 		d.extra = d.extra[:extra]
 		return next, nil
 	}

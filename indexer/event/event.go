@@ -76,7 +76,8 @@ type Event struct {
 	// Tokens holds the token IDs of all blocks: len(Hashes) x BlockSize of them. Bigram pages have one more,
 	// because the pairs (t0,t1)(t1,t2).. are folded to t0 t1 t2 ... Tokens may be nil for a group that is not
 	// prefix-indexable. Such groups send few hashes for many tokens, and the decoder drops tokens that do not
-	// match the hashes. Values beyond 32 bits are folded into the upper half of that range.
+	// match the hashes. Values beyond 32 bits are folded into the upper half of that range. Events may share
+	// their tokens, so these must not be modified.
 	Tokens    []uint32
 	BlockSize uint32
 	// Lookahead is the number of tokens after each block that its hash covers (vLLM with

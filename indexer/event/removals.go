@@ -16,6 +16,7 @@ type removalForm struct {
 	head, tail []byte   // the bytes before and after the hash; they alias the payload
 	event      int      // index of the first such event in the batch
 	hashes     []uint64 // of all such events
+	successor  int      // the form of the event after the latest such one
 }
 
 // series holds the forms of consecutive single removals from one tier: one for each cache group.
@@ -36,21 +37,26 @@ func (f *removalForm) match(b []byte, i int) (hash uint64, next int, ok bool) {
 	return hash, next, ok && next <= len(b) && bytes.Equal(b[at:next], f.tail)
 }
 
-// extend consumes at most limit events that have one of the known forms, starting at offset i.
+// extend consumes at most limit events that have one of the known forms, starting at offset i. The groups evict in
+// a repeating order, so it first tries the form that followed the latest one before.
 func (s *series) extend(b []byte, i, limit int) (events, next int) {
+	form := s.forms[s.last].successor
 	for misses := 0; misses < s.n && events < limit; {
-		f := &s.forms[s.last]
+		f := &s.forms[form]
 		if hash, end, ok := f.match(b, i); ok {
 			f.hashes = append(f.hashes, hash)
+			s.forms[s.last].successor = form
+			s.last = form
+			form = f.successor
 			i = end
 			events++
 			misses = 0
 			continue
 		}
 		misses++
-		s.last++
-		if s.last == s.n {
-			s.last = 0
+		form++
+		if form == s.n {
+			form = 0
 		}
 	}
 	return events, i

@@ -1,13 +1,35 @@
 package event
 
 import (
+	"bytes"
 	"encoding/binary"
 	"fmt"
 	"math"
 )
 
-// tokenList reads token ids, flat or in pairs, into the arena.
+// decodedTokens is a list of token ids, and the offsets of its encoding in the payload.
+type decodedTokens struct {
+	tokens   []uint32
+	pairs    bool
+	from, to int
+}
+
+// tokenList reads token ids, flat or in pairs. vLLM repeats a store's tokens for each cache group, so a list with the
+// same bytes as the previous one shares its result.
 func (d *Decoder) tokenList(b []byte, i int) (tokens []uint32, pairs bool, next int, err error) {
+	last := &d.lastTokens
+	if last.tokens != nil && bytes.HasPrefix(b[i:], b[last.from:last.to]) {
+		return last.tokens, last.pairs, i + last.to - last.from, nil
+	}
+	tokens, pairs, next, err = d.newTokenList(b, i)
+	if tokens != nil {
+		*last = decodedTokens{tokens: tokens, pairs: pairs, from: i, to: next}
+	}
+	return tokens, pairs, next, err
+}
+
+// newTokenList reads a list into the arena.
+func (d *Decoder) newTokenList(b []byte, i int) (tokens []uint32, pairs bool, next int, err error) {
 	n, next, ok := arrayHeader(b, i)
 	if !ok {
 		return nil, false, i, errShape
