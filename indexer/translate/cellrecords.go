@@ -12,8 +12,15 @@ func (y *hybrid) countRecord(c *cell) countRecord {
 	return countRecord{count: c.count, tier: c.column.tier(), pathOnly: y.pathOnly, group: y.groups[c.column.group()]}
 }
 
+// encode equals countRecord(c).encode().
+func (y *hybrid) encode(c *cell) encodedCount {
+	e := y.records[c.column]
+	e.word |= uint64(c.count)
+	return e
+}
+
 // cellOf returns the cell that a stored record repeats, if its block is mapped and it has no record yet.
-func (t *Translator) cellOf(r record) *cell {
+func (t *Translator) cellOf(r *record) *cell {
 	y := t.hybrid
 	if y == nil {
 		return nil
@@ -23,23 +30,24 @@ func (t *Translator) cellOf(r record) *cell {
 		return nil
 	}
 	for c := range y.cells.all(y.list(n)) {
-		if c.record == 0 && y.countRecord(c).encode() == r.encodedCount {
+		if c.record == 0 && y.encode(c) == r.encodedCount {
 			return c
 		}
 	}
 	return nil
 }
 
-// attachRecord attaches a stored record to its cell, which may be nil. It returns false if that is impossible.
-func (t *Translator) attachRecord(r record, c *cell) bool {
+// attachRecord attaches the record at a position of a run to its cell, which may be nil. It returns false if that is
+// impossible.
+func (t *Translator) attachRecord(run uint32, pos uint16, c *cell) bool {
 	if c == nil {
 		return false
 	}
-	if r.run > maxAttachedRun {
+	if run > maxAttachedRun {
 		c.record = 0
 		return false
 	}
-	c.record = r.run*ledgerRun + uint32(r.pos)
+	c.record = run*ledgerRun + uint32(pos)
 	t.ledger.attached++
 	return true
 }
@@ -53,16 +61,22 @@ func (t *Translator) newCellRecords(nodes []node) []newRecord {
 	y := t.hybrid
 	fresh := t.scratch.records[:0]
 	for _, n := range nodes {
-		if y.tiers(n) == 0 {
+		if n.id == 0 {
 			continue
 		}
-		for c := range y.cells.all(y.list(n)) {
-			if c.count == 0 || c.record != 0 || t.ledger.lists(n.hash, y.countRecord(c).encode()) {
+		for c := range y.cells.all(y.list(n)) { // none if the block has been unmapped since
+			if c.count == 0 || c.record != 0 || len(t.ledger.records) > 0 && t.ledger.lists(n.hash, y.encode(c)) {
 				continue
 			}
 			c.record = awaitsRecord
-			r := record{hash: n.hash, encodedCount: y.countRecord(c).encode(), part: t.runOf(n.id).part}
-			fresh = append(fresh, newRecord{r, c})
+			// The fields are written in place, because copying a struct right after it was built stalls the CPU.
+			fresh = append(fresh, newRecord{})
+			r := &fresh[len(fresh)-1]
+			r.hash = n.hash
+			r.encodedCount = y.records[c.column]
+			r.word |= uint64(c.count)
+			r.part = t.runOf(n.id).part
+			r.cell = c
 		}
 	}
 	return fresh
@@ -76,11 +90,11 @@ func (l *ledger) lists(h uint64, e encodedCount) bool {
 // dropAttached drops the record of a cell whose count is about to become 0. The caller must call flushRanges
 // afterwards.
 func (t *Translator) dropAttached(h uint64, c *cell) {
-	if c == nil || c.record == 0 {
+	if c.record == 0 {
 		return
 	}
-	t.ledger.dropped = append(t.ledger.dropped, droppedRecord{h, t.runs.at(c.record / ledgerRun).part})
-	t.dropRecord(c.record/ledgerRun, int(c.record%ledgerRun), t.hybrid.countRecord(c).encode().blocks())
+	t.scratch.dropped = append(t.scratch.dropped, droppedRecord{h, t.runs.at(c.record / ledgerRun).part})
+	t.dropRecord(c.record/ledgerRun, int(c.record%ledgerRun), t.hybrid.encode(c).blocks())
 	t.ledger.attached--
 	c.record = 0
 }
@@ -95,11 +109,11 @@ type droppedRecord struct {
 // dropped in this batch. Otherwise their counts would be recorded only if the block was removed before its groups.
 func (t *Translator) recallHomes() {
 	l := t.ledger
-	if !t.recordsDoubts() || !slices.ContainsFunc(t.hybrid.visited, t.lacksHome) {
+	if !t.recordsDoubts() || !slices.ContainsFunc(t.scratch.visited, t.lacksHome) {
 		return
 	}
 	l.recalled = map[uint64]uint16{}
-	for _, r := range l.dropped {
+	for _, r := range t.scratch.dropped {
 		if t.lacksHome(node{hash: r.hash}) {
 			l.recalled[r.hash] = r.part
 			l.touch(r.hash)
@@ -122,7 +136,7 @@ func (t *Translator) detachRecord(n node, c *cell) {
 	run := c.record / ledgerRun
 	t.ledger.list(record{
 		hash:         n.hash,
-		encodedCount: t.hybrid.countRecord(c).encode(),
+		encodedCount: t.hybrid.encode(c),
 		run:          run,
 		pos:          uint16(c.record % ledgerRun),
 		part:         t.runs.at(run).part,

@@ -75,10 +75,12 @@ func (t *cellTable) all(l cellList) iter.Seq[*cell] {
 
 // find returns the list's cell of a column, or nil.
 func (t *cellTable) find(l cellList, col column) *cell {
-	for c := range t.all(l) {
+	for i := l.first(); i != 0; {
+		c := t.at(i)
 		if c.column == col {
 			return c
 		}
+		i = c.next
 	}
 	return nil
 }
@@ -112,26 +114,30 @@ func (t *cellTable) grow() uint32 {
 func (t *cellTable) prune(l cellList) cellList {
 	first := l.first()
 	for link := &first; *link != 0; {
-		i := *link
-		c := t.at(i)
-		if c.state() != (state{}) {
+		if c := t.at(*link); c.state() != (state{}) {
 			link = &c.next
-			continue
+		} else {
+			*link = t.freeCell(*link)
 		}
-		*link = c.next
-		c.next = t.free
-		t.free = i
-		t.live--
 	}
 	return l&queued | cellList(first)
 }
 
 // release frees the cells of a list, which must have no attached record.
 func (t *cellTable) release(l cellList) {
-	for c := range t.all(l) {
-		*c = cell{next: c.next}
+	for i := l.first(); i != 0; {
+		i = t.freeCell(i)
 	}
-	t.prune(l)
+}
+
+// freeCell frees a cell, and returns the next of its list.
+func (t *cellTable) freeCell(i uint32) (next uint32) {
+	c := t.at(i)
+	next = c.next
+	c.next = t.free
+	t.free = i
+	t.live--
+	return next
 }
 
 // reset frees all cells and releases the memory.

@@ -1,10 +1,17 @@
 package translate
 
 import (
+	"math/bits"
 	"slices"
 
 	"github.com/kvcluster/kvcluster/indexer"
 )
+
+// beginHybridBatch moves the queue into the goroutine's buffer, which is in the CPU cache. endHybridBatch returns it.
+func (t *Translator) beginHybridBatch() {
+	t.hybrid.dirty = append(t.scratch.dirty[:0], t.hybrid.dirty...)
+	t.scratch.dirty = nil
+}
 
 // refreshCheckpoints recomputes the nodes that changed in this batch, and the nodes that depend on them.
 func (t *Translator) refreshCheckpoints() {
@@ -15,9 +22,11 @@ func (t *Translator) refreshCheckpoints() {
 		}
 	}
 	y.postponed = nil
-	for _, h := range y.dirty {
-		if t.ledger != nil && (y.placed > 0 || len(t.ledger.records[h]) > 0) {
-			t.ledger.touch(h)
+	if l := t.ledger; l != nil && y.placed+len(l.records) > 0 {
+		for _, n := range y.dirty {
+			if y.placed > 0 || len(l.records[n.hash]) > 0 {
+				l.touch(n.hash)
+			}
 		}
 	}
 	slices.Reverse(y.dirty) // a stack, which grows during the loop
@@ -29,16 +38,16 @@ func (t *Translator) refreshCheckpoints() {
 		}
 		y.lostChild = y.lostChild[:0]
 		if last := len(y.dirty) - 1; last >= 0 {
-			n := y.node(y.dirty[last])
+			n, ok := y.requeued(y.dirty[last])
 			y.dirty = y.dirty[:last]
-			t.refreshPath(n)
+			if ok {
+				t.refreshPath(n)
+			}
 		}
 	}
 	// A streak may have changed twice. Emit only its final value, because an heir must not write to a partition
 	// in which nothing changes.
-	for _, n := range y.visited {
-		t.setCheckpoints(n)
-	}
+	t.setAllCheckpoints(t.scratch.visited)
 	t.flushRanges()
 	t.recallHomes()
 	for _, h := range y.unmapped {
@@ -49,57 +58,85 @@ func (t *Translator) refreshCheckpoints() {
 // endHybridBatch records the new counts of the refreshed nodes, and releases what the batch has used.
 func (t *Translator) endHybridBatch() {
 	y := t.hybrid
+	s := t.scratch
 	if t.ledger != nil {
-		t.storeFresh(t.newCellRecords(y.visited))
-		t.ledger.dropped = reuse(t.ledger.dropped)
+		t.storeFresh(t.newCellRecords(s.visited))
 		t.ledger.recalled = nil
 	}
-	y.dirty = reuse(y.dirty)
-	y.visited = reuse(y.visited)
+	s.dirty = reuseShared(y.dirty)
+	y.dirty = nil
+	s.visited = reuseShared(s.visited)
+	s.dropped = reuseShared(s.dropped)
+	t.blocks.annexMoved = false
 	y.unmapped = reuse(y.unmapped)
 	y.lostChild = reuse(y.lostChild)
 	y.unplaced = shrunk(y.unplaced, &y.peakUnplaced)
 	y.compactCells()
 }
 
-// refreshPath refreshes a queued node after the queued ancestors directly above it, so that most nodes are
-// computed once.
+// refreshPath refreshes a queued node with the queued nodes directly above it and after it in its run. It begins at
+// the top, so that most nodes are computed once.
 func (t *Translator) refreshPath(n node) {
 	y := t.hybrid
-	first := len(y.visited)
-	for ok := true; ok && y.unmark(n); n, ok = y.parent(n) {
-		y.visited = append(y.visited, n)
-		if n.id == 0 {
-			break
-		}
-	}
-	path := y.visited[first:]
-	slices.Reverse(path)
+	s := t.scratch
+	first := len(s.visited)
+	s.visited = y.takePath(s.visited, n)
+	path := s.visited[first:]
+	s.own = y.states(s.own, 0)
+	s.above = y.states(s.above, 0)
+	var prev uint32
 	for i, n := range path {
+		if n.id != 0 {
+			if prev != 0 && y.blocks.before(n.id, y.blocks.liveBits(n.id>>2)) == prev {
+				s.above, s.own = s.own, s.above
+			} else {
+				s.above = y.statesAbove(s.above, n)
+			}
+		}
 		var next uint32
 		if i+1 < len(path) {
 			next = path[i+1].id
 		}
 		t.refresh(n, next)
+		prev = n.id
 	}
 }
 
+// takePath unmarks the nodes for refreshPath, and appends them to dst from the top.
+func (y *hybrid) takePath(dst []node, n node) []node {
+	first := len(dst)
+	for above, ok := n, true; ok && y.unmark(above); above, ok = y.parent(above) {
+		dst = append(dst, above)
+		if above.id == 0 {
+			break
+		}
+	}
+	if len(dst) == first || n.id == 0 {
+		return dst
+	}
+	slices.Reverse(dst[first:])
+	m := y.blocks
+	for id := m.after(n.id, m.liveBits(n.id>>2)); id != 0 && *m.cells(id)&queued != 0; id = m.after(id, m.liveBits(id>>2)) {
+		*m.cells(id) &^= queued
+		dst = append(dst, y.nodeAt(id))
+	}
+	return dst
+}
+
 // refresh recomputes one node, and marks its children if it changed. It frees what the node no longer needs.
-// next is the child that the caller refreshes anyway, or 0.
+// next is the child that the caller refreshes anyway, or 0. Scratch.above must have the parent's states if n is mapped.
 func (t *Translator) refresh(n node, next uint32) {
 	y := t.hybrid
 	if y.pathOnly && !y.heldIn(n, indexer.Device) && y.isLeaf(n) && !t.postpone(n) {
-		t.setTier(n, indexer.Device, false)
+		t.dropTier(n, indexer.Device)
 		t.pool.remove(n.hash)
 	}
-	if n.id != 0 && y.tiers(n)&residentTiers == 0 {
-		t.setCheckpoints(n) // drops them, which unmaps the block
+	if n.id != 0 && !y.blocks.isResident(n.id) {
+		t.setCheckpoints(n.id>>2, 1<<(n.id&3)) // drops them, which unmaps the block
 		t.ledger.touch(n.hash)
 		n.id = 0
 	}
-	changed := y.refreshStreaks(n)
-	y.setList(n, y.cells.prune(y.list(n))&^queued)
-	if changed {
+	if y.refreshStreaks(n, t.scratch.above, t.scratch.own) {
 		for child := range y.children(n) {
 			if child.id != next {
 				y.mark(child)
@@ -114,23 +151,30 @@ func (t *Translator) refresh(n node, next uint32) {
 	}
 }
 
-// refreshStreaks computes the streaks of a node from those of its parent, and reports whether any changed.
-func (y *hybrid) refreshStreaks(n node) (changed bool) {
-	y.own = y.states(y.own, y.list(n))
-	if n.id != 0 {
-		y.above = y.statesAbove(y.above, n)
+// refreshStreaks computes the states of a node from those of its parent, and reports whether any changed. It copies them
+// to own, frees the cells of those that are zero, and unmarks the node.
+func (y *hybrid) refreshStreaks(n node, above, own []state) (changed bool) {
+	for i := range own {
+		own[i] = state{}
+		if y.spans && n.id != 0 && above[i].streak > 0 && y.groups[column(i).group()].Span > 0 {
+			y.edit(n, column(i))
+		}
 	}
-	for i, was := range y.own {
-		s := state{count: was.count}
+	list := y.list(n)
+	needless := list&queued != 0
+	for c := range y.cells.all(list) {
+		s := state{count: c.count}
 		if n.id != 0 {
-			s = y.nextState(n, column(i), was.count, y.above[i])
+			s = y.nextState(n, c.column, c.count, above[c.column])
 		}
-		if s != was {
-			c := y.edit(n, column(i))
-			c.offset = s.offset
-			c.streak = s.streak
-			changed = true
-		}
+		changed = changed || s != c.state()
+		needless = needless || s == state{}
+		c.offset = s.offset
+		c.streak = s.streak
+		own[c.column] = s
+	}
+	if needless {
+		y.setList(n, y.cells.prune(list)&^queued)
 	}
 	return changed
 }
@@ -161,7 +205,7 @@ func (y *hybrid) statesAbove(buf []state, n node) []state {
 
 // nextState computes one state of a mapped node from that of its parent.
 func (y *hybrid) nextState(n node, col column, count uint8, above state) state {
-	group := y.groups[col.group()]
+	group := &y.groups[col.group()]
 	s := state{count: count}
 	atEnd := above.offset+1 >= group.Span // the group's next block ends here
 	// A further full-attention group may hold a partial block, which does not end the streak.
@@ -172,7 +216,10 @@ func (y *hybrid) nextState(n node, col column, count uint8, above state) state {
 		}
 		return s
 	}
-	held := y.heldPieces(n.hash, col.group(), col.tier())
+	held := uint32(1)
+	if group.Split > 0 {
+		held = y.heldPieces(n.hash, col.group(), col.tier())
+	}
 	if !atEnd || held < uint32(group.Split) {
 		above.streak = 0
 	}
@@ -190,25 +237,79 @@ func (t *Translator) tiersOf(h uint64) indexer.TierMask {
 	return 0
 }
 
-// setCheckpoints claims or drops the checkpoints of a node according to its streaks.
-func (t *Translator) setCheckpoints(n node) {
-	y := t.hybrid
-	tiers := y.tiers(n)
-	if tiers == 0 {
+// setAllCheckpoints calls setCheckpoints for the units of some nodes.
+func (t *Translator) setAllCheckpoints(nodes []node) {
+	var u, set uint32
+	for _, n := range nodes {
+		if n.id == 0 {
+			continue
+		}
+		if n.id>>2 != u {
+			t.setCheckpoints(u, set)
+			u = n.id >> 2
+			set = 0
+		}
+		set |= 1 << (n.id & 3)
+	}
+	t.setCheckpoints(u, set)
+}
+
+// setCheckpoints claims or drops the checkpoints of some positions of a unit according to their streaks.
+func (t *Translator) setCheckpoints(u, set uint32) {
+	if set == 0 {
 		return
 	}
-	var windows [2]int // by tier: the groups that hold their whole window
-	for c := range y.cells.all(y.list(n)) {
-		if c.count > 0 && c.streak == y.groups[c.column.group()].Window {
-			windows[c.column.tier()]++
+	y := t.hybrid
+	m := &t.blocks
+	for tier, complete := range y.wholeWindows(u, set) {
+		checkpoint := checkpointOf[tier]
+		complete &= m.tierBits(u, indexer.Tier(tier))
+		change := complete ^ m.tierBits(u, checkpoint)&set
+		if y.inherited {
+			change &^= complete
+		}
+		for left := change; left != 0 && t.heir != nil; left &= left - 1 {
+			if t.postpone(y.firstOf(u, left)) {
+				change &^= left & -left
+			}
+		}
+		t.claimUnit(u, change&complete, checkpoint)
+		for left := change &^ complete; left != 0; left &= left - 1 {
+			t.dropTier(y.firstOf(u, left), checkpoint)
 		}
 	}
-	for tier := range indexer.Tier(2) {
-		complete := tiers.Has(tier) && len(y.groups) > 0 && windows[tier] == len(y.groups)
-		withheld := complete && y.inherited
-		if complete != tiers.Has(checkpointOf[tier]) && !withheld && !t.postpone(n) {
-			t.setTier(n, checkpointOf[tier], complete)
+}
+
+// wholeWindows returns, by tier, those of a unit's positions at which every group holds its whole window.
+func (y *hybrid) wholeWindows(u, set uint32) (complete [2]uint32) {
+	for ; set != 0 && len(y.groups) > 0; set &= set - 1 {
+		var groups [2]int
+		for c := range y.cells.all(y.blocks.annex(u).cells[bits.TrailingZeros32(set)&3]) {
+			if c.count > 0 && c.streak == y.groups[c.column.group()].Window {
+				groups[c.column.tier()]++
+			}
 		}
+		for tier := range groups {
+			if groups[tier] == len(y.groups) {
+				complete[tier] |= set & -set
+			}
+		}
+	}
+	return complete
+}
+
+// claimUnit adds the host tier or a lower one to live positions of a unit that lack it.
+func (t *Translator) claimUnit(u, set uint32, tier indexer.Tier) {
+	if set == 0 {
+		return
+	}
+	m := &t.blocks
+	m.lowerWord(u)[u%chunkUnits] |= uint16(set) << (4 * (tier - 1))
+	t.stats.Held[tier] += uint64(bits.OnesCount32(set))
+	run := m.run(u << 2)
+	for ; set != 0; set &= set + set&-set {
+		first := firstRange[set&wholeUnit]
+		t.addRange(indexer.OpClaim, tier, run, t.runs.at(run), m.pos(u<<2)+int(first.from), int(first.n))
 	}
 }
 
@@ -231,18 +332,22 @@ func (t *Translator) postpone(n node) bool {
 // that name, and an heir would find it loose.
 func (t *Translator) dropCheckpoint(n node, tier indexer.Tier) {
 	if tier <= indexer.Host && !t.hybrid.tiers(n).Has(tier) {
-		t.setTier(n, checkpointOf[tier], false)
+		t.dropTier(n, checkpointOf[tier])
 	}
 }
 
-// setTier claims or drops one tier of a hash, if it is mapped. The caller must call flushRanges afterwards.
-func (t *Translator) setTier(n node, tier indexer.Tier, held bool) {
-	id := n.id
-	if id == 0 || t.blocks.tiers(id).Has(tier) == held {
-		return
+// dropCheckpoints is dropCheckpoint for the positions of a unit that are about to leave the device or host tier.
+func (t *Translator) dropCheckpoints(u, leaving uint32, tier indexer.Tier) {
+	checkpoint := checkpointOf[tier]
+	if dead := leaving & t.blocks.tierBits(u, checkpoint); dead != 0 {
+		t.dropUnit(u, dead, checkpoint, true)
 	}
-	if held {
-		t.addTier(id, tier)
+}
+
+// dropTier drops one tier of a hash, if it is mapped. The caller must call flushRanges afterwards.
+func (t *Translator) dropTier(n node, tier indexer.Tier) {
+	id := n.id
+	if id == 0 || !t.blocks.tiers(id).Has(tier) {
 		return
 	}
 	if t.blocks.tiers(id) == tier.Mask() {

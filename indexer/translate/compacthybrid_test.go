@@ -205,3 +205,78 @@ func TestHybridSlotsAreCompact(t *testing.T) {
 		})
 	}
 }
+
+// A window that retains every block gets one record for each step of decoding.
+func TestRecordsOfConsecutiveBatchesShareARun(t *testing.T) {
+	tr := New(splitConfig)
+	defer tr.Close()
+	batch := func(events func()) (stores []indexer.Op) {
+		beginHybrid(tr, tr.seq+1, false, []Group{{ID: 1, Window: 4}})
+		events()
+		err := tr.End(func(f indexer.Frame) error {
+			var op indexer.Op
+			for at := f.Next(0, &op); at != 0; at = f.Next(at, &op) {
+				if op.Kind == indexer.OpStore && op.Locals[0] != op.Engines[0] {
+					stores = append(stores, op)
+				}
+			}
+			return f.Validate()
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return stores
+	}
+	last := uint64(0)
+	decode := func(wantStart uint32) {
+		t.Helper()
+		last++
+		h := []uint64{last}
+		stores := batch(func() {
+			tr.Store(Store{HasParent: last > 1, Parent: last - 1, Engines: h, Content: blockhash.Content{Locals: h}})
+			tr.StoreGroup(1, indexer.Device, h, CountAlways)
+		})
+		if len(stores) != 1 || stores[0].Start != wantStart {
+			t.Fatalf("block %d has the records %+v, want one at position %d", last, stores, wantStart)
+		}
+	}
+	for i := range uint32(ledgerTail + 3) {
+		decode(i % ledgerTail)
+	}
+	batch(func() { tr.RemoveGroup(1, indexer.Device, []uint64{last - 1}) })
+	decode(3)
+	batch(func() { tr.RemoveGroup(1, indexer.Device, []uint64{last}) })
+	decode(0) // a run continues only at a live position
+	batch(func() { tr.Clear(indexer.AllTiers) })
+	last = 0
+	decode(0)
+}
+
+// A removal may move units while their blocks wait for the refresh.
+func TestCheckpointsOfBlocksThatMoveWithinABatch(t *testing.T) {
+	const evicted, kept = 4000, 40
+	tr := New(splitConfig)
+	defer tr.Close()
+	hashes := make([]uint64, evicted+kept)
+	for i := range hashes {
+		hashes[i] = uint64(i) + 1
+	}
+	beginHybrid(tr, 1, false, []Group{{ID: 1, Window: 1}})
+	for path := range slices.Chunk(hashes, evicted) {
+		tr.Store(Store{Engines: path, Content: blockhash.Content{Locals: path}})
+	}
+	endBatch(t, tr)
+
+	tr.Begin(2)
+	tr.StoreGroup(1, indexer.Device, hashes[evicted:], CountAlways)
+	before := tr.blocks.find(hashes[evicted])
+	// The blocks that remain keep every chunk in use.
+	tr.Remove(indexer.Device, slices.DeleteFunc(slices.Clone(hashes[:evicted]), func(h uint64) bool { return h%100 == 0 }))
+	if tr.blocks.find(hashes[evicted]) == before {
+		t.Fatal("the removal has moved no unit")
+	}
+	endBatch(t, tr)
+	if got := tr.stats.Held[indexer.DeviceCheckpoint]; got != kept {
+		t.Errorf("%d checkpoints, want %d", got, kept)
+	}
+}

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/cpucache"
 )
 
 // Group is a sliding-window or Mamba cache group, or a further full-attention group.
@@ -35,7 +36,9 @@ const (
 // the blocks at which the engine can resume, which queries read (indexer.HybridAnchor). The groups use the
 // same hashes as the full-attention group, whose stores determine the positions.
 type hybrid struct {
-	groups []Group // in the order in which they were added
+	groups  []Group        // in the order in which they were added
+	records []encodedCount // by column: the ledger record of a cell, without its count
+	spans   bool           // some group has larger blocks, and carries its streak into blocks that it does not hold
 	// pathOnly is set if there is no full-attention group. The device tier then holds a block only while some
 	// group holds that block or one of its descendants.
 	pathOnly bool
@@ -56,14 +59,12 @@ type hybrid struct {
 	unfinished map[pieceKey][]uint64 // the pieces that end a store inside a block, by the last of them
 
 	// The work for the end of the batch.
-	dirty     []uint64 // hashes to refresh
+	dirty     []node   // the queued nodes, as they were then; see requeued. In a batch, this is Scratch.dirty.
 	unmapped  []uint64 // hashes that left their last tier
 	lostChild []uint64 // their parents, if pathOnly is set
 	postponed []uint64 // hashes to refresh again in the next batch
 
-	offsets    []bool  // buffer of heldPieces
-	visited    []node  // buffer of refreshCheckpoints
-	own, above []state // buffers of refreshStreaks
+	offsets []bool // buffer of heldPieces
 }
 
 // checkpointOf maps the device and host tiers to the tiers that represent their checkpoints.
@@ -75,6 +76,7 @@ const residentTiers indexer.TierMask = 1<<indexer.Device | 1<<indexer.Host
 func (t *Translator) newHybrid() *hybrid {
 	y := &hybrid{blocks: &t.blocks, cells: cellTable{mem: t.cfg.Memory}}
 	y.reset()
+	t.blocks.useAnnexes()
 	return y
 }
 
@@ -176,6 +178,10 @@ func (y *hybrid) add(g Group) bool {
 		return false
 	}
 	y.groups = append(y.groups, g)
+	y.spans = y.spans || g.Span > 0
+	for tier := range indexer.Tier(2) {
+		y.records = append(y.records, countRecord{tier: tier, pathOnly: y.pathOnly, group: g}.encode())
+	}
 	y.markAll()
 	return true
 }
@@ -204,20 +210,25 @@ func (t *Translator) changeGroup(id uint16, tier indexer.Tier, engines []uint64,
 		return out
 	}
 	col := columnOf(g, tier)
-	for _, h := range engines {
+	var ids []uint32
+	for i, h := range engines {
+		if i%removeBatch == 0 {
+			ids = t.lookupCells(engines[i:min(i+removeBatch, len(engines))])
+		}
 		if y.placed > 0 {
 			t.changePieces(pieceKey{h, g}, tier, change)
 		}
-		n := y.node(h)
+		n := node{h, ids[i%removeBatch]}
 		switch {
 		case t.heir != nil && t.stateHasBatch(h):
 			out.Settled++
 		case y.knows(n):
-			count := change(y.count(n, col))
+			c := y.edit(n, col)
+			count := change(c.count)
 			if count == 0 {
-				t.dropAttached(h, y.cells.find(y.list(n), col))
+				t.dropAttached(h, c)
 			}
-			t.setCount(n, col, count)
+			t.setCellCount(n, c, count)
 			if tier == indexer.Device && count == maxCopies {
 				t.copies.markUncounted(h)
 			}
@@ -231,6 +242,25 @@ func (t *Translator) changeGroup(id uint16, tier indexer.Tier, engines []uint64,
 	t.flushRanges()
 	t.count(&out)
 	return out
+}
+
+// lookupCells is lookupAll, and loads the blocks' first cells into the CPU cache, so that those misses overlap.
+func (t *Translator) lookupCells(engines []uint64) (ids []uint32) {
+	if t.blocks.len() == 0 {
+		ids = sized(&t.scratch.ids, len(engines))
+		clear(ids)
+		return ids
+	}
+	ids = t.lookupAll(engines)
+	for _, id := range ids {
+		if id == 0 {
+			continue
+		}
+		if first := t.blocks.cells(id).first(); first != 0 {
+			cpucache.Prefetch(t.hybrid.cells.at(first))
+		}
+	}
+	return ids
 }
 
 func (t *Translator) changePieces(key pieceKey, tier indexer.Tier, change func(uint8) uint8) {
@@ -249,11 +279,11 @@ func (t *Translator) clearGroups(tier indexer.Tier, dropped bool) {
 		return
 	}
 	y.markAll()
-	for _, h := range y.dirty {
-		if !t.stateHasBatch(h) {
-			t.forgetCounts(y.node(h), mask)
+	for _, n := range y.dirty {
+		if !t.stateHasBatch(n.hash) {
+			t.forgetCounts(y.node(n.hash), mask)
 		}
-		t.dropCheckpoint(y.node(h), tier)
+		t.dropCheckpoint(y.node(n.hash), tier)
 	}
 	t.flushRanges()
 }
@@ -269,10 +299,13 @@ func (y *hybrid) holdsAny(tiers indexer.TierMask) bool {
 func (t *Translator) inheritState(h uint64, c countRecord) bool {
 	y := t.inheritHybrid()
 	otherMode := len(y.groups) > 0 && y.pathOnly != c.pathOnly
-	if c.tier > indexer.Host || otherMode || !y.add(c.group) {
+	if c.tier > indexer.Host || otherMode {
 		return false
 	}
 	y.pathOnly = c.pathOnly
+	if !y.add(c.group) {
+		return false
+	}
 	g := y.group(c.group.ID)
 	switch {
 	case c.offset == 0:
@@ -297,6 +330,13 @@ func (t *Translator) inheritHybrid() *hybrid {
 // isCheckpoint reports whether the tier represents checkpoints in this slot. Events must not change such a tier.
 func (t *Translator) isCheckpoint(tier indexer.Tier) bool {
 	return t.hybrid != nil && slices.Contains(checkpointOf[:], tier)
+}
+
+// hybridOnDevice reports whether the slot is hybrid, and a removal from the device unmaps any of its blocks.
+func (t *Translator) hybridOnDevice() bool {
+	held := &t.stats.Held
+	onHost := held[indexer.Host]+held[indexer.HostCheckpoint] > 0
+	return t.hybrid != nil && !onHost && held[indexer.Device] == uint64(t.blocks.len())
 }
 
 // placeHybrid links the n blocks that mapRun has just mapped. For a root store, it sets the parent's anchor to

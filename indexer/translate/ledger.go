@@ -17,7 +17,9 @@ type ledger struct {
 	attached int                 // number of those that are attached
 	dirty    []uint64            // hashes whose records may have to change in this batch; but see newCellRecords
 
-	dropped  []droppedRecord   // the attached records that this batch has dropped
+	// tails has the run that the next records extend, by index in partTable, or 0. Its last record is stored (rule N3).
+	tails []uint32
+
 	recalled map[uint64]uint16 // the result of recallHomes, until the batch has ended
 }
 
@@ -32,6 +34,9 @@ type record struct {
 const (
 	// ledgerRun limits the blocks of one run, because a run's storage is freed only with its last record.
 	ledgerRun = 64
+	// ledgerTail limits a run that later batches extend. Their records may be dropped at very different times, so the
+	// storage that one of them keeps should not exceed by much what a run of its own takes.
+	ledgerTail = 16
 	// hashBytes and recordBytes estimate the memory for a described hash, and for each of its records.
 	hashBytes   = 64
 	recordBytes = 48
@@ -63,6 +68,13 @@ func (l *ledger) home(h uint64) (part uint16, ok bool) {
 	return part, ok
 }
 
+func (l *ledger) tail(part uint16) uint32 {
+	if int(part) < len(l.tails) {
+		return l.tails[part]
+	}
+	return 0
+}
+
 // reset forgets all records. The caller must retire their runs and send a clear to the owners.
 func (l *ledger) reset() {
 	if l != nil {
@@ -78,12 +90,12 @@ func (l *ledger) bytes() uint64 {
 }
 
 // addRecord registers a stored record. c is the cell that it repeats, or nil if that is unknown.
-func (t *Translator) addRecord(r record, c *cell) {
+func (t *Translator) addRecord(r *record, c *cell) {
 	if c == nil {
 		c = t.cellOf(r)
 	}
-	if !t.attachRecord(r, c) {
-		t.ledger.list(r)
+	if !t.attachRecord(r.run, r.pos, c) {
+		t.ledger.list(*r)
 	}
 	t.runs.at(r.run).records++
 	t.ledger.count++
@@ -95,6 +107,9 @@ func (t *Translator) dropRecord(run uint32, pos, blocks int) {
 	rec := t.runs.at(run)
 	t.addRange(indexer.OpDrop, indexer.Device, run, rec, pos, blocks)
 	t.ledger.count--
+	if pos+blocks == rec.length() && t.ledger.tail(rec.part) == run {
+		t.ledger.tails[rec.part] = 0
+	}
 	rec.records--
 	if rec.records == 0 {
 		t.namespaces.release(0)

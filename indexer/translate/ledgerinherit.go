@@ -42,7 +42,7 @@ func (t *Translator) inheritRecords(part uint32, of []indexer.Extent) error {
 		if err := t.inheritCount(r); err != nil {
 			return err
 		}
-		t.addRecord(r, nil)
+		t.addRecord(&r, nil)
 		blocks = blocks[r.blocks():]
 	}
 	return nil

@@ -94,7 +94,7 @@ func (t *Translator) takeRecords(dst []record, h uint64, obsolete func(record) b
 	l := t.ledger
 	left := slices.DeleteFunc(l.records[h], func(r record) bool {
 		if !obsolete(r) {
-			return t.attachRecord(r, t.cellOf(r))
+			return t.attachRecord(r.run, r.pos, t.cellOf(&r))
 		}
 		dst = append(dst, r)
 		return true
@@ -119,11 +119,11 @@ func (t *Translator) dropRecords(records []record) {
 // storeFresh stores records in as few runs as possible. Those of one cache group keep their order and stay
 // together, so that an eviction drops them as one range.
 func (t *Translator) storeFresh(fresh []newRecord) {
-	order := func(a, b newRecord) int {
-		return cmp.Or(cmp.Compare(a.part, b.part), cmp.Compare(a.word>>8, b.word>>8))
-	}
-	if !slices.IsSortedFunc(fresh, order) {
-		slices.SortStableFunc(fresh, order)
+	for i := 1; i < len(fresh); i++ {
+		if fresh[i].compare(&fresh[i-1].record) < 0 {
+			slices.SortStableFunc(fresh, func(a, b newRecord) int { return a.compare(&b.record) })
+			break
+		}
 	}
 	for left := fresh; len(left) > 0; {
 		n := 0
@@ -134,18 +134,45 @@ func (t *Translator) storeFresh(fresh []newRecord) {
 		t.storeRecords(left[:n], blocks)
 		left = left[n:]
 	}
-	t.scratch.records = reuse(fresh)
+	clear(fresh) // the cells may be released
+	t.scratch.records = reuseShared(fresh)
 }
 
-// storeRecords stores records of one partition as a new run of that many blocks.
+// compare orders records by partition, and then by group and tier.
+func (r *record) compare(o *record) int {
+	if r.part != o.part {
+		return cmp.Compare(r.part, o.part)
+	}
+	return cmp.Compare(r.word>>8, o.word>>8)
+}
+
+// runFor returns the run for that many further blocks of records: the partition's tail if they fit, or else a new one.
+func (t *Translator) runFor(part uint16, blocks int) uint32 {
+	l := t.ledger
+	if run := l.tail(part); run != 0 && t.runs.at(run).length()+blocks <= ledgerTail {
+		return run
+	}
+	for len(l.tails) <= int(part) {
+		l.tails = append(l.tails, 0)
+	}
+	l.tails[part] = t.runs.open(&t.parts, uint32(part), t.namespaces.hold(0))
+	return l.tails[part]
+}
+
+// storeRecords stores records of one partition, which take that many blocks, in one run.
 func (t *Translator) storeRecords(records []newRecord, blocks int) {
-	part := uint32(records[0].part)
-	run := t.runs.open(&t.parts, part, t.namespaces.hold(0))
+	run := t.runFor(records[0].part, blocks)
 	rec := t.runs.at(run)
-	rec.extent = uint32(blocks)
-	locals, engines := t.builder(part).Store(indexer.Device, rec.name(), 0, indexer.Parent{Anchor: indexer.LedgerAnchor}, blocks)
+	start := rec.length()
+	rec.extent += uint32(blocks)
+	var parent indexer.Parent
+	if start == 0 {
+		parent.Anchor = indexer.LedgerAnchor
+	}
+	locals, engines := t.builder(uint32(rec.part)).Store(indexer.Device, rec.name(), uint32(start), parent, blocks)
 	i := 0
-	for _, r := range records {
+	for k := range records {
+		r := &records[k]
 		engines[i] = r.hash
 		locals[i] = r.hash*tagMul ^ r.word
 		if r.format() == resizedFormat {
@@ -153,8 +180,8 @@ func (t *Translator) storeRecords(records []newRecord, blocks int) {
 			locals[i+1] = r.piece*tagMul ^ r.shape
 		}
 		r.run = run
-		r.pos = uint16(i)
-		t.addRecord(r.record, r.cell)
+		r.pos = uint16(start + i)
+		t.addRecord(&r.record, r.cell)
 		i += r.blocks()
 	}
 }

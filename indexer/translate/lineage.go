@@ -20,13 +20,21 @@ type annexChunk [chunkUnits]annex
 
 const annexChunkBytes = uint64(unsafe.Sizeof(annexChunk{}))
 
-// annex returns the annex of a unit, and allocates it if needed.
-func (m *blockMap) annex(u uint32) *annex {
-	at := int(u / chunkUnits)
-	if !m.hasAnnexes(at) {
-		m.addAnnexes(at)
+// annex returns the annex of a unit. useAnnexes must have been called.
+func (m *blockMap) annex(u uint32) *annex { return &m.annexes[u/chunkUnits][u%chunkUnits] }
+
+func (m *blockMap) cells(id uint32) *cellList {
+	return &m.annexes[id/chunkIDs][id/4%chunkUnits].cells[id&3]
+}
+
+// useAnnexes gives annexes to all present and future units.
+func (m *blockMap) useAnnexes() {
+	m.annexed = true
+	for at, c := range m.chunks {
+		if c != nil && !m.hasAnnexes(at) {
+			m.addAnnexes(at)
+		}
 	}
-	return &m.annexes[at][u%chunkUnits]
 }
 
 func (m *blockMap) hasAnnexes(chunk int) bool {
@@ -51,9 +59,10 @@ func (m *blockMap) dropAnnexes(chunk int) {
 }
 
 func (m *blockMap) moveAnnex(from, to uint32) {
-	if !m.hasAnnexes(int(from / chunkUnits)) {
+	if !m.annexed {
 		return
 	}
+	m.annexMoved = true
 	a := *m.annex(from)
 	*m.annex(to) = a
 	if a.prev != 0 {
@@ -196,23 +205,31 @@ func (y *hybrid) link(root bool, parent node, blocks []probe) {
 	} else if !root {
 		y.forks.add(parent.hash, first.hash)
 	}
-	belowState := true // a group with Span carries its streak into blocks that it does not hold
+	for i := int(4 - first.id&3); i < len(blocks); i += 4 {
+		y.blocks.join(blocks[i-1].id, blocks[i].id)
+	}
+	if len(y.unplaced) > 0 || y.placed > 0 || y.spans {
+		y.adoptStates(blocks)
+	}
+	y.touch(y.nodeAt(blocks[len(blocks)-1].id))
+}
+
+// adoptStates moves the cells of newly mapped, consecutive blocks to their annexes, and marks the blocks that have or
+// may get a state.
+func (y *hybrid) adoptStates(blocks []probe) {
+	belowState := true
 	for i := range blocks {
 		n := y.nodeAt(blocks[i].id)
-		if i > 0 {
-			y.blocks.join(blocks[i-1].id, n.id)
-		}
 		if list, ok := y.unplaced[n.hash]; ok {
 			delete(y.unplaced, n.hash)
 			y.setList(n, list)
 		}
 		hasState := y.hasState(n)
-		if hasState || belowState {
+		if hasState || belowState && y.spans {
 			y.mark(n)
 		}
 		belowState = hasState
 	}
-	y.touch(y.nodeAt(blocks[len(blocks)-1].id))
 }
 
 // unlink removes the positions of a unit that have just left their last tier. It must not look up hashes, because
@@ -221,6 +238,9 @@ func (t *Translator) unlink(u, dead uint32) {
 	y := t.hybrid
 	m := &t.blocks
 	live := m.liveBits(u)
+	if y.isBareEnd(u, dead, live) {
+		dead &= -dead // only the first has a link to another block that remains
+	}
 	for dead != 0 {
 		off := uint32(bits.Len32(dead) - 1)
 		dead &^= 1 << off
@@ -239,11 +259,19 @@ func (t *Translator) unlink(u, dead uint32) {
 		y.unmapped = append(y.unmapped, n.hash)
 		if y.hasState(n) {
 			t.detachRecords(n)
-			y.mark(n)
-			y.setList(node{hash: n.hash}, y.list(n))
+			y.setList(node{hash: n.hash}, y.list(n)&^queued)
 			y.setList(n, 0)
+			y.mark(node{hash: n.hash})
 		}
 	}
+}
+
+// isBareEnd reports whether the dead positions of a unit are consecutive, end their run, and have no state.
+func (y *hybrid) isBareEnd(u, dead, live uint32) bool {
+	a := y.blocks.annex(u)
+	first := dead & -dead
+	isEnd := a.next == 0 && live < first && (dead+first)&dead == 0
+	return isEnd && a.cells == [4]cellList{} && !y.pathOnly && y.placed == 0
 }
 
 // forgetLeaf frees the cells of an evicted block that ends its run, if no group holds it and nothing depends on it.

@@ -29,6 +29,14 @@ func shrunk[V any](m map[uint64]V, peak *int) map[uint64]V {
 	return maps.Collect(maps.All(m))
 }
 
+// reuseShared is reuse for a buffer of Scratch. There are few of those, so it may keep the size of a long prompt.
+func reuseShared[T any](s []T) []T {
+	if cap(s) > 1<<15 {
+		return nil
+	}
+	return s[:0]
+}
+
 // reuse empties a buffer for reuse. It releases the buffer instead if a large batch has grown it.
 func reuse[T any](s []T) []T {
 	if cap(s) > 1024 {

@@ -17,6 +17,16 @@ type node struct {
 func (y *hybrid) node(h uint64) node    { return node{h, y.blocks.find(h)} }
 func (y *hybrid) nodeAt(id uint32) node { return node{y.blocks.key(id), id} }
 
+// firstOf returns the node at the first of some positions of a unit.
+func (y *hybrid) firstOf(u, set uint32) node {
+	return y.nodeAt(u<<2 | uint32(bits.TrailingZeros32(set)))
+}
+
+// isResident reports whether the device or the host holds a block.
+func (m *blockMap) isResident(id uint32) bool {
+	return m.unit(id >> 2)[0]>>(maskShift+id&3)&1 != 0 || m.lowerOf(id>>2)>>(id&3)&1 != 0
+}
+
 func (y *hybrid) tiers(n node) indexer.TierMask {
 	if n.id == 0 {
 		return 0
@@ -28,19 +38,24 @@ func (y *hybrid) list(n node) cellList {
 	if n.id == 0 {
 		return y.unplaced[n.hash]
 	}
-	return y.blocks.annex(n.id >> 2).cells[n.id&3]
+	return *y.blocks.cells(n.id)
 }
 
 func (y *hybrid) setList(n node, l cellList) {
-	switch {
-	case n.id != 0:
-		y.blocks.annex(n.id >> 2).cells[n.id&3] = l
-	case l == 0:
-		delete(y.unplaced, n.hash)
-	default:
-		y.unplaced[n.hash] = l
-		y.peakUnplaced = max(y.peakUnplaced, len(y.unplaced))
+	if n.id != 0 {
+		*y.blocks.cells(n.id) = l
+	} else {
+		y.setUnplaced(n.hash, l)
 	}
+}
+
+func (y *hybrid) setUnplaced(h uint64, l cellList) {
+	if l == 0 {
+		delete(y.unplaced, h)
+		return
+	}
+	y.unplaced[h] = l
+	y.peakUnplaced = max(y.peakUnplaced, len(y.unplaced))
 }
 
 // hasState is false for the many blocks that only the full-attention group knows. They need no refresh.
@@ -73,10 +88,16 @@ func (y *hybrid) edit(n node, col column) *cell {
 }
 
 func (t *Translator) setCount(n node, col column, count uint8) {
+	t.setCellCount(n, t.hybrid.edit(n, col), count)
+}
+
+func (t *Translator) setCellCount(n node, c *cell, count uint8) {
 	y := t.hybrid
-	if c := y.edit(n, col); c.count != count {
-		t.detachRecord(n, c)
-		y.held[col.tier()] += int(min(count, 1)) - int(min(c.count, 1))
+	if c.count != count {
+		if c.record != 0 {
+			t.detachRecord(n, c)
+		}
+		y.held[c.column.tier()] += int(min(count, 1)) - int(min(c.count, 1))
 		c.count = count
 	}
 	y.mark(n)
@@ -97,7 +118,7 @@ func (t *Translator) forgetCounts(n node, tiers indexer.TierMask) {
 	y := t.hybrid
 	for c := range y.cells.all(y.list(n)) {
 		if tiers.Has(c.column.tier()) {
-			t.setCount(n, c.column, 0)
+			t.setCellCount(n, c, 0)
 		}
 	}
 	for _, p := range y.piecesOf[n.hash] {
@@ -113,11 +134,24 @@ func (t *Translator) forgetCounts(n node, tiers indexer.TierMask) {
 func (y *hybrid) mark(n node) {
 	if list := y.list(n); list&queued == 0 {
 		y.setList(n, list|queued)
-		y.dirty = append(y.dirty, n.hash)
+		y.dirty = append(y.dirty, n)
 	}
 }
 
-// unmark reports whether a node was queued. Its hash stays in hybrid.dirty, where it is then skipped.
+// requeued returns the node that an entry of hybrid.dirty now stands for. ok is false if there is none. A node that is
+// unmapped while it is queued gets a further entry, so a mapped entry needs no lookup unless units have moved.
+func (y *hybrid) requeued(entry node) (_ node, ok bool) {
+	m := y.blocks
+	switch {
+	case entry.id == 0 || m.annexMoved:
+		return y.node(entry.hash), true
+	case m.hasAnnexes(int(entry.id/chunkIDs)) && *m.cells(entry.id)&queued != 0:
+		return y.nodeAt(entry.id), true
+	}
+	return node{}, false
+}
+
+// unmark reports whether a node was queued. Its entry stays in hybrid.dirty, where it is then skipped.
 func (y *hybrid) unmark(n node) bool {
 	list := y.list(n)
 	if list&queued == 0 {
@@ -156,7 +190,7 @@ func (y *hybrid) markAll() {
 func (y *hybrid) eachMapped(visit func(node)) {
 	y.blocks.eachUnit(func(u uint32) {
 		for live := y.blocks.liveBits(u); live != 0; live &= live - 1 {
-			visit(y.nodeAt(u<<2 | uint32(bits.TrailingZeros32(live))))
+			visit(y.firstOf(u, live))
 		}
 	})
 }

@@ -19,9 +19,33 @@ func (t *Translator) Prefetch(stage int) {
 		if t.ledger != nil {
 			cpucache.Prefetch(t.ledger)
 		}
+		if t.hybrid != nil {
+			cpucache.Prefetch(t.hybrid)
+			cpucache.PrefetchFront(t.blocks.annexes, limit)
+			cpucache.PrefetchFront(t.blocks.lower, limit)
+		}
 	case 2:
 		if len(t.runs.chunks) > 0 {
 			cpucache.PrefetchFront(t.runs.chunks[0][:t.runs.made%runChunk], limit)
+		}
+		if y := t.hybrid; y != nil {
+			cpucache.PrefetchFront(y.groups, limit)
+			cpucache.PrefetchFront(y.records, limit)
+			cpucache.PrefetchFront(y.cells.pages, limit)
+		}
+	}
+}
+
+// prefetchAnnexes loads what a hybrid slot keeps beside the units of some blocks.
+func (m *blockMap) prefetchAnnexes(blocks []probe) {
+	for i := 0; i < len(blocks); i += 4 {
+		u := blocks[i].id >> 2
+		if u == 0 {
+			continue
+		}
+		cpucache.Prefetch(m.annex(u))
+		if m.lower != nil && m.lower[u/chunkUnits] != nil {
+			cpucache.Prefetch(&m.lower[u/chunkUnits][u%chunkUnits])
 		}
 	}
 }

@@ -40,6 +40,12 @@ func (t *Translator) flushRange(tier indexer.Tier) {
 	if p.to == 0 {
 		return
 	}
+	if t.hybrid != nil && tier <= indexer.Host && p.kind == indexer.OpDrop {
+		// Without their checkpoints, an owner holds these blocks as one piece, and drops them in one step.
+		if checkpoint := checkpointOf[tier]; t.pending[checkpoint].run == p.run {
+			t.flushRange(checkpoint)
+		}
+	}
 	r := indexer.MakeRange(p.wire, int(p.from), int(p.to-p.from))
 	if b := t.builder(uint32(p.part)); p.kind == indexer.OpDrop {
 		b.Drop(tier, r)

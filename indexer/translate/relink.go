@@ -50,6 +50,7 @@ func (t *Translator) linkExtent(st *indexer.Extent, parent uint64, last node) no
 		last = node{hash: parent}
 	}
 	y.link(st.Parent.Root, last, blocks)
+	y.adoptStates(blocks) // they may have checkpoints
 	if f, ok := y.forks.byChild[st.Engines[0]]; ok {
 		f.inherited = true
 		y.forks.byChild[st.Engines[0]] = f

@@ -47,7 +47,7 @@ func (t *Translator) Remove(tier indexer.Tier, engines []uint64) Outcome {
 	return out
 }
 
-// remove applies a removal of at most removeBatch hashes. It has a fast path for slots without lower tiers or groups.
+// remove applies a removal of at most removeBatch hashes. It has a fast path for slots without lower tiers.
 func (t *Translator) remove(tier indexer.Tier, engines []uint64, out *Outcome) {
 	m := &t.blocks
 	if m.count == 0 {
@@ -57,7 +57,7 @@ func (t *Translator) remove(tier indexer.Tier, engines []uint64, out *Outcome) {
 		return
 	}
 	probes := t.scratch.probes(len(engines))
-	if tier == indexer.Device && m.lower == nil && t.hybrid == nil {
+	if tier == indexer.Device && (m.lower == nil || t.hybridOnDevice()) {
 		if len(t.copies.extra[tier]) > 0 {
 			t.scratch.keys = slices.DeleteFunc(append(t.scratch.keys[:0], engines...), func(h uint64) bool { return t.copies.take(h, tier) })
 			out.Trimmed += len(engines) - len(t.scratch.keys)
@@ -68,7 +68,11 @@ func (t *Translator) remove(tier indexer.Tier, engines []uint64, out *Outcome) {
 			probes = probes[:len(engines)]
 		}
 		m.take(engines, probes)
-		t.dropTaken(engines, probes, out)
+		if t.hybrid != nil {
+			t.dropTakenHybrid(engines, probes, out)
+		} else {
+			t.dropTaken(engines, probes, out)
+		}
 		return
 	}
 	m.probe(engines, probes)
@@ -119,11 +123,31 @@ func (t *Translator) remove(tier indexer.Tier, engines []uint64, out *Outcome) {
 	t.dropRemoved(cur, dead, tier)
 }
 
-// dropRemoved is dropUnit for a removal. It also drops the tier's checkpoints; see dropCheckpoint.
+// dropTakenHybrid is dropTaken for a slot that also has checkpoints and links to drop.
+func (t *Translator) dropTakenHybrid(engines []uint64, blocks []probe, out *Outcome) {
+	t.blocks.prefetchAnnexes(blocks)
+	var cur, dead uint32 // the current unit, and its positions to drop
+	for i := range blocks {
+		id := blocks[i].id
+		if id == 0 {
+			t.removeUnmapped(engines[i], indexer.Device, out)
+			continue
+		}
+		if id>>2 != cur {
+			t.dropRemoved(cur, dead, indexer.Device)
+			cur = id >> 2
+			dead = 0
+		}
+		dead |= 1 << (id & 3)
+		out.Dropped++
+	}
+	t.dropRemoved(cur, dead, indexer.Device)
+}
+
+// dropRemoved is dropUnit for a removal. It also drops the tier's checkpoints.
 func (t *Translator) dropRemoved(u, dead uint32, tier indexer.Tier) {
 	if dead != 0 && t.hybrid != nil && tier <= indexer.Host {
-		checkpoint := checkpointOf[tier]
-		t.dropUnit(u, dead&t.blocks.tierBits(u, checkpoint), checkpoint, true)
+		t.dropCheckpoints(u, dead, tier)
 	}
 	t.dropUnit(u, dead, tier, true)
 }
@@ -207,10 +231,11 @@ func (t *Translator) dropUnit(u, dead uint32, tier indexer.Tier, send bool) {
 		t.dropPositions(tier, run, t.runs.at(run), m.pos(u<<2), dead)
 	}
 	m.clearTierBits(u, dead, tier)
-	if t.hybrid != nil {
-		t.unlink(u, dead&^m.liveBits(u))
+	live := m.liveBits(u)
+	if t.hybrid != nil && dead&^live != 0 {
+		t.unlink(u, dead&^live)
 	}
-	if m.liveBits(u) == 0 {
+	if live == 0 {
 		m.freeUnit(u)
 		t.releaseUnit(run, t.runs.at(run))
 	}

@@ -10,20 +10,24 @@ import (
 // cache. It is not safe for concurrent use. The batches of those translators must not overlap: one must call
 // End before another calls Begin.
 type Scratch struct {
-	keys      []uint64                // hashes for contradiction and remove
-	out       []probe                 // see probes
-	ids       []uint32                // result of lookupAll
-	indexes   []uint32                // see indexLists
-	fresh     []uint32                // newly mapped blocks whose orphans attach has yet to store
-	engines   []uint64                // hashes for attachChain and Remove
-	locals    []uint64                // local hashes for attachChain
-	masks     []indexer.TierMask      // tiers for attachChain
-	records   []newRecord             // for storeFresh
-	obsolete  []record                // for dropRecords
-	builders  []*indexer.FrameBuilder // frames of the open batch; see partTable.active
-	kernel    kernel                  // instruction set of the batch kernels
-	minIDBits int                     // tests raise it to shorten tags, which makes false candidates common
-	seen      []uint32                // hash table of duplicate
+	keys       []uint64                // hashes for contradiction and remove
+	out        []probe                 // see probes
+	ids        []uint32                // result of lookupAll
+	indexes    []uint32                // see indexLists
+	fresh      []uint32                // newly mapped blocks whose orphans attach has yet to store
+	engines    []uint64                // hashes for attachChain and Remove
+	locals     []uint64                // local hashes for attachChain
+	masks      []indexer.TierMask      // tiers for attachChain
+	records    []newRecord             // for storeFresh
+	obsolete   []record                // for dropRecords
+	dirty      []node                  // for hybrid.dirty
+	visited    []node                  // the nodes that refreshCheckpoints has refreshed in the open batch
+	dropped    []droppedRecord         // the attached records that the open batch has dropped
+	own, above []state                 // for refreshStreaks
+	builders   []*indexer.FrameBuilder // frames of the open batch; see partTable.active
+	kernel     kernel                  // instruction set of the batch kernels
+	minIDBits  int                     // tests raise it to shorten tags, which makes false candidates common
+	seen       []uint32                // hash table of duplicate
 }
 
 // NewScratch returns scratch memory for the translators of one goroutine.

@@ -56,6 +56,8 @@ type blockMap struct {
 
 	annexes     []*annexChunk // by chunk, only in a hybrid slot; may be shorter than chunks
 	annexChunks int           // number of those that are not nil
+	annexed     bool          // every chunk has annexes
+	annexMoved  bool          // a unit with an annex has moved since the last batch ended
 
 	removed int      // entries removed since the last size check in fit
 	burst   int      // largest single store or removal since then
@@ -89,7 +91,7 @@ func (m *blockMap) reset() {
 		}
 	}
 	release(m.mem, m.table)
-	*m = blockMap{mem: m.mem, scratch: m.scratch, mul: m.mul}
+	*m = blockMap{mem: m.mem, scratch: m.scratch, mul: m.mul, annexed: m.annexed}
 }
 
 func (m *blockMap) hash(k uint64) (home uint64, tag uint32) {

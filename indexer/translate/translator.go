@@ -94,6 +94,10 @@ func (t *Translator) Begin(sequence uint64) {
 	if t.heir != nil && sequence > t.heir.last {
 		t.heir = nil // the batch is new to every partition, so the replay is over
 	}
+	t.scratch.dropped = t.scratch.dropped[:0] // another translator may have been closed within its batch
+	if t.hybrid != nil {
+		t.beginHybridBatch()
+	}
 }
 
 // End closes the batch and passes each frame to emit, even if an earlier call failed. It returns the joined

@@ -213,6 +213,9 @@ func (m *blockMap) addChunk() {
 		}
 	}
 	m.chunks[at] = (*chunk)(allocate[uint64](m.mem, len(chunk{})))
+	if m.annexed {
+		m.addAnnexes(at)
+	}
 	m.free[at] = ^uint64(0)
 	m.freeUnits += chunkUnits
 	if at == 0 {
