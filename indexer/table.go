@@ -50,6 +50,13 @@ func (t *Table) Add(slot Slot, a, b, c, d uint32) {
 	t.AddWord(word, bit, a, b, c, d)
 }
 
+// MayJoin is false if Add would not extend the last row by a slot in this word whose first figure is a. Unlike Add, it and
+// AddWord are inlined.
+func (t Table) MayJoin(word, a uint32) bool {
+	n := len(t)
+	return n > 0 && t[n-1].Depth[0] == a && t[n-1].Word == word
+}
+
 // AddSet gives figures to the slots of a set.
 func (t *Table) AddSet(set SlotSet, a, b, c, d uint32) {
 	for i, word := range set {
@@ -82,6 +89,10 @@ func (t *Table) mask(set SlotSet, invert uint64) {
 	}
 	*t = rows[:n]
 }
+
+// Shared reports whether the rows are at most three quarters of their slots. With more, few slots have equal figures,
+// and Common would cost more than it saves. The result must affect only the cost of a query.
+func Shared(rows, slots int) bool { return 4*rows <= 3*slots }
 
 // Len returns the number of slots.
 func (t Table) Len() (n int) {

@@ -45,10 +45,7 @@ func (r *Reader) walkCheckpoints(l *Lane, blocks uint32, out *indexer.Sets) bool
 	if !ok || anyHost && !r.findHostCheckpoints(l, out.Details&indexer.OwnPrefixes != 0) {
 		return false
 	}
-	out.Scores = out.Scores[:0]
-	for i := range w.entries {
-		w.entries[i].state.report(&r.crowd, w.entries[i].slot, blocks, out)
-	}
+	r.reportResumers(blocks, out)
 	return true
 }
 
@@ -118,15 +115,33 @@ func (r *Reader) findHostCheckpoints(l *Lane, own bool) (ok bool) {
 	return r.ok()
 }
 
-// report adds a slot's rows.
-func (k *resumer) report(c *crowd, slot, blocks uint32, out *indexer.Sets) {
-	if end := max(k.device, k.continued.checkpoint); end > 0 {
-		c.report(&out.Scores, slot, k.device, end, end, end)
-	}
-	if out.Details&indexer.OwnPrefixes != 0 && (k.held > k.device || k.own.checkpoint > 0) {
-		c.report(&out.Own, slot, k.held, k.own.checkpoint, 0, 0)
-	}
-	if max(k.held, k.continued.end, k.own.end) == blocks {
-		c.report(&out.Open, slot, 0, 0, 0, 0)
+// reportResumers replaces out.Scores, and adds to the other tables. It runs for every holder that is not in the crowd,
+// so it writes their rows without a call.
+func (r *Reader) reportResumers(blocks uint32, out *indexer.Sets) {
+	c := &r.crowd
+	wantOwn := out.Details&indexer.OwnPrefixes != 0
+	out.Scores = out.Scores[:0]
+	for i := range r.resumers.entries {
+		slot := r.resumers.entries[i].slot
+		k := &r.resumers.entries[i].state
+		word := slot / 64
+		bit := uint64(1) << (slot % 64)
+		if end := max(k.device, k.continued.checkpoint); end > 0 {
+			if c.isDelegate(slot) || out.Scores.MayJoin(word, k.device) {
+				c.report(&out.Scores, slot, k.device, end, end, end)
+			} else {
+				out.Scores.AddWord(word, bit, k.device, end, end, end)
+			}
+		}
+		if wantOwn && (k.held > k.device || k.own.checkpoint > 0) {
+			if c.isDelegate(slot) || out.Own.MayJoin(word, k.held) {
+				c.report(&out.Own, slot, k.held, k.own.checkpoint, 0, 0)
+			} else {
+				out.Own.AddWord(word, bit, k.held, k.own.checkpoint, 0, 0)
+			}
+		}
+		if max(k.held, k.continued.end, k.own.end) == blocks {
+			c.report(&out.Open, slot, 0, 0, 0, 0)
+		}
 	}
 }

@@ -26,7 +26,7 @@ type chainRows struct {
 // revoked.
 func (r *Reader) findCrowd(l *Lane, scores *indexer.Table) (ok bool) {
 	c := &r.crowd
-	if scores.Len() < minCrowd {
+	if slots := scores.Len(); slots < minCrowd || !indexer.Shared(len(*scores), slots) {
 		return true
 	}
 	depth := scores.Common(&c.slots)[indexer.Device]
@@ -98,12 +98,16 @@ func (r *Reader) pathRows(l *Lane, hop int) []uint64 {
 	return rows
 }
 
+func (c *crowd) isDelegate(slot uint32) bool { return c.found && slot == c.delegate }
+
 // report gives figures to a slot, or to the crowd that it stands for.
 func (c *crowd) report(t *indexer.Table, slot, device, host, disk, external uint32) {
-	if c.found && slot == c.delegate {
+	if c.isDelegate(slot) {
 		t.AddSet(c.slots, device, host, disk, external)
-	} else {
+	} else if t.MayJoin(slot/64, device) {
 		t.Add(indexer.Slot(slot), device, host, disk, external)
+	} else {
+		t.AddWord(slot/64, 1<<(slot%64), device, host, disk, external)
 	}
 }
 

@@ -150,21 +150,22 @@ func (f *fleet) frame(group uint32, slot indexer.Slot) indexer.Frame {
 	if f.kind.traits.Hybrid {
 		root.Anchor = indexer.HybridAnchor
 	}
-	tier, n := indexer.Device, deviceBlocks(slot)
+	device := deviceBlocks(slot)
 	if f.kind.scattered {
-		n = scatteredBlocks(slot)
+		device = scatteredBlocks(slot)
 	}
+	tier, n := indexer.Device, device
 	if f.kind.host {
-		tier, n = indexer.Host, hostBlocks(slot)
+		tier, n = indexer.Host, device+hostBlocks(slot)-deviceBlocks(slot)
 	}
 	locals, engines := b.Store(tier, 0, 0, root, n)
 	copy(locals, f.locals)
 	copy(engines, f.locals)
 	if f.kind.host {
-		b.Claim(indexer.Device, indexer.MakeRange(0, 0, deviceBlocks(slot)))
+		b.Claim(indexer.Device, indexer.MakeRange(0, 0, device))
 	}
 	if f.kind.traits.Hybrid {
-		b.Claim(indexer.DeviceCheckpoint, indexer.MakeRange(0, deviceBlocks(slot)-checkpointGap-1, 1))
+		b.Claim(indexer.DeviceCheckpoint, indexer.MakeRange(0, device-checkpointGap-1, 1))
 	}
 	if f.kind.traits.Hybrid && f.kind.host {
 		b.Claim(indexer.HostCheckpoint, indexer.MakeRange(0, n-1, 1))
@@ -219,7 +220,13 @@ func (o *once) response(t testing.TB) []byte {
 
 // BenchmarkFleet measures the router and the index, without a network, for 2,000 workers that share a prefix.
 func BenchmarkFleet(b *testing.B) {
-	for _, kind := range append(slices.Clip(fleetKinds), fleetKind{name: "scattered", scattered: true}, fleetKind{name: "doubts"}) {
+	kinds := append(slices.Clip(fleetKinds),
+		fleetKind{name: "scattered", scattered: true},
+		fleetKind{name: "scattered-host", scattered: true, host: true},
+		fleetKind{name: "scattered-hybrid", scattered: true, traits: catalog.Traits{Hybrid: true}},
+		fleetKind{name: "doubts"},
+	)
+	for _, kind := range kinds {
 		b.Run(kind.name, func(b *testing.B) {
 			f := newFleet(b, kind, 2000)
 			if kind.name == "doubts" {

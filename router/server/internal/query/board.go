@@ -160,12 +160,11 @@ func (b *Board) Best() uint32 { return b.best }
 func (b *Board) Own(p Place) Depths {
 	f := b.figuresOf(p)
 	own := f.own
-	own[indexer.Device] = max(own[indexer.Device], f.score[indexer.Device])
+	own[indexer.Device] = f.ownDevice()
 	return own
 }
 
-// SameOwn reports whether two places with equal scores have equal results of Own.
-func (b *Board) SameOwn(p, q Place) bool { return b.figuresOf(p).own == b.figuresOf(q).own }
+func (f *figures) ownDevice() uint32 { return max(f.own[indexer.Device], f.score[indexer.Device]) }
 
 // Mixed returns the longest prefix of a place in any mix of tiers, or zeros. It requires indexer.MixedPrefixes.
 func (b *Board) Mixed(p Place) indexer.Prefix {
@@ -188,22 +187,25 @@ func (b *Board) All(yield func(Place, *Depths) bool) {
 
 // Extents yields the places on the board in order, as ranges with equal figures. Neighboring ranges may be equal too.
 func (b *Board) Extents(yield func(first, end Place) bool) {
-	for w, word := range b.marks {
-		common := word &^ b.apart[w]
-		for word != 0 {
-			start := bits.TrailingZeros64(word)
-			end := start + 1
-			if common&word&-word == 0 {
-				word &= word - 1
-			} else {
-				end = start + bits.TrailingZeros64(^(common >> start))
-				word &^= 1<<end - 1
-			}
-			if !yield(Place(w<<6+start), Place(w<<6+end)) {
+	for w, marks := range b.marks {
+		for marks != 0 {
+			start, size, rest := firstExtent(marks, b.apart[w])
+			if !yield(Place(w<<6+start), Place(w<<6+start+size)) {
 				return
 			}
+			marks = rest
 		}
 	}
+}
+
+// firstExtent returns the first range of Extents in one word, and the marks after it.
+func firstExtent(marks, apart uint64) (start, size int, rest uint64) {
+	start = bits.TrailingZeros64(marks)
+	if apart&marks&-marks != 0 {
+		return start, 1, marks & (marks - 1)
+	}
+	size = bits.TrailingZeros64(^(marks &^ apart >> start))
+	return start, size, marks &^ (1<<(start+size) - 1)
 }
 
 // Result holds the scores of a query, and the names of their places.

@@ -42,24 +42,29 @@ func (w *Writer) findRuns(found *Result) {
 	runs := w.runs[:0]
 	withPrefixes := hasPrefixes(found)
 	blockSize := found.Tokens(1)
-	var last *Depths
-	for p, end := range found.Extents {
-		d := found.Score(p)
-		n := len(runs) - 1
-		sameScore := n >= 0 && runs[n].End == int(p) && *d == *last
-		if sameScore && (!withPrefixes || found.SameOwn(p, p-1)) {
-			runs[n].End = int(end)
-			continue
+	var last *figures
+	for word, marks := range found.marks { // Extents, without a call for each
+		for marks != 0 {
+			start, size, rest := firstExtent(marks, found.apart[word])
+			marks = rest
+			p := Place(word<<6 + start)
+			f := found.figuresOf(p)
+			n := len(runs) - 1
+			sameScore := n >= 0 && runs[n].End == int(p) && f.score == last.score
+			if sameScore && (!withPrefixes || f.own == last.own) {
+				runs[n].End += size
+				continue
+			}
+			last = f
+			// The fields are written in place, because copying a struct right after it was built stalls the CPU.
+			runs = append(runs, api.Run{})
+			run := &runs[n+1]
+			run.First = int(p)
+			run.End = int(p) + size
+			run.GPU = uint64(f.score[indexer.Device]) * blockSize
+			run.CPU = max(run.GPU, uint64(f.score[indexer.Host])*blockSize)
+			run.Disk = max(run.CPU, uint64(f.score.Longest())*blockSize)
 		}
-		last = d
-		// The fields are written in place, because copying a struct right after it was built stalls the CPU.
-		runs = append(runs, api.Run{})
-		run := &runs[n+1]
-		run.First = int(p)
-		run.End = int(end)
-		run.GPU = uint64(d[indexer.Device]) * blockSize
-		run.CPU = max(run.GPU, uint64(d[indexer.Host])*blockSize)
-		run.Disk = max(run.CPU, uint64(d.Longest())*blockSize)
 	}
 	w.runs = runs
 }
@@ -75,15 +80,15 @@ func (w *Writer) externalTokens(found *Result) []uint64 {
 
 // runPrefixes never returns nil, which would mean that the node cannot supply prefixes.
 func (w *Writer) runPrefixes(found *Result) []api.Prefixes {
-	w.prefixes = slices.Grow(w.prefixes[:0], len(w.runs)+1)
-	for _, run := range w.runs {
-		own := found.Own(Place(run.First))
-		w.prefixes = append(w.prefixes, api.Prefixes{
-			FullAttention: found.Tokens(own[indexer.Device]),
-			CPU:           found.Tokens(own[indexer.Host]),
-			Disk:          found.Tokens(own[indexer.Disk]),
-			External:      found.Tokens(own[indexer.External]),
-		})
+	w.prefixes = slices.Grow(w.prefixes[:0], len(w.runs)+1)[:len(w.runs)]
+	blockSize := found.Tokens(1)
+	for i := range w.prefixes {
+		f := found.figuresOf(Place(w.runs[i].First))
+		prefixes := &w.prefixes[i]
+		prefixes.FullAttention = uint64(f.ownDevice()) * blockSize
+		prefixes.CPU = uint64(f.own[indexer.Host]) * blockSize
+		prefixes.Disk = uint64(f.own[indexer.Disk]) * blockSize
+		prefixes.External = uint64(f.own[indexer.External]) * blockSize
 	}
 	return w.prefixes
 }

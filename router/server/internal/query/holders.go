@@ -28,22 +28,23 @@ func (r *Result) HeldByTier() (held Depths) {
 // CountHolders returns the ranks that have a block on their device, and whether they are at most half of all. The number
 // is 0 if top_k may have cut it, or if a lower tier has the block, from which any rank may load it.
 func (r *Result) CountHolders(position int) (n int, few bool) {
-	count := func(f *figures, ranks int) (known bool) {
-		if int(f.score[indexer.Device]) > position {
-			n += ranks
-			return true
-		}
-		return ranks == 0 || int(f.score.Longest()) <= position
+	lower := 0 // the ranks that have the block only in a lower tier
+	count := func(f *figures, ranks int) {
+		// These masks are all ones if the prefix has the block. Scattered scores would mispredict branches.
+		onDevice := (position - int(f.score[indexer.Device])) >> 63
+		anywhere := (position - int(f.score.Longest())) >> 63
+		n += ranks & onDevice
+		lower += ranks & anywhere &^ onDevice
 	}
 	alike := 0
 	for i, word := range r.marks {
 		alike += bits.OnesCount64(word &^ r.apart[i])
 	}
-	known := count(&r.common, alike)
+	count(&r.common, alike)
 	for i := range r.others {
-		known = count(&r.others[i], 1) && known
+		count(&r.others[i], 1)
 	}
-	if !known || r.topK > 0 && n >= r.topK {
+	if lower > 0 || r.topK > 0 && n >= r.topK {
 		return 0, false
 	}
 	return n, 2*n <= len(r.Roster.Ranks)
