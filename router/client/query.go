@@ -40,8 +40,8 @@ type Query struct {
 	Uncounted bool `json:"-"`
 	// SentBefore is the value of api.SentBeforeHeader, in blocks; 0 = none.
 	SentBefore uint32 `json:"-"`
-	// HeldBefore is the value of api.HeldBeforeHeader; zero = none.
-	HeldBefore api.HeldBefore `json:"-"`
+	// HeldBefore is the value of api.HeldBeforeHeader; nil = none.
+	HeldBefore *api.HeldBefore `json:"-"`
 }
 
 // Media is a multimodal item of a prompt: the engine's identifier for it, and its placeholder tokens.

@@ -65,7 +65,7 @@ func (c *Client) headerOf(r *call) http.Header {
 	if r.query != nil && r.query.SentBefore > 0 {
 		h[api.SentBeforeHeader] = []string{strconv.FormatUint(uint64(r.query.SentBefore), 10)}
 	}
-	if r.query != nil && r.query.HeldBefore != (api.HeldBefore{}) {
+	if r.query != nil && r.query.HeldBefore != nil {
 		h[api.HeldBeforeHeader] = []string{r.query.HeldBefore.String()}
 	}
 	if r.cluster != nil {

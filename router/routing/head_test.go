@@ -237,8 +237,11 @@ func TestPromptThatWasRoutedByItsHeadCountsOnceAndWhole(t *testing.T) {
 		})
 		s.start(1)
 		s.wantHit(aboutDocument(repeated(1, shared), 3, "w4"), "e1", shared)
-		want := fmt.Sprintf("<[%d [] 20,20,20,20]>", shared+documentTokens)
-		routingtest.Await(s.T, want, func() string { return fmt.Sprint("<", counted.Load(), ">") })
+		all := func() string { return fmt.Sprint("<", counted.Load(), ">") }
+		routingtest.Await(s.T, fmt.Sprintf("<[%d [] 20,20,20,20]>", shared+documentTokens), all)
+		counted.Store("")
+		s.wantHit(aboutDocument("", 5, "w4"), "", 0)
+		routingtest.Await(s.T, fmt.Sprintf("<[%d [] 0,0,0,0]>", documentTokens), all)
 	})
 }
 

@@ -251,7 +251,7 @@ func (p *pass) finish() *Result {
 			Tokens:     ids[:len(ids)-1],
 			Hashed:     hashed,
 			Candidates: []api.ID{},
-			HeldBefore: *p.held,
+			HeldBefore: p.held,
 		})
 	}
 	if len(p.history.Marks) == 0 { // only a plain prompt is found by its strides
