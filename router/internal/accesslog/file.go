@@ -57,6 +57,7 @@ type File struct {
 
 	mu   sync.Mutex
 	file *os.File // nil before Reopen and after Close
+	torn bool     // a failed write has left a part of a line
 }
 
 // New returns a file that is not open yet, or nil without a path.
@@ -91,11 +92,18 @@ func (f *File) replace(file *os.File) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	old := f.file
+	f.torn = f.torn && isSame(old, file)
 	f.file = file
 	if old == nil {
 		return nil
 	}
 	return old.Close()
+}
+
+func isSame(a, b *os.File) bool {
+	x, errX := a.Stat()
+	y, errY := b.Stat()
+	return errX == nil && errY == nil && os.SameFile(x, y)
 }
 
 // moved reports whether the path no longer leads to the open file.
@@ -107,11 +115,20 @@ func (f *File) moved() bool {
 	return errOpen != nil || errNamed != nil || !os.SameFile(open, named)
 }
 
-// Write appends whole lines.
+// Write appends whole lines. It first ends a line that a full disk has cut, so that the next one is readable.
 func (f *File) Write(lines []byte) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if n, err := f.file.Write(lines); err != nil { // also without a file
+	if f.torn {
+		_, err := f.file.WriteString("\n")
+		f.torn = err != nil
+	}
+	n := 0
+	if !f.torn {
+		n, _ = f.file.Write(lines) // it writes less after any error, also without a file
+		f.torn = n > 0 && lines[n-1] != '\n'
+	}
+	if n < len(lines) {
 		f.lost.Add(uint64(bytes.Count(lines[n:], []byte("\n"))))
 	}
 }

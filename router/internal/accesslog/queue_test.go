@@ -2,6 +2,7 @@ package accesslog
 
 import (
 	"bytes"
+	"errors"
 	"io"
 	"os"
 	"path/filepath"
@@ -33,6 +34,26 @@ func TestQueueFollowsARotation(t *testing.T) {
 	q.Add([]byte("c\n"))
 	if read(path+".1") != "a\n" || read(path) != "b\n" || q.Lost() != 1 {
 		t.Errorf("%q, then %q; %d lost", read(path+".1"), read(path), q.Lost())
+	}
+}
+
+// A limit on the size of files cuts a write as a full disk does.
+func TestLinesAfterAFullDiskAreWhole(t *testing.T) {
+	var limit syscall.Rlimit
+	path := filepath.Join(t.TempDir(), "log")
+	f := New(path)
+	if err := errors.Join(f.Reopen(), syscall.Getrlimit(syscall.RLIMIT_FSIZE, &limit)); err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	errFill := syscall.Setrlimit(syscall.RLIMIT_FSIZE, &syscall.Rlimit{Cur: 6, Max: limit.Max})
+	f.Write([]byte("one\ntwo\nthree\n"))
+	f.Write([]byte("four\n"))
+	errFree := syscall.Setrlimit(syscall.RLIMIT_FSIZE, &limit)
+	f.Write([]byte("five\n"))
+	text, err := os.ReadFile(path)
+	if err := errors.Join(errFill, errFree, err); err != nil || string(text) != "one\ntw\nfive\n" || f.Lost() != 3 {
+		t.Errorf("%q; %d lost: %v", text, f.Lost(), err)
 	}
 }
 
