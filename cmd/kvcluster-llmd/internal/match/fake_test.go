@@ -82,6 +82,7 @@ func (n *node) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case n.status != 0:
 		w.WriteHeader(n.status)
 	default:
+		q.Uncounted = r.Header.Get(api.UncountedHeader) != ""
 		n.queries = append(n.queries, q)
 		known, _ := strconv.ParseUint(r.Header.Get(api.RankTableHeader), 10, 64)
 		w.Header().Set("Content-Type", api.CompactScores)

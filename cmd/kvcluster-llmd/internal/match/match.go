@@ -8,9 +8,11 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/router/client/prompthash"
 )
 
 const (
@@ -84,6 +86,7 @@ type Result struct {
 	candidates []Address
 	servers    []*server            // parallel to the candidates; nil = not registered
 	lookups    map[string][]*lookup // by base model
+	routed     atomic.Bool
 }
 
 // lookup is one prompt under one base model.
@@ -91,6 +94,8 @@ type lookup struct {
 	scores   scores
 	chain    chain
 	credited map[Address]int
+	// uncounted is set if the request may go to several base models. It counts as traffic of the one that gets it.
+	uncounted *client.Query
 }
 
 // Match scores the candidates. It takes at most the configured timeout, and cannot fail: without
@@ -99,19 +104,21 @@ func (x *Index) Match(ctx context.Context, r Request, candidates []Address) *Res
 	f := x.fleet.Load()
 	out := &Result{Matches: make([]Match, len(candidates)), candidates: candidates, servers: x.servers(f, candidates), lookups: map[string][]*lookup{}}
 	named := slices.ContainsFunc(out.servers, func(s *server) bool { return s != nil && s.model == r.Model })
+	var bases []*server // one of each model
+	for _, s := range out.servers {
+		if s != nil && (!named || s.model == r.Model) && !slices.ContainsFunc(bases, func(b *server) bool { return b.model == s.model }) {
+			bases = append(bases, s)
+		}
+	}
 	blockSize := defaultBlockSize
 	var queries sync.WaitGroup
-	for _, s := range out.servers {
-		if s == nil || out.lookups[s.model] != nil || named && s.model != r.Model {
-			continue
-		}
+	for _, s := range bases {
 		blockSize = s.blockSize
-		counted := len(out.lookups) > 0 // under another model
 		for _, p := range r.Prompts[:min(len(r.Prompts), maxPrompts)] {
 			l := &lookup{}
 			out.lookups[s.model] = append(out.lookups[s.model], l)
 			q := client.Query{Model: s.model, Lora: x.adapter(r.Model, s.model), Salt: r.Salt, Tokens: p.Tokens, Multimodal: p.Media, Prefixes: true}
-			q.Uncounted = counted
+			q.Uncounted = len(bases) > 1
 			queries.Go(func() { x.look(ctx, f, q, s.blockSize, l) })
 		}
 	}
@@ -168,6 +175,9 @@ func (x *Index) look(ctx context.Context, f *fleet, q client.Query, blockSize in
 	}
 	if found := x.query(ctx, q); found != nil {
 		l.scores = f.scores(q.Model, found)
+		if q.Uncounted {
+			l.uncounted = &client.Query{Model: q.Model, Hashes: prompthash.Blocks(q, blockSize), TopK: 1}
+		}
 	}
 	if x.cfg.Credit > 0 {
 		l.chain = newChain(q, blockSize)
@@ -187,7 +197,11 @@ func (x *Index) Routed(r *Result, to Address) {
 	if r.servers[i] == nil {
 		return
 	}
+	first := !r.routed.Swap(true) // a prefill and a decode engine get the same request
 	for _, l := range r.lookups[r.servers[i].model] {
+		if q := l.uncounted; first && q != nil && q.Hashes != nil {
+			go func() { _, _, _ = x.send(context.Background(), *q) }() // a failure loses only the count
+		}
 		if len(l.chain) > 0 {
 			x.ledger.add(credit{to, l.chain, now.Add(time.Duration(x.cfg.Credit))}, now)
 		}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/router/client/prompthash"
 )
 
 func TestRanksAndTiers(t *testing.T) {
@@ -85,6 +86,29 @@ func TestAnotherBaseModelIsNoAdapter(t *testing.T) {
 	got := open(t, serve(t, n)).match(request(50), c, a).Matches
 	if queries := n.takeQueries(); len(queries) != 1 || queries[0].Model != "m" || got[0].Disk != 0 || got[1].Disk != 12 {
 		t.Errorf("queries %+v, matches %+v", queries, got)
+	}
+}
+
+func TestANameOfSeveralModelsCountsOnceUnderTheChosenOne(t *testing.T) {
+	n := newNode()
+	n.workers[1].Model = "other"
+	f := open(t, serve(t, n))
+	r := request(50)
+	r.Model = "sql"
+	result := f.match(r, a, c)
+	if queries := n.takeQueries(); len(queries) != 2 || !queries[0].Uncounted || !queries[1].Uncounted {
+		t.Fatalf("before the choice: %+v", queries)
+	}
+	f.Routed(result, c)
+	f.Routed(result, a)
+	var queries []client.Query
+	for deadline := time.Now().Add(time.Minute); len(queries) == 0 && time.Now().Before(deadline); {
+		time.Sleep(50 * time.Millisecond)
+		queries = n.takeQueries()
+	}
+	hashes := prompthash.Blocks(client.Query{Lora: "sql", Tokens: r.Prompts[0].Tokens}, blockSize)
+	if want := []client.Query{{Model: "other", Hashes: hashes, TopK: 1}}; !reflect.DeepEqual(queries, want) {
+		t.Errorf("got %+v, want %+v", queries, want)
 	}
 }
 
