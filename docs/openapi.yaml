@@ -1094,8 +1094,8 @@ components:
             evicted: {type: number, description: "Computed before with the same prefix, and no longer held"}
             changed_prefix: {type: number, description: Queried before with another prefix}
             new: {type: number}
-            unknown: {type: number, description: "The history is too short, or the response was partial"}
-        error: {type: number, description: "Bounds the error of each outcome that is not held, with 95 % confidence. The held ones are exact."}
+            unknown: {type: number, description: "The history is too short, the response was partial, or several outcomes fit"}
+        error: {type: number, description: "Bounds the sampling error of each outcome that is not held, with 95 % confidence. The held ones are exact."}
         evicted_after:
           type: object
           description: The time since the last use of the evicted tokens
@@ -1104,6 +1104,7 @@ components:
             p90_seconds: {type: number}
         diverges_at_token: {type: integer, description: The median position of the first block that differs in a changed prefix}
         block_size: {type: integer}
+        maybe_changed: {type: number, description: "The new tokens that follow a changed prefix, and may have been queried before if the change varies in length"}
         sequence_hashes: {type: boolean, description: "Most queries had only such hashes, in which a changed prefix looks new"}
         other_worker: {type: number, description: "Held, but not by the worker that the router chose"}
         other_worker_estimated: {type: boolean, description: No proxy or picker reported other_worker}
@@ -1120,7 +1121,7 @@ components:
               hit_rate: {type: number}
         unlimited_hit_rate: {type: number, description: For caches that evict nothing}
         cause: {type: string, enum: [none, capacity, changed_prefix, routing, unscored, no_match, no_reuse, unknown]}
-        advice: {type: string, description: One sentence about the cause}
+        advice: {type: string, description: "A sentence about the cause, and one about each cause of a similar size"}
         collapsed: {type: boolean, description: "The cause has taken most of the possible hits, and /status has a problem"}
     Matches:
       type: object

@@ -30,7 +30,7 @@ Terms:
   evicted          computed before, and no longer held
   changed prefix   queried before, but after other tokens, such as a timestamp
   new              not queried before
-  unknown          the history is too short, or the response was partial
+  unknown          the history is too short, the response was partial, or several fit
   hit rate         the held share, without the requests that went to another worker
   capacity         the best possible hit rate with multiples of what the workers hold now
 

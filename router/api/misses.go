@@ -25,7 +25,7 @@ type ModelMisses struct {
 	HistorySeconds uint64 `json:"history_seconds"`
 	Restarted      bool   `json:"restarted,omitempty"`
 
-	// Outcomes sum to 1. The held ones are exact. The others are sampled, and Error bounds each with 95 % confidence.
+	// Outcomes sum to 1. The held ones are exact. The others are sampled, and Error bounds that error with 95 % confidence.
 	Outcomes Outcomes `json:"outcomes"`
 	Error    float64  `json:"error"`
 	// EvictedAfter is the time since the last use of the evicted tokens.
@@ -33,6 +33,9 @@ type ModelMisses struct {
 	// DivergesAt is the median position of the first block that differs in a changed prefix, in tokens.
 	DivergesAt *uint64 `json:"diverges_at_token,omitempty"`
 	BlockSize  uint32  `json:"block_size"`
+	// MaybeChanged is the part of the new tokens that follow a changed prefix. If the change varies in length, it moves
+	// them within their blocks, so they may have been queried before.
+	MaybeChanged float64 `json:"maybe_changed,omitempty"`
 	// SequenceHashes means that most queries had only such hashes, in which a changed prefix looks new.
 	SequenceHashes bool `json:"sequence_hashes,omitempty"`
 
@@ -51,10 +54,10 @@ type ModelMisses struct {
 	Curve        []CapacityRate `json:"curve"`
 	Unlimited    float64        `json:"unlimited_hit_rate"`
 
-	// Cause is the main reason for the misses, and Advice one sentence about it.
+	// Cause is the main reason for the misses, and Advice has a sentence about it and about each of a similar size.
 	Cause  string `json:"cause"`
 	Advice string `json:"advice"`
-	// Collapsed means that the cause has taken most of the possible hits. /status then has a problem.
+	// Collapsed means that those causes have taken most of the possible hits. /status then has a problem.
 	Collapsed bool `json:"collapsed,omitempty"`
 }
 
@@ -67,7 +70,7 @@ type Outcomes struct {
 	Evicted       float64 `json:"evicted"`        // computed before with the same prefix, and no longer held
 	ChangedPrefix float64 `json:"changed_prefix"` // queried before with another prefix
 	New           float64 `json:"new"`
-	Unknown       float64 `json:"unknown"` // the history is too short, or the response was partial
+	Unknown       float64 `json:"unknown"` // the history is too short, the response was partial, or several outcomes fit
 }
 
 // Held returns the share that a worker or pool held.
@@ -107,9 +110,13 @@ const (
 	CauseUnknown       = "unknown"        // the evidence fits several causes, which Advice names
 )
 
-// UncountedHeader, with any value, keeps a query out of Misses. Probes and generated load send it.
+// UncountedHeader, with any value, keeps a query out of Misses and Matches. Probes and generated load send it.
 const UncountedHeader = "X-Kvcluster-Uncounted"
 
 // SentBeforeHeader gives the number of leading blocks that an engine has already computed for an earlier turn. A client
 // that did not query all of that turn sends it, so that Misses does not take those blocks for new.
 const SentBeforeHeader = "X-Kvcluster-Sent-Before"
+
+// TailHeader gives the number of tokens that follow the last whole block of a query by hashes. They never hit.
+// Without it, Misses assumes half a block.
+const TailHeader = "X-Kvcluster-Tail"

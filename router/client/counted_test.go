@@ -70,6 +70,30 @@ func TestARetryCountsOnlyIfNoNodeMayHaveServedTheQuery(t *testing.T) {
 	}
 }
 
+func TestShortHashedQueriesGiveTheirTail(t *testing.T) {
+	tails := make(chan string, 1)
+	url := node(t, func(w http.ResponseWriter, r *http.Request) {
+		tails <- r.Header.Get(api.TailHeader)
+		w.Header().Set(api.BlockSizeHeader, "4")
+		fmt.Fprint(w, `{"instances":{}}`)
+	})
+	index, err := NewWithOptions(url, Options{HashBlocks: func(q Query, size int) []uint64 { return make([]uint64, len(q.Tokens)/size) }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		tokens int
+		tail   string
+	}{{11, ""}, {11, "3"}, {8, "0"}, {4*roundedBlocks + 1, ""}} { // the first has its tokens
+		if _, err := index.Query(t.Context(), Query{Model: "m", Tokens: make([]uint32, c.tokens)}); err != nil {
+			t.Fatal(err)
+		}
+		if got := <-tails; got != c.tail {
+			t.Errorf("%d tokens have the tail %q, want %q", c.tokens, got, c.tail)
+		}
+	}
+}
+
 func TestUncountedQueriesSaySo(t *testing.T) {
 	url := node(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get(api.UncountedHeader) == "" {

@@ -72,6 +72,9 @@ type Blocks struct {
 // minHashedBlock is the smallest block whose tokens take more bytes than its hash.
 const minHashedBlock = 3
 
+// roundedBlocks is the length from which a prompt spares the nodes api.TailHeader: half a block is then under 2 % of it.
+const roundedBlocks = 32
+
 // errNeedsTokens means that a node has not confirmed the block size of a hashed query, whose scores may thus be wrong.
 var errNeedsTokens = errors.New("the node needs the prompt's tokens")
 
@@ -150,6 +153,9 @@ func (c *Client) withHashes(at uint32, r call) (_ call, ok bool) {
 	q.Salt = "" // the hashes include it, and the route refuses it
 
 	header := http.Header{api.BlockSizeHeader: {strconv.Itoa(size)}}
+	if blocks < roundedBlocks {
+		header[api.TailHeader] = []string{strconv.Itoa(len(r.query.Tokens) % size)}
+	}
 	maps.Copy(header, r.header)
 	r.header = header
 	r.path = "/query_by_hash"

@@ -36,7 +36,7 @@ type Query struct {
 	Hashed Blocks `json:"-"`
 	// Whole is set if QueryRanks gets only the beginning of a prompt. It keeps the match share true.
 	Whole api.WholePrompt `json:"-"`
-	// Uncounted keeps a query that is no user's request, such as a probe, out of api.Misses.
+	// Uncounted keeps a query that is no user's request, such as a probe, out of api.Misses and api.Matches.
 	Uncounted bool `json:"-"`
 	// SentBefore is the value of api.SentBeforeHeader, in blocks; 0 = none.
 	SentBefore uint32 `json:"-"`

@@ -246,14 +246,3 @@ func (c *call) wholePrompt() api.WholePrompt {
 	}
 	return api.WholePrompt{}
 }
-
-// countMatch counts a query as its whole prompt. A beginning that no rank holds in full does not count, because its
-// client then asks about the whole prompt.
-func (c *call) countMatch(blocks, matched uint64, whole api.WholePrompt) {
-	switch {
-	case whole.Blocks == 0:
-		c.router.matches.Count(blocks, matched)
-	case matched == blocks:
-		c.router.matches.Count(max(uint64(whole.Blocks), blocks), max(uint64(whole.Matched), matched))
-	}
-}

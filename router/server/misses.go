@@ -30,48 +30,71 @@ func (r *Router) collapsedModels() []api.ModelMisses {
 
 // cacheFills sums up the ranks of each model. A rank's lower tiers repeat its upper ones.
 func (r *Router) cacheFills() map[catalog.GroupKey]misses.Fill {
-	view := r.cluster.View()
+	streams := r.streamsByRank()
 	fills := map[catalog.GroupKey]misses.Fill{}
-	for _, s := range r.cluster.Streams() {
-		if g, ok := view.GroupByID(s.Group); ok {
-			fill := fills[g.Key]
+	for _, w := range r.cluster.View().Workers() {
+		fill := fills[w.Group.Key]
+		for _, rank := range w.Ranks {
+			s := streams.of(w.Name, rank.Rank)
+			if s == nil {
+				fill.Partial = true
+				continue
+			}
 			fill.Blocks += slices.Max(s.Held[:])
 			fill.Evicting = fill.Evicting || s.Removals > 0
-			fills[g.Key] = fill
 		}
+		fills[w.Group.Key] = fill
 	}
 	return fills
 }
 
-// observe passes a user's query to the measurement of misses. Like countMatch, it skips a beginning that no rank holds in
-// full.
-func (c *call) observe(g *catalog.Group, q *query.Query, found *query.Result, whole api.WholePrompt) {
-	header := c.r.Header
-	if len(header[api.UncountedHeader]) > 0 || whole.Blocks > 0 && int(found.Best()) < len(found.Path) {
+// count adds a user's query to the match share and to the measurement of misses. A beginning that no rank holds in full
+// does not count, because its client then asks about the whole prompt.
+func (c *call) count(g *catalog.Group, q *query.Query, found *query.Result) {
+	if c.route.explains || len(c.r.Header[api.UncountedHeader]) > 0 {
 		return
 	}
+	blocks, best, whole := uint32(q.Blocks(g.BlockSize)), found.Best(), c.wholePrompt()
+	if whole.Blocks > 0 && best < blocks {
+		return
+	}
+	whole.Matched = max(whole.Matched, best)
+	whole.Blocks = max(whole.Blocks, blocks, best)
+	c.router.matches.Count(uint64(whole.Blocks), uint64(whole.Matched))
+
 	c.observed = misses.Query{
-		Group:    g,
-		Hashes:   found.Path,
-		Sequence: q.Kind == query.SequenceHashes,
-		Held:     found.HeldByTier(),
-		Partial:  found.Completeness.Partial,
-		MoreNew:  uint64(len(q.Tokens)) % uint64(g.BlockSize),
+		Group:      g,
+		Hashes:     found.Path,
+		Sequence:   q.Kind == query.SequenceHashes,
+		Held:       found.HeldByTier(),
+		Partial:    found.Completeness.Partial,
+		SentBefore: c.headerNumber(api.SentBeforeHeader, 0),
+		MoreHeld:   found.Tokens(whole.Matched - best),
+		MoreNew:    found.Tokens(whole.Blocks-max(whole.Matched, blocks)) + c.tail(g, q),
+		Restricted: q.Limits.Restricted,
+		Candidates: q.Limits.Candidates,
 	}
-	o := &c.observed
 	if !q.Limits.Restricted {
-		o.Holders = found
+		c.observed.Holders = found
 	}
-	if sent := header[api.SentBeforeHeader]; len(sent) > 0 {
-		if blocks, err := strconv.ParseUint(sent[0], 10, 32); err == nil {
-			o.SentBefore = uint32(blocks)
+	c.router.misses.Observe(&c.observed)
+	c.observed = misses.Query{} // it refers to the request's body
+}
+
+// tail returns the tokens after a prompt's last whole block, or their mean if the query does not show them.
+func (c *call) tail(g *catalog.Group, q *query.Query) uint64 {
+	if q.Kind == query.Tokens {
+		return uint64(len(q.Tokens)) % uint64(g.BlockSize)
+	}
+	return uint64(min(c.headerNumber(api.TailHeader, g.BlockSize/2), g.BlockSize-1))
+}
+
+// headerNumber returns otherwise for an absent or invalid header, which must not fail a query.
+func (c *call) headerNumber(name string, otherwise uint32) uint32 {
+	if values := c.r.Header[name]; len(values) > 0 {
+		if n, err := strconv.ParseUint(values[0], 10, 32); err == nil {
+			return uint32(n)
 		}
 	}
-	if whole.Blocks > 0 {
-		matched := max(whole.Matched, found.Best())
-		o.MoreHeld = found.Tokens(matched - found.Best())
-		o.MoreNew = found.Tokens(max(whole.Blocks, matched) - matched)
-	}
-	c.router.misses.Observe(o)
-	c.observed = misses.Query{} // it refers to the request's body
+	return otherwise
 }

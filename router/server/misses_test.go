@@ -2,6 +2,7 @@ package server
 
 import (
 	"encoding/json"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -35,7 +36,7 @@ func missesAfter(t *testing.T, play func(f *fixture)) (m api.ModelMisses) {
 func (f *fixture) queryTenBlocks(fields string, header ...string) {
 	f.t.Helper()
 	body := `{"model_name":"m","block_hashes":[1,2,3,4,5,6,7,8,9,10]` + fields + `}`
-	if got := f.do("POST", "/query_by_hash", "application/json", body, header...); got.status != 200 {
+	if got := f.do("POST", "/query_by_hash", "application/json", body, append([]string{api.TailHeader, "0"}, header...)...); got.status != 200 {
 		f.t.Fatalf("%s: %d %s", body, got.status, got.body)
 	}
 }
@@ -74,6 +75,60 @@ func TestMissesCountTheWholePrompt(t *testing.T) {
 		f.queryTenBlocks("", api.WholePromptHeader, "15/20")
 	})
 	if m.PromptTokens != 80 || m.Outcomes != (api.Outcomes{Device: 0.75, New: 0.25}) {
+		t.Errorf("%+v", m)
+	}
+}
+
+func TestMissesCountTheTailOfAQueryByHashes(t *testing.T) {
+	for tail, want := range map[string]uint64{"0": 8, "3": 11, "": 10, "x": 10, "4000": 11} {
+		m := missesAfter(t, func(f *fixture) {
+			f.do("POST", "/query_by_hash", "application/json", `{"model_name":"m","block_hashes":[1,2]}`, api.TailHeader, tail)
+		})
+		if m.PromptTokens != want {
+			t.Errorf("two blocks and the tail %q count as %d tokens, want %d", tail, m.PromptTokens, want)
+		}
+	}
+}
+
+func TestUncountedQueriesLeaveTheMatchShare(t *testing.T) {
+	missesAfter(t, func(f *fixture) {
+		f.queryTenBlocks("", api.UncountedHeader, "1")
+		if got := f.router.matches.Totals(); got != (api.Matches{}) {
+			t.Errorf("%+v", got)
+		}
+	})
+}
+
+// An ingest node that does not respond leaves its ranks out of the list of streams.
+func TestCapacityOutlastsASilentIngestNode(t *testing.T) {
+	for _, silent := range []bool{true, false} {
+		m := missesAfter(t, func(f *fixture) {
+			for _, worker := range []string{"a", "b", "c", "d", "pool"} {
+				f.fake.stream(worker, 0).Held[indexer.Device] = 10
+			}
+			f.queryTenBlocks("")
+			time.Sleep(2500 * time.Millisecond)
+			f.fake.mu.Lock()
+			defer f.fake.mu.Unlock()
+			f.fake.streams[streamKey{"a", 0}].Held[indexer.Device] = 0
+			if silent {
+				delete(f.fake.streams, streamKey{"a", 0})
+			}
+		})
+		if want := map[bool]uint64{true: 200, false: 160}[silent]; m.CachedTokens != want {
+			t.Errorf("silent %v: %d cached tokens, want %d", silent, m.CachedTokens, want)
+		}
+	}
+}
+
+func TestMissesOfOtherCandidatesAreUnknown(t *testing.T) {
+	m := missesAfter(t, func(f *fixture) {
+		f.queryTenBlocks(`,"candidates":["a"]`)
+		f.fake.hold("a", 0, indexer.Device, 0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10)
+		time.Sleep(time.Second)
+		f.queryTenBlocks(`,"candidates":["b"]`)
+	})
+	if m.Outcomes != (api.Outcomes{New: 0.5, Unknown: 0.5}) || !strings.Contains(m.Advice, "candidates") {
 		t.Errorf("%+v", m)
 	}
 }

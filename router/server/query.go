@@ -66,10 +66,8 @@ func (c *call) score(g *catalog.Group, q *query.Query) (found *query.Result, err
 	found = c.search.Score(g, q, query.DetailsFor(c.req.Dialect, q), hints)
 	asText := !query.WantsCompact(c.req.Dialect, c.r.Header)
 	found.Completeness, err = c.endSearch(found.Hinted, asText)
-	if err == nil && !c.route.explains {
-		whole := c.wholePrompt()
-		c.countMatch(uint64(q.Blocks(g.BlockSize)), uint64(found.Best()), whole)
-		c.observe(g, q, found, whole)
+	if err == nil {
+		c.count(g, q, found)
 	}
 	found.Path = nil
 	// Text for all workers of a large fleet costs several times their scores.

@@ -88,7 +88,11 @@ func (p *missPage) model(m *api.ModelMisses) {
 		p.paragraph("evicted", fmt.Sprintf("last used %s earlier (median); 90%% within %s", age(ages.P50Seconds), age(ages.P90Seconds)))
 	}
 	if m.DivergesAt != nil {
-		p.paragraph("changed", fmt.Sprintf("prompts diverge within tokens %d to %d (median)", *m.DivergesAt+1, *m.DivergesAt+uint64(m.BlockSize)))
+		text := fmt.Sprintf("prompts diverge within tokens %d to %d (median)", *m.DivergesAt+1, *m.DivergesAt+uint64(m.BlockSize))
+		if m.MaybeChanged > 0 {
+			text += "; up to " + shareText(m.Outcomes.ChangedPrefix+m.MaybeChanged) + " are changed if the change varies in length"
+		}
+		p.paragraph("changed", text)
 	}
 	if losses := routerLosses(m); losses != "" {
 		p.paragraph("routers", losses)

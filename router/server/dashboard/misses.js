@@ -65,6 +65,7 @@ function findings(m) {
   return [
     ages && `Evicted tokens were last used ${age(ages.p50_seconds)} earlier (median), and 90% within ${age(ages.p90_seconds)}.`,
     position !== undefined && `Changed prompts diverge within tokens ${whole(position + 1)} to ${whole(position + m.block_size)} (median).`,
+    m.maybe_changed > 0 && `Up to ${share(m.outcomes.changed_prefix + m.maybe_changed)} are changed if the change varies in length.`,
     m.other_worker > 0 && `${share(m.other_worker)} were held only by another worker${m.other_worker_estimated ? " (estimated)" : ""}.`,
     m.unscored > 0 && `${share(m.unscored)} were routed without scores.`,
   ].filter(Boolean);

@@ -1,8 +1,11 @@
 package misses
 
 import (
+	"cmp"
 	"fmt"
 	"math"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
@@ -35,15 +38,22 @@ func advise(r report, routed reports.ModelTokens) api.ModelMisses {
 	m.HitRate = held - m.OtherWorker
 	r.ModelMisses = m
 
-	main := r.mainCause()
-	m.Cause = main.cause
-	m.Advice = main.advice()
+	found := r.findings()
+	m.Cause = found[0].cause
+	var sentences []string
+	proved := 0.0
+	for _, f := range found {
+		sentences = append(sentences, f.advice())
+		if f.cause != api.CauseUnknown {
+			proved += f.loss
+		}
+	}
+	m.Advice = strings.Join(sentences, " ")
 	current := m.Queries >= minQueries && m.IdleSeconds < seconds(maxIdle)
-	proved := main.loss > 0 && main.cause != api.CauseUnknown
-	severe := main.loss >= severeLoss && main.loss > m.HitRate
+	severe := proved >= severeLoss && proved > m.HitRate
 	// A change of varying length hides most of its cost, because it moves the later tokens within their blocks.
-	nearlyAll := main.loss >= worthAdvice && main.loss > 3*m.HitRate
-	m.Collapsed = current && proved && (held == 0 || severe || nearlyAll)
+	nearlyAll := proved >= worthAdvice && proved > 3*m.HitRate
+	m.Collapsed = current && proved > 0 && (held == 0 || severe || nearlyAll)
 	round(&m)
 	return m
 }
@@ -55,31 +65,49 @@ type finding struct {
 	advice func() string
 }
 
-// mainCause returns the largest avoidable loss, or else what can be said about the rest.
-func (r *report) mainCause() (main finding) {
+// findings returns the largest avoidable loss and those of at least half its size, or else what can be said about the rest.
+func (r *report) findings() []finding {
 	o := &r.Outcomes
 	// Caches that keep nothing of what they have room for do not lack capacity.
 	if o.Held() < almostNone && r.Fitting > almostNone && r.Fitting > max(o.Evicted/2, o.ChangedPrefix, r.Lost*2) {
-		return finding{api.CauseNoMatch, r.Fitting, r.onNoMatch}
+		return []finding{{api.CauseNoMatch, r.Fitting, r.onNoMatch}}
 	}
-	for _, f := range []finding{
+	losses := r.losses()
+	slices.SortStableFunc(losses, func(a, b finding) int { return cmp.Compare(b.loss, a.loss) })
+	named, sum := 0, 0.0
+	for named < len(losses) && losses[named].loss > 0 && losses[named].loss >= losses[0].loss/2 {
+		sum += losses[named].loss
+		named++
+	}
+	if sum >= worthAdvice {
+		return losses[:named]
+	}
+	return []finding{r.withoutLoss(losses[0].loss)}
+}
+
+func (r *report) losses() []finding {
+	losses := []finding{
 		{api.CauseCapacity, r.forCapacity(), r.onCapacity},
-		{api.CauseChangedPrefix, o.ChangedPrefix, r.onChangedPrefix},
+		{api.CauseChangedPrefix, r.Outcomes.ChangedPrefix, r.onChangedPrefix},
 		{api.CauseRouting, r.OtherWorker, r.onRouting},
 		{api.CauseUnscored, r.Unscored * r.Unlimited, r.onUnscored}, // scores gain only what could hit
 		{api.CauseUnknown, r.Lost, r.onLost},
-		{api.CauseUnknown, r.Unexplained, r.onUnexplained},
-		{api.CauseUnknown, r.Unstored, r.onUnstored},
-	} {
-		if f.loss > main.loss {
-			main = f
-		}
+		{api.CauseUnknown, r.Excluded, r.onExcluded},
 	}
+	if r.Hybrid {
+		return append(losses, finding{api.CauseUnknown, r.Unexplained + r.Unstored, r.onCheckpoints})
+	}
+	return append(losses, finding{api.CauseUnknown, r.Unexplained, r.onUnexplained}, finding{api.CauseUnknown, r.Unstored, r.onUnstored})
+}
+
+// withoutLoss describes a model whose largest loss is too small to name.
+func (r *report) withoutLoss(largest float64) finding {
+	o := &r.Outcomes
 	switch {
-	case main.loss >= worthAdvice:
-		return main
-	case o.Unknown+main.loss >= severeLoss && o.Unknown > main.loss:
+	case o.Unknown+largest >= severeLoss && o.Unknown > largest:
 		return finding{cause: api.CauseUnknown, advice: r.onUnknown}
+	case o.ChangedPrefix >= almostNone && r.MaybeChanged >= severeLoss:
+		return finding{cause: api.CauseUnknown, advice: r.onMaybeChanged}
 	case r.OtherWorkerEstimated && r.Unfollowed >= max(worthAdvice, o.Held()/2):
 		return finding{cause: api.CauseUnknown, advice: r.onUnfollowed}
 	case o.Held() >= ampleReuse:
@@ -101,9 +129,18 @@ func (r *report) onCapacity() string {
 }
 
 func (r *report) onChangedPrefix() string {
-	return fmt.Sprintf("Prompts change in tokens %d to %d, so %s of the tokens miss although they were sent before: "+
+	more := ""
+	if r.MaybeChanged >= worthAdvice {
+		more = fmt.Sprintf(" (up to %s if the change varies in length)", percent(r.Outcomes.ChangedPrefix+r.MaybeChanged))
+	}
+	return fmt.Sprintf("Prompts change in tokens %d to %d, so %s of the tokens%s miss although they were sent before: "+
 		"move what varies there, such as a timestamp, to the end.",
-		*r.DivergesAt+1, *r.DivergesAt+uint64(r.BlockSize), percent(r.Outcomes.ChangedPrefix))
+		*r.DivergesAt+1, *r.DivergesAt+uint64(r.BlockSize), percent(r.Outcomes.ChangedPrefix), more)
+}
+
+func (r *report) onMaybeChanged() string {
+	return fmt.Sprintf("%s of the tokens are either new, or follow a change of varying length in tokens %d to %d: compare two prompts there.",
+		percent(r.MaybeChanged), *r.DivergesAt+1, *r.DivergesAt+uint64(r.BlockSize))
 }
 
 func (r *report) onRouting() string {
@@ -115,7 +152,11 @@ func (r *report) onUnscored() string {
 	return fmt.Sprintf("Routers got no scores for %s of the tokens: their logs say whether the tokenizer or the index fails.", percent(r.Unscored))
 }
 
-func (*report) onNoMatch() string {
+func (r *report) onNoMatch() string {
+	if r.Hybrid {
+		return "Prompts repeat, but never match a cached block: either this hybrid model has no checkpoint where they part, " +
+			"or clients do not use the workers' tokenizer, block size, adapter and salt."
+	}
 	return "Prompts repeat, but never match a cached block: check that the workers publish KV events, " +
 		"and that clients use their tokenizer, block size, adapter and salt."
 }
@@ -124,11 +165,21 @@ func (r *report) onLost() string {
 	return fmt.Sprintf("%s of the tokens were either lost when workers restarted or left, or were evicted: ask again later.", percent(r.Lost))
 }
 
-func (r *report) onUnexplained() string {
-	if r.Hybrid {
-		return fmt.Sprintf("%s of the tokens were sent before and miss: either this hybrid model has no checkpoint where the prompts part, "+
-			"or the caches are too small.", percent(r.Unexplained))
+func (r *report) onExcluded() string {
+	return fmt.Sprintf("%s of the tokens were sent before with other candidates, and miss: "+
+		"either the gateway's candidates exclude the worker that got them, or that worker has lost them.", percent(r.Excluded))
+}
+
+func (r *report) onCheckpoints() string {
+	other := "the caches are too small"
+	if r.Unstored > r.Unexplained {
+		other = "engines are still computing them"
 	}
+	return fmt.Sprintf("%s of the tokens were sent before and miss: either this hybrid model has no checkpoint where the prompts part, or %s.",
+		percent(r.Unexplained+r.Unstored), other)
+}
+
+func (r *report) onUnexplained() string {
 	return fmt.Sprintf("%s of the tokens were sent before and miss, although the caches have room for them: "+
 		"either a query's candidates exclude their worker, or some workers lose them early or publish no events.", percent(r.Unexplained))
 }
@@ -192,7 +243,7 @@ func round(m *api.ModelMisses) {
 	o := &m.Outcomes
 	shares := []*float64{
 		&o.Device, &o.Host, &o.Disk, &o.Pool, &o.Evicted, &o.ChangedPrefix, &o.New, &o.Unknown,
-		&m.Error, &m.OtherWorker, &m.Unscored, &m.HitRate, &m.Unlimited,
+		&m.Error, &m.MaybeChanged, &m.OtherWorker, &m.Unscored, &m.HitRate, &m.Unlimited,
 	}
 	m.Curve = append([]api.CapacityRate{}, m.Curve...)
 	for i := range m.Curve {

@@ -75,14 +75,7 @@ func TestEarlyMissesAreNoLackOfCapacity(t *testing.T) {
 					f.fill()
 				}
 				s.add("m", f)
-				s.mu.Lock()
-				s.index++
-				g, _ := s.catalog.View().Group(keyOf("m"))
-				err := s.catalog.Learn(s.index, g.ID, catalog.Traits{Hybrid: c.hybrid})
-				s.mu.Unlock()
-				if err != nil {
-					t.Fatal(err)
-				}
+				s.learn("m", catalog.Traits{Hybrid: c.hybrid})
 				traffic := chats{open: 200, turns: 6, system: 4, turn: 10}.begin(1)
 				play(110*time.Second, func() {
 					s.query("m", traffic.next(), func(q *Query) {
@@ -177,6 +170,135 @@ func TestTimestampOfVaryingLengthIsAProblem(t *testing.T) {
 			t.Errorf("%+v", m)
 		}
 	})
+}
+
+// The truth comes from a fleet that gets the same prompts with a timestamp of one length.
+func TestChangeOfVaryingLengthIsGivenAsARange(t *testing.T) {
+	for _, c := range []struct {
+		system, turn int
+		cause, says  string
+	}{
+		{system: 20, turn: 20, cause: api.CauseChangedPrefix, says: "if the change varies in length"},
+		{system: 5, turn: 60, cause: api.CauseUnknown, says: "either new, or follow a change of varying length in tokens 33 to 48"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newSite(t, 1)
+			s.add("m", newFleet(1, 1000))
+			aligned := newFleet(1, 1000)
+			traffic := chats{open: 10, turns: 3, system: c.system, turn: c.turn, stamped: true}.begin(1)
+			play(60*time.Second, func() {
+				prompt, length := traffic.next(), s.rng.Uint64N(16)
+				aligned.serve(prompt)
+				for i := 3; i < len(prompt); i++ {
+					prompt[i] += length
+				}
+				s.query("m", prompt, nil)
+			})
+			awaitReport()
+			m, truth := s.find("m"), aligned.truth.ChangedPrefix/aligned.total
+			covered := m.Outcomes.ChangedPrefix <= truth && truth <= m.Outcomes.ChangedPrefix+m.MaybeChanged
+			if !covered || m.Cause != c.cause || !strings.Contains(m.Advice, c.says) {
+				t.Errorf("the truth is %.3f: %+v", truth, m)
+			}
+		})
+	}
+}
+
+func TestCommonEndingIsNoChangeOfVaryingLength(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1)
+		s.add("m", newFleet(1, 1000))
+		text := chats{}.begin(1)
+		question := text.blocks(nil, 3)
+		play(20*time.Second, func() { s.query("m", append(text.blocks(nil, 60), question...), nil) })
+		if m := s.expectAdvice(api.CauseNoReuse, "share little"); m.MaybeChanged > almostNone {
+			t.Errorf("%+v", m)
+		}
+	})
+}
+
+// A gateway offers one of four workers. Turns follow each other within seconds, or after longer than a prefill.
+func TestChangingCandidatesAreNamed(t *testing.T) {
+	for name, c := range map[string]struct {
+		open, capacity int
+		changes        bool
+		cause, says    string
+	}{
+		"quick turns":          {open: 20, capacity: 1e5, changes: true, cause: api.CauseUnknown, says: "with other candidates"},
+		"slow turns":           {open: 150, capacity: 1e5, changes: true, cause: api.CauseUnknown, says: "with other candidates"},
+		"full caches":          {open: 60, capacity: 3000, changes: true, cause: api.CauseUnknown, says: "with other candidates"},
+		"constant, small ones": {open: 60, capacity: 1800, cause: api.CauseCapacity, says: "times the capacity"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newSite(t, 1)
+				f := s.add("m", newFleet(4, c.capacity))
+				workers := slices.Clone(f.caches)
+				traffic := chats{open: c.open, turns: 4, system: 40, turn: 20}.begin(1)
+				play(110*time.Second, func() {
+					offered := 0
+					if c.changes {
+						offered = s.rng.IntN(len(workers))
+					}
+					f.offered = workers[offered]
+					s.query("m", traffic.next(), func(q *Query) {
+						q.Holders = nil
+						q.Restricted = true
+						q.Candidates = []string{fmt.Sprint("w", offered)}
+					})
+				})
+				m := s.expectAdvice(c.cause, c.says)
+				near(t, "new", m.Outcomes.New, f.truth.New/f.total)
+				if c.changes && m.Outcomes.Evicted > tolerance {
+					t.Errorf("blocks that another worker holds count as evicted: %+v", m)
+				}
+			})
+		})
+	}
+}
+
+// A hybrid model keeps no state at the end of a shared document, so every question about it misses.
+func TestSharedDocumentsOfAHybridModel(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1)
+		s.add("m", newFleet(1, 1e5))
+		s.learn("m", catalog.Traits{Hybrid: true})
+		text := chats{}.begin(1)
+		play(30*time.Second, func() {
+			document := text.blocks(nil, 40)
+			for range 4 {
+				s.query("m", text.blocks(slices.Clone(document), 10), unmatched)
+			}
+		})
+		m := s.expectAdvice(api.CauseUnknown, "no checkpoint")
+		near(t, "new", m.Outcomes.New, 0.4)
+	})
+}
+
+func TestCausesOfASimilarSizeAreAllNamed(t *testing.T) {
+	for name, c := range map[string]struct {
+		evicted, changed float64
+		says             []bool // of the capacity and of the change
+		collapsed        bool
+	}{
+		"equal":              {evicted: 0.2, changed: 0.2, says: []bool{true, true}},
+		"small, but both":    {evicted: 0.08, changed: 0.07, says: []bool{true, true}},
+		"a collapse by both": {evicted: 0.3, changed: 0.28, says: []bool{true, true}, collapsed: true},
+		"one is minor":       {evicted: 0.05, changed: 0.3, says: []bool{false, true}},
+		"both are minor":     {evicted: 0.04, changed: 0.04, says: []bool{false, false}},
+	} {
+		var r report
+		r.Queries = minQueries
+		r.Outcomes = api.Outcomes{Device: 1 - c.evicted - c.changed, Evicted: c.evicted, ChangedPrefix: c.changed}
+		r.EvictedAfter = &api.Ages{}
+		r.DivergesAt = new(uint64)
+		r.Curve = []api.CapacityRate{{Capacity: 2, HitRate: 1 - c.changed}}
+		m := advise(r, reports.ModelTokens{})
+		says := []bool{strings.Contains(m.Advice, "too small"), strings.Contains(m.Advice, "timestamp")}
+		if !slices.Equal(says, c.says) || m.Collapsed != c.collapsed {
+			t.Errorf("%s: %+v", name, m)
+		}
+	}
 }
 
 func TestTrafficThatCannotHitIsNoProblem(t *testing.T) {

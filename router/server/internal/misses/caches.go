@@ -11,6 +11,7 @@ import (
 type Fill struct {
 	Blocks   uint64
 	Evicting bool // an engine has removed blocks
+	Partial  bool // an ingest node has not responded, so the workers may hold more
 }
 
 // caches is what a keeper knows of a model's workers, apart from the queries.
@@ -33,10 +34,10 @@ type loss struct {
 	before, after float64
 }
 
-// setFill keeps the capacity if the ingest nodes have not responded.
-func (c *caches) setFill(f Fill, known bool, now time.Time) {
-	if known {
-		c.capacity = float64(f.Blocks)
+// setFill lowers the capacity only if all ingest nodes have responded.
+func (c *caches) setFill(f Fill, now time.Time) {
+	if blocks := float64(f.Blocks); !f.Partial || blocks > c.capacity {
+		c.capacity = blocks
 	}
 	if c.measuredAt.IsZero() {
 		c.atFirst = c.capacity

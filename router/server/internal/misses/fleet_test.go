@@ -54,6 +54,7 @@ type fleet struct {
 	capacity     int // of each engine
 	ignoreScores bool
 	caches       []*cache
+	offered      *cache // if set, the only candidate
 	turn         int
 	matches      []int    // of the latest prompt
 	reply        []uint64 // that the engine generates for the next prompt, and caches
@@ -90,6 +91,12 @@ func (f *fleet) serve(prompt []uint64) uint32 {
 	best := f.turn
 	for i, c := range f.caches {
 		f.matches[i] = c.match(chain)
+		if f.offered == c {
+			f.turn = i
+			best = i
+		} else if f.offered != nil {
+			f.matches[i] = 0
+		}
 	}
 	for i, matched := range f.matches {
 		if matched > f.matches[best] {
@@ -219,6 +226,16 @@ func (s *site) add(model string, f *fleet) *fleet {
 	}
 	s.fleets[keyOf(model)] = f
 	return f
+}
+
+func (s *site) learn(model string, traits catalog.Traits) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.index++
+	g, _ := s.catalog.View().Group(keyOf(model))
+	if err := s.catalog.Learn(s.index, g.ID, traits); err != nil {
+		s.t.Fatal(err)
+	}
 }
 
 // query serves a prompt, and shows it to a random live node after edit has changed it.

@@ -19,8 +19,9 @@ func (f *frequentBlocks) hasOtherPrefix(group uint32, b block) bool {
 	return stored>>32 == value>>32 && stored != value
 }
 
-// scan counts a prompt's missed blocks that had another prefix, and then remembers them all.
-func (f *frequentBlocks) scan(q *Query) (found uint64) {
+// scan counts a prompt's missed blocks that had another prefix, and those from the first of them to its end. Then it
+// remembers them all.
+func (f *frequentBlocks) scan(q *Query) (found, afterChange uint64) {
 	matched := q.matched()
 	var held block
 	for _, hash := range q.Hashes[:matched] {
@@ -32,6 +33,7 @@ func (f *frequentBlocks) scan(q *Query) (found uint64) {
 		if f.hasOtherPrefix(q.Group.ID, b) {
 			found++
 		}
+		afterChange += min(found, 1)
 	}
 	b = held
 	for _, hash := range q.Hashes[matched:] {
@@ -39,5 +41,5 @@ func (f *frequentBlocks) scan(q *Query) (found uint64) {
 		at, value := f.entry(q.Group.ID, b)
 		at.Store(value)
 	}
-	return found
+	return found, afterChange
 }

@@ -15,6 +15,7 @@ type use struct {
 	first          bool // the history had no earlier use
 	held           bool
 	missing        uint8 // the seconds for which frequent uses have missed it, up to storeSeconds
+	candidates     uint8 // as in a sample
 }
 
 // history holds a model's sampled blocks in the order of their last use, and so gives their reuse distances.
@@ -51,6 +52,8 @@ type reuse struct {
 	once     bool // it had been used only once
 	// awaited means that it was first missed so recently that an engine may still be computing it.
 	awaited bool
+	// otherCandidates means that the earlier request may have gone to a worker which this query excludes.
+	otherCandidates bool
 }
 
 // weight returns the blocks that a sample stands for.
@@ -64,6 +67,7 @@ func (h *history) secondOf(t time.Time) uint32 { return uint32(max(t.Sub(h.began
 // touch records a use, and returns the previous one.
 func (h *history) touch(s *sample, at time.Time) (r reuse) {
 	now := use{chain: s.Chain, content: s.Content, second: h.secondOf(at), level: s.Level, held: s.Flags&isHeld != 0}
+	now.candidates = s.Candidates
 	if s.Flags&hasFewHolders != 0 {
 		now.holders = s.Holders
 	}
@@ -82,6 +86,7 @@ func (h *history) touch(s *sample, at time.Time) (r reuse) {
 		r.seconds = max(float64(now.second)-float64(last.second), 0)
 		r.holders = last.holders
 		r.once = last.first
+		r.otherCandidates = s.Candidates != 0 && s.Candidates != last.candidates
 		if !last.held && r.seconds < storeSeconds {
 			now.missing = min(last.missing+uint8(r.seconds), storeSeconds)
 			r.awaited = now.missing < storeSeconds

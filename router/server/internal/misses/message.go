@@ -54,6 +54,6 @@ func decodeMessage(body []byte) (m message, err error) {
 // isValid reports whether the report has all that the advice reads.
 func (r *report) isValid() bool {
 	describesEvictions := r.forCapacity() == 0 || r.EvictedAfter != nil
-	describesChanges := r.Outcomes.ChangedPrefix == 0 || r.DivergesAt != nil
+	describesChanges := r.Outcomes.ChangedPrefix == 0 && r.MaybeChanged == 0 || r.DivergesAt != nil
 	return describesEvictions && describesChanges && len(r.Curve) > 0 && r.Level <= maxLevel
 }

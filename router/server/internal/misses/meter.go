@@ -251,8 +251,7 @@ func (m *Meter) inspectCaches() {
 	if needed {
 		fills := m.fills()
 		for key, kept := range m.kept {
-			fill, known := fills[key]
-			kept.setFill(fill, known, now)
+			kept.setFill(fills[key], now)
 		}
 	}
 }

@@ -158,6 +158,8 @@ func (m *model) addMissed(t *tally, s *sample, before reuse) (evicted bool) {
 	if evicted && (!m.evicting || before.distance <= m.capacity/2) {
 		t.fitting += weight
 	}
+	excluded := before.otherCandidates && (!m.evicting || before.distance <= m.capacity)
+	evicted = evicted && !excluded
 	if evicted {
 		m.lastEviction = before
 		if before.once && s.Flags&wasSent == 0 { // otherwise the client has counted the reply
@@ -175,6 +177,8 @@ func (m *model) addMissed(t *tally, s *sample, before reuse) (evicted bool) {
 		}
 	case evicted:
 		t.evicted += weight
+	case excluded:
+		t.excluded += weight
 	case before.samePrefix:
 		t.unstored += weight
 	case before.sameContent:

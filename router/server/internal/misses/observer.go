@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeebo/xxh3"
+
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -28,6 +30,9 @@ type Query struct {
 	MoreHeld, MoreNew uint64
 	// Holders is nil if the ranks cannot be counted.
 	Holders Holders
+	// Restricted means that Held covers only the workers in Candidates, which is sorted.
+	Restricted bool
+	Candidates []string
 }
 
 // Holders counts the ranks that hold a prompt's block.
@@ -49,6 +54,8 @@ type totals struct {
 	// Scanned is the part of Missed that was looked up among the frequent blocks, and Frequent what was found there.
 	Scanned  uint64 `msgpack:"scanned"`
 	Frequent uint64 `msgpack:"frequent"`
+	// AfterChange is the part of Scanned from each prompt's first frequent block to its end.
+	AfterChange uint64 `msgpack:"after_change"`
 }
 
 func (t *totals) add(o *totals) {
@@ -62,6 +69,7 @@ func (t *totals) add(o *totals) {
 	t.Opaque += o.Opaque
 	t.Scanned += o.Scanned
 	t.Frequent += o.Frequent
+	t.AfterChange += o.AfterChange
 }
 
 func (t *totals) tokens() uint64 {
@@ -81,6 +89,8 @@ type sample struct {
 	Holders uint16 // 0 = unknown
 	Level   uint8
 	Flags   uint8
+
+	Candidates uint8 // a digest of its query's; 0 = all workers
 }
 
 const (
@@ -177,9 +187,10 @@ func (o *observer) observe(q *Query, frequent *frequentBlocks) {
 	if !q.Partial {
 		samples = q.appendSamples(samples, o.level.Load(), frequent)
 		if every := o.scanEvery.Load(); sum.Missed > 0 && rand.Uint32N(every) == 0 {
-			found := frequent.scan(q)
+			found, afterChange := frequent.scan(q)
 			sum.Scanned = sum.Missed
 			sum.Frequent = found * uint64(q.Group.BlockSize)
+			sum.AfterChange = afterChange * uint64(q.Group.BlockSize)
 			diverged = divergence{Matched: q.matched(), Blocks: float32(found) * float32(every)}
 		}
 	}
@@ -239,7 +250,22 @@ func (q *Query) appendSamples(dst []sample, level uint32, frequent *frequentBloc
 			dst = append(dst, q.sampleAt(i, b, frequent))
 		}
 	}
+	if q.Restricted && len(dst) > 0 {
+		digest := digestOf(q.Candidates)
+		for i := range dst {
+			dst[i].Candidates = digest
+		}
+	}
 	return dst
+}
+
+// digestOf is never 0.
+func digestOf(names []string) uint8 {
+	var hash uint64
+	for _, name := range names {
+		hash = xxh3.HashStringSeed(name, hash)
+	}
+	return 1 + uint8(hash%math.MaxUint8)
 }
 
 func (q *Query) sampleAt(position int, b block, frequent *frequentBlocks) sample {

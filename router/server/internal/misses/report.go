@@ -13,8 +13,10 @@ type report struct {
 	Level uint8 `json:"level"` // that the nodes sample at
 	// Fitting is the share that was repeated and missed, although the caches had the capacity to keep it.
 	Fitting float64 `json:"fitting"`
-	// Unstored is the part of the new tokens that repeated a prompt which an engine may still have been computing.
+	// Unstored is the share that repeated a prompt which an engine may still have been computing.
 	Unstored float64 `json:"unstored"`
+	// Excluded is the part of the unknown tokens that were sent before with other candidates.
+	Excluded float64 `json:"excluded"`
 	// Lost is the part of the evicted tokens that restarts and removals of ranks explain. Unexplained is the part that
 	// neither they nor the capacity do.
 	Lost        float64 `json:"lost"`
@@ -33,7 +35,7 @@ var capacities = []float64{0.5, 1, 2, 4, 8}
 func (m *model) report(now time.Time) report {
 	w := m.window()
 	tokens := float64(w.tokens())
-	causes := w.causes(m.isBlind(now))
+	causes := w.causes(m.isBlind(now), m.hybrid)
 	addOutcomes(&m.counted, &m.uncounted, &causes, 1)
 	m.uncounted = totals{}
 
@@ -53,6 +55,7 @@ func (m *model) report(now time.Time) report {
 	sampled := w.rare() + w.frequent
 	r.Fitting = missed * ratio(w.fitting, sampled)
 	r.Unstored = missed * ratio(w.unstored, sampled)
+	r.Excluded = missed * ratio(w.excluded, sampled)
 	// Two standard deviations of a share of one half, which has the largest, and the replies, which are only inferred.
 	r.Error = missed * min(ratio(math.Sqrt(w.variance)+w.evictedReplies(), sampled), 1)
 	if r.Outcomes.Evicted > 0 {
@@ -60,6 +63,8 @@ func (m *model) report(now time.Time) report {
 	}
 	if r.Outcomes.ChangedPrefix > 0 {
 		r.DivergesAt = new(uint64(w.divergesAt.quantile(0.5)) * uint64(m.blockSize))
+		afterChange := missed * ratio(float64(w.AfterChange), float64(w.Scanned))
+		r.MaybeChanged = min(max(afterChange-r.Outcomes.ChangedPrefix, 0), r.Outcomes.New)
 	}
 
 	perBlock := ratio(float64(m.blockSize), tokens)
@@ -119,7 +124,7 @@ func (t *tally) misrouted() float64 {
 }
 
 // rare returns the missed blocks that were not among the frequent ones.
-func (t *tally) rare() float64 { return t.evicted + t.changed + t.unstored + t.unseen }
+func (t *tally) rare() float64 { return t.evicted + t.changed + t.excluded + t.unstored + t.unseen }
 
 // maxReplies bounds the replies per block of the turn before them. More held blocks that no query has shown come from
 // traffic that the index does not see.
@@ -133,7 +138,7 @@ func (t *tally) evictedReplies() float64 {
 
 // causes returns the parts of totals.Missed. The scans tell how many of those blocks were frequent, and the samples
 // divide that group and the rest.
-func (t *tally) causes(blind bool) (c api.Outcomes) {
+func (t *tally) causes(blind, hybrid bool) (c api.Outcomes) {
 	frequent := ratio(float64(t.Frequent), float64(t.Scanned))
 	c.Evicted = frequent * ratio(t.frequentEvicted, t.frequent)
 	c.ChangedPrefix = frequent - c.Evicted
@@ -145,9 +150,14 @@ func (t *tally) causes(blind bool) (c api.Outcomes) {
 	replies := t.evictedReplies()
 	c.Evicted += (t.evicted + replies) * perBlock
 	c.ChangedPrefix += t.changed * perBlock
-	c.New = t.unstored * perBlock
+	c.Unknown = t.excluded * perBlock
+	if hybrid { // it misses a computed prefix too, if that ends without a checkpoint
+		c.Unknown += t.unstored * perBlock
+	} else {
+		c.New = t.unstored * perBlock
+	}
 	if blind {
-		c.Unknown = (t.unseen - replies) * perBlock
+		c.Unknown += (t.unseen - replies) * perBlock
 	} else {
 		c.New += (t.unseen - replies) * perBlock
 	}

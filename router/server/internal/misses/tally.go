@@ -9,8 +9,9 @@ import (
 type tally struct {
 	totals
 
-	// The missed blocks that were not among the frequent ones.
-	evicted, changed, unstored, unseen float64
+	// The missed blocks that were not among the frequent ones. A worker beyond a query's candidates may hold the
+	// excluded ones, and an engine may still be computing the unstored ones.
+	evicted, changed, excluded, unstored, unseen float64
 	// The missed blocks that were, and the part that had also been seen with the same prefix.
 	frequent, frequentEvicted float64
 	variance                  float64 // of the sum of the missed blocks
@@ -37,6 +38,7 @@ func (t *tally) add(o *tally) {
 	t.totals.add(&o.totals)
 	t.evicted += o.evicted
 	t.changed += o.changed
+	t.excluded += o.excluded
 	t.unstored += o.unstored
 	t.unseen += o.unseen
 	t.frequent += o.frequent
