@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"bytes"
+	"encoding/json"
 	"fmt"
 	"math"
 	"math/rand/v2"
@@ -16,18 +17,26 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
 // observedModel routes conversations to mock engines by their scores, and takes each token's outcome from the engines.
 type observedModel struct {
 	t       *testing.T
 	name    string
+	group   string
 	engines []*mockengine.Server
+	workers []string // parallel to engines
 	rng     *rand.Rand
 	system  []uint32
 	chats   [][]uint32
 
+	stamped bool // the second block of the system prompt differs in every request
+	// route makes the prompt's counted query, and returns an engine. Without it, the model queries a node itself.
+	route func(prompt []uint32) int
+
 	computed map[uint64]bool // the sequence hashes of all served prompts
+	contents map[uint64]bool // their local hashes
 	queries  uint64
 	tokens   float64
 	truth    api.Outcomes // in tokens
@@ -46,7 +55,16 @@ func newObservedModel(t *testing.T, url, name string, capacity int) *observedMod
 	if err := fleet.Register(t.Context(), url, name); err != nil {
 		t.Fatal(err)
 	}
-	m := &observedModel{t: t, name: name, engines: fleet.Engines, rng: rand.New(rand.NewPCG(1, 2)), chats: make([][]uint32, 20), computed: map[uint64]bool{}}
+	return observe(t, url, &observedModel{name: name, engines: fleet.Engines, workers: []string{name + "1", name + "2"}})
+}
+
+// observe completes a model whose engines are registered, and waits for their streams.
+func observe(t *testing.T, url string, m *observedModel) *observedModel {
+	m.t = t
+	m.rng = rand.New(rand.NewPCG(1, 2))
+	m.chats = make([][]uint32, 20)
+	m.computed = map[uint64]bool{}
+	m.contents = map[uint64]bool{}
 	m.system = m.text(4)
 	for i, engine := range m.engines {
 		engine.OnProgress = func(p mockengine.Progress) {
@@ -64,7 +82,7 @@ func newObservedModel(t *testing.T, url, name string, capacity int) *observedMod
 	return m
 }
 
-func (m *observedModel) worker(engine int) string { return fmt.Sprint(m.name, engine+1) }
+func (m *observedModel) worker(engine int) string { return m.workers[engine] }
 
 func (m *observedModel) text(blocks int) []uint32 {
 	tokens := make([]uint32, blocks*blockTokens)
@@ -84,28 +102,36 @@ func (m *observedModel) turn(url string) {
 	m.chats[i] = append(m.chats[i], m.text(turnBlocks)...)
 	prompt := slices.Concat(m.system, m.chats[i])
 
-	scores, err := tryQuery(url, m.name, prompt)
-	if err != nil {
-		m.t.Fatal(err)
+	if m.stamped {
+		copy(prompt[blockTokens:], m.text(1))
 	}
-	chosen := i % len(m.engines)
-	for engine := range m.engines {
-		if scores.Instances[m.worker(engine)].Longest > max(scores.Instances[m.worker(chosen)].Longest, len(m.system)) {
-			chosen = engine
+
+	var chosen int
+	if m.route != nil {
+		chosen = m.route(prompt)
+	} else {
+		scores, err := tryQuery(url, m.name, prompt)
+		if err != nil {
+			m.t.Fatal(err)
 		}
+		chosen = m.best(i%len(m.engines), func(engine int) int { return scores.Instances[m.worker(engine)].Longest })
 	}
 	if err := m.engines[chosen].Serve(prompt, []uint32{0}); err != nil {
 		m.t.Fatal(err)
 	}
 	m.queries++
 	m.tokens += float64(len(prompt))
-	for _, hash := range blockhash.AppendSequence(nil, localsOf(prompt)) {
-		if !m.computed[hash] {
+	locals := localsOf(prompt)
+	for i, hash := range blockhash.AppendSequence(nil, locals) {
+		if !m.contents[locals[i]] {
 			m.truth.New += blockTokens
+		} else if !m.computed[hash] {
+			m.truth.ChangedPrefix += blockTokens
 		}
 		m.computed[hash] = true
+		m.contents[locals[i]] = true
 	}
-	m.truth.Evicted = m.tokens - m.truth.Device - m.truth.New
+	m.truth.Evicted = m.tokens - m.truth.Device - m.truth.New - m.truth.ChangedPrefix
 	await(m.t, time.Minute, func() string {
 		if got := m.uncountedQuery(url, prompt).Instances[m.worker(chosen)].Longest; got < len(prompt) {
 			return fmt.Sprintf("%s holds %d of %d tokens", m.worker(chosen), got, len(prompt))
@@ -114,8 +140,19 @@ func (m *observedModel) turn(url string) {
 	})
 }
 
+// best returns the engine that holds most tokens, or the chosen one if none holds more than the system prompt.
+func (m *observedModel) best(chosen int, held func(engine int) int) int {
+	for engine := range m.engines {
+		if held(engine) > max(held(chosen), len(m.system)) {
+			chosen = engine
+		}
+	}
+	return chosen
+}
+
 func (m *observedModel) uncountedQuery(url string, prompt []uint32) (scores queryResponse) {
-	req, err := http.NewRequest("POST", url+"/query", bytes.NewReader(promptBody(m.name, prompt)))
+	body, _ := json.Marshal(client.Query{Model: m.name, Group: m.group, Tokens: prompt}) // it always encodes
+	req, err := http.NewRequest("POST", url+"/query", bytes.NewReader(body))
 	if err != nil {
 		m.t.Fatal(err)
 	}
