@@ -78,6 +78,7 @@ func (c *missesCmd) Run(a *app) error {
 
 const noMissesYet = `No figures yet. They appear about 5 s after a router's first query.
 Send requests through your router, and run this again. kvcluster query does not count.
+If requests are arriving, kvcluster status says whether their router fails to get scores.
 `
 
 // explainNotFound tells a node without the route from an unknown model.
