@@ -14,7 +14,7 @@ import (
 
 // These are shares of the prompt tokens.
 const (
-	worthAdvice = 0.10 // a smaller loss is not named
+	worthAdvice = 0.10 // a smaller loss is not named, unless it is one of several that have half of this
 	severeLoss  = 0.25 // a smaller one is no collapse, unless hardly any hits are left
 	ampleReuse  = 0.30 // with less held and no loss, the advice is about the prompts
 	almostNone  = 0.01
@@ -75,7 +75,7 @@ func (r *report) findings() []finding {
 	losses := r.losses()
 	slices.SortStableFunc(losses, func(a, b finding) int { return cmp.Compare(b.loss, a.loss) })
 	named, sum := 0, 0.0
-	for named < len(losses) && losses[named].loss > 0 && losses[named].loss >= losses[0].loss/2 {
+	for named < len(losses) && losses[named].loss >= max(losses[0].loss, worthAdvice)/2 {
 		sum += losses[named].loss
 		named++
 	}

@@ -285,6 +285,7 @@ func TestCausesOfASimilarSizeAreAllNamed(t *testing.T) {
 		"small, but both":    {evicted: 0.08, changed: 0.07, says: []bool{true, true}},
 		"a collapse by both": {evicted: 0.3, changed: 0.28, says: []bool{true, true}, collapsed: true},
 		"one is minor":       {evicted: 0.05, changed: 0.3, says: []bool{false, true}},
+		"one is too small":   {evicted: 0.07, changed: 0.04, says: []bool{false, false}},
 		"both are minor":     {evicted: 0.04, changed: 0.04, says: []bool{false, false}},
 	} {
 		var r report
