@@ -66,7 +66,8 @@ func (m *observedModel) playAndCompare(t *testing.T, url string) {
 		// The engines cannot tell a block that another one holds from an evicted one.
 		measured := []float64{got.HitRate, got.Outcomes.Evicted + got.OtherWorker, got.Outcomes.ChangedPrefix, got.Outcomes.New}
 		near := slices.EqualFunc(measured, truth, func(a, b float64) bool { return math.Abs(a-b) <= 0.05 })
-		text := fmt.Sprintf("%.3f of %d queries, and in truth %.3f of %d; %s: %s", measured, got.Queries, truth, m.queries, got.Cause, got.Advice)
+		text := fmt.Sprintf("%.3f of %d queries, and in truth %.3f of %d; %.3f unknown; %s: %s",
+			measured, got.Queries, truth, m.queries, got.Outcomes.Unknown, got.Cause, got.Advice)
 		if got.Queries != m.queries || !near || !strings.HasSuffix(m.name, "-"+got.Cause) {
 			return text
 		}

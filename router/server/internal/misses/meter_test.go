@@ -165,6 +165,45 @@ func TestShortSystemPromptIsFoundInHeavyTraffic(t *testing.T) {
 	})
 }
 
+// Many models leave each one few scans, although every block is still sampled.
+func TestFiguresWithoutAnErrorAreExact(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1)
+		fleets, traffic := make([]*fleet, 16), make([]*chats, 16)
+		for i := range fleets {
+			fleets[i] = s.add(fmt.Sprint("m", i), newFleet(1, 100))
+			traffic[i] = chats{open: 10, turns: 4, system: 4, turn: 4, stamped: true}.begin(uint64(i))
+		}
+		play(5*time.Second, func() {
+			for i := range fleets {
+				s.query(fmt.Sprint("m", i), traffic[i].next(), nil)
+			}
+		})
+		awaitReport()
+		for i, f := range fleets {
+			m, truth := s.find(fmt.Sprint("m", i)), f.truth.ChangedPrefix/f.total
+			if m.Error != 0 || math.Abs(m.Outcomes.ChangedPrefix-truth) > 0.001 {
+				t.Errorf("%s has %.3f ± %.3f changed, but the truth is %.3f", m.Model, m.Outcomes.ChangedPrefix, m.Error, truth)
+			}
+		}
+	})
+}
+
+func TestPromptWithAPartialResponseIsRemembered(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1)
+		s.add("m", newFleet(1, 0))
+		prompt := chats{}.begin(1).blocks(nil, 20)
+		s.query("m", prompt, func(q *Query) { q.Partial = true })
+		time.Sleep(20 * time.Second)
+		s.query("m", prompt, nil)
+		awaitReport()
+		if m := s.find("m"); m.Outcomes != (api.Outcomes{Evicted: 0.5, Unknown: 0.5}) {
+			t.Errorf("%+v", m)
+		}
+	})
+}
+
 func TestFailoverSaysWhatItCannotKnow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)

@@ -103,7 +103,7 @@ func (m *model) classify(limit int, now time.Time) {
 			continue
 		}
 		before := h.touch(&s.sample, s.at)
-		if s.Level >= h.level {
+		if s.Level >= h.level && s.Flags&isPartial == 0 {
 			m.add(t, s, before, blind)
 		}
 		h.fit(limit, now)

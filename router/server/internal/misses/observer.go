@@ -98,6 +98,7 @@ const (
 	isFrequent
 	wasSent
 	hasFewHolders
+	isPartial // it may be held nevertheless, so it only enters the history
 )
 
 // divergence is a scanned prompt with frequent blocks under another prefix.
@@ -182,17 +183,14 @@ func shorten(hash uint64) uint32 { return uint32(mix(hash^hash>>29) >> 32) }
 func (o *observer) observe(q *Query, frequent *frequentBlocks) {
 	sum := q.totals()
 	var buffer [16]sample
-	samples := buffer[:0]
+	samples := q.appendSamples(buffer[:0], o.level.Load(), frequent)
 	var diverged divergence
-	if !q.Partial {
-		samples = q.appendSamples(samples, o.level.Load(), frequent)
-		if every := o.scanEvery.Load(); sum.Missed > 0 && rand.Uint32N(every) == 0 {
-			found, afterChange := frequent.scan(q)
-			sum.Scanned = sum.Missed
-			sum.Frequent = found * uint64(q.Group.BlockSize)
-			sum.AfterChange = afterChange * uint64(q.Group.BlockSize)
-			diverged = divergence{Matched: q.matched(), Blocks: float32(found) * float32(every)}
-		}
+	if every := o.scanEvery.Load(); sum.Missed > 0 && rand.Uint32N(every) == 0 {
+		found, afterChange := frequent.scan(q)
+		sum.Scanned = sum.Missed
+		sum.Frequent = found * uint64(q.Group.BlockSize)
+		sum.AfterChange = afterChange * uint64(q.Group.BlockSize)
+		diverged = divergence{Matched: q.matched(), Blocks: float32(found) * float32(every)}
 	}
 
 	o.mu.Lock()
@@ -276,6 +274,9 @@ func (q *Query) sampleAt(position int, b block, frequent *frequentBlocks) sample
 		Level:   uint8(min(bits.LeadingZeros64(b.content), maxLevel)),
 	}
 	if uint32(position) >= s.Matched {
+		if q.Partial {
+			s.Flags |= isPartial
+		}
 		if position < int(q.SentBefore) {
 			s.Flags |= wasSent
 		}
@@ -285,7 +286,7 @@ func (q *Query) sampleAt(position int, b block, frequent *frequentBlocks) sample
 		return s
 	}
 	s.Flags = isHeld
-	if q.Holders != nil {
+	if q.Holders != nil && !q.Partial {
 		n, few := q.Holders.CountHolders(position)
 		s.Holders = uint16(min(n, math.MaxUint16))
 		if few {

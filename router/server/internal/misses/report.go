@@ -140,6 +140,9 @@ func (t *tally) evictedReplies() float64 {
 // divide that group and the rest.
 func (t *tally) causes(blind, hybrid bool) (c api.Outcomes) {
 	frequent := ratio(float64(t.Frequent), float64(t.Scanned))
+	if sampled := t.rare() + t.frequent; t.variance == 0 && sampled > 0 { // every block is a sample, but not every query is scanned
+		frequent = t.frequent / sampled
+	}
 	c.Evicted = frequent * ratio(t.frequentEvicted, t.frequent)
 	c.ChangedPrefix = frequent - c.Evicted
 	if t.rare() == 0 {
