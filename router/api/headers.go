@@ -71,3 +71,17 @@ type HeldBefore [4]uint32
 
 // String returns the value of HeldBeforeHeader.
 func (h HeldBefore) String() string { return fmt.Sprintf("%d,%d,%d,%d", h[0], h[1], h[2], h[3]) }
+
+// ParseHeldBefore reports whether a header is valid. An invalid one must not fail a query.
+func ParseHeldBefore(header string) (h HeldBefore, ok bool) {
+	for i := range h {
+		field, rest, more := strings.Cut(header, ",")
+		blocks, err := strconv.ParseUint(field, 10, 32)
+		if err != nil || more != (i < len(h)-1) || i > 0 && uint32(blocks) < h[i-1] {
+			return HeldBefore{}, false
+		}
+		h[i] = uint32(blocks)
+		header = rest
+	}
+	return h, true
+}

@@ -54,31 +54,43 @@ func (c *call) count(g *catalog.Group, q *query.Query, found *query.Result) {
 	if c.route.explains || len(c.r.Header[api.UncountedHeader]) > 0 {
 		return
 	}
-	blocks, best, whole := uint32(q.Blocks(g.BlockSize)), found.Best(), c.wholePrompt()
+	blocks, whole := uint32(q.Blocks(g.BlockSize)), c.wholePrompt()
+	held, stated := c.heldBefore()
+	if !stated {
+		held = api.HeldBefore(found.HeldByTier())
+	}
+	best := min(held[len(held)-1], blocks)
 	if whole.Blocks > 0 && best < blocks {
 		return
 	}
 	whole.Matched = max(whole.Matched, best)
-	whole.Blocks = max(whole.Blocks, blocks, best)
+	whole.Blocks = max(whole.Blocks, blocks)
 	c.router.matches.Count(uint64(whole.Blocks), uint64(whole.Matched))
 
 	c.observed = misses.Query{
 		Group:      g,
 		Hashes:     found.Path,
 		Sequence:   q.Kind == query.SequenceHashes,
-		Held:       found.HeldByTier(),
-		Partial:    found.Completeness.Partial,
+		Held:       held,
+		Partial:    found.Completeness.Partial && !stated,
 		SentBefore: c.headerNumber(api.SentBeforeHeader, 0),
 		MoreHeld:   found.Tokens(whole.Matched - best),
 		MoreNew:    found.Tokens(whole.Blocks-max(whole.Matched, blocks)) + c.tail(g, q),
-		Restricted: q.Limits.Restricted,
+		Restricted: q.Limits.Restricted && !stated,
 		Candidates: q.Limits.Candidates,
 	}
-	if !q.Limits.Restricted {
+	if !q.Limits.Restricted && !stated {
 		c.observed.Holders = found
 	}
 	c.router.misses.Observe(&c.observed)
 	c.observed = misses.Query{} // it refers to the request's body
+}
+
+func (c *call) heldBefore() (held api.HeldBefore, stated bool) {
+	if header := c.r.Header[api.HeldBeforeHeader]; len(header) > 0 {
+		return api.ParseHeldBefore(header[0])
+	}
+	return held, false
 }
 
 // tail returns the tokens after a prompt's last whole block, or their mean if the query does not show them.

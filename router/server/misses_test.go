@@ -48,9 +48,17 @@ func TestMissesByTier(t *testing.T) {
 		header []string
 		want   api.Outcomes
 	}{
-		"every tier":                   {want: all},
-		"top_k":                        {fields: `,"top_k":4`, want: all},
-		"candidates":                   {fields: `,"candidates":["a","b"]`, want: api.Outcomes{Device: 0.1, Host: 0.2, New: 0.7}},
+		"every tier": {want: all},
+		"top_k":      {fields: `,"top_k":4`, want: all},
+		"candidates": {fields: `,"candidates":["a","b"]`, want: api.Outcomes{Device: 0.1, Host: 0.2, New: 0.7}},
+		"held before": {
+			fields: `,"candidates":[]`, header: []string{api.HeldBeforeHeader, "2,2,3,5"},
+			want: api.Outcomes{Device: 0.2, Disk: 0.1, Pool: 0.2, New: 0.5},
+		},
+		"nothing held before":          {header: []string{api.HeldBeforeHeader, "0,0,0,0"}, want: api.Outcomes{New: 1}},
+		"more held than sent":          {header: []string{api.HeldBeforeHeader, "99,99,99,99"}, want: api.Outcomes{Device: 1}},
+		"tiers that shrink":            {header: []string{api.HeldBeforeHeader, "2,1,1,1"}, want: all},
+		"five tiers":                   {header: []string{api.HeldBeforeHeader, "1,1,1,1,1"}, want: all},
 		"uncounted":                    {header: []string{api.UncountedHeader, "1"}},
 		"a beginning that is not held": {header: []string{api.WholePromptHeader, "15/20"}},
 	} {
@@ -131,6 +139,30 @@ func TestMissesOfOtherCandidatesAreUnknown(t *testing.T) {
 	if m.Outcomes != (api.Outcomes{New: 0.5, Unknown: 0.5}) || !strings.Contains(m.Advice, "candidates") {
 		t.Errorf("%+v", m)
 	}
+}
+
+func TestLateQueryIsNoChangeOfCandidates(t *testing.T) {
+	m := missesAfter(t, func(f *fixture) {
+		f.queryTenBlocks("")
+		time.Sleep(20 * time.Second)
+		f.queryTenBlocks(`,"candidates":[]`, api.HeldBeforeHeader, "4,4,4,4")
+		if got := f.router.matches.Totals().MatchedBlocks; got != 4 {
+			t.Errorf("%d matched blocks", got)
+		}
+	})
+	if m.Outcomes != (api.Outcomes{Device: 0.2, Evicted: 0.3, New: 0.5}) {
+		t.Errorf("%+v", m)
+	}
+}
+
+func FuzzHeldBefore(f *testing.F) {
+	f.Add("1,2,3,4")
+	f.Fuzz(func(t *testing.T, header string) {
+		held, _ := api.ParseHeldBefore(header)
+		if again, ok := api.ParseHeldBefore(held.String()); !ok || again != held {
+			t.Errorf("%q gives %v, and then %v", header, held, again)
+		}
+	})
 }
 
 // A prompt gains a holder between two queries. That shows a routing loss only if a query sees all holders.
