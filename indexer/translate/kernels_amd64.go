@@ -144,7 +144,10 @@ func (m *blockMap) scan(b uint64, tag uint32) uint32 {
 
 // ahead prefetches the home buckets of keys, which must not be empty.
 func (m *blockMap) ahead(keys []uint64) {
-	if m.scratch.kernel != kernelGo {
+	switch m.scratch.kernel {
+	case kernelAVX512:
+		m.locate(keys, m.scratch.probes(len(keys)))
+	case kernelAVX2:
 		prefetchHomes(&keys[0], len(keys), &m.table[0], m.buckets, m.mul)
 	}
 }

@@ -1,5 +1,5 @@
 // Included by kernels_amd64.s for each instruction set, with PROBE, LOOK, ENTER, TAKE,
-// MASK and SCAN defined.
+// MASK, SCAN and PUT defined.
 //
 // The keys must have been located: hashed, and their home buckets prefetched. ENTER and TAKE avoid
 // unpredictable branches, such as on whether a bucket is full. A key that its home bucket does not
@@ -21,25 +21,41 @@
 	XORQ SI, SI; \
 	XORQ R12, R12
 
+// Starts a pass over all probes: DX is the first, and R15 the last.
+#define FIRST \
+	MOVQ n+16(FP), R15; \
+	SHLQ $4, R15; \
+	LEAQ -16(R9)(R15*1), R15; \
+	MOVQ R9, DX
+
+// Advances DX, and continues the pass at label.
+#define NEXT(label) \
+	ADDQ $16, DX; \
+	CMPQ DX, R15; \
+	JLS  label
+
+// Sets BX to the home bucket of probe DX.
+#define BUCKET \
+	MOVL 0(DX), BX; \
+	SHLQ $6, BX; \
+	ADDQ R11, BX
+
 // Sets DX to the probe of key i, and BX to its home bucket.
 #define HOME(i) \
 	MOVQ i, DX; \
 	SHLQ $4, DX; \
 	ADDQ R9, DX; \
-	MOVL 0(DX), BX; \
-	SHLQ $6, BX; \
-	ADDQ R11, BX
+	BUCKET
 
-// Prefetches the home bucket of key i+16, or of the last key. locate has already prefetched it, but
-// some CPUs drop prefetches that are issued faster than memory responds. It clobbers BX and DX.
-#define AHEAD(i) \
-	MOVQ n+16(FP), DX; \
-	DECQ DX; \
-	LEAQ 16(i), BX; \
-	CMPQ BX, DX; \
-	CMOVQGT DX, BX; \
-	HOME(BX); \
-	PREFETCHT0 (BX)
+// Prefetches the home bucket of the 16th probe after DX, or of the last. locate has already prefetched
+// it, but some CPUs drop prefetches that are issued faster than memory responds. It clobbers BX.
+#define AHEAD \
+	LEAQ 256(DX), BX; \
+	CMPQ BX, R15; \
+	CMOVQHI R15, BX; \
+	MOVL (BX), BX; \
+	SHLQ $6, BX; \
+	PREFETCHT0 (R11)(BX*1)
 
 // Sets R10 to the index of the spill filter bit for the tag of probe DX.
 #define FILTER \
@@ -49,32 +65,50 @@
 	SHRL $13, R10; \
 	ADDL $8, R10
 
-// Sets DX to the address of block AX's key minus 8. A unit is five words.
+// Sets AX to the address of block AX's key minus 8. A unit is five words, so that is word 5*AX/4 of
+// its chunk. It clobbers R10.
 #define UNIT \
-	MOVQ chunks+56(FP), DX; \
 	MOVL AX, R10; \
 	SHRL $8, R10; \
-	MOVQ (DX)(R10*8), DX; \
+	SHLL $3, R10; \
+	ADDQ chunks+56(FP), R10; \
 	MOVBLZX AX, AX; \
-	MOVL AX, R10; \
-	SHRL $2, R10; \
-	ADDL R10, AX; \
-	LEAQ (DX)(AX*8), DX
+	LEAL (AX)(AX*4), AX; \
+	ANDL $-4, AX; \
+	ADDL AX, AX; \
+	ADDQ (R10), AX
+
+// Sets CX to the first free entry of bucket BX, given the mask of its used ones. If it has none, CX
+// is the spare word of ENTER's frame. It clobbers AX.
+#define FREE(used) \
+	MOVL used, CX; \
+	NOTL CX; \
+	ANDL $0x7fff, CX; \
+	TZCNTL CX, CX; \
+	LEAQ (BX)(CX*4), CX; \
+	LEAQ spare-16(SP), AX; \
+	CMOVQCS AX, CX
+
+// Sets BX to the first entry in the mask found of probe DX, or to that mask if it is 0. It clobbers AX and CX.
+#define CANDIDATE \
+	BUCKET; \
+	TZCNTL 8(DX), CX; \
+	LEAQ (BX)(CX*4), BX; \
+	LEAQ 8(DX), AX; \
+	CMOVQCS AX, BX
 
 #endif
 
 // func probe(keys *uint64, out *probe, n int, table *uint32, buckets uint64, tagMask uint32, rest *uint32, chunks **chunk) (open int)
 //
-// SI is the current key, and R12 counts the keys that may be mapped.
+// R12 counts the keys that may be mapped.
 TEXT PROBE, NOSPLIT, $0-72
 	BEGIN
+	FIRST
 
 body:
-	CMPQ SI, n+16(FP)
-	JGE  out
-	AHEAD(SI)
-	HOME(SI)
-	INCQ SI
+	AHEAD
+	BUCKET
 	SCAN(0)
 	XORL $0xffff, CX
 	SHLL $16, CX
@@ -92,8 +126,9 @@ body:
 	ANDL BX, AX
 	MOVL AX, 12(DX)
 	UNIT
-	PREFETCHT0 8(DX)
-	JMP  body
+	PREFETCHT0 8(AX)
+	NEXT(body)
+	JMP  out
 
 none:
 	// The key may be in the next bucket, unless the spill filter excludes its tag.
@@ -103,12 +138,13 @@ none:
 	JNZ  past
 	ORL  $0x80000000, CX
 	MOVL CX, 8(DX)
-	JMP  body
+	NEXT(body)
+	JMP  out
 
 past:
 	INCQ R12
 	PREFETCHT0 64(BX)
-	JMP  body
+	NEXT(body)
 
 out:
 	VZEROUPPER
@@ -132,43 +168,37 @@ TEXT LOOK, NOSPLIT, $0-20
 
 // func enter(keys *uint64, blocks *probe, n int, table *uint32, buckets uint64, tagMask uint32, rest *uint32, chunks **chunk) (left int)
 //
-// SI is the current key. R12 is the length of the list of unresolved keys, which starts at R13.
-TEXT ENTER, NOSPLIT, $8-72
+// The first pass puts every key into its home bucket, if that has space. It lists at R13 the R12 keys
+// that need more: the bucket is full, or another entry has the tag or may have spilled with it. The
+// second pass takes those out again, and enters them with a full search.
+TEXT ENTER, NOSPLIT, $16-72
 	BEGIN
+	FIRST
 
 body:
-	CMPQ SI, n+16(FP)
-	JGE  second
-	AHEAD(SI)
-	HOME(SI)
-	SCAN(0)
+	AHEAD
+	BUCKET
 	FILTER
-	SHRXL R10, 60(BX), R10
-	ANDL $1, R10
-	ANDL $0x7fff, AX
-	ORL  AX, R10
-	NOTL CX
-	ANDL $0x7fff, CX
-	TZCNTL CX, CX
-	ADCL $0, R10
-	LEAQ (BX)(CX*4), CX
-	MOVL 4(DX), AX
-	ORL  12(DX), AX
-	ADDQ $8, DX
+	SHRXL R10, 60(BX), R14
+	ANDL $1, R14
+	SCAN(0)
+	MOVL CX, 8(DX)
 	MOVL SI, (R13)(R12*4)
 	INCQ SI
-	// R10 is non-zero if another entry has the tag, one with the tag may have spilled, or the bucket
-	// is full. The entry is then written to an unused field of the probe, and the key stays on the list.
-	LEAQ 64(BX), R14
-	NEGL R10
-	CMOVQNE DX, CX
-	CMOVQNE R14, BX
+	ANDL $0x7fff, AX
+	ORL  AX, R14
+	ANDL $0x7fff, CX
+	LEAL 1(CX), AX
+	SHRL $15, AX
+	ORL  AX, R14
+	NEGL R14
+	LEAQ 64(BX), AX
+	CMOVQEQ BX, AX
 	ADCQ $0, R12
-	MOVL AX, (CX)
-	PREFETCHT0 (BX)
-	JMP  body
+	PREFETCHT0 (AX)
+	PUT
+	NEXT(body)
 
-second:
 	XORQ SI, SI
 	XORQ DI, DI
 	MOVQ buckets+32(FP), AX
@@ -182,6 +212,8 @@ next:
 	MOVL (R13)(SI*4), R14
 	INCQ SI
 	HOME(R14)
+	FREE(8(DX))
+	MOVL $0, (CX)
 	XORL R15, R15
 
 	// Scan from the home bucket to the last one into which the key may have spilled, and on until an
@@ -259,76 +291,62 @@ out:
 
 // func take(keys *uint64, blocks *probe, n int, table *uint32, buckets uint64, tagMask uint32, rest *uint32, chunks **chunk) (left int)
 //
-// The first of three passes finds candidates and prefetches their units. The R14 keys without a
-// candidate are listed at R13, and the R12-R14 keys with one at R13+n. The second pass compares the
-// candidates' full keys and frees their entries. The third searches further buckets for the other keys.
-TEXT TAKE, NOSPLIT, $16-72
+// Short passes let the CPU work on more keys at once. The first finds the entries that have each key's
+// tag. The second takes the first of them as the candidate, prefetches its key, and puts the address of
+// that in the array at R12. The third frees the entry if the keys are equal, and otherwise lists the key
+// at R13. The fourth searches further buckets for those R14 keys.
+TEXT TAKE, NOSPLIT, $8-72
 	BEGIN
-	MOVQ n+16(FP), R15
-	XORQ R14, R14
+	FIRST
 
 find:
-	CMPQ R12, R15
-	JGE  found
-	AHEAD(R12)
-	HOME(R12)
+	AHEAD
+	BUCKET
 	SCAN(0)
-	MOVL R12, (R13)(R14*4)
-	MOVQ R12, CX
-	SUBQ R14, CX
-	ADDQ R15, CX
-	MOVL R12, (R13)(CX*4)
-	INCQ R12
+	LEAQ 64(BX), CX
 	ANDL $0x7fff, AX
-	TZCNTL AX, CX
-	ADCQ $0, R14
-	MOVL CX, 8(DX)
-	MOVL CX, R10
-	ANDL $15, R10
-	MOVL tagMask+40(FP), AX
-	NOTL AX
-	ANDL (BX)(R10*4), AX
+	CMOVQEQ CX, BX
+	PREFETCHT0 (BX)
+	MOVL AX, 8(DX)
+	NEXT(find)
+
+	MOVQ R9, DX
+	MOVQ n+16(FP), R12
+	LEAQ (R13)(R12*4), R12
+	MOVL tagMask+40(FP), R14
+
+fetch:
+	CANDIDATE
+	ANDNL (BX), R14, AX
 	MOVL AX, 12(DX)
 	UNIT
-	ADDQ $64, BX
-	CMPL CX, $32
-	CMOVQEQ BX, DX
-	PREFETCHT0 8(DX)
-	JMP  find
+	PREFETCHT0 8(AX)
+	MOVQ AX, (R12)(SI*8)
+	INCQ SI
+	NEXT(fetch)
 
-found:
-	SUBQ R14, R12
+	MOVQ R9, DX
+	XORQ SI, SI
+	XORQ R14, R14
 
 compare:
-	CMPQ SI, R12
-	JGE  compared
-	LEAQ (R15)(SI*1), CX
+	CANDIDATE
+	MOVQ (R12)(SI*8), AX
+	MOVQ 8(AX), AX
+	XORQ (R8)(SI*8), AX
+	// The entry is 0 if there is no candidate, or if the event repeats the key.
+	MOVL (BX), CX
+	CMPL CX, $1
+	SBBQ R10, R10
+	ORQ  R10, AX
+	MOVL SI, (R13)(R14*4)
 	INCQ SI
-	MOVL (R13)(CX*4), CX
-	HOME(CX)
-	MOVL 8(DX), R10
-	LEAQ (BX)(R10*4), BX
-	MOVL 12(DX), AX
-	MOVL 4(DX), R10
-	ORL  AX, R10
-	CMPL R10, (BX)
-	JNE  wrong
-	UNIT
-	MOVQ 8(DX), AX
-	CMPQ AX, (R8)(CX*8)
-	JNE  wrong
-	MOVL $0, (BX)
-	JMP  compare
+	NEGQ AX
+	CMOVLEQ DI, CX
+	ADCQ $0, R14
+	MOVL CX, (BX)
+	NEXT(compare)
 
-wrong:
-	// Another key has the same tag, or the event repeats this key. Defer it to the caller.
-	LEAQ (DI)(R15*2), BX
-	MOVL CX, (R13)(BX*4)
-	INCQ DI
-	JMP  compare
-
-compared:
-	MOVQ DI, odd-16(SP)
 	XORQ SI, SI
 	XORQ DI, DI
 	MOVQ buckets+32(FP), AX
@@ -338,10 +356,12 @@ compared:
 
 next:
 	CMPQ SI, R14
-	JGE  aside
+	JGE  out
 	MOVL (R13)(SI*4), R12
 	INCQ SI
 	HOME(R12)
+	CMPL 8(DX), $0
+	JNE  leave // another key has the same tag, or the event repeats this key
 
 	// Continue with the next bucket while the key may have spilled.
 walk:
@@ -369,7 +389,7 @@ onward:
 	ANDL (BX)(CX*4), AX
 	MOVL AX, 12(DX)
 	UNIT
-	MOVQ 8(DX), AX
+	MOVQ 8(AX), AX
 	CMPQ AX, (R8)(R12*8)
 	JNE  leave
 	MOVL $0, (BX)(CX*4)
@@ -404,18 +424,6 @@ leave:
 	MOVL R12, (R13)(DI*4)
 	INCQ DI
 	JMP  next
-
-aside:
-	MOVQ odd-16(SP), AX
-	TESTQ AX, AX
-	JZ   out
-	DECQ AX
-	MOVQ AX, odd-16(SP)
-	LEAQ (AX)(R15*2), BX
-	MOVL (R13)(BX*4), CX
-	MOVL CX, (R13)(DI*4)
-	INCQ DI
-	JMP  aside
 
 out:
 	VZEROUPPER

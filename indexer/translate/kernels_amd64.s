@@ -2,13 +2,16 @@
 
 #include "textflag.h"
 
-// kernels_amd64.h defines the kernels, and is included once for AVX-512 and once for AVX2. Only SCAN
-// differs. It scans the bucket at BX+at and returns two bit masks:
+// kernels_amd64.h defines the kernels, and is included once for AVX-512 and once for AVX2. SCAN scans
+// the bucket at BX+at and returns two bit masks:
 //
 //	AX  the used entries that have the tag of probe DX (4(DX))
 //	CX  the used entries
 //
 // Bit 15 corresponds to the spill word after the entries. SCAN may clobber R10. MASK must run first.
+//
+// PUT follows SCAN, and writes the entry of probe DX to the bucket's first free one, if there is any. It may
+// clobber AX and CX.
 
 #define PROBE ·probeAVX512(SB)
 #define LOOK ·scanAVX512(SB)
@@ -18,7 +21,9 @@
 #define MASK(mask) \
 	MOVL mask, AX; \
 	VMOVD AX, X2; \
-	VPBROADCASTD X2, Z2
+	VPBROADCASTD X2, Z2; \
+	MOVL $0x7fff, AX; \
+	KMOVW AX, K3
 
 #define SCAN(at) \
 	VMOVDQU32 at(BX), Z0; \
@@ -28,6 +33,16 @@
 	KMOVW K1, AX; \
 	KMOVW K2, CX
 
+// The whole bucket is written, so that the address of the store does not depend on the scan. The next
+// keys' loads would otherwise wait for it.
+#define PUT \
+	VMOVD 4(DX), X1; \
+	VMOVD 12(DX), X3; \
+	VPOR X3, X1, X1; \
+	KANDNW K3, K2, K2; \
+	VPEXPANDD Z1, K2, Z0; \
+	VMOVDQU32 Z0, (BX)
+
 #include "kernels_amd64.h"
 
 #undef PROBE
@@ -36,6 +51,7 @@
 #undef TAKE
 #undef MASK
 #undef SCAN
+#undef PUT
 
 #define PROBE ·probeAVX2(SB)
 #define LOOK ·scanAVX2(SB)
@@ -70,6 +86,12 @@
 	SHLL $8, R10; \
 	ORL  R10, AX; \
 	ANDL CX, AX
+
+#define PUT \
+	FREE(CX); \
+	MOVL 4(DX), AX; \
+	ORL  12(DX), AX; \
+	MOVL AX, (CX)
 
 #include "kernels_amd64.h"
 

@@ -39,6 +39,12 @@ func (t *Translator) mapRun(at place, run uint32, rec *runRecord, start int, tie
 	for i := 0; i < len(engines); {
 		pos := start + i
 		off := pos & 3
+		if whole := (len(engines) - i) &^ 3; off == 0 && whole > 0 {
+			tag = m.fillUnits(packUnit(run, pos, 0), tag, tier, engines[i:i+whole], blocks[i:])
+			rec.extent += uint32(whole/4) * oneUnit
+			i += whole
+			continue
+		}
 		if off == 0 {
 			u = m.allocUnit()
 			m.unit(u)[0] = packUnit(run, pos, tag)
@@ -46,21 +52,10 @@ func (t *Translator) mapRun(at place, run uint32, rec *runRecord, start int, tie
 		}
 		unit := m.unit(u)
 		n := min(4-off, len(engines)-i)
-		if n == 4 {
-			four := (*[4]uint64)(engines[i:])
-			*(*[4]uint64)(unit[1:]) = *four
-			tag = mixTags(tag, four)
-			ids := (*[4]probe)(blocks[i:])
-			ids[0].id = u << 2
-			ids[1].id = u<<2 | 1
-			ids[2].id = u<<2 | 2
-			ids[3].id = u<<2 | 3
-		} else {
-			for j, h := range engines[i : i+n] {
-				unit[1+(off+j)&3] = h
-				tag = mixTag(tag, h)
-				blocks[i+j].id = u<<2 | uint32(off+j)
-			}
+		for j, h := range engines[i : i+n] {
+			unit[1+(off+j)&3] = h
+			tag = mixTag(tag, h)
+			blocks[i+j].id = u<<2 | uint32(off+j)
 		}
 		set := uint32(1<<n-1) << off
 		if tier == indexer.Device {
@@ -83,6 +78,36 @@ func (t *Translator) mapRun(at place, run uint32, rec *runRecord, start int, tie
 	t.runs.touch(rec)
 	t.stats.Held[tier] += uint64(len(engines))
 	return blocks[len(blocks)-1].id, true
+}
+
+// fillUnits puts keys, whose number is a multiple of four, into new units, and sets the IDs of their blocks. word has
+// the run and position of the first key, and tag is the path tag before it. It returns the tag after the last.
+func (m *blockMap) fillUnits(word uint64, tag uint16, tier indexer.Tier, keys []uint64, blocks []probe) uint16 {
+	if tier == indexer.Device {
+		word |= maskBits
+	}
+	for len(keys) >= 4 {
+		first, count := m.allocUnits(len(keys) / 4)
+		units := m.chunks[first/chunkUnits][first%chunkUnits*unitWords:][:count*unitWords]
+		for id := first << 2; len(units) >= unitWords; units = units[unitWords:] {
+			four := (*[4]uint64)(keys)
+			ids := (*[4]probe)(blocks)
+			units[0] = word | uint64(tag)<<tagShift
+			units[1], units[2], units[3], units[4] = four[0], four[1], four[2], four[3] // an array copy would call memmove
+			ids[0].id = id
+			ids[1].id = id + 1
+			ids[2].id = id + 2
+			ids[3].id = id + 3
+			tag = mixTags(tag, four)
+			word += 1 << baseShift
+			id += 4
+			keys, blocks = keys[4:], blocks[4:]
+		}
+		for u := first; tier != indexer.Device && u < first+count; u++ {
+			m.lowerWord(u)[u%chunkUnits] |= wholeUnit << (4 * (tier - 1))
+		}
+	}
+	return tag
 }
 
 // unmapRun undoes the changes that mapRun made to the units and the run.

@@ -166,6 +166,11 @@ func (t *Translator) dropTaken(engines []uint64, blocks []probe, out *Outcome) {
 			i++
 			continue
 		}
+		if n := t.dropWholeUnits(blocks[i:]); n > 0 {
+			gone += n
+			i += n
+			continue
+		}
 		u := id >> 2
 		dead := uint32(0)
 		for ; i < len(blocks) && blocks[i].id>>2 == u; i++ {
@@ -188,6 +193,39 @@ func (t *Translator) dropTaken(engines []uint64, blocks []probe, out *Outcome) {
 	}
 	t.stats.Held[indexer.Device] -= uint64(gone)
 	out.Dropped += gone
+}
+
+// dropWholeUnits drops the leading blocks that fill adjacent units of one run, and returns their number. Most of an
+// eviction has that form, in either direction.
+func (t *Translator) dropWholeUnits(blocks []probe) (n int) {
+	const step = 1 << baseShift
+	m := &t.blocks
+	var low, high uint64 // the run and position of the first and the last unit
+	for ; len(blocks) >= 4; blocks = blocks[4:] {
+		id := blocks[0].id
+		if id == 0 || (id^blocks[1].id)|(id^blocks[2].id)|(id^blocks[3].id) > 3 {
+			break // take reports a block only once, so four of one unit are all of it
+		}
+		unit := m.unit(id >> 2)
+		at := unit[0] & (1<<maskShift - 1)
+		if n == 0 {
+			low, high = at, at
+		} else if at+step != low && at != high+step {
+			break
+		}
+		low, high = min(low, at), max(high, at)
+		unit[0] &^= maskBits
+		m.freeUnit(id >> 2)
+		n += 4
+	}
+	if n > 0 {
+		run := uint32(low & runMask)
+		rec := t.runs.at(run)
+		t.addRange(indexer.OpDrop, indexer.Device, run, rec, unitPos(low), n)
+		rec.extent -= uint32(n/4-1) * oneUnit
+		t.releaseUnit(run, rec)
+	}
+	return n
 }
 
 // dropPositions adds drops for the positions in the bit set dead, of a unit that begins at position base.

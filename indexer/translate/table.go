@@ -60,7 +60,8 @@ type blockMap struct {
 	annexMoved  bool          // a unit with an annex has moved since the last batch ended
 
 	removed int      // entries removed since the last size check in fit
-	burst   int      // largest single store or removal since then
+	burst   int      // largest single store or removal since then, or since keep was 0
+	keep    int      // size checks for which burst remains, because it has outgrown a fitted table
 	churned bool     // shrink has checked the size, so the initial growth is over
 	mem     *Memory  // allocates table and chunks
 	scratch *Scratch // shared buffers and the kernel selection
@@ -205,10 +206,19 @@ const (
 	peakLoad   = 0.90  // after churn, the table grows above this load
 	shrinkLoad = 0.62  // after churn, the table shrinks below this load
 	minTable   = 4     // buckets
+
+	// burstChecks is the number of size checks for which a table that had to grow again keeps the space. Prompts that
+	// are long for the slot's cache are rarer than checks, and each would otherwise rebuild the table twice.
+	burstChecks = 32
 )
 
 // expect makes the next fit leave space for a store of n blocks.
-func (m *blockMap) expect(n int) { m.burst = max(m.burst, n) }
+func (m *blockMap) expect(n int) {
+	m.burst = max(m.burst, n)
+	if m.keep > 0 && n > m.burst/2 {
+		m.keep = burstChecks
+	}
+}
 
 // reserve grows the table if needed, so that n more entries fit.
 func (m *blockMap) reserve(n int) {
@@ -223,6 +233,9 @@ func (m *blockMap) reserve(n int) {
 	for float64(need) > limit*float64(m.buckets*bucketSlots) {
 		idBits := bits.TrailingZeros32(m.tagMask)
 		if m.churned || m.count < need/2 || idBits+1 > maxIDBits {
+			if m.churned {
+				m.keep = burstChecks
+			}
 			m.rebuild(need, load)
 			return
 		}
@@ -290,7 +303,10 @@ func (m *blockMap) fit() {
 	if m.removed > m.count/2 && m.buckets > minTable {
 		m.shrink()
 		m.removed = 0
-		m.burst = 0
+		m.keep = max(m.keep-1, 0)
+		if m.keep == 0 {
+			m.burst = 0
+		}
 	}
 }
 

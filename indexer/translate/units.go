@@ -148,9 +148,14 @@ func (m *blockMap) follows(prev, id uint32) bool {
 	return prev != 0 && m.run(prev) == m.run(id) && m.pos(prev)+1 == m.pos(id)
 }
 
-// allocUnit allocates a unit. It continues upwards from the chunk of the previous allocation, so that the
-// units of a run are close together.
 func (m *blockMap) allocUnit() uint32 {
+	u, _ := m.allocUnits(1)
+	return u
+}
+
+// allocUnits allocates from one to limit adjacent units of one chunk. It continues upwards from the chunk of the
+// previous allocation, so that the units of a run are close together.
+func (m *blockMap) allocUnits(limit int) (first, count uint32) {
 	if m.freeUnits == 0 {
 		m.addChunk()
 	}
@@ -163,9 +168,10 @@ func (m *blockMap) allocUnit() uint32 {
 	}
 	m.rotor = w
 	b := bits.TrailingZeros64(m.free[w])
-	m.free[w] &= m.free[w] - 1
-	m.freeUnits--
-	return uint32(w)<<6 | uint32(b)
+	n := min(bits.TrailingZeros64(^(m.free[w] >> b)), limit)
+	m.free[w] &= ^uint64(0) << (b + n)
+	m.freeUnits -= n
+	return uint32(w)<<6 | uint32(b), uint32(n)
 }
 
 func (m *blockMap) freeUnit(u uint32) {
