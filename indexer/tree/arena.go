@@ -268,11 +268,12 @@ func (a *arena) refOf(p unsafe.Pointer) ref {
 }
 
 // Words that readers access while the lane may write them must be written with store, and readers must use
-// load. The lane may read them directly, because it is the only writer. On amd64, load is a plain load and
-// store is an exchange.
+// load. The lane may read them directly, because it is the only writer.
+//
+// store is a release: a reader that loads its value also sees the lane's earlier writes. The lane's later loads may
+// pass it. That matters only between the epoch and the pins, which use sync/atomic.
 
-func load(p *uint64) uint64     { return atomic.LoadUint64(p) }
-func store(p *uint64, v uint64) { atomic.StoreUint64(p, v) }
+func load(p *uint64) uint64 { return atomic.LoadUint64(p) }
 
 func lo(w uint64) uint32           { return uint32(w) }
 func hi(w uint64) uint32           { return uint32(w >> 32) }

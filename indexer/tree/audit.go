@@ -48,7 +48,13 @@ func (a *auditor) table() error {
 		if (w == a.Lane.children.none) != (a.Lane.children.parts[i].live == 0) {
 			return fmt.Errorf("part %d of the child table has %d entries", i, a.Lane.children.parts[i].live)
 		}
-		entries = append(entries, a.arena.words(ref(w), int(hi(w))*bucketEntries)...)
+		for b := range hi(w) {
+			bucket := (*[bucketEntries]uint64)(a.arena.at(ref(w) + ref(b*bucketUnits)))
+			if word, shift := a.summary(ref(w), hi(w), b); uint32(*word>>shift) != summarize(bucket) {
+				return fmt.Errorf("bucket %d in part %d of the child table has an outdated summary", b, i)
+			}
+			entries = append(entries, bucket[:]...)
+		}
 	}
 	for _, e := range entries {
 		if lo(e) == 0 {
@@ -69,6 +75,9 @@ func (a *auditor) table() error {
 		first := *a.arena.word(h.content(), 0)
 		if a.childHash(h.parent(), h.fork(), first) != hi(e) || a.findChild(h.parent(), h.fork(), first, hi(e)) != c {
 			return fmt.Errorf("chain %d is not found", c)
+		}
+		if table, n, b := a.Lane.children.home(hi(e)); !a.mayContain(table, n, b, hi(e)) {
+			return fmt.Errorf("the summary of its home bucket excludes chain %d", c)
 		}
 		if p := a.arena.header(h.parent()); h.fork() > p.length() || p[hCoverage]&filterBit(hi(e)) == 0 ||
 			h.fork() > a.arena.side(h.parent()).lastFork() {

@@ -1,5 +1,7 @@
 package tree
 
+import "unsafe"
+
 // childTable is a lane's hash table of chains, keyed by parent, fork and first local hash. It also holds the
 // roots. It uses open addressing with buckets of one cache line, each with 8 entries:
 //
@@ -12,6 +14,10 @@ package tree
 //
 // The top bits of the hash select one of 256 parts, which resize independently. In a lane with millions of
 // chains, a frame that triggers a resize therefore waits for only one part.
+//
+// A bucket array is followed by a summary of 32 bits for each bucket: two bits for each hash in it, or all bits
+// if it may have overflowed. A new prompt below a system prompt misses at a fork so wide that the child filter is
+// full. The summaries answer that from a sixteenth of the memory, which is more often in the CPU cache.
 //
 // A matching hash is only a candidate. The lookup must also compare the chain's parent, fork and first local
 // hash.
@@ -50,8 +56,45 @@ func filterBit(hash uint32) uint64 { return 1 << (32 + hash&31) }
 func (h *header) mayHaveChild(hash uint32) bool { return load(&h[hCoverage])&filterBit(hash) != 0 }
 
 func (l *Lane) prefetchBucket(hash uint32) {
-	table, _, b := l.children.home(hash)
+	table, n, b := l.children.home(hash)
+	word, _ := l.summary(table, n, b)
+	prefetch(unsafe.Pointer(word), 1)
 	prefetch(l.arena.at(table+ref(b*bucketUnits)), 1)
+}
+
+// arrayUnits returns the size of an array of n buckets with its summaries, in whole cache lines.
+func arrayUnits(n uint32) uint32 { return (n + (n+15)/16) * bucketUnits }
+
+// summary returns the word with the summary of bucket b of n, and its position there.
+func (l *Lane) summary(table ref, n, b uint32) (word *uint64, shift uint32) {
+	return l.arena.word(table, int(n*bucketEntries+b/2)), b % 2 * 32
+}
+
+func summaryBits(hash uint32) uint32 { return 1<<(hash&31) | 1<<(hash>>5&31) }
+
+// mayContain reports whether a lookup that begins at bucket b of n can find the hash.
+func (l *Lane) mayContain(table ref, n, b, hash uint32) bool {
+	word, shift := l.summary(table, n, b)
+	return summaryBits(hash)&^uint32(load(word)>>shift) == 0
+}
+
+// summarize returns the summary of a bucket. It does not branch, because free entries are at random places.
+func summarize(bucket *[bucketEntries]uint64) (bits uint32) {
+	full := ^uint32(0)
+	for _, e := range bucket {
+		bits |= summaryBits(hi(e)) & liveMask(e)
+		full &= uint32(int64(e|-e) >> 63) // 0 for an empty entry
+	}
+	return bits | full
+}
+
+// setEntry changes entry i of bucket b of n. The summary may change after the entry, because a chain has no
+// coverage while it is inserted or removed.
+func (l *Lane) setEntry(table ref, n, b uint32, i int, entry uint64) {
+	bucket := (*[bucketEntries]uint64)(l.arena.at(table + ref(b*bucketUnits)))
+	store(&bucket[i], entry)
+	word, shift := l.summary(table, n, b)
+	store(word, *word&^(0xffffffff<<shift)|uint64(summarize(bucket))<<shift)
 }
 
 func partOf(hash uint32) uint32 { return hash >> (32 - partBits) }
@@ -74,8 +117,8 @@ func (l *Lane) initTable() {
 }
 
 func (l *Lane) newBuckets(n uint32) ref {
-	r := l.arena.alloc(n*bucketUnits, forChildren)
-	clear(l.arena.words(r, int(n)*bucketEntries))
+	r := l.arena.alloc(arrayUnits(n), forChildren)
+	clear(l.arena.words(r, int(arrayUnits(n))*2))
 	return r
 }
 
@@ -149,7 +192,7 @@ func (l *Lane) insertEntry(table ref, n uint32, entry uint64) {
 				if bucket[i] == tombstone {
 					l.children.parts[partOf(hi(entry))].tombstones--
 				}
-				store(&bucket[i], entry)
+				l.setEntry(table, n, b, i, entry)
 				return
 			}
 		}
@@ -161,6 +204,7 @@ func (l *Lane) insertEntry(table ref, n uint32, entry uint64) {
 
 // unpublish removes a chain or root from the table.
 func (l *Lane) unpublish(c ref, hash uint32) {
+	l.prefetchBucket(hash)
 	table, n, b := l.children.home(hash)
 	p, want := &l.children.parts[partOf(hash)], pack(uint32(c), hash)
 	for {
@@ -176,9 +220,9 @@ func (l *Lane) unpublish(c ref, hash uint32) {
 			// A bucket without an empty entry may have overflowed. It needs a tombstone, so that lookups
 			// still continue to the next bucket.
 			if open {
-				store(&bucket[at], 0)
+				l.setEntry(table, n, b, at, 0)
 			} else {
-				store(&bucket[at], tombstone)
+				l.setEntry(table, n, b, at, tombstone)
 				p.tombstones++
 			}
 			p.live--
@@ -213,11 +257,11 @@ func (l *Lane) rebuildPart(i uint32) {
 	}
 	store(&l.children.words[i], next)
 	if old != l.children.none {
-		l.retire(ref(old), hi(old)*bucketUnits, forChildren)
+		l.retire(ref(old), arrayUnits(hi(old)), forChildren)
 	}
 }
 
 // tableBytes returns the memory needed to rebuild all parts.
 func (l *Lane) tableBytes() uint64 {
-	return uint64(l.children.live/4+tableParts) * bucketUnits * unitBytes
+	return uint64(arrayUnits(l.children.live/4)+tableParts*arrayUnits(1)) * unitBytes
 }

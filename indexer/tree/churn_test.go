@@ -101,9 +101,9 @@ func TestChurningEnd(t *testing.T) {
 		// together.
 		met, end := uint64(0), time.Now().Add(time.Second)
 		for met < 20_000 && time.Now().Before(end) {
-			before := c.l.drops.now.Load()
+			before := load(&c.l.drops.now)
 			reference.Match(r, indexer.Query{Locals: c.query}, &out)
-			met += min(c.l.drops.now.Load()-before, 100)
+			met += min(load(&c.l.drops.now)-before, 100)
 			if !c.check(t, &out) {
 				break
 			}

@@ -177,42 +177,57 @@ func (l *Lane) putCut(b *coverBlock, i, s, cut uint32) {
 	store(b.cut(i), pack(cut, s))
 }
 
+// cutCounts describes the cuts of a chain.
+type cutCounts struct {
+	live  uint32
+	whole uint32 // those that reach the end of the chain
+	words uint32 // the size of a bitmap for their slots
+}
+
+// prefersBits reports whether a bitmap is smaller than the cuts that it would replace.
+func (n cutCounts) prefersBits() bool { return n.whole >= max(numCuts, n.words) }
+
+// countCuts counts a chain's cuts. The bitmap also has space for slot s.
+func (l *Lane) countCuts(h *header, s uint32) (n cutCounts) {
+	lists := [2][]uint64{h[hCuts:]}
+	if b := l.cover(h); b != nil {
+		lists[1] = unsafe.Slice(b.cut(0), b.count())
+	}
+	for _, cuts := range lists {
+		for _, w := range cuts {
+			if lo(w) == 0 {
+				continue
+			}
+			n.live++
+			s = max(s, hi(w))
+			if lo(w) == h.length() {
+				n.whole++
+			}
+		}
+	}
+	n.words = s/64 + 1
+	return n
+}
+
 // growCover publishes a new coverage block with space for more cuts. If enough slots hold the whole chain that a
 // bitmap is smaller than their cuts, or the old block has a bitmap, it converts their cuts to bits.
 func (l *Lane) growCover(h *header, s uint32) {
 	length := h.length()
 	old := l.cover(h)
-	var words, live, whole uint32
-	top := s
-	each := func(w uint64) {
-		if lo(w) != 0 {
-			live++
-			top = max(top, hi(w))
-			if lo(w) == length {
-				whole++
-			}
-		}
-	}
-	for i := hCuts; i < hCuts+numCuts; i++ {
-		each(h[i])
-	}
-	inHeader := live
+	counts := l.countCuts(h, s)
+	live, words := counts.live, uint32(0)
 	if old != nil {
 		words = old.words()
-		for i := range old.count() {
-			each(*old.cut(i))
-		}
 	}
-	need := max(words, top/64+1)
-	convert := words > 0 || whole >= max(numCuts, need)
+	convert := words > 0 || counts.prefersBits()
 	if convert {
-		words = need
-		live -= whole
-		inHeader = 0
-		for i := hCuts; i < hCuts+numCuts; i++ {
-			if h[i] != 0 && lo(h[i]) != length {
-				inHeader++
-			}
+		words = max(words, counts.words)
+		live -= counts.whole
+	}
+	inHeader := uint32(0)
+	for _, w := range h[hCuts:] {
+		if w != 0 && !(convert && lo(w) == length) {
+			inHeader++
 		}
 	}
 	listed := live - inHeader

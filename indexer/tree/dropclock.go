@@ -1,10 +1,6 @@
 package tree
 
-import (
-	"sync/atomic"
-
-	"github.com/kvcluster/kvcluster/indexer"
-)
+import "github.com/kvcluster/kvcluster/indexer"
 
 // dropClock is the log of recent drops and clears against which readers validate a walk.
 //
@@ -18,9 +14,9 @@ import (
 //	    2k + 1  k drops have ended, and drop k is in progress
 //	recent[k]   slot (16) | chainBit of each affected chain (48)
 type dropClock struct {
-	now     atomic.Uint64              // written by the lane, loaded by readers
-	recent  [recentDrops]atomic.Uint64 // indexed by drop number modulo recentDrops; shared like now
-	pending uint64                     // entry of the drop in progress; private to the lane
+	now     uint64              // written by the lane, loaded by readers
+	recent  [recentDrops]uint64 // indexed by drop number modulo recentDrops; shared like now
+	pending uint64              // entry of the drop in progress; private to the lane
 }
 
 // recentDrops is the length of the log, a power of two. A query takes about a microsecond and a drop some
@@ -31,7 +27,7 @@ const dropSlots = 1 << 16
 
 func (d *dropClock) begin(slot uint32) {
 	d.pending = uint64(slot % dropSlots)
-	d.now.Store(d.now.Load() + 1)
+	store(&d.now, d.now+1)
 }
 
 // addChain records that the drop in progress affects a chain.
@@ -40,9 +36,9 @@ func (d *dropClock) addChain(chain ref) { d.pending |= chainBit(chain) }
 // end completes the drop. It stores the entry before it advances the clock, so a reader that sees any later
 // write of the lane also sees the entry.
 func (d *dropClock) end() {
-	now := d.now.Load()
-	d.recent[now/2%recentDrops].Store(d.pending)
-	d.now.Store(now + 1)
+	now := d.now
+	store(&d.recent[now/2%recentDrops], d.pending)
+	store(&d.now, now+1)
 }
 
 // chainBit hashes a chain to one of the 48 high bits. A collision only causes an unnecessary retry.
@@ -54,7 +50,7 @@ func chainBit(chain ref) uint64 {
 // walk.
 func (r *Reader) validate(l *Lane, from uint64, out *indexer.Sets) bool {
 	d := &l.drops
-	first, end := from/2, d.now.Load()/2
+	first, end := from/2, load(&d.now)/2
 	if first == end {
 		return true
 	}
@@ -63,11 +59,11 @@ func (r *Reader) validate(l *Lane, from uint64, out *indexer.Sets) bool {
 		path |= chainBit(r.hops[i].chain)
 	}
 	for k := first; k < end && k-first < recentDrops; k++ {
-		if e := d.recent[k%recentDrops].Load(); e&path != 0 && containsSlot(out, e%dropSlots) {
+		if e := load(&d.recent[k%recentDrops]); e&path != 0 && containsSlot(out, e%dropSlots) {
 			return false
 		}
 	}
-	return d.now.Load()/2-first < recentDrops // otherwise the entries may have been overwritten
+	return load(&d.now)/2-first < recentDrops // otherwise the entries may have been overwritten
 }
 
 // containsSlot reports whether out has a row for the slot, modulo dropSlots.

@@ -1,7 +1,5 @@
 package tree
 
-import "sync/atomic"
-
 // evictionLog is a ring of recently dropped ranges. Only Explain reads it, so it never affects a score. An
 // entry is:
 //
@@ -11,11 +9,11 @@ import "sync/atomic"
 // A lane does not reuse versions. An entry therefore identifies its blocks even after the chain was freed or
 // trimmed, as long as chainHistory still has them.
 type evictionLog struct {
-	ring []atomic.Uint64 // two words per entry; written by the lane, loaded by readers
-	next uint32          // index of the next word to write; private to the lane
+	ring []uint64 // two words per entry; written by the lane, loaded by readers
+	next uint32   // index of the next word to write; private to the lane
 }
 
-func (e *evictionLog) init(n int) { e.ring = make([]atomic.Uint64, 2*max(n, 0)) }
+func (e *evictionLog) init(n int) { e.ring = make([]uint64, 2*max(n, 0)) }
 
 // logEviction records a dropped range. It must run between drops.begin and drops.end, because readers use the
 // odd drop clock to detect that the two words may belong to different entries.
@@ -25,8 +23,8 @@ func (l *Lane) logEviction(c *replicaRecord, chain ref, from, n uint32) {
 		return
 	}
 	l.arena.side(chain).setDropped()
-	e.ring[e.next].Store(uint64(c.slot()) | uint64(n)<<32 | uint64(from)<<48)
-	e.ring[e.next+1].Store(pack(uint32(chain), hi(l.arena.header(chain)[hLength])))
+	store(&e.ring[e.next], uint64(c.slot())|uint64(n)<<32|uint64(from)<<48)
+	store(&e.ring[e.next+1], pack(uint32(chain), hi(l.arena.header(chain)[hLength])))
 	if e.next += 2; int(e.next) == len(e.ring) {
 		e.next = 0
 	}
@@ -37,13 +35,13 @@ func (l *Lane) logEviction(c *replicaRecord, chain ref, from, n uint32) {
 func (l *Lane) eachEviction(slot uint32, found func(chain ref, version, from, to uint32)) {
 	ring := l.evicted.ring
 	for k := 0; k < len(ring); k += 2 {
-		if lo(ring[k].Load()) != slot {
+		if lo(load(&ring[k])) != slot {
 			continue
 		}
 		for range maxAttempts {
-			clock := l.drops.now.Load()
-			at, what := ring[k+1].Load(), ring[k].Load()
-			if clock&1 != 0 || l.drops.now.Load() != clock {
+			clock := load(&l.drops.now)
+			at, what := load(&ring[k+1]), load(&ring[k])
+			if clock&1 != 0 || load(&l.drops.now) != clock {
 				continue // the entry may be half written
 			}
 			if at != 0 && lo(what) == slot {
@@ -58,8 +56,8 @@ func (l *Lane) eachEviction(slot uint32, found func(chain ref, version, from, to
 // purgeSlot deletes all entries with this slot number, in any group.
 func (e *evictionLog) purgeSlot(slot uint32) {
 	for k := 0; k < len(e.ring); k += 2 {
-		if e.ring[k+1].Load() != 0 && lo(e.ring[k].Load()) == slot {
-			e.ring[k+1].Store(0)
+		if load(&e.ring[k+1]) != 0 && lo(load(&e.ring[k])) == slot {
+			store(&e.ring[k+1], 0)
 		}
 	}
 }

@@ -189,12 +189,12 @@ func TestHalfWrittenEntry(t *testing.T) {
 		t.Fatalf("%d entries of the slot that dropped, %d of another", found(2), found(3))
 	}
 	l.drops.begin(3)
-	old := l.evicted.ring[0].Load()
-	l.evicted.ring[0].Store(old&^0xffffffff | 3)
+	old := load(&l.evicted.ring[0])
+	store(&l.evicted.ring[0], old&^0xffffffff|3)
 	if found(3) != 0 {
 		t.Error("half an entry was taken for a whole one")
 	}
-	l.evicted.ring[0].Store(old)
+	store(&l.evicted.ring[0], old)
 	l.drops.end()
 	if found(2) != 1 {
 		t.Error("the entry is gone")

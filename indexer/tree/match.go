@@ -41,7 +41,7 @@ func (r *Reader) matchLane(l *Lane, q indexer.Query, plan walkPlan, out *indexer
 			return
 		}
 		r.enter(l)
-		from := l.drops.now.Load()
+		from := load(&l.drops.now)
 		valid := r.walk(l, q, plan, out) && r.validate(l, from, out)
 		if r.leave() && (valid || attempt >= maxAttempts) {
 			if !valid {

@@ -258,7 +258,7 @@ func (d *driver) empty() {
 		d.l.reclaim(reclaimBudget)
 	}
 	for p, n := range d.l.arena.live {
-		if n != 0 && !(purpose(p) == forChildren && n <= 64) {
+		if n != 0 && !(purpose(p) == forChildren && n <= uint64(arrayUnits(1))*unitBytes) {
 			d.t.Errorf("%d bytes of %s are left", n, purposeNames[p])
 		}
 	}

@@ -149,6 +149,9 @@ func (r *Reader) root(l *Lane, g indexer.GroupID, p indexer.PartitionID, anchor 
 // blocks that match locals. ok is false if the pin is revoked.
 func (r *Reader) child(l *Lane, parent ref, fork uint32, locals []uint64, hash uint32) (c ref, n int, version uint32, ok bool) {
 	table, size, b := l.children.home(hash)
+	if !l.mayContain(table, size, b, hash) {
+		return 0, 0, 0, r.ok()
+	}
 	for range size {
 		bucket := (*[bucketEntries]uint64)(l.arena.at(table + ref(b*bucketUnits)))
 		open := false

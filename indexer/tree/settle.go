@@ -144,6 +144,10 @@ func (l *Lane) trim(c ref, h *header, tip uint32) {
 	l.retire(old, capacity, forContent)
 	l.arena.side(c).addTrim()
 	l.retire(c, 0, forTrim)
+	// A system prompt is first stored within a longer chain, so its holders have cuts, which every query would scan.
+	if l.cover(h) != nil && l.countCuts(h, 0).prefersBits() {
+		l.growCover(h, 0)
+	}
 }
 
 // shrinkCover replaces a coverage block in which no bit is set by one without a bitmap. It removes the block

@@ -108,6 +108,7 @@ func (l *Lane) storeExtent(c *replicaRecord, at place, tier indexer.Tier, locals
 	}
 	hash := l.childHash(at.chain, at.off, locals[0])
 	if h[hCoverage]&filterBit(hash) != 0 || h.isRoot() {
+		l.prefetchBucket(hash) // a new child changes the summary too
 		if child := l.findChild(at.chain, at.off, locals[0], hash); child != 0 {
 			return l.storeExtent(c, place{child, 0}, tier, locals, engines)
 		}

@@ -66,7 +66,7 @@ func TestWalkValidation(t *testing.T) {
 		}
 		r.enter(l)
 		out.Reset()
-		from := l.drops.now.Load()
+		from := load(&l.drops.now)
 		r.walk(l, indexer.Query{Locals: path}, walkPlan{}, &out)
 		c.between()
 		if got := r.validate(l, from, &out); got != c.proved || out.Scores.Len() != 2 {
@@ -109,7 +109,7 @@ func TestNoScoreForBlocksNeverHeldTogether(t *testing.T) {
 	for end := time.Now().Add(time.Second); time.Now().Before(end); {
 		r.enter(l)
 		out.Reset()
-		from := l.drops.now.Load()
+		from := load(&l.drops.now)
 		proved := r.walk(l, indexer.Query{Locals: path}, walkPlan{}, &out) && r.validate(l, from, &out)
 		if !r.leave() || !proved {
 			continue // MatchSets would retry

@@ -1,0 +1,7 @@
+//go:build !amd64 || race
+
+package tree
+
+import "sync/atomic"
+
+func store(p *uint64, v uint64) { atomic.StoreUint64(p, v) }
