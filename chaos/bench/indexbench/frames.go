@@ -93,14 +93,19 @@ func lanesRow() Row {
 		Measures: []report.Measure{
 			{Key: "l1.rate", Title: "one lane: blocks stored and dropped per CPU-second, writer included", Unit: "M/s", HigherIsBetter: true, Scale: 1e6},
 			{Key: "l2.rate", Title: "two lanes: the same", Unit: "M/s", HigherIsBetter: true, Scale: 1e6},
-			{Key: "l2.wall", Title: "two lanes over one: blocks a second of wall time", Unit: "x", HigherIsBetter: true},
+			{Key: "l1.ingest", Title: "one translating goroutine and one lane: blocks a second of wall time", Unit: "M/s", HigherIsBetter: true, Scale: 1e6},
+			{Key: "l2.ingest", Title: "two of each: the same", Unit: "M/s", HigherIsBetter: true, Scale: 1e6},
+			{Key: "l1.ingest.cpu", Title: "one translating goroutine and one lane: blocks per CPU-second", Unit: "M/s", HigherIsBetter: true, Scale: 1e6},
+			{Key: "l2.ingest.cpu", Title: "two of each: the same", Unit: "M/s", HigherIsBetter: true, Scale: 1e6},
+			{Key: "l2.wall", Title: "two lanes over one, recorded frames: blocks a second of wall time", Unit: "x", HigherIsBetter: true},
 			{Key: "l2.balance", Title: "two lanes: frames of the busier one over the mean", Unit: "x"},
 		},
 	}
 }
 
 // runLanes writes recorded frames through one writer, first into an index with one lane and then into
-// one with two. Nearly every session of its trace has its own first block.
+// one with two. It then does the same with the events, through translators. Nearly every session of its
+// trace has its own first block.
 func runLanes(b *bencher) {
 	cfg := trace.DefaultGenerate(b.choose(12_000, 400))
 	cfg.Common, cfg.SystemPrompts, cfg.SystemSkew = 0, 2000, 0
@@ -109,6 +114,41 @@ func runLanes(b *bencher) {
 	log, _ := recordFrames(tape)
 	b.inputs("%d frames, %d blocks, %d slots, from a generated trace with %d system prompts", log.len(), tape.written(), tape.Workers(), cfg.SystemPrompts)
 	b.profiled(func() { b.set("l2.wall", feedLanes(b, tape, log, 1)/feedLanes(b, tape, log, 2)) })
+	ingestLanes(b, tape, 1)
+	ingestLanes(b, tape, 2)
+}
+
+// ingestLanes translates the tape's events at full speed, with a goroutine and a writer for each lane. As on a node,
+// the goroutines share the workers out, and each writes to all lanes.
+func ingestLanes(b *bencher, tape *Tape, lanes int) {
+	index := bench.Must(tree.Open(tree.Config{Lanes: lanes}))
+	defer func() { bench.Check(index.Close()) }()
+	var loops []func()
+	for loop := range lanes {
+		a, writer := newIndexArm(tape.Workers()), index.NewWriter()
+		defer a.release()
+		defer writer.Close()
+		writer.Coalesce() // as a busy stream loop does
+		a.apply = writer.Write
+		loops = append(loops, func() {
+			for op := range tape.all {
+				if int(op.Worker)%lanes == loop {
+					a.play(op)
+				}
+			}
+			bench.Check(writer.Flush(b))
+		})
+	}
+	began := time.Now()
+	cpu := cpuOf(func() {
+		for _, wait := range bench.Map(loops, b.Go) {
+			wait()
+		}
+	})
+	b.set(fmt.Sprintf("l%d.ingest", lanes), float64(tape.written())/time.Since(began).Seconds())
+	b.set(fmt.Sprintf("l%d.ingest.cpu", lanes), float64(tape.written())/cpu)
+	s := index.Stats()
+	tape.checkHeld(s.Held[indexer.Device], s.Faults)
 }
 
 // feedLanes returns the wall time in seconds.

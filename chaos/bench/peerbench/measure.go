@@ -78,8 +78,8 @@ func selectRows(c *compare.Config) (rows []compare.Row, err error) {
 // (chaos/oplist/chain), both without sockets.
 func chainRow(name string, list oplist.Config) compare.Row {
 	return row(name, "op list beside smg's chain index", compare.ArmChain, func(b *compare.Bench) compare.Repetition { return prepareChain(b, list) },
-		compare.Measures(compare.ArmOne, compare.ArmChain, "rate", "block operations", "M/CPU-s", true, 1, 2),
-		compare.Measures(compare.ArmOne, compare.ArmChain, "p50", "query p50", "ns", false, 1, 0),
+		compare.Measures(compare.ArmOne, compare.ArmChain, "rate", "block operations", "M/CPU-s", true, 1.4, 2),
+		compare.Measures(compare.ArmOne, compare.ArmChain, "p50", "query p50", "ns", false, 0.9, 0.5),
 		compare.Measures(compare.ArmOne, compare.ArmChain, "p99", "query p99", "ns", false, 1, 0),
 		compare.Measures(compare.ArmOne, compare.ArmChain, "live", "live bytes per held block", "B", false, 1, 0),
 	)
