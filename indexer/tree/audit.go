@@ -50,8 +50,8 @@ func (a *auditor) table() error {
 		}
 		for b := range hi(w) {
 			bucket := (*[bucketEntries]uint64)(a.arena.at(ref(w) + ref(b*bucketUnits)))
-			if word, shift := a.summary(ref(w), hi(w), b); uint32(*word>>shift) != summarize(bucket) {
-				return fmt.Errorf("bucket %d in part %d of the child table has an outdated summary", b, i)
+			if word, shift := a.summary(ref(w), hi(w), b); summarize(bucket)&^uint32(*word>>shift) != 0 {
+				return fmt.Errorf("bucket %d in part %d of the child table has an incomplete summary", b, i)
 			}
 			entries = append(entries, bucket[:]...)
 		}

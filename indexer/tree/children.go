@@ -16,8 +16,9 @@ import "unsafe"
 // chains, a frame that triggers a resize therefore waits for only one part.
 //
 // A bucket array is followed by a summary of 32 bits for each bucket: two bits for each hash in it, or all bits
-// if it may have overflowed. A new prompt below a system prompt misses at a fork so wide that the child filter is
-// full. The summaries answer that from a sixteenth of the memory, which is more often in the CPU cache.
+// if it may have overflowed. The bits of a removed hash stay until the bucket's next insertion. A new prompt below a
+// system prompt misses at a fork so wide that the child filter is full. The summaries answer that from a sixteenth
+// of the memory, which is more often in the CPU cache.
 //
 // A matching hash is only a candidate. The lookup must also compare the chain's parent, fork and first local
 // hash.
@@ -86,15 +87,6 @@ func summarize(bucket *[bucketEntries]uint64) (bits uint32) {
 		full &= uint32(int64(e|-e) >> 63) // 0 for an empty entry
 	}
 	return bits | full
-}
-
-// setEntry changes entry i of bucket b of n. The summary may change after the entry, because a chain has no
-// coverage while it is inserted or removed.
-func (l *Lane) setEntry(table ref, n, b uint32, i int, entry uint64) {
-	bucket := (*[bucketEntries]uint64)(l.arena.at(table + ref(b*bucketUnits)))
-	store(&bucket[i], entry)
-	word, shift := l.summary(table, n, b)
-	store(word, *word&^(0xffffffff<<shift)|uint64(summarize(bucket))<<shift)
 }
 
 func partOf(hash uint32) uint32 { return hash >> (32 - partBits) }
@@ -192,7 +184,10 @@ func (l *Lane) insertEntry(table ref, n uint32, entry uint64) {
 				if bucket[i] == tombstone {
 					l.children.parts[partOf(hi(entry))].tombstones--
 				}
-				l.setEntry(table, n, b, i, entry)
+				store(&bucket[i], entry)
+				// The summary may follow the entry, because a new chain has no coverage yet.
+				word, shift := l.summary(table, n, b)
+				store(word, *word&^(0xffffffff<<shift)|uint64(summarize(bucket))<<shift)
 				return
 			}
 		}
@@ -204,7 +199,6 @@ func (l *Lane) insertEntry(table ref, n uint32, entry uint64) {
 
 // unpublish removes a chain or root from the table.
 func (l *Lane) unpublish(c ref, hash uint32) {
-	l.prefetchBucket(hash)
 	table, n, b := l.children.home(hash)
 	p, want := &l.children.parts[partOf(hash)], pack(uint32(c), hash)
 	for {
@@ -220,9 +214,9 @@ func (l *Lane) unpublish(c ref, hash uint32) {
 			// A bucket without an empty entry may have overflowed. It needs a tombstone, so that lookups
 			// still continue to the next bucket.
 			if open {
-				l.setEntry(table, n, b, at, 0)
+				store(&bucket[at], 0)
 			} else {
-				l.setEntry(table, n, b, at, tombstone)
+				store(&bucket[at], tombstone)
 				p.tombstones++
 			}
 			p.live--

@@ -66,7 +66,8 @@ func (l *Lane) prefetchForClear(c *replicaRecord, k uint32) {
 	for _, p := range runs(k + 1) {
 		if p[1] != 0 && !p.isList() {
 			h := l.arena.header(p.chain())
-			l.prefetchBucket(l.childHash(h.parent(), h.fork(), *l.arena.word(h.content(), 0)))
+			table, _, b := l.children.home(l.childHash(h.parent(), h.fork(), *l.arena.word(h.content(), 0)))
+			prefetch(l.arena.at(table+ref(b*bucketUnits)), 1)
 		}
 	}
 }
