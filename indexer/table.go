@@ -90,10 +90,6 @@ func (t *Table) mask(set SlotSet, invert uint64) {
 	*t = rows[:n]
 }
 
-// Shared reports whether the rows are at most three quarters of their slots. With more, few slots have equal figures,
-// and Common would cost more than it saves. The result must affect only the cost of a query.
-func Shared(rows, slots int) bool { return 4*rows <= 3*slots }
-
 // Len returns the number of slots.
 func (t Table) Len() (n int) {
 	for i := range t {

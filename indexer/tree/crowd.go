@@ -26,7 +26,7 @@ type chainRows struct {
 // revoked.
 func (r *Reader) findCrowd(l *Lane, scores *indexer.Table) (ok bool) {
 	c := &r.crowd
-	if slots := scores.Len(); slots < minCrowd || !indexer.Shared(len(*scores), slots) {
+	if scores.Len() < minCrowd {
 		return true
 	}
 	depth := scores.Common(&c.slots)[indexer.Device]

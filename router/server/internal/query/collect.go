@@ -62,14 +62,15 @@ func (s *Scorer) findCommon(results []indexer.Sets, pin uint64) (shared figures,
 	return shared, ok && !s.common.Empty()
 }
 
-// rowsAreShared is indexer.Shared for all scores and own prefixes.
+// rowsAreShared reports whether the rows are at most three quarters of the slots. With more, few slots have equal
+// figures, and the vote would cost more than it saves. The result affects only the cost of a query.
 func rowsAreShared(results []indexer.Sets) bool {
 	rows, slots := 0, 0
 	for i := range results {
 		rows += len(results[i].Scores) + len(results[i].Own)
 		slots += results[i].Scores.Len() + results[i].Own.Len()
 	}
-	return indexer.Shared(rows, slots)
+	return 4*rows <= 3*slots
 }
 
 // narrowCommon keeps the slots of s.common that have the most common figures in a table. If more of them are not in the
