@@ -82,8 +82,10 @@ func (r *rankImport) String() string {
 	return fmt.Sprintf("worker %s rank %d", client.Printable(string(r.Instance)), r.Rank)
 }
 
-// importRanks registers the ranks of each worker in their order. After a failure it starts no further worker.
-func importRanks(ctx context.Context, cl *client.Client, ranks, others []workerfile.Entry) []rankImport {
+// importRanks registers the ranks of each worker in their order. After a failure it starts no further worker, and
+// after an interrupt no further rank.
+func importRanks(interrupt context.Context, cl *client.Client, ranks, others []workerfile.Entry) []rankImport {
+	ctx := context.WithoutCancel(interrupt) // a registered rank must get its drain; the client has a timeout
 	outcomes := compareRanks(ranks, others)
 	byWorker := map[api.ID][]*rankImport{}
 	for i := range outcomes {
@@ -101,6 +103,9 @@ func importRanks(ctx context.Context, cl *client.Client, ranks, others []workerf
 	}
 	_ = workerfile.ChangeAll(supported, func(own []*rankImport) error { // the outcomes have all errors
 		for _, r := range own {
+			if err := interrupt.Err(); err != nil {
+				return err
+			}
 			r.apply(ctx, cl)
 			if r.failure != nil {
 				return r.failure
@@ -165,7 +170,7 @@ func (r *rankImport) apply(ctx context.Context, cl *client.Client) {
 
 // reportImport prints the outcomes in the order of the file. workers are those from before the import.
 func reportImport(a *app, cl *client.Client, outcomes []rankImport, workers []api.Worker) error {
-	var added, skipped, refused int
+	var added, skipped, refused, undrained int
 	var failed *rankImport
 	for i := range outcomes {
 		r := &outcomes[i]
@@ -188,12 +193,19 @@ func reportImport(a *app, cl *client.Client, outcomes []rankImport, workers []ap
 		if r.failure != nil && (failed == nil || r.exists() && !failed.exists()) {
 			failed = r
 		}
+		if r.failure != nil && r.exists() {
+			undrained++
+		}
 	}
 	switch {
-	case failed != nil && failed.exists():
+	case undrained > 1:
+		return fmt.Errorf("drain %v: %w; it and %d more workers are routable, repeat the import to drain them and register the rest", failed, failed.failure, undrained-1)
+	case undrained == 1:
 		return fmt.Errorf("drain %v: %w; the worker is routable, repeat the import to drain it and register the rest", failed, failed.failure)
 	case failed != nil:
 		return fmt.Errorf("register %v: %w; %d ranks were imported, repeat the import for the rest", failed, failed.failure, added)
+	case a.ctx.Err() != nil:
+		return fmt.Errorf("interrupted; %d ranks were imported, repeat the import for the rest", added)
 	}
 	fmt.Fprintf(a.stdout, "imported %d ranks; %d were already registered\n", added, skipped)
 	if refused > 0 {
