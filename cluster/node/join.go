@@ -128,28 +128,45 @@ type peerWatcher interface {
 	Peers() []gossip.Peer
 }
 
-// rememberPeers saves the gossip addresses of live peers whenever one of them is new, so that this node finds them after
-// a restart without a seed. A death saves nothing: when a whole cluster stops, each node would keep only those that outlast it.
+// forgetPeersAfter outlasts the shutdown of a cluster.
+const forgetPeersAfter = time.Minute
+
+// rememberPeers saves the gossip addresses of live peers, so that this node finds them after a restart without a seed.
+// It saves a new one at once, and a death after forgetPeersAfter. Without that delay, the nodes of a cluster that stops
+// would keep only those that outlast them. A peer that is gone must not stay, because each start waits for its response.
 func rememberPeers(ctx context.Context, dataDir *disk.Dir, g peerWatcher) {
 	saved := dataDir.Peers()
 	changed := g.Watch()
-	for {
+	var forget <-chan time.Time // nil while all saved peers are alive
+	for overdue := false; ; {
 		var addrs []string
 		for _, p := range g.Peers() {
 			if p.Alive && p.ServerID != dataDir.Identity().ServerID {
 				addrs = append(addrs, p.Address)
 			}
 		}
-		isNew := slices.ContainsFunc(addrs, func(address string) bool { return !slices.Contains(saved, address) })
-		if isNew && dataDir.SavePeers(addrs) == nil { // only a hint; the disk monitor reports a full disk
+		due := overdue && len(addrs) > 0 || !containsAll(saved, addrs)
+		if due && dataDir.SavePeers(addrs) == nil { // only a hint; the disk monitor reports a full disk
 			saved = addrs
+		}
+		if containsAll(addrs, saved) {
+			forget = nil
+		} else if forget == nil || overdue {
+			forget = time.After(forgetPeersAfter)
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-changed:
+			overdue = false
+		case <-forget:
+			overdue = true
 		}
 	}
+}
+
+func containsAll(set, addresses []string) bool {
+	return !slices.ContainsFunc(addresses, func(address string) bool { return !slices.Contains(set, address) })
 }
 
 // ErrOnlySelf is a configuration error: every seed turned out to be this node itself.

@@ -145,7 +145,7 @@ type fixedPeers []gossip.Peer
 func (f fixedPeers) Peers() []gossip.Peer { return f }
 func (fixedPeers) Watch() <-chan struct{} { return nil }
 
-func TestStoppedPeersStaySavedUntilANewOneAppears(t *testing.T) {
+func TestNewPeerIsSavedAtOnceButADeathIsNot(t *testing.T) {
 	dir, err := disk.Open(t.TempDir(), discard)
 	if err != nil {
 		t.Fatal(err)
@@ -163,4 +163,35 @@ func TestStoppedPeersStaySavedUntilANewOneAppears(t *testing.T) {
 			t.Errorf("with %q alive, %q are saved, want %q", step.alive, got, step.want)
 		}
 	}
+}
+
+func TestPeerThatIsGoneIsForgottenUnlessItWasTheLast(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir, err := disk.Open(t.TempDir(), discard)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer dir.Close()
+		for _, step := range []struct {
+			alive string
+			lasts time.Duration
+			want  string
+		}{
+			{"a b", time.Second, "a b"},
+			{"b", forgetPeersAfter - time.Second, "a b"},
+			{"b", forgetPeersAfter + time.Second, "b"},
+			{"", time.Hour, "b"},
+		} {
+			var peers fixedPeers
+			for address := range strings.FieldsSeq(step.alive) {
+				peers = append(peers, gossip.Peer{Address: address, Alive: true})
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), step.lasts)
+			rememberPeers(ctx, dir, peers)
+			cancel()
+			if got := dir.Peers(); !slices.Equal(got, strings.Fields(step.want)) {
+				t.Errorf("with %q alive for %v, %q are saved, want %q", step.alive, step.lasts, got, step.want)
+			}
+		}
+	})
 }
