@@ -105,3 +105,77 @@ func TestBatchesAgreeWithMap(t *testing.T) {
 		}
 	}
 }
+
+// Every kernel must give the portable results in a table that fills up completely, with keys that share few home
+// buckets and tags. Their entries spill around the end of the table.
+func TestBatchesInAFullTable(t *testing.T) {
+	for seed := range uint64(100) {
+		want := playFullTable(t, seed, kernelGo)
+		for _, k := range allKernels()[1:] {
+			if !slices.Equal(playFullTable(t, seed, k.kernel), want) {
+				t.Fatalf("%s, seed %d: the results differ from the portable ones", k.name, seed)
+			}
+		}
+	}
+}
+
+// playFullTable enters and takes random batches, and returns the results.
+func playFullTable(t *testing.T, seed uint64, k kernel) (results []uint32) {
+	rng := rand.New(rand.NewPCG(seed, 11))
+	var m blockMap
+	m.init(nil, NewScratch())
+	m.scratch.kernel = k
+	m.mul = 1
+	m.newTable(minTable+seed%20, []int{12, maxIDBits}[seed%2])
+	capacity := int(m.buckets) * bucketSlots
+	m.reserveUnits(2 * capacity)
+	homes := 1 + rng.Uint64N(m.buckets)
+	pool := make([]uint64, 2*capacity)
+	for i := range pool {
+		pool[i] = unfold(^rng.Uint64N(^uint64(0) / m.buckets * homes))
+	}
+	pick := func() uint64 { return pool[rng.IntN(len(pool))] }
+	for range 150 {
+		var keys []uint64
+		mayClash := rng.IntN(4) == 0
+		for n := min(1+rng.IntN(40), capacity-m.count); len(keys) < n; {
+			if key := pick(); mayClash || m.find(key) == 0 && !slices.Contains(keys, key) {
+				keys = append(keys, key)
+			}
+		}
+		blocks := make([]probe, len(keys))
+		for i, key := range keys {
+			u := m.allocUnit()
+			m.unit(u)[1+i%4] = key
+			blocks[i].id = u<<2 | uint32(i%4)
+		}
+		if !m.enter(keys, blocks) {
+			for _, p := range blocks {
+				m.freeUnit(p.id >> 2)
+			}
+		}
+		results = append(results, uint32(m.count))
+
+		keys = []uint64{0}
+		for range rng.IntN(12) {
+			keys = append(keys, pick(), keys[rng.IntN(len(keys))])
+		}
+		blocks = make([]probe, len(keys))
+		m.take(keys, blocks)
+		at := len(results)
+		for i, p := range blocks {
+			if p.id != 0 {
+				if m.key(p.id) != keys[i] {
+					t.Fatalf("kernel %d, seed %d: key %#x took the block of %#x", k, seed, keys[i], m.key(p.id))
+				}
+				m.freeUnit(p.id >> 2)
+				results = append(results, p.id)
+			}
+		}
+		slices.Sort(results[at:]) // either occurrence of a key may get its block
+		if err := m.auditTable(); err != nil {
+			t.Fatalf("kernel %d, seed %d: %v", k, seed, err)
+		}
+	}
+	return results
+}
