@@ -58,7 +58,7 @@ func (t *Translator) Size(in func(indexer.PartitionID) bool) uint64 {
 // budget. Call it between batches.
 func (t *Translator) Economize() Outcome {
 	out := Outcome{OrphansLost: t.shrinkPool()}
-	t.blocks.shrink()
+	t.blocks.economize()
 	t.count(&out)
 	return out
 }

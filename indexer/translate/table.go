@@ -310,6 +310,15 @@ func (m *blockMap) fit() {
 	}
 }
 
+// economize is shrink without the space that the table keeps for recurring long prompts.
+func (m *blockMap) economize() {
+	if m.keep > 0 {
+		m.keep = 0
+		m.burst = 0
+	}
+	m.shrink()
+}
+
 // shrink shrinks the table and the units if they are much too large. It may change block IDs.
 func (m *blockMap) shrink() {
 	if m.count == 0 {

@@ -14,19 +14,11 @@ func TestTableSizeFollowsRecurringPrompts(t *testing.T) {
 	const capacity, short, long = 4000, 100, 2000
 	tr := New(Config{Partition: one, BlockSize: 1})
 	defer tr.Close()
-	var held []uint64
-	next, resizes := uint64(1), 0
+	store := fillCache(t, tr, capacity)
+	resizes := 0
 	request := func(blocks int) {
 		before := tr.blocks.buckets
-		s := chain(0, next, blocks)
-		next += uint64(blocks)
-		tr.Begin(next)
-		tr.Store(s)
-		held = append(held, s.Engines...)
-		excess := max(len(held)-capacity, 0)
-		tr.Remove(indexer.Device, held[:excess])
-		held = held[excess:]
-		must(t, tr)
+		store(blocks)
 		if tr.blocks.buckets != before {
 			resizes++
 		}
@@ -83,5 +75,45 @@ func TestEvictionIsOneRange(t *testing.T) {
 				tr.Close()
 			}
 		}
+	}
+}
+
+// Under memory pressure, a table gives up the space that it keeps for long prompts.
+func TestEconomizeFreesKeptSpace(t *testing.T) {
+	const capacity, short = 4000, 100
+	tr := New(Config{Partition: one, BlockSize: 1})
+	defer tr.Close()
+	request := fillCache(t, tr, capacity)
+	for range 200 {
+		request(short)
+	}
+	fitted := tr.blocks.buckets
+	request(capacity)
+	for range 200 {
+		request(short)
+	}
+	tr.Economize()
+	if n := tr.blocks.buckets; float64(n) > float64(fitted)*fitLoad/shrinkLoad {
+		t.Errorf("%d buckets after Economize, %d before the long prompt", n, fitted)
+	}
+	if err := tr.audit(); err != nil {
+		t.Error(err)
+	}
+}
+
+// fillCache returns a function that stores a new prompt, and then evicts the oldest blocks above the capacity.
+func fillCache(t *testing.T, tr *Translator, capacity int) (request func(blocks int)) {
+	var held []uint64
+	next := uint64(1)
+	return func(blocks int) {
+		s := chain(0, next, blocks)
+		next += uint64(blocks)
+		tr.Begin(next)
+		tr.Store(s)
+		held = append(held, s.Engines...)
+		excess := max(len(held)-capacity, 0)
+		tr.Remove(indexer.Device, held[:excess])
+		held = held[excess:]
+		must(t, tr)
 	}
 }
