@@ -89,6 +89,28 @@ func TestCostOfOneAmongMany(t *testing.T) {
 	}
 }
 
+// TestCostOfATrim checks that trimming the end that one slot holds does not visit the holders of a shorter prefix.
+func TestCostOfATrim(t *testing.T) {
+	const shared, kept, length = 20, 50, 100
+	path := sequence(1, length)
+	cost := func(holders int) uint64 {
+		l := openTest(t, LaneConfig{})
+		s := sender{l: l}
+		s.store(0, 0, indexer.Parent{}, path[:kept])
+		for i := range holders {
+			(&sender{l: l, slot: indexer.Slot(1 + i)}).store(0, 0, indexer.Parent{}, path[:shared])
+		}
+		return stepsOf(l, func() {
+			s.store(0, kept, indexer.Parent{}, path[kept:])
+			s.drop(0, kept, length-kept)
+			l.reclaim(reclaimBudget) // lets the chain grow again
+		})
+	}
+	if few, many := cost(400), cost(8000); many > few+length {
+		t.Errorf("%d steps among 400 slots, %d among 8,000", few, many)
+	}
+}
+
 // TestCostOfAClear checks that the cost of a clear depends on the slot's blocks and not on the size of the tree.
 func TestCostOfAClear(t *testing.T) {
 	cost := func(others int) uint64 {

@@ -144,8 +144,18 @@ func (l *Lane) trim(c ref, h *header, tip uint32) {
 	l.retire(old, capacity, forContent)
 	l.arena.side(c).addTrim()
 	l.retire(c, 0, forTrim)
-	// A system prompt is first stored within a longer chain, so its holders have cuts, which every query would scan.
-	if l.cover(h) != nil && l.countCuts(h, 0).prefersBits() {
+	l.convertWholeCuts(c, h)
+}
+
+// convertWholeCuts gives bits to the holders of a whole chain, if those are smaller than their cuts. A system prompt
+// is first stored within a longer chain, so its holders have cuts, which every query would scan.
+func (l *Lane) convertWholeCuts(c ref, h *header) {
+	b := l.cover(h)
+	if b == nil || l.endHolders(h, l.arena.side(c)) < numCuts { // a tally answers that without a scan
+		return
+	}
+	l.steps += uint64(b.count())
+	if l.countCuts(h, 0).prefersBits() {
 		l.growCover(h, 0)
 	}
 }
