@@ -15,6 +15,8 @@ paths:
       operationId: query
       summary: Score a prompt given as tokens
       parameters:
+        - {name: X-Kvcluster-Whole-Prompt, in: header, description: "See api.md, Queries for a prefix", schema: {type: string}}
+        - {name: X-Kvcluster-Held-Before, in: header, description: "See api.md, Queries for a prefix", schema: {type: string}}
         - {name: X-Kvcluster-Timeout-Ms, in: header, description: "See api.md, Too many queries", schema: {type: integer}}
         - {name: X-Kvcluster-Rank-Table, in: header, description: The rank table that a client of compact scores has, schema: {type: string}}
       requestBody:
@@ -41,6 +43,7 @@ paths:
       summary: Score a prompt given as block hashes
       parameters:
         - {name: X-Kvcluster-Whole-Prompt, in: header, description: "See api.md, Queries for a prefix", schema: {type: string}}
+        - {name: X-Kvcluster-Held-Before, in: header, description: "See api.md, Queries for a prefix", schema: {type: string}}
         - {name: X-Kvcluster-Block-Size, in: header, description: "See api.md, Hashes in place of tokens", schema: {type: integer}}
         - {name: X-Kvcluster-Timeout-Ms, in: header, description: "See api.md, Too many queries", schema: {type: integer}}
         - {name: X-Kvcluster-Rank-Table, in: header, description: The rank table that a client of compact scores has, schema: {type: string}}
@@ -1417,6 +1420,11 @@ components:
         listeners: {type: object, additionalProperties: {$ref: "#/components/schemas/Listener"}}
         draining: {type: boolean, description: Routers should send the worker no new requests. Its blocks and streams are kept.}
         drained_by: {type: array, items: {$ref: "#/components/schemas/Drainer"}}
+        prefix_step:
+          type: integer
+          description: >-
+            Only with view=routing. If the worker holds a prompt, the scores and prefixes of the prompt's beginning fall short of
+            that by at most this many tokens. Absent if they may show nothing, as for a hybrid model with a lower tier.
     Drainer: {type: string, enum: [operator, discovery], default: operator}
     DrainRequest:
       type: object

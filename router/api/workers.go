@@ -30,7 +30,7 @@ func (id *ID) UnmarshalJSON(raw []byte) error {
 
 // RoutingView is the value of the view parameter of GET /workers that leaves out the streams'
 // counters and warnings. The response has an ETag, which changes with a worker's model, ranks,
-// serving URLs, pool, drain and stream errors.
+// serving URLs, pool, drain, prefix step and stream errors.
 const RoutingView = "routing"
 
 // Worker is one element of the response of GET /workers. The maps are keyed by rank.
@@ -46,6 +46,9 @@ type Worker struct {
 	// Draining asks routers to send the worker no new requests. Its blocks and streams are kept.
 	Draining  bool     `json:"draining,omitempty"`
 	DrainedBy []string `json:"drained_by,omitempty"` // ByOperator, ByDiscovery or both
+	// PrefixStep bounds the tokens by which the scores and Prefixes of a prompt's beginning fall short of it, if the
+	// worker holds the prompt. It is 0 if they may show nothing. Only RoutingView has it, since version 1.2.
+	PrefixStep uint32 `json:"prefix_step,omitempty"`
 }
 
 // Registration holds the per-rank settings, as sent to /register and shown by /workers.

@@ -35,7 +35,8 @@ func (s *chatSite) countQueries() *countedQueries {
 		var q client.Query
 		_ = json.Unmarshal(body, &q) // its model would be missing
 		heldInFull := strings.Contains(response.Body.String(), fmt.Sprintf(`"disk":%d,`, len(q.Hashes)*chatBlock))
-		if r.Header.Get(api.UncountedHeader) == "" && (r.Header.Get(api.WholePromptHeader) == "" || heldInFull) {
+		whole := r.Header.Get(api.WholePromptHeader) == "" || r.Header.Get(api.HeldBeforeHeader) != ""
+		if r.Header.Get(api.UncountedHeader) == "" && (whole || heldInFull) {
 			c.mu.Lock()
 			c.models = append(c.models, q.Model)
 			c.sentBefore, _ = strconv.Atoi(r.Header.Get(api.SentBeforeHeader)) // none is 0

@@ -2,6 +2,7 @@ package routing_test
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -27,6 +28,15 @@ func repeated(id, n int) string { return strings.Repeat(fmt.Sprintf("w%06d ", id
 // aboutDocument returns a first turn.
 func aboutDocument(system string, id int, question string) string {
 	return fmt.Sprintf(`{"model":"m","messages":[{"role":"system","content":%q},{"role":"user","content":%q}]}`, system, repeated(id, documentTokens)+question)
+}
+
+// startWithHeads starts a router, and has it check the head of a chat for the clients of post and Send.
+func (s *chatSite) startWithHeads() {
+	s.start(1)
+	s.post(request.ChatPath, aboutDocument("", 999, ""))
+	if _, _, err := routingtest.Send(s.Context(), s.url, "POST "+request.ChatPath, aboutDocument("", 998, "")); err != nil {
+		s.Fatal(err)
+	}
 }
 
 // holdWholePrompts lets the tokenizers finish only heads and short prompts, until release is called.
@@ -66,6 +76,8 @@ func TestLongFirstTurnsWaitOnlyForTheirHead(t *testing.T) {
 		s.start(1)
 		for i, path := range chatPaths {
 			s.teach(path)
+			s.renderWith(s.render)
+			s.wantBases(&chat{path: path, id: 100 + i, tokens: documentTokens}, "cache") // its head is checked
 			release := s.holdWholePrompts()
 			c := &chat{path: path, id: i, tokens: documentTokens}
 			s.wantBases(c, "cache", "prefix")
@@ -83,7 +95,7 @@ func TestLongFirstTurnsWaitOnlyForTheirHead(t *testing.T) {
 
 func TestHeadReachesBeyondASharedSystemPrompt(t *testing.T) {
 	runChats(t, func(s *chatSite) {
-		s.start(1)
+		s.startWithHeads()
 		const shared = 4000
 		system := repeated(1, shared)
 		for engine := range s.engines {
@@ -98,22 +110,29 @@ func TestHeadReachesBeyondASharedSystemPrompt(t *testing.T) {
 
 func TestHeldDocumentIsFoundByItsHead(t *testing.T) {
 	const kept = documentTokens
+	const chunk = 4096
 	for name, held := range map[string]func(tokens uint64) (api.Tiers, api.Prefixes){
 		"without a checkpoint in the head": func(tokens uint64) (api.Tiers, api.Prefixes) {
 			return api.Tiers{}, api.Prefixes{FullAttention: tokens}
+		},
+		"in chunks that exceed the shortest head": func(tokens uint64) (api.Tiers, api.Prefixes) {
+			return api.Tiers{CPU: tokens / chunk * chunk, Disk: tokens / chunk * chunk}, api.Prefixes{}
 		},
 		"in large chunks": func(tokens uint64) (api.Tiers, api.Prefixes) {
 			return api.Tiers{CPU: tokens / 1024 * 1024, Disk: tokens / 1024 * 1024}, api.Prefixes{}
 		},
 	} {
 		runChats(t, func(s *chatSite) {
+			if strings.Contains(name, "exceed") {
+				s.prefixSteps = map[int]uint32{2: chunk}
+			}
 			s.scoreOneHolder(func(tokens uint64) (api.Tiers, api.Prefixes) {
 				if tokens >= kept {
 					return api.Tiers{GPU: kept, CPU: kept, Disk: kept}, api.Prefixes{FullAttention: kept}
 				}
 				return held(tokens)
 			})
-			s.start(1)
+			s.startWithHeads()
 			for id := range 4 {
 				if res, _ := s.post(request.ChatPath, aboutDocument("", id, "w9")); res.Header.Get(predictedHeader) != strconv.Itoa(kept) {
 					s.Errorf("%s: %v", name, res.Header)
@@ -138,19 +157,17 @@ func (s *chatSite) scoreOneHolder(score func(tokens uint64) (api.Tiers, api.Pref
 	})
 }
 
-func TestHybridModelWithALowerTierGetsNoHead(t *testing.T) {
+// A node states no step for a hybrid model with a lower tier, and a node before version 1.2 never does.
+func TestModelWithoutAPrefixStepGetsNoHead(t *testing.T) {
 	runChats(t, func(s *chatSite) {
+		s.prefixSteps = map[int]uint32{2: 0}
 		s.scoreOneHolder(func(tokens uint64) (api.Tiers, api.Prefixes) {
-			switch {
-			case tokens >= documentTokens:
+			if tokens >= documentTokens {
 				return api.Tiers{CPU: documentTokens, Disk: documentTokens}, api.Prefixes{CPU: documentTokens}
-			case tokens < 100:
-				return api.Tiers{CPU: 16, Disk: 16}, api.Prefixes{FullAttention: 32, CPU: 16}
 			}
 			return api.Tiers{}, api.Prefixes{}
 		})
-		s.start(1)
-		(&chat{tokens: 50}).ask(s.frontEnd)
+		s.startWithHeads()
 		if res, _ := s.post(request.ChatPath, aboutDocument("", 1, "w9")); res.Header.Get(predictedHeader) != strconv.Itoa(documentTokens) {
 			s.Error(res.Header)
 		}
@@ -175,7 +192,7 @@ func (s *chatSite) rewriting(template func(system, user string) string) {
 func TestTemplateMayMoveTheSystemPromptBehindTheHead(t *testing.T) {
 	runChats(t, func(s *chatSite) {
 		s.rewriting(func(system, user string) string { return user + " " + system })
-		s.start(1)
+		s.startWithHeads()
 		s.store(3, aboutDocument(repeated(1, 1000), 2, "w3"))
 		s.wantHit(aboutDocument(repeated(1, 1000), 2, "w4"), "e3", documentTokens)
 	})
@@ -184,18 +201,17 @@ func TestTemplateMayMoveTheSystemPromptBehindTheHead(t *testing.T) {
 func TestTemplateThatReadsTheOmittedTextLosesItsHeads(t *testing.T) {
 	runChats(t, func(s *chatSite) {
 		s.rewriting(func(_, user string) string { return fmt.Sprint("w", len(user), " ", user) })
-		counted := s.countQueries()
 		s.start(1)
-		s.wantHit(aboutDocument("", 1, ""), "", 0)
-		routingtest.Await(s.T, "1 queries", counted.String)
-		s.store(3, aboutDocument("", 2, "w3"))
-		s.wantHit(aboutDocument("", 2, "w4"), "e3", documentTokens)
+		for id := range 3 {
+			s.store(3, aboutDocument("", id, "w3"))
+			s.wantHit(aboutDocument("", id, "w4"), "e3", documentTokens)
+		}
 	})
 }
 
 func TestRequestJoinsOneInFlightThatWasRoutedByItsHead(t *testing.T) {
 	runChats(t, func(s *chatSite) {
-		s.start(1)
+		s.startWithHeads()
 		arrived := make(chan int)
 		finish := make(chan struct{})
 		defer close(finish)
@@ -224,6 +240,7 @@ func TestPromptThatWasRoutedByItsHeadCountsOnceAndWhole(t *testing.T) {
 	runChats(t, func(s *chatSite) {
 		const shared = 320
 		s.store(1, aboutDocument(repeated(1, shared), 2, ""))
+		s.startWithHeads()
 		var counted atomic.Value
 		counted.Store("")
 		s.index.Handle("/query", func(w http.ResponseWriter, r *http.Request) {
@@ -235,13 +252,39 @@ func TestPromptThatWasRoutedByItsHeadCountsOnceAndWhole(t *testing.T) {
 			r.Body = io.NopCloser(bytes.NewReader(body))
 			s.query(w, r)
 		})
-		s.start(1)
 		s.wantHit(aboutDocument(repeated(1, shared), 3, "w4"), "e1", shared)
 		all := func() string { return fmt.Sprint("<", counted.Load(), ">") }
 		routingtest.Await(s.T, fmt.Sprintf("<[%d [] 20,20,20,20]>", shared+documentTokens), all)
 		counted.Store("")
 		s.wantHit(aboutDocument("", 5, "w4"), "", 0)
 		routingtest.Await(s.T, fmt.Sprintf("<[%d [] 0,0,0,0]>", documentTokens), all)
+	})
+}
+
+func TestPromptThatIsNeverTokenizedCountsByItsHead(t *testing.T) {
+	runChats(t, func(s *chatSite) {
+		s.startWithHeads()
+		counted := s.countQueries()
+		s.renderWith(func(w http.ResponseWriter, r *http.Request) {
+			if r.ContentLength > int64(len(repeated(0, documentTokens))) {
+				w.WriteHeader(http.StatusBadRequest)
+				return
+			}
+			s.render(w, r)
+		})
+		s.wantHit(aboutDocument("", 1, ""), "", 0)
+		routingtest.Await(s.T, "1 queries", counted.String)
+
+		ctx, cancel := context.WithCancel(s.Context())
+		defer cancel()
+		for _, e := range s.engines {
+			e.Handle(request.ChatPath, func(w http.ResponseWriter, r *http.Request) {
+				cancel()
+				routingtest.Stall(w, r)
+			})
+		}
+		_, _, _ = routingtest.Send(ctx, s.url, "POST "+request.ChatPath, aboutDocument("", 2, "")) // it is canceled
+		routingtest.Await(s.T, "2 queries", counted.String)
 	})
 }
 

@@ -23,6 +23,8 @@ type scenario struct {
 	index     *routingtest.Fake
 	engines   []*routingtest.Fake
 	blockSize uint32
+	// prefixSteps replace the block size as the api.Worker.PrefixStep of some engines.
+	prefixSteps map[int]uint32
 }
 
 func runScenario(t *testing.T, run func(*scenario)) {
@@ -42,6 +44,10 @@ func (s *scenario) start(ranks int, options ...func(*routing.Config)) {
 	for i, e := range s.engines {
 		workers = append(workers, routingtest.Worker(fmt.Sprint("e", i), "default", strings.Fields(strings.Repeat(e.URL+" ", ranks))...))
 		workers[i].BlockSize = s.blockSize
+		workers[i].PrefixStep = s.blockSize
+		if step, ok := s.prefixSteps[i]; ok {
+			workers[i].PrefixStep = step
+		}
 	}
 	s.index.List(workers...)
 	cfg := routingtest.Config(s.index)

@@ -14,6 +14,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 func (f *fixture) client() *client.Client {
@@ -125,6 +126,40 @@ func TestRoutingViewIsSentOnlyWhenItChanges(t *testing.T) {
 		poll(304, "")
 		f.get("/workers?view=all").want(t, 400, `{"error":"invalid view \"all\": expected routing, or omit it"}`)
 	})
+}
+
+func TestRoutingViewFollowsThePrefixStep(t *testing.T) {
+	f := setup(t, Config{})
+	f.register("a", 0)
+	c := f.client()
+	var list *client.WorkerList
+	want := func(when string, blocks uint32) {
+		t.Helper()
+		f.router.streamHealth = streamHealthCache{}
+		var err error
+		if list, err = c.RoutingWorkers(t.Context(), "", list); err != nil {
+			t.Fatal(err)
+		}
+		if w := list.Workers[len(list.Workers)-1]; w.PrefixStep != blocks*w.BlockSize {
+			t.Errorf("%s: step %d, want %d blocks", when, w.PrefixStep, blocks)
+		}
+	}
+	learn := func(traits catalog.Traits) {
+		f.fake.index++
+		if err := f.fake.catalog.Learn(f.fake.index, f.fake.View().Groups()[0].ID, traits); err != nil {
+			t.Fatal(err)
+		}
+	}
+	want("plain", 1)
+	learn(catalog.Traits{Chunk: 512, MinLoad: 8})
+	want("with chunks", 520)
+	learn(catalog.Traits{Hybrid: true})
+	want("hybrid, without a report", 0)
+	stream := f.fake.stream("a", 0)
+	stream.Held[indexer.Device] = 9
+	want("hybrid, on the device", 520)
+	stream.Held[indexer.Host] = 1
+	want("hybrid, in host memory", 0)
 }
 
 func TestRoutingWorkersReturnsTheSameListUntilItChanges(t *testing.T) {

@@ -60,7 +60,7 @@ func (c *call) count(g *catalog.Group, q *query.Query, found *query.Result) {
 		held = api.HeldBefore(found.HeldByTier())
 	}
 	best := min(held[len(held)-1], blocks)
-	if whole.Blocks > 0 && best < blocks {
+	if whole.Blocks > 0 && best < blocks && !stated {
 		return
 	}
 	whole.Matched = max(whole.Matched, best)

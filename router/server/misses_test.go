@@ -55,6 +55,10 @@ func TestMissesByTier(t *testing.T) {
 			fields: `,"candidates":[]`, header: []string{api.HeldBeforeHeader, "2,2,3,5"},
 			want: api.Outcomes{Device: 0.2, Disk: 0.1, Pool: 0.2, New: 0.5},
 		},
+		"a beginning, held before": {
+			header: []string{api.HeldBeforeHeader, "2,2,2,2", api.WholePromptHeader, "0/20"},
+			want:   api.Outcomes{Device: 0.1, New: 0.9},
+		},
 		"nothing held before":          {header: []string{api.HeldBeforeHeader, "0,0,0,0"}, want: api.Outcomes{New: 1}},
 		"more held than sent":          {header: []string{api.HeldBeforeHeader, "99,99,99,99"}, want: api.Outcomes{Device: 1}},
 		"tiers that shrink":            {header: []string{api.HeldBeforeHeader, "2,1,1,1"}, want: all},

@@ -7,12 +7,14 @@ import (
 	"iter"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
 
 	"github.com/zeebo/xxh3"
 
+	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -29,6 +31,8 @@ const (
 type streamHealth struct {
 	state StreamState
 	fault string // why it is pending or failed; "" while it is still connecting
+	// deviceOnly says that it holds no block in a lower tier.
+	deviceOnly bool
 }
 
 // streamHealthCache shares one collection of the streams' states among all polling routers.
@@ -52,7 +56,7 @@ func (h *streamHealthCache) get(cluster Cluster, view *catalog.View) map[streamK
 	h.streams = make(map[streamKey]streamHealth, len(all))
 	for i := range all {
 		s := &all[i]
-		health := streamHealth{state: s.State}
+		health := streamHealth{state: s.State, deviceOnly: slices.Max(s.Held[indexer.Host:]) == 0}
 		if s.State == StreamPending || s.State == StreamFailed {
 			health.fault = s.LastError
 			unsettled = true
@@ -148,12 +152,24 @@ func (r *Router) describeForRouting(w catalog.Worker, streams map[streamKey]stre
 		states = append(states, StreamState(l.Status))
 	}
 	worker.Status = string(aggregate(states))
+	worker.PrefixStep = prefixStep(w, streams)
 	return worker
+}
+
+// prefixStep returns api.Worker.PrefixStep. Only the device shows a hybrid model's blocks before their first checkpoint.
+func prefixStep(w catalog.Worker, streams map[streamKey]streamHealth) uint32 {
+	traits := w.Group.Traits
+	for i := 0; traits.Hybrid && i < len(w.Ranks); i++ {
+		if r := &w.Ranks[i]; r.IsPool() || !streams[streamKey{w.Name, r.Rank}].deviceOnly {
+			return 0
+		}
+	}
+	return (max(traits.Chunk, 1) + traits.MinLoad) * w.Group.BlockSize
 }
 
 // routingDigest hashes all that describeForRouting reads.
 func routingDigest(w catalog.Worker, streams map[streamKey]streamHealth) uint32 {
-	h := uint64(w.Drainers)
+	h := uint64(prefixStep(w, streams))<<32 + uint64(w.Drainers)
 	for i := range w.Ranks {
 		r := &w.Ranks[i]
 		health := streams[streamKey{w.Name, r.Rank}]
@@ -175,6 +191,7 @@ func routingDigest(w catalog.Worker, streams map[streamKey]streamHealth) uint32 
 func (c *call) routingTag(view *catalog.View, streams map[streamKey]streamHealth, params url.Values) string {
 	b := c.out[:0]
 	for w := range selectedWorkers(view, params) {
+		b = binary.AppendUvarint(b, uint64(prefixStep(w, streams)))
 		for i := range w.Ranks {
 			r := &w.Ranks[i]
 			b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(r.Rank)), uint64(w.Drainers))

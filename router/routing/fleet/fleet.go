@@ -30,6 +30,7 @@ type Fleet struct {
 	PoolUnknown   int // targets whose model has several pools, of which no worker names one
 
 	engines         map[string]*upstream.Engine // by URL
+	prefixSteps     map[string]int              // by model; see PrefixStep
 	targets         map[rankOfModel]*scheduler.Target
 	pools           map[string][]api.ID // by model
 	poolOf          []int32             // by Target.Index: the position of its pool in pools, if it has one
@@ -51,6 +52,7 @@ func (f *Fleet) Next(workers []api.Worker, group string, newEngine func(*url.URL
 		engines:         map[string]*upstream.Engine{},
 		targets:         map[rankOfModel]*scheduler.Target{},
 		pools:           map[string][]api.ID{},
+		prefixSteps:     map[string]int{},
 		shortestContext: math.MaxInt,
 	}
 	var targets []scheduler.Target // one array, because every decision passes over it
@@ -63,6 +65,7 @@ func (f *Fleet) Next(workers []api.Worker, group string, newEngine func(*url.URL
 			if len(ranks) == 0 && w.IsPool() {
 				next.pools[w.Model] = append(next.pools[w.Model], w.Instance)
 			}
+			next.addPrefixStep(w)
 			targets = append(targets, ranks...)
 		}
 	}
@@ -87,6 +90,19 @@ func (f *Fleet) add(t *scheduler.Target) {
 		f.Unindexed++
 	}
 }
+
+func (f *Fleet) addPrefixStep(w api.Worker) {
+	switch step, seen := f.prefixSteps[w.Model]; {
+	case w.BlockSize == 0: // a stand-in has no scores
+	case w.PrefixStep == 0 || seen && step == 0:
+		f.prefixSteps[w.Model] = 0
+	default:
+		f.prefixSteps[w.Model] = max(step, int(w.PrefixStep))
+	}
+}
+
+// PrefixStep returns the largest api.Worker.PrefixStep of a model's engines and pools, or 0 if one of them has none.
+func (f *Fleet) PrefixStep(model string) int { return f.prefixSteps[model] }
 
 // ranksOf returns the ranks of a worker that have a serving URL, in order, and adds their engines.
 func (f *Fleet) ranksOf(w api.Worker, old *Fleet, newEngine func(*url.URL) *upstream.Engine) (targets []scheduler.Target) {

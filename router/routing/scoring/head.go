@@ -1,6 +1,7 @@
 package scoring
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -27,17 +28,20 @@ import (
 // index cannot show: requests in flight, and earlier prompts in a silent tier.
 //
 // The whole prompt is tokenized while the engine computes it. That gives the conversation's memory, the exact
-// length, the query that counts, and a check of the head.
+// length, the query that counts, and a check of the head. A template may read the omitted text, so heads decide only
+// after one has passed that check.
 
 const (
-	// chunkTokens bounds the unit in which a lower tier holds a prompt. LMCache's default is 256.
-	chunkTokens = 1024
+	// minStep tokens cover a block's lookahead, and the usual chunks before the worker list shows them.
+	minStep = 1024
 	// maxTokenBytes is more than most texts have for each token.
 	maxTokenBytes = 8
 	// minOmitted bytes take vLLM about 25 ms, which is worth a further request.
 	minOmitted = 32 << 10
 	// headTurn is no trait of a message, and stands for the step from a head to its whole prompt.
 	headTurn = ^request.Traits(0)
+	// noFullAttention is the reason of an api.Doubt. The index shows no blocks before such a model's last window.
+	noFullAttention = "no_full_attention"
 )
 
 // readText remembers the request's text at lengths that double, and returns the first of them that is new.
@@ -64,14 +68,18 @@ func (p *pass) namespace() uint64 {
 }
 
 // margin returns the tokens by which the score of a rank that holds all of a head may fall short of it.
-func (p *pass) margin() int { return max(chunkTokens, p.Model.BlockSize) + p.Model.BlockSize }
+func (p *pass) margin() int {
+	return max(minStep, p.Fleet.PrefixStep(p.Model.Base)) + p.Model.BlockSize
+}
 
 // headMayDecide reports whether only the scores depend on the rest of the prompt, and a head can show them.
 func (p *pass) headMayDecide() bool {
 	switch {
 	case p.Model.BlockSize <= 0 || p.Needs != 0 || p.readable < p.Bytes:
 		return false
-	case p.hidesAdapter() || p.models.hidesHeads(p.Model.Base):
+	case p.hidesAdapter() || p.Fleet.PrefixStep(p.Model.Base) == 0:
+		return false
+	case p.refreshes.Used() > refreshMemory/2: // the prompts that wait there need the rest for their tokens
 		return false
 	}
 	return p.fitsEqually(0, p.Bytes+p.Fields.OutputTokens())
@@ -111,9 +119,11 @@ func (p *pass) byHead(ctx context.Context) bool {
 // scoreHead reports whether the head has decided, which it also does if the index fails.
 func (p *pass) scoreHead(ctx context.Context, tokens []uint32, omitted int) bool {
 	before := request.BeforeMarker(tokens)
-	p.head = slices.Clip(before[:max(len(before)-templateTail, 0)])
-	distrusted := p.turnChecks.distrusts(p.headKind())
-	if len(p.head) <= p.margin() || distrusted {
+	if len(before)-templateTail <= p.margin() {
+		return false
+	}
+	p.head = slices.Clip(before[:len(before)-templateTail])
+	if trusted, _ := p.turnChecks.keeps(p.headKind()); !trusted {
 		return false
 	}
 	length := len(tokens) * p.Bytes / (p.Bytes - omitted)
@@ -127,7 +137,8 @@ func (p *pass) scoreHead(ctx context.Context, tokens []uint32, omitted int) bool
 	})
 	if found != nil {
 		marked := found.Partial || found.Stale
-		if marked || deepest(found) > len(p.head)-p.margin() || p.models.hidesHeads(p.Model.Base) {
+		hidden := slices.ContainsFunc(found.Doubts, func(d api.RankDoubt) bool { return d.Reason == noFullAttention })
+		if marked || hidden || deepest(found) > len(p.head)-p.margin() {
 			return false
 		}
 		p.use(found, Cache)
@@ -145,7 +156,10 @@ func (p *pass) scoreHead(ctx context.Context, tokens []uint32, omitted int) bool
 	return true
 }
 
-func (p *pass) headKind() turnKind { return turnKind{scope: p.history.Template, added: headTurn} }
+func (p *pass) headKind() turnKind {
+	plain := blockhash.NamespaceSeed(p.Model.Base, "") // only the model's tokenizer shapes a prompt without messages
+	return turnKind{scope: cmp.Or(p.history.Template, plain), added: headTurn}
+}
 
 // checkHead compares the head, if there was one, with the whole prompt.
 func (p *pass) checkHead(tokens []uint32) {
@@ -204,7 +218,7 @@ func (p *pass) finishLater(request context.Context, held *budget.Body) {
 	later.known = earlierTurns{}
 	head := p.rememberHead()
 	later.q = &scheduler.Request{}
-	later.out = &Result{scorer: p.Scorer, digest: p.out.digest, counted: p.out.counted}
+	later.out = &Result{scorer: p.Scorer, tokens: p.out.tokens, digest: p.out.digest, counted: p.out.counted}
 	go func() {
 		if head != nil { // if it is still there, the next turn replaces it
 			defer head.refreshing.Store(false)
@@ -216,6 +230,7 @@ func (p *pass) finishLater(request context.Context, held *budget.Body) {
 		if later.ResponseHidden {
 			<-tokenized.C
 		} else if rank = awaitRank(request, served, tokenized.C); rank == 0 && request.Err() != nil {
+			later.countHead()
 			held.Release()
 			return
 		}
@@ -235,6 +250,7 @@ func (p *pass) finishLater(request context.Context, held *budget.Body) {
 func (p *pass) finish() *Result {
 	tokens, err := p.cfg.Tokenize(p.ctx, p.Job)
 	if err != nil {
+		p.countHead()
 		return nil
 	}
 	ids := tokens.IDs
@@ -242,21 +258,28 @@ func (p *pass) finish() *Result {
 	hashed := p.remember(tokens)
 	p.out.tokens = len(ids)
 	p.out.counted.Store(int64(len(ids)))
-	if p.held != nil {
-		// The engine may hold the prompt by now, so the query asks about no worker. A failure loses only the count.
-		_, _ = p.cfg.Query(p.ctx, client.Query{
-			Model:      p.Model.Base,
-			Lora:       p.Model.Lora,
-			Salt:       p.Fields.Salt(),
-			Tokens:     ids[:len(ids)-1],
-			Hashed:     hashed,
-			Candidates: []api.ID{},
-			HeldBefore: p.held,
-		})
-	}
+	p.countLate(client.Query{Tokens: ids[:len(ids)-1], Hashed: hashed})
 	if len(p.history.Marks) == 0 { // only a plain prompt is found by its strides
 		p.q.Prompt = policy.NewPrompt(ids, p.namespace())
 	}
 	p.recallByTokens(ids)
 	return p.out
+}
+
+// countHead counts a prompt that will not be tokenized, with its estimated length.
+func (p *pass) countHead() {
+	p.countLate(client.Query{Tokens: p.head, Whole: api.WholePrompt{Blocks: uint32(p.out.tokens / p.Model.BlockSize)}})
+}
+
+// countLate sends the query that counts, unless the index has failed for the head.
+func (p *pass) countLate(q client.Query) {
+	if p.held == nil {
+		return
+	}
+	q.Model = p.Model.Base
+	q.Lora = p.Model.Lora
+	q.Salt = p.Fields.Salt()
+	q.Candidates = []api.ID{} // the engine may hold the prompt by now
+	q.HeldBefore = p.held
+	_, _ = p.cfg.Query(p.ctx, q) // a failure loses only the count
 }

@@ -80,7 +80,6 @@ type Scorer struct {
 	replies    *recent.Shared[uint64, bool] // by History.Template: engines hit the previous reply too
 	hashUntil  atomic.Int64                 // see placeByHash; Unix seconds
 	turnChecks turnChecks
-	models     modelTraits
 	refreshes  *budget.Memory // for their bodies and tokens
 }
 
@@ -93,7 +92,6 @@ func New(ctx context.Context, cfg Config) *Scorer {
 		replies:    recent.NewShared[uint64, bool](maxKinds),
 		refreshes:  budget.New(refreshMemory),
 		turnChecks: turnChecks{kinds: recent.New[turnKind, kindChecks](maxKinds)},
-		models:     modelTraits{recent.NewShared[modelTrait, struct{}](maxKinds)},
 		memory:     memory{limit: cfg.Memory, ranks: recent.New[uint64, turn](maxTurns(cfg.Memory)), prefixes: map[uint64]*list.Element{}},
 	}
 }
@@ -401,7 +399,6 @@ func (p *pass) query(ctx context.Context, q client.Query) *api.RankScores {
 	q.Model = p.Model.Base
 	found, err := p.cfg.Query(ctx, q)
 	if err == nil {
-		p.models.learn(q.Model, found)
 		return found
 	}
 	if ctx.Err() == nil {

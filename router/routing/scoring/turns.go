@@ -48,12 +48,6 @@ func (c *turnChecks) keeps(k turnKind) (keeps, seen bool) {
 	return (seen || k.presumed()) && x.required == 0, seen
 }
 
-// distrusts reports whether the kind has lately changed the earlier tokens.
-func (c *turnChecks) distrusts(k turnKind) bool {
-	keeps, seen := c.keeps(k)
-	return seen && !keeps
-}
-
 // trusted counts a turn that was not tokenized, and reports whether a check is due.
 func (c *turnChecks) trusted(k turnKind) (due bool) {
 	c.mu.Lock()
