@@ -26,8 +26,8 @@ const documentTokens = 20_000
 func repeated(id, n int) string { return strings.Repeat(fmt.Sprintf("w%06d ", id), n) }
 
 // aboutDocument returns a first turn.
-func aboutDocument(system string, id int, question string) string {
-	return fmt.Sprintf(`{"model":"m","messages":[{"role":"system","content":%q},{"role":"user","content":%q}]}`, system, repeated(id, documentTokens)+question)
+func aboutDocument(system string, id int, query string) string {
+	return fmt.Sprintf(`{"model":"m","messages":[{"role":"system","content":%q},{"role":"user","content":%q}]}`, system, repeated(id, documentTokens)+query)
 }
 
 // startWithHeads starts a router, and has it check the head of a chat for the clients of post and Send.

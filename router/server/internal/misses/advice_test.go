@@ -209,8 +209,8 @@ func TestCommonEndingIsNoChangeOfVaryingLength(t *testing.T) {
 		s := newSite(t, 1)
 		s.add("m", newFleet(1, 1000))
 		text := chats{}.begin(1)
-		question := text.blocks(nil, 3)
-		play(20*time.Second, func() { s.query("m", append(text.blocks(nil, 60), question...), nil) })
+		suffix := text.blocks(nil, 3)
+		play(20*time.Second, func() { s.query("m", append(text.blocks(nil, 60), suffix...), nil) })
 		if m := s.expectAdvice(api.CauseNoReuse, "share little"); m.MaybeChanged > almostNone {
 			t.Errorf("%+v", m)
 		}
@@ -257,7 +257,7 @@ func TestChangingCandidatesAreNamed(t *testing.T) {
 	}
 }
 
-// A hybrid model keeps no state at the end of a shared document, so every question about it misses.
+// A hybrid model keeps no state at the end of a shared document, so every request about it misses.
 func TestSharedDocumentsOfAHybridModel(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1)
