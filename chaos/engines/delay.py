@@ -25,7 +25,7 @@ from scenario import BLOCK, events_config
 from servers import VLLM, await_http, start
 
 CONTEXT = 140_000
-FIRST_TURNS = 9
+FIRST_TURNS = 25
 LONG_FIRST_TURN = 100_000  # tokens from which LIMITS also bound the wait of a first turn
 # The highest time to first byte and API CPU, over those of a direct request.
 LIMITS = {"proxy": (1.15, 1.3), "four proxies": (1.2, 1.6)}
@@ -128,6 +128,10 @@ def measure_first_turns(site: Site, corpus: Corpus, arms: dict[str, Arm], size: 
     """Begin conversations of that size through each arm, in random order. Each finds idle engines. Yield the misses."""
     waits: dict[str, list[float]] = {name: [] for name in arms}
     api, order = dict.fromkeys(arms, 0.0), random.Random(size)
+    for seed, port in enumerate(itertools.chain(*arms.values()), FIRST_TURNS):  # a proxy checks its first head against the whole prompt
+        agent = Agent(corpus, f"warm-up, {size}, {port}", seed)
+        agent.work(size)
+        agent.ask(port)
     spent = site.settled_cpu()
     for seed in range(FIRST_TURNS):
         for name in order.sample(list(arms), len(arms)):
