@@ -22,6 +22,7 @@ type modelSubscriber struct {
 	*testing.T
 	cache      *model.Model[int]
 	worker     int
+	pageSize   int
 	next       uint64
 	operations *int
 	held       *int
@@ -36,7 +37,7 @@ func (s *modelSubscriber) Write(frames []byte) (int, error) {
 	}
 	s.next++
 	for _, e := range batch.Events {
-		m := model.Event{Kind: model.Removed, Engines: e.Hashes, HasParent: e.HasParent, Parent: e.Parent, Tokens: e.Tokens, BlockSize: BlockSize}
+		m := model.Event{Kind: model.Removed, Engines: e.Hashes, HasParent: e.HasParent, Parent: e.Parent, Tokens: e.Tokens, BlockSize: s.pageSize}
 		if e.Kind == event.Stored {
 			m.Kind = model.Stored
 			*s.held += len(e.Hashes)
@@ -63,7 +64,7 @@ func checkScores(t *testing.T, ownFirstBlocks bool) {
 	defer f.Close()
 	cache, published, held := model.New[int](model.Config{}), 0, 0
 	for i, w := range f.workers {
-		w.publisher.setSubscribed(&modelSubscriber{T: t, cache: cache, worker: i, operations: &published, held: &held}, true)
+		w.publisher.setSubscribed(&modelSubscriber{T: t, cache: cache, worker: i, pageSize: BlockSize, operations: &published, held: &held}, true)
 		f.Prefill(i)
 	}
 	partlyEvicted := 0
@@ -96,6 +97,36 @@ func checkScores(t *testing.T, ownFirstBlocks bool) {
 	}
 	if partlyEvicted == 0 || !f.Full(0) {
 		t.Errorf("%d samples were partly evicted; worker 1 is full: %v", partlyEvicted, f.Full(0))
+	}
+}
+
+func TestScoresAtPageSizeOneIncludeFirstTokensThatAreEqualByChance(t *testing.T) {
+	const workers = 4
+	f, err := Open(t.Context(), Config{Workers: workers, PageSize: 1, PromptBlocks: 4, Capacity: 4000, OwnFirstBlocks: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	cache := model.New[int](model.Config{})
+	for i, w := range f.workers {
+		w.publisher.setSubscribed(&modelSubscriber{T: t, cache: cache, worker: i, pageSize: 1, operations: new(int), held: new(int)}, true)
+		for range 1000 {
+			f.Prefill(i)
+		}
+	}
+	byChance := 0
+	for _, r := range f.workers[0].cached {
+		p := f.prompt(0, r)
+		scores, hashes := f.Scores(p), model.LocalHashes(p.Tokens, 1, "", "")
+		for i := range workers {
+			if got := cache.Held(i, hashes); got != scores[string(ID(i))] {
+				t.Fatalf("worker %s holds %d tokens of a prompt of worker %s, reported %v", ID(i), got, p.Worker, scores)
+			}
+		}
+		byChance += len(scores) - 1
+	}
+	if byChance == 0 {
+		t.Error("no two workers have requests with the same first token")
 	}
 }
 

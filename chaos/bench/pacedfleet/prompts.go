@@ -7,6 +7,7 @@ import (
 )
 
 // Prompt is a request with its right scores: Cached at Worker, and Shared at all others.
+// At page size 1, another worker may hold a little more by chance, which Scores includes.
 type Prompt struct {
 	Worker api.ID
 	Tokens []uint32
@@ -43,14 +44,31 @@ func (f *Fleet) Samples(n int) (out []Prompt) {
 // SystemPrompt returns the tokens that Announce stores.
 func SystemPrompt() []uint32 { return slices.Clone(pool().tokens[:SystemTokens]) }
 
-// Scores returns the matched tokens of all workers that have any.
-func (c *Config) Scores(p Prompt) map[string]int {
-	scores := make(map[string]int, c.Workers)
-	for i := 0; i < c.Workers && p.Shared > 0; i++ {
-		scores[string(c.ID(i))] = p.Shared
-	}
-	if p.Cached > 0 {
-		scores[string(p.Worker)] = p.Cached
+// Scores returns the matched tokens of all workers that have any. The fleet must not have played since it gave p.
+func (f *Fleet) Scores(p Prompt) map[string]int {
+	scores := make(map[string]int, f.Workers)
+	for i, w := range f.workers {
+		score := p.Shared
+		if f.ID(i) == p.Worker {
+			score = p.Cached
+		} else if f.PageSize == 1 { // larger blocks of different requests are never equal
+			score += f.matchedByChance(w, p.Tokens[p.Shared:])
+		}
+		if score > 0 {
+			scores[string(f.ID(i))] = score
+		}
 	}
 	return scores
+}
+
+// matchedByChance returns how many leading tokens of another worker's request w holds as a part of its own.
+func (f *Fleet) matchedByChance(w *worker, tokens []uint32) (longest int) {
+	for _, r := range w.cached {
+		n := 0
+		for n < min(r.held, len(tokens)) && f.tokens[r.start+n] == tokens[n] {
+			n++
+		}
+		longest = max(longest, n)
+	}
+	return longest
 }

@@ -66,6 +66,10 @@ func (f *Fleet) begin(w *worker) {
 			f.requests += f.Parts
 		}
 		w.beginTrail(startOf(f.requests))
+	case f.PageSize == 1:
+		for w.hasFirstToken(f.tokens, startOf(f.requests)) {
+			f.requests += f.Parts
+		}
 	}
 	r := request{start: startOf(f.requests), begun: time.Now()}
 	for tier := range f.tiers {
