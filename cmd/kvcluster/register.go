@@ -80,8 +80,8 @@ URLs, an engine that fails does not keep the others from being registered.
 Register at any node; the cluster assigns the stream to an ingest node. Set --replay if the
 engine has a replay endpoint. Register each data-parallel rank that has its own port.
 Repeating a registration changes nothing, except new values of --model-path and the flags of
-pools, where an empty value restores the default. Register an engine that pushes (tcp://*:PORT)
-at the node that it pushes to; its stream cannot fail over.
+pools. An empty value restores the default, except for --model-path and --pool-url. Register an
+engine that pushes (tcp://*:PORT) at the node that it pushes to; its stream cannot fail over.
 
 Examples:
   kvcluster register http://10.0.0.7:8000 http://10.0.0.8:8000
