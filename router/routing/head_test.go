@@ -223,9 +223,9 @@ func TestRequestJoinsOneInFlightThatWasRoutedByItsHead(t *testing.T) {
 		}
 		for id := range 2 {
 			var engines []int
-			for question := range 3 {
+			for turn := range 3 {
 				go func() { // the test ends before the response
-					_, _, _ = routingtest.Send(s.Context(), s.url, "POST "+request.ChatPath, aboutDocument("", id, fmt.Sprint("w", question)))
+					_, _, _ = routingtest.Send(s.Context(), s.url, "POST "+request.ChatPath, aboutDocument("", id, fmt.Sprint("w", turn)))
 				}()
 				engines = append(engines, <-arrived)
 			}
