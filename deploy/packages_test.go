@@ -2,6 +2,8 @@ package deploy
 
 import (
 	"bytes"
+	"crypto/sha256"
+	"fmt"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -118,4 +120,16 @@ func TestPackagesHaveTheFilesOfTheManual(t *testing.T) {
 		dpkg-deb -x bin/dist/*.deb root`)
 	t.Run("archive", func(t *testing.T) { expectFilesOfTheManual(t, filepath.Join(dir, "archive")) })
 	t.Run("Debian package", func(t *testing.T) { expectFilesOfTheManual(t, filepath.Join(dir, "root", sharedDirectory)) })
+}
+
+// Every node edits node.env. If a package has another one than its predecessor, dpkg asks which to keep, and fails without a terminal.
+func TestPackagedSettingsStayAsReleased(t *testing.T) {
+	const released = "066d3f1d5b07fcc2411283d3fda9ea7c29306aca9aa525dd6b48dc23c143b445"
+	text, err := os.ReadFile("node.env")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := fmt.Sprintf("%x", sha256.Sum256(text)); got != released {
+		t.Errorf("node.env has the SHA-256 %s; describe new settings in the manual instead", got)
+	}
 }
