@@ -1049,10 +1049,11 @@ components:
         callers: {type: array, items: {$ref: "#/components/schemas/Caller"}, description: "Those of the last 10 minutes, at any node, that the closed cluster would refuse"}
     Caller:
       type: object
+      description: The clients at one address that need a token of one role
       required: [address, role, route]
       properties:
         address: {type: string}
-        role: {type: string, description: The highest that it needs}
+        role: {type: string}
         route: {type: string, description: One that needs this role}
     ActivitySample:
       type: object

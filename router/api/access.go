@@ -15,10 +15,10 @@ type OpenAccess struct {
 	Callers []Caller `json:"callers,omitempty"`
 }
 
-// Caller is a client that needs a token.
+// Caller stands for the clients at one address that need a token of one role.
 type Caller struct {
 	Address string `json:"address" msgpack:"Address"`
-	Role    string `json:"role" msgpack:"Role"`   // the highest that it needs
+	Role    string `json:"role" msgpack:"Role"`
 	Route   string `json:"route" msgpack:"Route"` // one that needs this role
 }
 
@@ -48,6 +48,7 @@ func (d *diagnosis) access(open *OpenAccess) {
 	if len(named) < len(open.Callers) {
 		named = append(named, "more in status --json")
 	}
-	d.add("callers_without_token", Warning, "%s would be refused once the cluster has closed: %s; give each its token; kvcluster token --help says which programs need a higher role",
-		count(len(open.Callers), "caller"), strings.Join(named, ", "))
+	d.add("callers_without_token", Warning, "these callers of the last 10 minutes would be refused once the cluster has closed: %s; "+
+		"give each its token, and wait until none is listed; kvcluster token --help says which programs need a higher role",
+		strings.Join(named, ", "))
 }

@@ -81,8 +81,9 @@ func TestAnOpenNodeListsTheCallersThatItWouldRefuse(t *testing.T) {
 	if f.do("GET", "/dump", "", "").status != 200 || register() != 201 {
 		t.Error("the open node refuses a caller")
 	}
-	if got := status(); !strings.Contains(got, `"callers":[{"address":"192.0.2.1","role":"route","route":"/register"}]`) {
-		t.Errorf("with one: %s", got)
+	const callers = `"callers":[{"address":"192.0.2.1","role":"route","route":"/register"},{"address":"192.0.2.1","role":"query","route":"/dump"}]`
+	if got := status(); !strings.Contains(got, callers) {
+		t.Errorf("with two at one address: %s", got)
 	}
 	a.Closure.SetOpen(false)
 	if got := register(); got != 403 || strings.Contains(status(), "open_access") {

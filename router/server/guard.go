@@ -255,7 +255,7 @@ func (c *Closure) PendingCallers() (callers []api.Caller) {
 	return callers
 }
 
-// describe returns Status.OpenAccess, with one entry for each address.
+// describe returns Status.OpenAccess, with one entry for each address and role, because clients can share an address.
 func (c *Closure) describe(ctx context.Context) *api.OpenAccess {
 	if c == nil || c.IsClosed() || c.Describe == nil {
 		return nil
@@ -269,6 +269,6 @@ func (c *Closure) describe(ctx context.Context) *api.OpenAccess {
 		roleB, _ := auth.ParseRole(b.Role)
 		return cmp.Or(cmp.Compare(a.Address, b.Address), cmp.Compare(roleB, roleA), cmp.Compare(a.Route, b.Route))
 	})
-	open.Callers = slices.CompactFunc(open.Callers, func(a, b api.Caller) bool { return a.Address == b.Address })
+	open.Callers = slices.CompactFunc(open.Callers, func(a, b api.Caller) bool { return a.Address == b.Address && a.Role == b.Role })
 	return open
 }
