@@ -57,6 +57,9 @@ func TestPoolIsAddedToARegisteredEngine(t *testing.T) {
 	if strings.Count(exported, `"block_size": 32`) != 2 || !strings.Contains(exported, `"model_path": "/models/Llama-3-8B"`) {
 		t.Errorf("exported %s", exported)
 	}
+	if table := ok(t, "workers", "-s", node); strings.Count(table, "no replay endpoint") != 1 {
+		t.Errorf("only the engine should lack a replay endpoint:\n%s", table)
+	}
 
 	ok(t, "register", engine, "--pool", "pol", "-s", node)
 	awaitOutput(t, `names the pool "pol", which is not registered`, true, "workers", "-s", node)

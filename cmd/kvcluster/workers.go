@@ -116,7 +116,7 @@ func (c *workersCmd) printWorkers(a *app, ws []api.Worker, routed routedWorkers)
 			if remark := routersDoubts[routed[keyOf(&w)][rank].Doubt]; remark != "" {
 				remarks = append(remarks, remark)
 			}
-			if l.Replay == "" && l.PoolURL == "" && !w.IsStandIn() { // a pool's reload takes the place of a replay
+			if l.Replay == "" && !w.IsPool() && !w.IsStandIn() { // a pool's reload takes the place of a replay
 				remarks = append(remarks, "no replay endpoint")
 			}
 			fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%d\t%s\t%s\n", client.Printable(string(w.Instance)), rank, live.StreamState(l),

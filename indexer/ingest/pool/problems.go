@@ -67,7 +67,7 @@ func (inv *Inventory) choiceProblems() (all []problem) {
 	}
 	if len(c.unnamed) > 0 {
 		add(catalog.DoubtPoolName, inv.fleet.KeyName == "", "no score: no name in the pool's keys fits this model; "+
-			"register its engines by URL, or register the pool again with %s", inv.flagsFor(c.unnamed))
+			"register its engines by URL, and if that does not help, register the pool again with %s", inv.flagsFor(c.unnamed))
 	}
 	if len(c.ambiguous) > 0 {
 		add(catalog.DoubtPoolAmbiguous, len(c.leaders) == 0, "the blocks of this model's engines show no single name in the pool's keys as theirs; "+
