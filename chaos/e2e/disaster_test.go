@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // succeeds runs a command that must exit with 0, and returns its output.
@@ -93,6 +94,8 @@ func TestDisasterRecovery(t *testing.T) {
 	awaitWhole(3)
 	if id, _ := clusterOf(t, c.anyURL()); id == oldID {
 		t.Errorf("the recovered cluster kept the ID %s, so old nodes could overwrite its log", id)
+	} else if !api.ClusterSucceeds(id, oldID) {
+		t.Errorf("clients cannot tell that %s was recovered from %s", id, oldID)
 	}
 
 	// All disks are lost.

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -16,6 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"github.com/kvcluster/kvcluster/cluster/snapshot"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -52,7 +52,7 @@ func Recover(dir string, write bool, logger *slog.Logger) (r Recovery, err error
 	if err := os.Remove(filepath.Join(dir, snapshot.FileName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return r, err
 	}
-	clusterID := rand.Text()
+	clusterID := api.RecoveredClusterID(r.View.Cluster.ClusterID)
 	err = raftlog.Recover(stores, raftlog.Server{ID: raft.ServerID(self.ServerID), Address: raft.ServerAddress(self.Raft)}, clusterID, logger)
 	if err == nil {
 		err = dataDir.ReplaceClusterID(clusterID)

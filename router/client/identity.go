@@ -6,8 +6,11 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // surveyEvery is the least time between two surveys of all addresses. They repeat until a majority agrees.
@@ -18,7 +21,7 @@ const surveyEvery = 5 * time.Second
 var undecided = []string{"undecided"}
 
 // identity chooses a client's cluster: the one that most addresses named last. An unreachable address keeps its
-// vote. A tie keeps the current choice, or at first selects the earliest address.
+// vote, unless its cluster has been rebuilt. A tie keeps the current choice, or at first selects the earliest address.
 type identity struct {
 	bases   []string
 	log     *slog.Logger
@@ -27,7 +30,7 @@ type identity struct {
 	mu       sync.Mutex
 	named    []string // the last cluster ID of each address; "" = none
 	chosen   []string // the header value: one ID, or nil before the first survey has ended
-	certain  bool     // chosen has a majority, or all addresses have voted
+	certain  bool     // chosen has a majority or all addresses have voted, and it has not been rebuilt
 	surveyed time.Time
 }
 
@@ -96,7 +99,12 @@ func (d *identity) choose() {
 				"address", d.bases[at], "its_cluster", named, "cluster", id)
 		}
 	}
-	d.certain = 2*votes > len(d.named) || voters == len(d.named)
+	d.certain = (2*votes > len(d.named) || voters == len(d.named)) && !d.isRebuilt(id)
+}
+
+// isRebuilt reports whether an address has named a cluster that was recovered from this one. The caller holds mu.
+func (d *identity) isRebuilt(id string) bool {
+	return slices.ContainsFunc(d.named, func(named string) bool { return api.ClusterSucceeds(named, id) })
 }
 
 // wanted returns the api.ClusterHeader for a request, and starts a survey if one is due.
@@ -121,13 +129,23 @@ func (c *Client) survey() {
 	ctx, cancel := context.WithTimeout(context.Background(), checkEvery)
 	defer cancel()
 	probes := c.probeAll(ctx)
+	var unreachable []uint32
 	for range c.bases {
-		<-probes
+		if p := <-probes; !p.responded {
+			unreachable = append(unreachable, p.at)
+		}
 	}
 	d := &c.identity
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.chosen == nil {
+	withdrawn := false
+	for _, at := range unreachable {
+		if d.isRebuilt(d.named[at]) {
+			d.named[at] = ""
+			withdrawn = true
+		}
+	}
+	if d.chosen == nil || withdrawn {
 		d.choose()
 	}
 }

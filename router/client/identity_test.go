@@ -69,6 +69,50 @@ func TestClientKeepsToOneCluster(t *testing.T) {
 	}
 }
 
+func TestClientFollowsARecoveredCluster(t *testing.T) {
+	const old = "ABCDEFGHIJKL"
+	recovered := api.RecoveredClusterID(old)
+	for name, c := range map[string]struct {
+		ids  [3]string // "" = the node is lost
+		want string
+	}{
+		"the others are lost":           {[3]string{"", recovered, ""}, recovered},
+		"the others still run":          {[3]string{old, recovered, old}, old},
+		"a stranger has taken the node": {[3]string{"", "STRANGER", ""}, ""},
+	} {
+		var changed atomic.Bool
+		var addresses []string
+		for _, later := range c.ids {
+			addresses = append(addresses, node(t, func(w http.ResponseWriter, r *http.Request) {
+				id := old
+				if changed.Load() {
+					id = later
+				}
+				if id == "" {
+					panic(http.ErrAbortHandler)
+				}
+				w.Header().Set(api.ClusterHeader, id)
+				if wanted := r.Header.Get(api.ClusterHeader); wanted != "" && wanted != id {
+					w.WriteHeader(http.StatusMisdirectedRequest)
+				}
+				_, _ = w.Write([]byte(id))
+			}))
+		}
+		client := dial(t, addresses...)
+		client.survey()
+		changed.Store(true)
+		client.identity.observe(1, c.ids[1]) // as after a refused request
+		if surveys := !client.identity.certain; surveys != (c.ids[1] == recovered) {
+			t.Errorf("%s: a survey is due: %v", name, surveys)
+		}
+		client.survey()
+		var by []byte
+		if err := client.Get(t.Context(), "/workers", nil, &by); string(by) != c.want || (err != nil) != (c.want == "") {
+			t.Errorf("%s: served by %q, want %q: %v", name, by, c.want, err)
+		}
+	}
+}
+
 func TestFrozenNodeIsLeft(t *testing.T) {
 	t.Parallel()
 	frozen, err := net.Listen("tcp", "127.0.0.1:0") // the kernel accepts connections, and they get no response
