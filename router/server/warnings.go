@@ -87,7 +87,7 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 	}
 	if held > 0 && !s.joining {
 		if n := r.names.MissedQueries(w.Group.ID, &rank); n >= queriesBeforeNeverMatched {
-			add("never_matched", "%d blocks held and none of %d queries matched one: other tokens, LoRA or salt than the queries have?", held, n)
+			add("never_matched", "%d blocks held and none of %d queries matched one: other tokens, LoRA or salt than the queries have? See kvcluster misses", held, n)
 		}
 	}
 	if n := max(s.RejectedBlocks[RejectedShed], s.Lacking); n > 0 && recent(s.SinceShed) {

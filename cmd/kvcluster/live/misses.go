@@ -195,8 +195,12 @@ func routerLosses(m *api.ModelMisses) string {
 const minIdleSeconds = 15
 
 func windowText(m *api.ModelMisses) string {
-	text := fmt.Sprintf("%s, %s queries, %s tokens; misses ±%.1f points",
-		age(float64(m.WindowSeconds)), Count(float64(m.Queries)), Count(float64(m.PromptTokens)), 100*m.Error)
+	queries := Count(float64(m.Queries)) + " queries"
+	if m.Queries == 1 {
+		queries = "1 query"
+	}
+	text := fmt.Sprintf("%s, %s, %s tokens; misses ±%.1f points",
+		age(float64(m.WindowSeconds)), queries, Count(float64(m.PromptTokens)), 100*m.Error)
 	if m.IdleSeconds >= minIdleSeconds {
 		text += "; no query for " + age(float64(m.IdleSeconds))
 	}

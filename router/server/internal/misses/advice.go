@@ -162,7 +162,7 @@ func (r *report) onNoMatch() string {
 }
 
 func (r *report) onLost() string {
-	return fmt.Sprintf("%s of the tokens were either lost when workers restarted or left, or were evicted: ask again later.", percent(r.Lost))
+	return fmt.Sprintf("%s of the tokens were either lost when workers restarted, reset their caches or left, or were evicted: ask again later.", percent(r.Lost))
 }
 
 func (r *report) onExcluded() string {

@@ -57,6 +57,23 @@ func TestRestartIsNoLackOfCapacity(t *testing.T) {
 	})
 }
 
+// A pool keeps its incarnation when its master restarts, and so does an engine that resets its cache.
+func TestEmptiedCacheIsNoLackOfCapacity(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1)
+		f := s.add("m", newFleet(1, 60_000).fill())
+		traffic := chats{open: 300, turns: 8, system: 4, turn: 10}.begin(1)
+		request := func() { s.query("m", traffic.next(), nil) }
+		play(140*time.Second, request)
+		s.mu.Lock()
+		f.caches[0].order.Init()
+		clear(f.caches[0].blocks)
+		s.mu.Unlock()
+		play(35*time.Second, request)
+		s.expectAdvice(api.CauseUnknown, "reset their caches")
+	})
+}
+
 func TestEarlyMissesAreNoLackOfCapacity(t *testing.T) {
 	for name, c := range map[string]struct {
 		full, hybrid bool

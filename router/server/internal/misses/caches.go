@@ -27,16 +27,23 @@ type caches struct {
 	losses []loss // of the last maxHistory, oldest first
 }
 
-// loss is the end of some ranks' caches, by a restart or a removal.
+// loss is the end of some ranks' caches, by a restart, a reset or a removal.
 type loss struct {
 	at time.Time
-	// The shares of the ranks, summed over the earlier losses, and with this one.
+	// The shares of the caches, summed over the earlier losses, and with this one.
 	before, after float64
 }
 
-// setFill lowers the capacity only if all ingest nodes have responded.
+// maxEvictedShare is more than caches free at once to make room. Mooncake frees a twentieth by default.
+const maxEvictedShare = 0.25
+
+// setFill lowers the capacity only if all ingest nodes have responded. A sharp fall is a loss, also if no rank has
+// ended: an engine that resets its cache keeps its incarnation, and so does a pool whose master restarts.
 func (c *caches) setFill(f Fill, now time.Time) {
 	if blocks := float64(f.Blocks); !f.Partial || blocks > c.capacity {
+		if blocks < c.capacity*(1-maxEvictedShare) {
+			c.noteLoss(1-blocks/c.capacity-c.lostSince(c.measuredAt.Add(time.Nanosecond)), now)
+		}
 		c.capacity = blocks
 	}
 	if c.measuredAt.IsZero() {
@@ -70,12 +77,19 @@ func (c *caches) follow(g *catalog.Group, now time.Time) {
 			ranks++
 		}
 	}
+	c.noteLoss(float64(ended)/float64(ranks), now)
+}
+
+func (c *caches) noteLoss(share float64, now time.Time) {
+	if share <= 0 {
+		return
+	}
 	c.losses = slices.Clone(c.lossesSince(now.Add(-maxHistory)))
 	sum := 0.0
 	if len(c.losses) > 0 {
 		sum = c.losses[len(c.losses)-1].after
 	}
-	c.losses = append(c.losses, loss{at: now, before: sum, after: sum + float64(ended)/float64(ranks)})
+	c.losses = append(c.losses, loss{at: now, before: sum, after: sum + share})
 }
 
 func (c *caches) lossesSince(t time.Time) []loss {
@@ -83,7 +97,7 @@ func (c *caches) lossesSince(t time.Time) []loss {
 	return c.losses[first:]
 }
 
-// lostSince returns the share of the ranks that have ended since a time.
+// lostSince returns the share of the caches that have ended since a time.
 func (c *caches) lostSince(t time.Time) float64 {
 	losses := c.lossesSince(t)
 	if len(losses) == 0 {

@@ -320,7 +320,9 @@ func (m *Meter) Misses() api.Misses {
 	for _, r := range all {
 		_, exists := view.Group(r.key())
 		if keeper, _ := keeperOf(r.key(), keepers); exists && keeper == r.Node && r.PromptTokens > 0 {
-			r.IdleSeconds += seconds(time.Since(r.received))
+			age := seconds(time.Since(r.received))
+			r.IdleSeconds += age
+			r.HistorySeconds += age
 			out.Models = append(out.Models, advise(r, routed[r.key()]))
 		}
 	}

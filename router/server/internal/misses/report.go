@@ -17,8 +17,8 @@ type report struct {
 	Unstored float64 `json:"unstored"`
 	// Excluded is the part of the unknown tokens that were sent before with other candidates.
 	Excluded float64 `json:"excluded"`
-	// Lost is the part of the evicted tokens that restarts and removals of ranks explain. Unexplained is the part that
-	// neither they nor the capacity do.
+	// Lost is the part of the evicted tokens that restarts, resets and removals of ranks explain. Unexplained is the
+	// part that neither they nor the capacity do.
 	Lost        float64 `json:"lost"`
 	Unexplained float64 `json:"unexplained"`
 	Hybrid      bool    `json:"hybrid"`
