@@ -6,19 +6,19 @@ import (
 )
 
 func TestOnlyARecoveredClusterSucceedsAnother(t *testing.T) {
-	first, stranger := rand.Text(), rand.Text()
-	second, twin := RecoveredClusterID(first), RecoveredClusterID(first)
+	first, foreign := rand.Text(), rand.Text()
+	second, sibling := RecoveredClusterID(first), RecoveredClusterID(first)
 	third := RecoveredClusterID(second)
-	if second == twin || len(third) > len(first) {
-		t.Errorf("the IDs must differ, and fit wherever the first did: %s, %s, %s, %s", first, second, twin, third)
+	if second == sibling || len(third) > len(first) {
+		t.Errorf("the IDs must differ, and fit wherever the first did: %s, %s, %s, %s", first, second, sibling, third)
 	}
 	for _, c := range []struct {
 		id, earlier string
 		want        bool
 	}{
 		{second, first, true}, {third, second, true}, {third, first, true},
-		{first, second, false}, {second, second, false}, {twin, second, false},
-		{second, stranger, false}, {stranger, first, false}, {second, "", false}, {"", first, false},
+		{first, second, false}, {second, second, false}, {sibling, second, false},
+		{second, foreign, false}, {foreign, first, false}, {second, "", false}, {"", first, false},
 	} {
 		if got := ClusterSucceeds(c.id, c.earlier); got != c.want {
 			t.Errorf("%+v: got %v", c, got)

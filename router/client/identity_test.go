@@ -76,9 +76,9 @@ func TestClientFollowsARecoveredCluster(t *testing.T) {
 		ids  [3]string // "" = the node is lost
 		want string
 	}{
-		"the others are lost":           {[3]string{"", recovered, ""}, recovered},
-		"the others still run":          {[3]string{old, recovered, old}, old},
-		"a stranger has taken the node": {[3]string{"", "STRANGER", ""}, ""},
+		"the others are lost":            {[3]string{"", recovered, ""}, recovered},
+		"the others still run":           {[3]string{old, recovered, old}, old},
+		"a foreign node has the address": {[3]string{"", "FOREIGN", ""}, ""},
 	} {
 		var changed atomic.Bool
 		var addresses []string
