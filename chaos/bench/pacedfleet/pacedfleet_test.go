@@ -114,8 +114,13 @@ func TestScoresAtPageSizeOneIncludeFirstTokensThatAreEqualByChance(t *testing.T)
 			f.Prefill(i)
 		}
 	}
-	byChance := 0
+	byChance, firstTokens := 0, map[uint32]bool{}
 	for _, r := range f.workers[0].cached {
+		first := f.tokens[r.start]
+		if firstTokens[first] {
+			t.Errorf("a worker has two engine hashes for the first block %d", first)
+		}
+		firstTokens[first] = true
 		p := f.prompt(0, r)
 		scores, hashes := f.Scores(p), model.LocalHashes(p.Tokens, 1, "", "")
 		for i := range workers {
