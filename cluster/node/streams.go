@@ -47,6 +47,7 @@ func streamStatus(now time.Time, s *stream.SourceStatus, r *stream.RankStatus) s
 		Acknowledged:   -1,
 		Batches:        r.Counters.Batches,
 		Removals:       r.Counters.Events[event.Removed][stream.Applied],
+		Resets:         r.Counters.Events[event.Cleared][stream.Applied],
 		Gaps:           s.Counters.Gaps,
 		Replays:        s.Counters.Replays,
 		Incarnations:   1 + r.Counters.Incarnations,

@@ -34,13 +34,20 @@ func (r *Router) cacheFills() map[catalog.GroupKey]misses.Fill {
 	fills := map[catalog.GroupKey]misses.Fill{}
 	for _, w := range r.cluster.View().Workers() {
 		fill := fills[w.Group.Key]
+		if fill.Ranks == nil {
+			fill.Ranks = map[misses.RankID]misses.RankFill{}
+		}
 		for _, rank := range w.Ranks {
+			id := misses.RankID{Slot: rank.Slot, Incarnation: rank.Incarnation}
 			s := streams.of(w.Name, rank.Rank)
 			if s == nil {
 				fill.Partial = true
+				fill.Ranks[id] = misses.RankFill{}
 				continue
 			}
-			fill.Blocks += slices.Max(s.Held[:])
+			blocks := slices.Max(s.Held[:])
+			fill.Ranks[id] = misses.RankFill{Known: s.State == StreamActive, Pool: rank.IsPool(), Blocks: blocks, Resets: s.Resets}
+			fill.Blocks += blocks
 			fill.Evicting = fill.Evicting || s.Removals > 0
 		}
 		fills[w.Group.Key] = fill

@@ -133,6 +133,34 @@ func TestCapacityOutlastsASilentIngestNode(t *testing.T) {
 	}
 }
 
+func TestEmptiedCachesAreNamedInTheAdvice(t *testing.T) {
+	for _, c := range []struct {
+		worker string
+		resets uint64
+		state  StreamState
+		lost   bool
+	}{
+		{"pool", 0, StreamActive, true}, {"pool", 0, StreamBuffering, false},
+		{"a", 1, StreamActive, true}, {"a", 0, StreamActive, false},
+	} {
+		m := missesAfter(t, func(f *fixture) {
+			f.fake.stream(c.worker, 0).Held[indexer.Device] = 10
+			f.queryTenBlocks("", api.HeldBeforeHeader, "10,10,10,10")
+			time.Sleep(20 * time.Second)
+			f.fake.mu.Lock()
+			s := f.fake.streams[streamKey{c.worker, 0}]
+			s.Held[indexer.Device] = 0
+			s.Resets = c.resets
+			s.State = c.state
+			f.fake.mu.Unlock()
+			f.queryTenBlocks("")
+		})
+		if strings.Contains(m.Advice, "reset their caches") != c.lost {
+			t.Errorf("%+v: %s", c, m.Advice)
+		}
+	}
+}
+
 func TestMissesOfOtherCandidatesAreUnknown(t *testing.T) {
 	m := missesAfter(t, func(f *fixture) {
 		f.queryTenBlocks(`,"candidates":["a"]`)

@@ -58,6 +58,7 @@ type StreamStatus struct {
 	Batches      uint64 `msgpack:"Batches"`
 	Events       uint64 `msgpack:"Events"`
 	Removals     uint64 `msgpack:"Removals"` // the events that removed blocks
+	Resets       uint64 `msgpack:"Resets"`   // the events that cleared the cache
 	Gaps         uint64 `msgpack:"Gaps"`     // sequence gaps seen
 	Losses       uint64 `msgpack:"Losses"`   // gaps that replay did not recover
 	Replays      uint64 `msgpack:"Replays"`  // replay requests sent

@@ -57,8 +57,7 @@ func TestRestartIsNoLackOfCapacity(t *testing.T) {
 	})
 }
 
-// A pool keeps its incarnation when its master restarts, and so does an engine that resets its cache.
-func TestEmptiedCacheIsNoLackOfCapacity(t *testing.T) {
+func TestResetIsNoLackOfCapacity(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1)
 		f := s.add("m", newFleet(1, 60_000).fill())
@@ -68,10 +67,39 @@ func TestEmptiedCacheIsNoLackOfCapacity(t *testing.T) {
 		s.mu.Lock()
 		f.caches[0].order.Init()
 		clear(f.caches[0].blocks)
+		f.caches[0].resets++
 		s.mu.Unlock()
 		play(35*time.Second, request)
 		s.expectAdvice(api.CauseUnknown, "reset their caches")
 	})
+}
+
+func TestOnlyAnEmptiedCacheIsALoss(t *testing.T) {
+	engine := func(blocks, resets uint64) RankFill { return RankFill{Known: true, Blocks: blocks, Resets: resets} }
+	pool := func(blocks uint64) RankFill { return RankFill{Known: true, Pool: true, Blocks: blocks} }
+	for name, c := range map[string]struct {
+		fills []RankFill // beside a rank that keeps 100 blocks
+		want  float64
+	}{
+		"a master restarts":             {[]RankFill{pool(300), pool(40), pool(40)}, 0.75},
+		"and is down at first":          {[]RankFill{pool(300), {Pool: true}, pool(0)}, 0.75},
+		"a pool evicts":                 {[]RankFill{pool(300), pool(250)}, 0},
+		"its stream moves":              {[]RankFill{pool(300), {Pool: true}, pool(300)}, 0},
+		"an engine resets its cache":    {[]RankFill{engine(100, 1), engine(10, 2)}, 0.5},
+		"it frees most of it":           {[]RankFill{engine(100, 1), engine(10, 1)}, 0},
+		"a dump replaces its blocks":    {[]RankFill{engine(100, 1), engine(100, 2)}, 0},
+		"a new ingest node counts anew": {[]RankFill{engine(100, 1), engine(10, 0)}, 0},
+	} {
+		var m caches
+		began := time.Now()
+		for i, fill := range c.fills {
+			ranks := map[RankID]RankFill{{Slot: 0}: fill, {Slot: 1}: engine(100, 0)}
+			m.setFill(Fill{Ranks: ranks}, began.Add(time.Duration(i)*time.Minute))
+		}
+		if got := m.lostSince(began); got != c.want {
+			t.Errorf("%s: %v is lost, want %v", name, got, c.want)
+		}
+	}
 }
 
 func TestEarlyMissesAreNoLackOfCapacity(t *testing.T) {

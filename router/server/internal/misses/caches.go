@@ -12,6 +12,27 @@ type Fill struct {
 	Blocks   uint64
 	Evicting bool // an engine has removed blocks
 	Partial  bool // an ingest node has not responded, so the workers may hold more
+	Ranks    map[RankID]RankFill
+}
+
+// RankID names one incarnation of a rank.
+type RankID struct {
+	Slot        uint32
+	Incarnation uint64
+}
+
+// RankFill describes one rank's cache.
+type RankFill struct {
+	Known  bool // its stream is active; one that moves between nodes shows no blocks for a moment
+	Pool   bool
+	Blocks uint64
+	Resets uint64 // the clear events that its ingest node has applied
+}
+
+// wasEmptied reports whether the cache has been lost since an earlier measurement. A fall alone proves that only
+// for a pool, which evicts a few percent at a time: an engine may free most of its cache for one long request.
+func (f RankFill) wasEmptied(earlier RankFill) bool {
+	return 2*f.Blocks < earlier.Blocks && (f.Pool || f.Resets > earlier.Resets)
 }
 
 // caches is what a keeper knows of a model's workers, apart from the queries.
@@ -24,7 +45,8 @@ type caches struct {
 	atFirst    float64 // the capacity when the history began
 
 	group  *catalog.Group
-	losses []loss // of the last maxHistory, oldest first
+	ranks  map[RankID]RankFill // as last known
+	losses []loss              // of the last maxHistory, oldest first
 }
 
 // loss is the end of some ranks' caches, by a restart, a reset or a removal.
@@ -34,16 +56,10 @@ type loss struct {
 	before, after float64
 }
 
-// maxEvictedShare is more than caches free at once to make room. Mooncake frees a twentieth by default.
-const maxEvictedShare = 0.25
-
-// setFill lowers the capacity only if all ingest nodes have responded. A sharp fall is a loss, also if no rank has
-// ended: an engine that resets its cache keeps its incarnation, and so does a pool whose master restarts.
+// setFill lowers the capacity only if all ingest nodes have responded.
 func (c *caches) setFill(f Fill, now time.Time) {
+	c.followRanks(f.Ranks, now)
 	if blocks := float64(f.Blocks); !f.Partial || blocks > c.capacity {
-		if blocks < c.capacity*(1-maxEvictedShare) {
-			c.noteLoss(1-blocks/c.capacity-c.lostSince(c.measuredAt.Add(time.Nanosecond)), now)
-		}
 		c.capacity = blocks
 	}
 	if c.measuredAt.IsZero() {
@@ -51,6 +67,25 @@ func (c *caches) setFill(f Fill, now time.Time) {
 	}
 	c.evicting = c.evicting || f.Evicting // a new ingest node counts from 0
 	c.measuredAt = now
+}
+
+// followRanks notes the caches that were lost within an incarnation: by a reset, or by the restart of a pool's master.
+func (c *caches) followRanks(ranks map[RankID]RankFill, now time.Time) {
+	var held, lost uint64
+	for id, fill := range ranks {
+		earlier := c.ranks[id]
+		held += earlier.Blocks
+		switch {
+		case !fill.Known:
+			ranks[id] = earlier
+		case fill.wasEmptied(earlier):
+			lost += earlier.Blocks
+		}
+	}
+	c.ranks = ranks
+	if lost > 0 {
+		c.noteLoss(float64(lost)/float64(held), now)
+	}
 }
 
 // follow notes the ranks that have ended since the last call.
@@ -81,9 +116,6 @@ func (c *caches) follow(g *catalog.Group, now time.Time) {
 }
 
 func (c *caches) noteLoss(share float64, now time.Time) {
-	if share <= 0 {
-		return
-	}
 	c.losses = slices.Clone(c.lossesSince(now.Add(-maxHistory)))
 	sum := 0.0
 	if len(c.losses) > 0 {

@@ -23,6 +23,7 @@ type cache struct {
 	order    list.List
 	blocks   map[uint64]*list.Element
 	evicting bool
+	resets   uint64
 }
 
 func (c *cache) match(chain []uint64) (n int) {
@@ -205,9 +206,14 @@ func (s *site) fills() map[catalog.GroupKey]Fill {
 	defer s.mu.Unlock()
 	fills := map[catalog.GroupKey]Fill{}
 	for key, f := range s.fleets {
-		for _, c := range f.caches {
-			fills[key] = Fill{Blocks: fills[key].Blocks + uint64(len(c.blocks)), Evicting: fills[key].Evicting || c.evicting}
+		fill := Fill{Ranks: map[RankID]RankFill{}}
+		for i, c := range f.caches {
+			blocks := uint64(len(c.blocks))
+			fill.Blocks += blocks
+			fill.Evicting = fill.Evicting || c.evicting
+			fill.Ranks[RankID{Incarnation: uint64(i)}] = RankFill{Known: true, Blocks: blocks, Resets: c.resets}
 		}
+		fills[key] = fill
 	}
 	return fills
 }
