@@ -46,7 +46,7 @@ func TestFullNodeLeadsItsOwnRescue(t *testing.T) {
 }
 
 // allStreamsOnOneNode leaves one of five nodes with the streams of all, and with their backlogs of half a minute.
-// It is no slower than the others, so it is not quarantined. Handovers alone would take a minute to relieve it.
+// It is no slower than the others, so no quarantine moves them. Handovers alone would take a minute to relieve it.
 func allStreamsOnOneNode(t *testing.T, seed uint64) []string {
 	cfg := Config{Seed: seed, Nodes: 5, Engines: 10, Partitions: 4, Replicas: 2, Bandwidth: 6 * engineRate, Log: testLog()}
 	return failuresOf(t, cfg, false, func(w *world) {

@@ -16,6 +16,8 @@ import (
 type pace struct {
 	cause          string
 	input          uint64 // bytes per round
+	replayed       uint64 // further bytes per round, from replays
+	failedOver     uint64 // a source that it reports as fixed; 0 = none
 	utilization    float64
 	silent, queued bool
 	loading        bool
@@ -30,12 +32,13 @@ var (
 // quarantineRounds runs one health check per second. The only partition is on the first two members.
 type quarantineRounds struct {
 	*rounds
-	totals map[string]uint64
-	tests  int // of bandwidth
+	totals   map[string]uint64
+	replayed map[string]uint64
+	tests    int // of bandwidth
 }
 
 func newQuarantineRounds(t *testing.T, members ...string) *quarantineRounds {
-	r := &quarantineRounds{rounds: newRounds(t, members...), totals: map[string]uint64{}}
+	r := &quarantineRounds{rounds: newRounds(t, members...), totals: map[string]uint64{}, replayed: map[string]uint64{}}
 	for _, m := range members[:2] {
 		r.do(state.Command{Begin: &state.Begin{Moves: []state.Move{{To: m}}}})
 	}
@@ -54,7 +57,19 @@ func (r *quarantineRounds) run(d time.Duration, paces map[string]pace) (changes 
 				p = keepsUp
 			}
 			r.totals[m.Name] += p.input
-			a := r.responding(m, Intake{Cause: p.cause, Utilization: p.utilization, Queued: p.queued, Loading: p.loading, Sources: []SourceIntake{{Bytes: r.totals[m.Name]}}})
+			r.replayed[m.Name] += p.replayed
+			in := Intake{
+				Cause:       p.cause,
+				Utilization: p.utilization,
+				Queued:      p.queued,
+				Loading:     p.loading,
+				Replayed:    r.replayed[m.Name],
+				Sources:     []SourceIntake{{Bytes: r.totals[m.Name]}},
+			}
+			if p.failedOver != 0 {
+				in.Sources = append(in.Sources, SourceIntake{ID: p.failedOver, Waiting: true, Fixed: true})
+			}
+			a := r.responding(m, in)
 			if p.silent {
 				a = reply{member: m, err: errSilent, slow: true}
 			}
@@ -95,6 +110,8 @@ func TestWhoIsQuarantined(t *testing.T) {
 		"a hung disk at full input":                 {"abcd", map[string]pace{"c": {cause: "disk", input: 100}}, []string{"5:c:0"}},
 		"a node that a smaller share does not help": {"abcd", map[string]pace{"c": {cause: "cpu", input: 90}}, []string{"21:c:0"}},
 		"a stream that is too fast for any node":    {"abcd", map[string]pace{"c": {cause: "cpu", input: 200}}, nil},
+		"a card that is full of replays":            {"abcd", map[string]pace{"c": {cause: "network", input: 40, replayed: 160}}, nil},
+		"a slow card with replays":                  {"abcd", map[string]pace{"c": {cause: "network", input: 20, replayed: 20}}, []string{"5:c:0"}},
 		"all are full":                              {"abcd", map[string]pace{"a": slowCard, "b": slowCard, "c": slowCard, "d": slowCard}, nil},
 		"half are slow":                             {"abcd", map[string]pace{"c": slowCard, "d": slowCard}, nil},
 		"the others are nearly full":                {"abcd", map[string]pace{"a": busy, "b": busy, "c": slowCard, "d": busy}, nil},
@@ -125,6 +142,30 @@ func TestLoadingAWarmFleetQuarantinesNoNode(t *testing.T) {
 	r.want("a load that never ends", r.run(10*time.Second, loads), "6:c:0")
 	r = newQuarantineRounds(t, "a", "b", "c")
 	r.want("a hung disk", r.run(10*time.Second, map[string]pace{"c": {cause: "disk", loading: true}}), "5:c:0")
+}
+
+// A smaller share or a quarantine would move the stream again, and discard the live batches that wait for its replay.
+func TestCatchingUpAfterAFailoverCostsNoShare(t *testing.T) {
+	failOver := func() (*quarantineRounds, uint64) {
+		r := newQuarantineRounds(t, "a", "b", "c", "d")
+		r.do(state.Command{Register: &state.Registration{Node: "d", Registration: catalog.Registration{
+			Worker: "w", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://w:1", ReplayEndpoint: "tcp://w:2",
+		}}})
+		source := r.s.Index()
+		r.do(state.Command{Assign: &state.Assign{Source: source, Node: "c"}})
+		return r, source
+	}
+	r, source := failOver()
+	full := map[string]pace{"c": {cause: "cpu", input: 40, replayed: 60, failedOver: source}}
+	r.want("while it catches up", r.run(time.Minute, full))
+	if share := r.rights()["c"].Share; share != 1 {
+		t.Errorf("its share is %v while it catches up", share)
+	}
+	r.want("when it stays behind afterwards", r.run(15*time.Second, map[string]pace{"c": {cause: "cpu", input: 100}}), "10:c:0")
+
+	r, source = failOver()
+	slow := map[string]pace{"c": {cause: "cpu", input: 20, replayed: 20, failedOver: source}}
+	r.want("a slow node that catches up", r.run(10*time.Second, slow), "5:c:0")
 }
 
 func TestReturnHasStepsAndABackoff(t *testing.T) {

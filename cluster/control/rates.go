@@ -22,8 +22,9 @@ type Intake struct {
 	// their limits.
 	Cause       string  `msgpack:"Cause,omitempty"`
 	Utilization float64 `msgpack:"Utilization,omitempty"`
-	Queued      bool    `msgpack:"Queued,omitempty"`  // see admission.Pressure
-	Loading     bool    `msgpack:"Loading,omitempty"` // see stream.Manager.Loading
+	Queued      bool    `msgpack:"Queued,omitempty"`   // see admission.Pressure
+	Loading     bool    `msgpack:"Loading,omitempty"`  // see stream.Manager.Loading
+	Replayed    uint64  `msgpack:"Replayed,omitempty"` // see stream.Manager.ReplayedBytes
 	// Unreachable has the sources whose engines it cannot connect to.
 	Unreachable []uint64 `msgpack:"Unreachable,omitempty"`
 }

@@ -47,6 +47,7 @@ type Manager struct {
 	usageMeasured chan struct{}                // wakes SampleUses
 	loadedAt      atomic.Pointer[time.Time]    // see Loading
 	loadingLoops  atomic.Int32                 // those with a dump in their queue
+	replayedBytes atomic.Uint64                // see ReplayedBytes
 	unconnected   atomic.Uint64                // see UnconnectedVersion
 	behindChanged chan struct{}                // see BehindChanged
 

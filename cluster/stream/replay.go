@@ -31,6 +31,9 @@ type replay struct {
 	load        *load                  // the dump that has arrived; nil = none
 }
 
+// ReplayedBytes returns the payload bytes of all replays that this node has read.
+func (m *Manager) ReplayedBytes() uint64 { return m.replayedBytes.Load() }
+
 // begin opens the replay request for the stream's phase.
 func (st *stream) begin() {
 	s := st.src
@@ -244,6 +247,7 @@ func (r *replay) receive(reply replayReply) {
 	}
 	s.markDirty()
 	r.bytes += int64(len(reply.Payload))
+	s.loop.m.replayedBytes.Add(uint64(len(reply.Payload)))
 	r.ended = reply.Type == replyEnd
 	r.stuck = true
 	before := st.Answer

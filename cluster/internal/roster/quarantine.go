@@ -10,12 +10,13 @@ import (
 // slowerThan is the part of another member's speed below which a member is clearly slower.
 const slowerThan = 0.75
 
-// speed ranks members that are behind, which read as much as they can.
+// speed ranks members that are behind, which read as much as they can. Replays count, because they take the place of
+// live events: otherwise a member would seem slow for replaying another one's backlog.
 func (member *record) speed() float64 {
 	if member.workload.cause == string(admission.Disk) {
 		return 0
 	}
-	return member.workload.read
+	return member.workload.read + member.workload.replayed
 }
 
 // deservesQuarantine reports whether the cluster would be better off without a Slow member.
@@ -43,7 +44,7 @@ func (d *decision) isSlower(member *record, peers peers, displaces bool) bool {
 		return true
 	case member.speed()*peers.shares <= slowerThan*peers.read:
 		return true
-	case displaces || d.quarantineEndedEarly() || d.resyncedLately(member):
+	case displaces || d.quarantineEndedEarly() || d.hadPassingLoad(member):
 		return false
 	}
 	// A member that reads about as much as its peers may only be full, so a smaller share is tried first. One that

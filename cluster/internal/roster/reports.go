@@ -34,8 +34,10 @@ type Report struct {
 	Paused      bool   // it has paused streams
 	Queued      bool   // see admission.Pressure
 	Waiting     int    // streams with a backlog
+	CatchingUp  bool   // a stream has yet to catch up after its failover
 	Utilization float64
-	Bytes       map[uint64]uint64 // the event bytes that it has read, by source
+	Bytes       map[uint64]uint64 // the bytes of live events that it has read, by source
+	Replayed    uint64            // the bytes of all replays that it has read
 	Loading     bool              // it loads the dumps of warm workers, which Bytes omits
 }
 
@@ -93,6 +95,7 @@ func (r *Roster) Observe(round Round) {
 	}
 	for _, member := range r.records {
 		member.workload.read /= 2
+		member.workload.replayed /= 2
 		report := reports[member]
 		if report == nil { // it was not polled
 			member.checks = checks{unreported: member.checks.unreported && r.isPresent(member)}

@@ -152,7 +152,7 @@ func (d *decision) stagnates(member *record) bool {
 	if member.rung <= quarter || !d.takesStreams(member) {
 		return false
 	}
-	loadChanged := d.within(trialPeriods, member.since) || d.resyncedLately(member)
+	loadChanged := d.within(trialPeriods, member.since) || d.hadPassingLoad(member)
 	if loadChanged || d.sinceProgress(member) < trialPeriods*d.cfg.Period {
 		return false
 	}

@@ -16,7 +16,9 @@ type workload struct {
 	loading     bool              // see Report.Loading
 	queuedAt    time.Time         // when it last reported queued work
 	bytes       map[uint64]uint64 // see Report.Bytes
-	read        float64           // event bytes per weight; each round halves those of the earlier ones
+	read        float64           // live event bytes per weight; each round halves those of the earlier ones
+	replayTotal uint64            // see Report.Replayed
+	replayed    float64           // like read, for replays
 
 	// Its latest time behind.
 	behindSince time.Time          // the first report
@@ -30,7 +32,7 @@ type workload struct {
 	mostWaiting   int       // since it fell behind, or since Roster.lastChange
 	fewestWaiting int       // since mostWaiting
 	progressedAt  time.Time // when those counts began, or fewestWaiting last fell
-	resyncedAt    time.Time // when resyncs last added to the load
+	passingLoadAt time.Time // when resyncs, or the replay after a failover, last added to the load
 
 	// From this node's decisions.
 	bestRead      float64   // the most that it has read from the start of its quarantine on
@@ -43,8 +45,8 @@ type workload struct {
 func (r *Roster) measure(member *record, report *Report, round *Round, resyncTarget bool) {
 	now := round.Began
 	workload := &member.workload
-	if len(r.view.Jobs) > 0 {
-		workload.resyncedAt = now
+	if len(r.view.Jobs) > 0 || report.CatchingUp {
+		workload.passingLoadAt = now
 	}
 	if report.Outcome == Responded {
 		member.checks.unreported = false
@@ -106,6 +108,10 @@ func (w *workload) noteResponse(now time.Time, report *Report, weight float64, b
 		}
 	}
 	w.read += float64(read) / weight
+	if !w.respondedAt.IsZero() && report.Replayed >= w.replayTotal {
+		w.replayed += float64(report.Replayed-w.replayTotal) / weight
+	}
+	w.replayTotal = report.Replayed
 	if brief && w.bytes != nil {
 		maps.Copy(w.bytes, report.Bytes)
 	} else {
@@ -160,9 +166,9 @@ func (r *Roster) keepsUp(member *record) bool {
 	return r.isPresent(member) && r.within(1, member.workload.respondedAt) && !r.within(1, member.workload.behindAt)
 }
 
-// resyncedLately reports whether resyncs, which are a passing load, may explain why a member is behind.
-func (r *Roster) resyncedLately(member *record) bool {
-	return r.within(trialPeriods, member.workload.resyncedAt)
+// hadPassingLoad reports whether a load that ends by itself may explain why a member is behind.
+func (r *Roster) hadPassingLoad(member *record) bool {
+	return r.within(trialPeriods, member.workload.passingLoadAt)
 }
 
 // KeptUp reports whether a member was not behind in its latest report.

@@ -22,6 +22,7 @@ func (m *Monitor) Intake() control.Intake {
 	}
 	in.Unreachable = streams.unreachable()
 	in.Loading = streams.node.Ingest().Loading()
+	in.Replayed = streams.node.Ingest().ReplayedBytes()
 
 	sources := streams.node.Ingest().Status()
 	idleSince := time.Now().Add(-idleAfter)
