@@ -67,7 +67,7 @@ func (c *Control) checkMembers(ctx context.Context, peers map[string]gossip.Peer
 			Commit:        check.commitIndex,
 			Brief:         check.detail() == briefStatus,
 			UnderPressure: c.deps.Pressure.UnderPressure(),
-			Reports:       reportsOf(v, replies),
+			Reports:       reportsOf(replies),
 		})
 		c.leader.pacing.observe(check.started, v, replies)
 		c.leader.deficitsDue = true
@@ -142,15 +142,15 @@ func (c *Control) pollMember(ctx context.Context, m state.Member, detail statusD
 	return reply{member: m, status: st, err: err, slow: slow}
 }
 
-func reportsOf(v *state.View, replies []reply) []roster.Report {
+func reportsOf(replies []reply) []roster.Report {
 	out := make([]roster.Report, len(replies))
 	for i := range replies {
-		out[i] = replies[i].report(v)
+		out[i] = replies[i].report()
 	}
 	return out
 }
 
-func (r *reply) report(v *state.View) roster.Report {
+func (r *reply) report() roster.Report {
 	st := &r.status
 	in := &r.status.Intake
 	out := roster.Report{
@@ -182,9 +182,6 @@ func (r *reply) report(v *state.View) roster.Report {
 		out.Bytes[s.ID] = s.Bytes
 		if s.Waiting {
 			out.Waiting++
-		}
-		if s.Fixed && catchesUp(v, s.ID) {
-			out.CatchingUp = true
 		}
 	}
 	return out

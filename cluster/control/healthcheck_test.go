@@ -61,7 +61,7 @@ func (r *rounds) round(replies []reply) []state.Command {
 func (r *rounds) observe(replies []reply) {
 	r.now = r.now.Add(time.Second)
 	r.rights()
-	r.roster.Observe(roster.Round{Began: r.now, Commit: r.s.Index(), UnderPressure: r.congested, Reports: reportsOf(r.s.View(), replies)})
+	r.roster.Observe(roster.Round{Began: r.now, Commit: r.s.Index(), UnderPressure: r.congested, Reports: reportsOf(replies)})
 }
 
 func (r *rounds) decide() (cmds []state.Command) {

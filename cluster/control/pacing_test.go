@@ -47,7 +47,7 @@ func (r *reliefRounds) report(intakes ...Intake) {
 		m := r.view.Members[i]
 		replies = append(replies, reply{member: m, status: status{ServerID: m.ServerID, Intake: in}})
 	}
-	r.roster.Observe(roster.Round{Began: r.now, Reports: reportsOf(r.view, replies)})
+	r.roster.Observe(roster.Round{Began: r.now, Reports: reportsOf(replies)})
 	r.observe(r.now, r.view, replies)
 	for _, change := range r.roster.Decide(nil) { // only reduced shares are committed, so that no member is quarantined
 		if q := change.Command.Quarantine; q != nil && q.To.IsZero() {

@@ -17,7 +17,7 @@ type pace struct {
 	cause          string
 	input          uint64 // bytes per round
 	replayed       uint64 // further bytes per round, from replays
-	failedOver     uint64 // a source that it reports as fixed; 0 = none
+	waiting        bool   // its stream has a backlog
 	utilization    float64
 	silent, queued bool
 	loading        bool
@@ -64,10 +64,7 @@ func (r *quarantineRounds) run(d time.Duration, paces map[string]pace) (changes 
 				Queued:      p.queued,
 				Loading:     p.loading,
 				Replayed:    r.replayed[m.Name],
-				Sources:     []SourceIntake{{Bytes: r.totals[m.Name]}},
-			}
-			if p.failedOver != 0 {
-				in.Sources = append(in.Sources, SourceIntake{ID: p.failedOver, Waiting: true, Fixed: true})
+				Sources:     []SourceIntake{{Bytes: r.totals[m.Name], Waiting: p.waiting}},
 			}
 			a := r.responding(m, in)
 			if p.silent {
@@ -100,6 +97,7 @@ func (r *quarantineRounds) want(what string, got []string, want ...string) {
 
 func TestWhoIsQuarantined(t *testing.T) {
 	busy := pace{input: 100, utilization: 0.8}
+	replays := pace{input: 100, replayed: 300}
 	for what, c := range map[string]struct {
 		members string
 		paces   map[string]pace
@@ -110,8 +108,9 @@ func TestWhoIsQuarantined(t *testing.T) {
 		"a hung disk at full input":                 {"abcd", map[string]pace{"c": {cause: "disk", input: 100}}, []string{"5:c:0"}},
 		"a node that a smaller share does not help": {"abcd", map[string]pace{"c": {cause: "cpu", input: 90}}, []string{"21:c:0"}},
 		"a stream that is too fast for any node":    {"abcd", map[string]pace{"c": {cause: "cpu", input: 200}}, nil},
-		"a card that is full of replays":            {"abcd", map[string]pace{"c": {cause: "network", input: 40, replayed: 160}}, nil},
-		"a slow card with replays":                  {"abcd", map[string]pace{"c": {cause: "network", input: 20, replayed: 20}}, []string{"5:c:0"}},
+		"a network that is full of replays":         {"abcd", map[string]pace{"c": {cause: "network", input: 40, replayed: 160}}, nil},
+		"a slow network with replays":               {"abcd", map[string]pace{"c": {cause: "network", input: 20, replayed: 20}}, []string{"5:c:0"}},
+		"the others replay faster":                  {"abcd", map[string]pace{"a": replays, "b": replays, "c": {cause: "cpu", input: 30, replayed: 60}, "d": replays}, []string{"21:c:0"}},
 		"all are full":                              {"abcd", map[string]pace{"a": slowCard, "b": slowCard, "c": slowCard, "d": slowCard}, nil},
 		"half are slow":                             {"abcd", map[string]pace{"c": slowCard, "d": slowCard}, nil},
 		"the others are nearly full":                {"abcd", map[string]pace{"a": busy, "b": busy, "c": slowCard, "d": busy}, nil},
@@ -144,28 +143,48 @@ func TestLoadingAWarmFleetQuarantinesNoNode(t *testing.T) {
 	r.want("a hung disk", r.run(10*time.Second, map[string]pace{"c": {cause: "disk", loading: true}}), "5:c:0")
 }
 
-// A smaller share or a quarantine would move the stream again, and discard the live batches that wait for its replay.
-func TestCatchingUpAfterAFailoverCostsNoShare(t *testing.T) {
-	failOver := func() (*quarantineRounds, uint64) {
+func TestReplaySparesOnlyAFastNodeItsShare(t *testing.T) {
+	for what, c := range map[string]struct {
+		pace    pace
+		reduced bool
+	}{
+		"it replays faster than the others read": {pace{cause: "network", input: 100, replayed: 60}, false},
+		"it replays, and reads about as much":    {pace{cause: "network", input: 50, replayed: 60}, true},
+		"it reads more, but only live events":    {pace{cause: "network", input: 160}, true},
+	} {
 		r := newQuarantineRounds(t, "a", "b", "c", "d")
-		r.do(state.Command{Register: &state.Registration{Node: "d", Registration: catalog.Registration{
-			Worker: "w", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://w:1", ReplayEndpoint: "tcp://w:2",
-		}}})
-		source := r.s.Index()
-		r.do(state.Command{Assign: &state.Assign{Source: source, Node: "c"}})
-		return r, source
+		c.pace.waiting = true
+		r.run(15*time.Second, map[string]pace{"a": {input: 100, replayed: 50}, "c": c.pace})
+		if share := r.rights()["c"].Share; (share < 1) != c.reduced {
+			t.Errorf("%s: its share is %v", what, share)
+		}
 	}
-	r, source := failOver()
-	full := map[string]pace{"c": {cause: "cpu", input: 40, replayed: 60, failedOver: source}}
-	r.want("while it catches up", r.run(time.Minute, full))
-	if share := r.rights()["c"].Share; share != 1 {
-		t.Errorf("its share is %v while it catches up", share)
-	}
-	r.want("when it stays behind afterwards", r.run(15*time.Second, map[string]pace{"c": {cause: "cpu", input: 100}}), "10:c:0")
+}
 
-	r, source = failOver()
-	slow := map[string]pace{"c": {cause: "cpu", input: 20, replayed: 20, failedOver: source}}
-	r.want("a slow node that catches up", r.run(10*time.Second, slow), "5:c:0")
+func TestReplaysBeforeTheFirstReportAreNoSpeed(t *testing.T) {
+	r := &quarantineRounds{rounds: newRounds(t, "a", "b", "c"), totals: map[string]uint64{}, replayed: map[string]uint64{"c": 1 << 40}}
+	r.want("a slow node", r.run(20*time.Second, map[string]pace{"c": slowCard}), "5:c:0")
+}
+
+func TestLosingStreamsIsNoSlowness(t *testing.T) {
+	for _, c := range []struct {
+		lost int
+		want string
+	}{{lost: 1, want: "1:c:0"}, {lost: 6, want: "6:c:0"}} {
+		r := newQuarantineRounds(t, "a", "b", "c", "d")
+		var sources []uint64
+		for i := range 10 {
+			r.do(state.Command{Register: &state.Registration{Node: "c", Registration: catalog.Registration{
+				Worker: fmt.Sprint(i), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://w:1",
+			}}})
+			sources = append(sources, r.s.Index())
+		}
+		r.want("while it is only full", r.run(8*time.Second, map[string]pace{"c": {cause: "network", input: 100}}))
+		for _, source := range sources[:c.lost] {
+			r.do(state.Command{Assign: &state.Assign{Source: source, Node: "a", Over: source}})
+		}
+		r.want(fmt.Sprintf("after it lost %d streams", c.lost), r.run(10*time.Second, map[string]pace{"c": slowCard}), c.want)
+	}
 }
 
 func TestReturnHasStepsAndABackoff(t *testing.T) {

@@ -279,6 +279,8 @@ func (st *stream) verify(seq, digest uint64) {
 // over empty. The catalog marks its rank as catching up, and responses are partial, until the owners
 // have everything that the engine can replay. Config.CatchUpTimeout limits the wait for an unresponsive engine.
 
+func (sl *slot) catchesUp() bool { return sl.Reg.CatchingUp }
+
 // pollCatchUp proposes CaughtUp once the slot has caught up. If excused is set, the time since the previous poll
 // does not count against the engine.
 func (sl *slot) pollCatchUp(now time.Time, excused bool) {

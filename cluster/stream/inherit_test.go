@@ -171,6 +171,7 @@ func TestInherit(t *testing.T) {
 		equal(t, "incarnation", w.incarnation("w1", 0), incarnation)
 		equal(t, "incarnations", w.renewals, 0)
 		equal(t, "note", w.failoverNote(0), "9 blocks kept, 3 batches replayed")
+		equal(t, "the replay counts as read", w.m.ReplayedBytes() > 0, true)
 		equal(t, "purged", len(w.purged), 0)
 		equal(t, "state", w.source("w1").Ranks[0].State, Active)
 		e.publish(batch(remove("abcdefg", "pq", "xy")))

@@ -31,7 +31,8 @@ type replay struct {
 	load        *load                  // the dump that has arrived; nil = none
 }
 
-// ReplayedBytes returns the payload bytes of all replays that this node has read.
+// ReplayedBytes returns the payload bytes that this node has replayed for new streams and failovers. It omits the
+// replays for gaps, which a slow node causes itself, and the dumps that Loading covers.
 func (m *Manager) ReplayedBytes() uint64 { return m.replayedBytes.Load() }
 
 // begin opens the replay request for the stream's phase.
@@ -247,7 +248,9 @@ func (r *replay) receive(reply replayReply) {
 	}
 	s.markDirty()
 	r.bytes += int64(len(reply.Payload))
-	s.loop.m.replayedBytes.Add(uint64(len(reply.Payload)))
+	if st.Phase == ingest.StreamJoining || st.hasSlot((*slot).catchesUp) {
+		s.loop.m.replayedBytes.Add(uint64(len(reply.Payload)))
+	}
 	r.ended = reply.Type == replyEnd
 	r.stuck = true
 	before := st.Answer

@@ -56,6 +56,7 @@ func TestGapIsReplayed(t *testing.T) {
 		equal(t, "losses", s.Counters.Losses, 0)
 		equal(t, "batches", s.Ranks[0].Counters.Batches, 20) // each applied once
 		wantReplayRequests(t, e, 0, 6)                       // the initial replay, and one from the cursor
+		equal(t, "replayed bytes that count as read", w.m.ReplayedBytes(), 0)
 		equal(t, "incarnations", w.renewalRequests, 0)
 	})
 }

@@ -11,7 +11,7 @@ import (
 const slowerThan = 0.75
 
 // speed ranks members that are behind, which read as much as they can. Replays count, because they take the place of
-// live events: otherwise a member would seem slow for replaying another one's backlog.
+// live events. It is compared with the live events of other members, which are the load that a member must carry.
 func (member *record) speed() float64 {
 	if member.workload.cause == string(admission.Disk) {
 		return 0
@@ -42,14 +42,16 @@ func (d *decision) isSlower(member *record, peers peers, displaces bool) bool {
 	switch {
 	case member.inQuarantine() || member.departs():
 		return true
+	case d.within(1, member.workload.relievedAt): // it reads less because its streams have left
+		return false
 	case member.speed()*peers.shares <= slowerThan*peers.read:
 		return true
-	case displaces || d.quarantineEndedEarly() || d.hadPassingLoad(member):
+	case displaces || d.quarantineEndedEarly() || d.resyncedLately(member):
 		return false
 	}
 	// A member that reads about as much as its peers may only be full, so a smaller share is tried first. One that
 	// reads far more than each has a load that would overwhelm the next member too.
-	return d.isOverloaded(member) && slowerThan*member.speed() <= peers.mostRead
+	return d.isOverloaded(member) && !peers.readFarLessThan(member)
 }
 
 // quarantineEndedEarly reports whether a quarantine has lately ended early. The backlog that it left on the others says nothing
@@ -154,6 +156,9 @@ func (r *Roster) peersOf(of *record) (s peers) {
 	}
 	return s
 }
+
+// readFarLessThan reports whether each peer that keeps up reads far less than a member.
+func (s peers) readFarLessThan(member *record) bool { return s.mostRead < slowerThan*member.speed() }
 
 // haveHeadroom reports whether the peers that keep up are a majority, and can take one more share as far as their utilization shows.
 func (s peers) haveHeadroom() bool {

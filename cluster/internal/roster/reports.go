@@ -34,10 +34,9 @@ type Report struct {
 	Paused      bool   // it has paused streams
 	Queued      bool   // see admission.Pressure
 	Waiting     int    // streams with a backlog
-	CatchingUp  bool   // a stream has yet to catch up after its failover
 	Utilization float64
 	Bytes       map[uint64]uint64 // the bytes of live events that it has read, by source
-	Replayed    uint64            // the bytes of all replays that it has read
+	Replayed    uint64            // the bytes that it has replayed for new streams and failovers
 	Loading     bool              // it loads the dumps of warm workers, which Bytes omits
 }
 

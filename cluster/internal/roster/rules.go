@@ -152,8 +152,13 @@ func (d *decision) stagnates(member *record) bool {
 	if member.rung <= quarter || !d.takesStreams(member) {
 		return false
 	}
-	loadChanged := d.within(trialPeriods, member.since) || d.hadPassingLoad(member)
+	loadChanged := d.within(trialPeriods, member.since) || d.resyncedLately(member)
 	if loadChanged || d.sinceProgress(member) < trialPeriods*d.cfg.Period {
+		return false
+	}
+	// A backlog that is being replayed shrinks long before its stream stops waiting. Another failover would
+	// discard the live batches that have arrived meanwhile.
+	if member.workload.replaying && d.peersOf(member).readFarLessThan(member) {
 		return false
 	}
 	return slices.ContainsFunc(d.records, func(other *record) bool {

@@ -18,6 +18,7 @@ type workload struct {
 	bytes       map[uint64]uint64 // see Report.Bytes
 	read        float64           // live event bytes per weight; each round halves those of the earlier ones
 	replayTotal uint64            // see Report.Replayed
+	replaying   bool              // that total rose in its latest response
 	replayed    float64           // like read, for replays
 
 	// Its latest time behind.
@@ -32,7 +33,11 @@ type workload struct {
 	mostWaiting   int       // since it fell behind, or since Roster.lastChange
 	fewestWaiting int       // since mostWaiting
 	progressedAt  time.Time // when those counts began, or fewestWaiting last fell
-	passingLoadAt time.Time // when resyncs, or the replay after a failover, last added to the load
+	resyncedAt    time.Time // when resyncs last added to the load
+
+	// From the shard map.
+	streams    int
+	relievedAt time.Time // see noteStreams
 
 	// From this node's decisions.
 	bestRead      float64   // the most that it has read from the start of its quarantine on
@@ -45,9 +50,10 @@ type workload struct {
 func (r *Roster) measure(member *record, report *Report, round *Round, resyncTarget bool) {
 	now := round.Began
 	workload := &member.workload
-	if len(r.view.Jobs) > 0 || report.CatchingUp {
-		workload.passingLoadAt = now
+	if len(r.view.Jobs) > 0 {
+		workload.resyncedAt = now
 	}
+	workload.noteStreams(now, r.view.Workload(member.Name).Sources)
 	if report.Outcome == Responded {
 		member.checks.unreported = false
 		workload.noteResponse(now, report, cmp.Or(member.Weight, 1), round.Brief)
@@ -91,6 +97,15 @@ func (r *Roster) noteBehind(now time.Time, member *record, report *Report, resyn
 	workload.staysBehind = workload.tolerance.Expired(now, handsOver || onlyResyncs)
 }
 
+// noteStreams records when a member lost so many streams at once that it would seem slower. The usual turnover of
+// workers is too small for that.
+func (w *workload) noteStreams(now time.Time, streams int) {
+	if float64(streams) < slowerThan*float64(w.streams) {
+		w.relievedAt = now
+	}
+	w.streams = streams
+}
+
 func (w *workload) resetTolerance() {
 	w.tolerance = admission.Deadline{}
 	w.staysBehind = false
@@ -108,7 +123,8 @@ func (w *workload) noteResponse(now time.Time, report *Report, weight float64, b
 		}
 	}
 	w.read += float64(read) / weight
-	if !w.respondedAt.IsZero() && report.Replayed >= w.replayTotal {
+	w.replaying = !w.respondedAt.IsZero() && report.Replayed > w.replayTotal
+	if w.replaying {
 		w.replayed += float64(report.Replayed-w.replayTotal) / weight
 	}
 	w.replayTotal = report.Replayed
@@ -158,7 +174,7 @@ func (r *Roster) advanceTrial(member *record) {
 	if member.passedTrial && member.rung == top {
 		member.onProbation = false
 	}
-	member.workload.bestRead = max(member.workload.bestRead, member.workload.read)
+	member.workload.bestRead = max(member.workload.bestRead, member.speed())
 }
 
 // keepsUp reports whether a member has kept up for a whole period.
@@ -166,9 +182,9 @@ func (r *Roster) keepsUp(member *record) bool {
 	return r.isPresent(member) && r.within(1, member.workload.respondedAt) && !r.within(1, member.workload.behindAt)
 }
 
-// hadPassingLoad reports whether a load that ends by itself may explain why a member is behind.
-func (r *Roster) hadPassingLoad(member *record) bool {
-	return r.within(trialPeriods, member.workload.passingLoadAt)
+// resyncedLately reports whether resyncs, which are a passing load, may explain why a member is behind.
+func (r *Roster) resyncedLately(member *record) bool {
+	return r.within(trialPeriods, member.workload.resyncedAt)
 }
 
 // KeptUp reports whether a member was not behind in its latest report.
