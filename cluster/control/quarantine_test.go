@@ -164,13 +164,24 @@ func TestReplaySparesOnlyAFastNodeItsShare(t *testing.T) {
 func TestReplaysBeforeTheFirstReportAreNoSpeed(t *testing.T) {
 	r := &quarantineRounds{rounds: newRounds(t, "a", "b", "c"), totals: map[string]uint64{}, replayed: map[string]uint64{"c": 1 << 40}}
 	r.want("a slow node", r.run(20*time.Second, map[string]pace{"c": slowCard}), "5:c:0")
+
+	r = newQuarantineRounds(t, "a", "b", "c")
+	r.roster.SetLeading(false)
+	r.replayed["c"] += 1 << 40
+	r.roster.SetLeading(true)
+	r.want("under a former leader", r.run(20*time.Second, map[string]pace{"c": slowCard}), "5:c:0")
 }
 
 func TestLosingStreamsIsNoSlowness(t *testing.T) {
 	for _, c := range []struct {
 		lost int
+		then pace
 		want string
-	}{{lost: 1, want: "1:c:0"}, {lost: 6, want: "6:c:0"}} {
+	}{
+		{2, slowCard, "1:c:0"},
+		{3, slowCard, "6:c:0"},
+		{3, pace{cause: "disk"}, "1:c:0"},
+	} {
 		r := newQuarantineRounds(t, "a", "b", "c", "d")
 		var sources []uint64
 		for i := range 10 {
@@ -183,7 +194,7 @@ func TestLosingStreamsIsNoSlowness(t *testing.T) {
 		for _, source := range sources[:c.lost] {
 			r.do(state.Command{Assign: &state.Assign{Source: source, Node: "a", Over: source}})
 		}
-		r.want(fmt.Sprintf("after it lost %d streams", c.lost), r.run(10*time.Second, map[string]pace{"c": slowCard}), c.want)
+		r.want(fmt.Sprintf("after it lost %d streams", c.lost), r.run(10*time.Second, map[string]pace{"c": c.then}), c.want)
 	}
 }
 

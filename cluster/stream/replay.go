@@ -31,8 +31,8 @@ type replay struct {
 	load        *load                  // the dump that has arrived; nil = none
 }
 
-// ReplayedBytes returns the payload bytes that this node has replayed for new streams and failovers. It omits the
-// replays for gaps, which a slow node causes itself, and the dumps that Loading covers.
+// ReplayedBytes returns the payload bytes that this node has replayed while a stream joined, or caught up after a
+// failover. Later replays do not count, because a slow node causes its gaps itself.
 func (m *Manager) ReplayedBytes() uint64 { return m.replayedBytes.Load() }
 
 // begin opens the replay request for the stream's phase.

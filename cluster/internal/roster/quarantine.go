@@ -10,14 +10,16 @@ import (
 // slowerThan is the part of another member's speed below which a member is clearly slower.
 const slowerThan = 0.75
 
-// speed ranks members that are behind, which read as much as they can. Replays count, because they take the place of
-// live events. It is compared with the live events of other members, which are the load that a member must carry.
+// speed ranks members that are behind, which read as much as they can. It is compared with the live events
+// of other members, which are the load that a member must carry.
 func (member *record) speed() float64 {
-	if member.workload.cause == string(admission.Disk) {
+	if member.waitsForDisk() {
 		return 0
 	}
-	return member.workload.read + member.workload.replayed
+	return member.workload.throughput()
 }
+
+func (member *record) waitsForDisk() bool { return member.workload.cause == string(admission.Disk) }
 
 // deservesQuarantine reports whether the cluster would be better off without a Slow member.
 func (d *decision) deservesQuarantine(member *record) bool {
@@ -42,7 +44,7 @@ func (d *decision) isSlower(member *record, peers peers, displaces bool) bool {
 	switch {
 	case member.inQuarantine() || member.departs():
 		return true
-	case d.within(1, member.workload.relievedAt): // it reads less because its streams have left
+	case d.within(1, member.workload.relievedAt) && !member.waitsForDisk(): // it reads less because its streams have left
 		return false
 	case member.speed()*peers.shares <= slowerThan*peers.read:
 		return true

@@ -142,6 +142,8 @@ func (r *Roster) SetLeading(leads bool) {
 	for _, member := range r.records {
 		member.checks = checks{unreported: leads}
 		member.workload.resetTolerance()
+		member.workload.hasBaseline = false
+		member.workload.streams = 0
 	}
 }
 

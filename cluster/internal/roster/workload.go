@@ -18,6 +18,7 @@ type workload struct {
 	bytes       map[uint64]uint64 // see Report.Bytes
 	read        float64           // live event bytes per weight; each round halves those of the earlier ones
 	replayTotal uint64            // see Report.Replayed
+	hasBaseline bool              // replayTotal is from this term
 	replaying   bool              // that total rose in its latest response
 	replayed    float64           // like read, for replays
 
@@ -86,7 +87,7 @@ func (r *Roster) noteBehind(now time.Time, member *record, report *Report, resyn
 		workload.tolerance = admission.NewDeadline(now, wait)
 		workload.behindSince = now
 	}
-	if workload.loading && workload.cause != string(admission.Disk) { // its streams would begin their dumps again elsewhere
+	if workload.loading && !member.waitsForDisk() { // its streams would begin their dumps again elsewhere
 		workload.tolerance.Renew(now, r.cfg.Period)
 	}
 
@@ -97,8 +98,10 @@ func (r *Roster) noteBehind(now time.Time, member *record, report *Report, resyn
 	workload.staysBehind = workload.tolerance.Expired(now, handsOver || onlyResyncs)
 }
 
-// noteStreams records when a member lost so many streams at once that it would seem slower. The usual turnover of
-// workers is too small for that.
+// throughput includes replays, because they take the place of live events.
+func (w *workload) throughput() float64 { return w.read + w.replayed }
+
+// noteStreams records when a member lost so many streams at once that it would seem slower.
 func (w *workload) noteStreams(now time.Time, streams int) {
 	if float64(streams) < slowerThan*float64(w.streams) {
 		w.relievedAt = now
@@ -123,11 +126,12 @@ func (w *workload) noteResponse(now time.Time, report *Report, weight float64, b
 		}
 	}
 	w.read += float64(read) / weight
-	w.replaying = !w.respondedAt.IsZero() && report.Replayed > w.replayTotal
+	w.replaying = w.hasBaseline && report.Replayed > w.replayTotal
 	if w.replaying {
 		w.replayed += float64(report.Replayed-w.replayTotal) / weight
 	}
 	w.replayTotal = report.Replayed
+	w.hasBaseline = true
 	if brief && w.bytes != nil {
 		maps.Copy(w.bytes, report.Bytes)
 	} else {
@@ -174,7 +178,7 @@ func (r *Roster) advanceTrial(member *record) {
 	if member.passedTrial && member.rung == top {
 		member.onProbation = false
 	}
-	member.workload.bestRead = max(member.workload.bestRead, member.speed())
+	member.workload.bestRead = max(member.workload.bestRead, member.workload.throughput())
 }
 
 // keepsUp reports whether a member has kept up for a whole period.
