@@ -108,12 +108,31 @@ func (w *world) nodeClock(s *Step) {
 		for _, other := range w.nodes {
 			other.clock.change(0, 0)
 		}
-		// Let the round trips that a slew has caused end. A node cannot tell a step during one from a delay.
 		w.traffic(500 * time.Millisecond)
+		w.awaitRoundTrips(n)
 		step, slew := time.Duration(s.B%2)*300*time.Millisecond, slews[s.B%3]
 		w.logf("the clock of %s steps by %v and slews by %v", n.name, step, slew)
 		n.clock.change(step, slew)
 	}
+}
+
+// awaitRoundTrips returns when a node has no RPC in flight. It cannot tell a step of its clock during a round trip from
+// a delay, and a slew that has ended can still cause one at any time.
+func (w *world) awaitRoundTrips(n *node) {
+	sent := func() (bytes uint64) {
+		for _, peer := range n.member.Links() {
+			bytes += peer.CallsOut
+		}
+		return bytes
+	}
+	for range 100 {
+		before := sent()
+		w.tick(3 * farDelay)
+		if sent() == before {
+			return
+		}
+	}
+	w.fail("%s keeps sending RPCs", n.name)
 }
 
 func (w *world) engineClock(s *Step) {
