@@ -66,13 +66,11 @@ func (d *direct) send(ctx context.Context, timeout time.Duration, r *call, heade
 	}
 	c, ok := d.idle.Take(d.host)
 	if !ok {
-		conn, err := (&net.Dialer{Deadline: deadline, Timeout: 30 * time.Second}).DialContext(ctx, "tcp", d.host)
+		conn, err := newDialer(deadline).DialContext(ctx, "tcp", d.host)
 		if err != nil {
 			return response{}, err
 		}
 		c = &directConn{Conn: rawconn.New(conn.(*net.TCPConn))}
-		// A normal close keeps the port for a minute. The timeouts of one surge could use up all ports.
-		_ = c.SetLinger(0)
 		c.in = bufio.NewReader(&c.limited)
 	}
 	_ = c.SetDeadline(deadline) // a closed connection fails below

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -94,26 +95,60 @@ func TestDirectQueryEndsWithItsTimeoutOrContext(t *testing.T) {
 }
 
 // A reset leaves no socket in TIME_WAIT.
-func TestDirectQueryThatTimesOutResetsItsConnection(t *testing.T) {
-	ended := make(chan error, 1)
-	hung := node(t, func(w http.ResponseWriter, _ *http.Request) {
-		conn, _, err := http.NewResponseController(w).Hijack()
-		if err == nil {
-			defer conn.Close()
-			_, err = io.Copy(io.Discard, conn)
+func TestAbandonedConnectionsAreReset(t *testing.T) {
+	for name, abandon := range map[string]func(url string) error{
+		"a direct query times out": func(url string) error {
+			return packingClient(t, url, Options{Timeout: time.Second})(t.Context())
+		},
+		"a request through net/http times out": func(url string) error {
+			c := http.Client{Transport: newPool(url, Options{}, nil), Timeout: time.Second}
+			_, err := c.Get(url)
+			return err
+		},
+	} {
+		ended := make(chan error, 1)
+		hung := node(t, func(w http.ResponseWriter, _ *http.Request) {
+			conn, _, err := http.NewResponseController(w).Hijack()
+			if err == nil {
+				defer conn.Close()
+				_, err = io.Copy(io.Discard, conn)
+			}
+			ended <- err
+		})
+		if err := abandon(hung); err == nil {
+			t.Fatalf("%s: it got a response", name)
 		}
-		ended <- err
-	})
-	if err := packingClient(t, hung, Options{Timeout: time.Second})(t.Context()); err == nil {
-		t.Fatal("the query got a response")
+		select {
+		case err := <-ended:
+			if !errors.Is(err, syscall.ECONNRESET) {
+				t.Errorf("%s: the connection ended with %v, want a reset", name, err)
+			}
+		case <-time.After(time.Minute):
+			t.Fatalf("%s: the connection is still open", name)
+		}
 	}
-	select {
-	case err := <-ended:
-		if !errors.Is(err, syscall.ECONNRESET) {
-			t.Errorf("the connection ended with %v, want a reset", err)
-		}
-	case <-time.After(time.Minute):
-		t.Fatal("the connection is still open")
+}
+
+// A dial that times out closes its socket before the client has seen it.
+func TestConnectionIsResetWithoutHelpAfterTheDial(t *testing.T) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+	dialed, err := newDialer(time.Time{}).Dial("tcp", listener.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	accepted, err := listener.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer accepted.Close()
+	dialed.Close()
+	_ = accepted.SetDeadline(time.Now().Add(time.Minute))
+	if _, err := io.Copy(io.Discard, accepted); !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("the connection ended with %v, want a reset", err)
 	}
 }
 

@@ -4,9 +4,12 @@ import (
 	"context"
 	"crypto/x509"
 	"errors"
+	"net"
 	"net/http"
 	"sync"
 	"time"
+
+	"github.com/kvcluster/kvcluster/transport/rawconn"
 )
 
 // A silent HTTP/2 connection is pinged after pingAfter, and closed after pingTimeout more. That ends the calls that
@@ -37,6 +40,7 @@ func newPool(base string, opts Options, proxy proxyFunc) *pool {
 	}
 	t := http.DefaultTransport.(*http.Transport).Clone()
 	t.Proxy = proxy
+	t.DialContext = newDialer(time.Time{}).DialContext
 	t.MaxIdleConnsPerHost = maxIdle
 	t.MaxIdleConns = 0
 	t.WriteBufferSize = 32 << 10 // most queries then take one system call
@@ -45,6 +49,16 @@ func newPool(base string, opts Options, proxy proxyFunc) *pool {
 		t.TLSClientConfig = opts.TLS.Clone()
 	}
 	return &pool{direct: newDirect(base, proxy), roots: opts.RootCAs, transport: t}
+}
+
+// newDialer returns a dialer whose connections free their ports at once. The timeouts of one surge could otherwise
+// use up all ports.
+func newDialer(deadline time.Time) *net.Dialer {
+	return &net.Dialer{
+		Deadline: deadline,
+		Timeout:  30 * time.Second,
+		Control:  rawconn.ResetOnClose,
+	}
 }
 
 // RoundTrip implements http.RoundTripper.
