@@ -59,6 +59,12 @@ func newDirect(base string, proxy proxyFunc) *direct {
 	return &direct{host: u.Host, prefix: u.EscapedPath(), idle: idle.Pool[*directConn]{PerAddress: maxIdle, Timeout: idleTimeout}}
 }
 
+// newDialer returns a dialer that also resets the connections that it closes itself, when its deadline has passed.
+// net/http needs none, because its dials outlast the request.
+func newDialer(deadline time.Time) *net.Dialer {
+	return &net.Dialer{Deadline: deadline, Timeout: 30 * time.Second, Control: rawconn.ResetOnClose}
+}
+
 func (d *direct) send(ctx context.Context, timeout time.Duration, r *call, header http.Header) (response, error) {
 	deadline := time.Time{}
 	if timeout > 0 {
@@ -66,7 +72,7 @@ func (d *direct) send(ctx context.Context, timeout time.Duration, r *call, heade
 	}
 	c, ok := d.idle.Take(d.host)
 	if !ok {
-		conn, err := newDialer(deadline).DialContext(ctx, "tcp", d.host)
+		conn, err := resettingOnClose(newDialer(deadline).DialContext)(ctx, "tcp", d.host)
 		if err != nil {
 			return response{}, err
 		}

@@ -8,8 +8,6 @@ import (
 	"net/http"
 	"sync"
 	"time"
-
-	"github.com/kvcluster/kvcluster/transport/rawconn"
 )
 
 // A silent HTTP/2 connection is pinged after pingAfter, and closed after pingTimeout more. That ends the calls that
@@ -40,7 +38,9 @@ func newPool(base string, opts Options, proxy proxyFunc) *pool {
 	}
 	t := http.DefaultTransport.(*http.Transport).Clone()
 	t.Proxy = proxy
-	t.DialContext = newDialer(time.Time{}).DialContext
+	if t.DialContext != nil {
+		t.DialContext = resettingOnClose(t.DialContext)
+	}
 	t.MaxIdleConnsPerHost = maxIdle
 	t.MaxIdleConns = 0
 	t.WriteBufferSize = 32 << 10 // most queries then take one system call
@@ -51,13 +51,17 @@ func newPool(base string, opts Options, proxy proxyFunc) *pool {
 	return &pool{direct: newDirect(base, proxy), roots: opts.RootCAs, transport: t}
 }
 
-// newDialer returns a dialer whose connections free their ports at once. The timeouts of one surge could otherwise
-// use up all ports.
-func newDialer(deadline time.Time) *net.Dialer {
-	return &net.Dialer{
-		Deadline: deadline,
-		Timeout:  30 * time.Second,
-		Control:  rawconn.ResetOnClose,
+type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
+
+// resettingOnClose makes connections free their ports at once. A normal close keeps the port for a minute, so the
+// timeouts of one surge could use up all ports.
+func resettingOnClose(dial dialFunc) dialFunc {
+	return func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := dial(ctx, network, address)
+		if tcp, ok := conn.(*net.TCPConn); ok {
+			_ = tcp.SetLinger(0) // the connection works without it
+		}
+		return conn, err
 	}
 }
 
