@@ -161,13 +161,14 @@ func TestReplaySparesOnlyAFastNodeItsShare(t *testing.T) {
 	}
 }
 
-func TestReplaysBeforeTheFirstReportAreNoSpeed(t *testing.T) {
+func TestBytesBeforeTheFirstReportAreNoSpeed(t *testing.T) {
 	r := &quarantineRounds{rounds: newRounds(t, "a", "b", "c"), totals: map[string]uint64{}, replayed: map[string]uint64{"c": 1 << 40}}
 	r.want("a slow node", r.run(20*time.Second, map[string]pace{"c": slowCard}), "5:c:0")
 
 	r = newQuarantineRounds(t, "a", "b", "c")
 	r.roster.SetLeading(false)
 	r.replayed["c"] += 1 << 40
+	r.totals["c"] += 1 << 40
 	r.roster.SetLeading(true)
 	r.want("under a former leader", r.run(20*time.Second, map[string]pace{"c": slowCard}), "5:c:0")
 }

@@ -142,6 +142,7 @@ func (r *Roster) SetLeading(leads bool) {
 	for _, member := range r.records {
 		member.checks = checks{unreported: leads}
 		member.workload.resetTolerance()
+		member.workload.bytes = nil
 		member.workload.hasBaseline = false
 		member.workload.streams = 0
 	}
