@@ -156,7 +156,7 @@
 //     is stored before its parent.
 //   - After a restart in place, an engine's first visible batch never has exactly the sequence number
 //     that the previous run would have used next.
-//   - A node's clock does not step while that node times a round trip.
+//   - A node's clock does not step while it has an RPC in flight, which may time a round trip.
 //   - A member leaves only if another running member stays.
 //
 // # Repeating a run
