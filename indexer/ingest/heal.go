@@ -421,6 +421,7 @@ func (sl *Healing) Unplaced() bool { return sl.WindowOnly() && len(sl.proofs) > 
 // pendingDiscard has the blocks of an adapter that wait until the healer has read their chains.
 type pendingDiscard struct {
 	blocks []uint64
+	asked  bool // the healer has the request
 	read   atomic.Bool
 }
 
@@ -431,22 +432,27 @@ func (sl *Healing) Discard(blocks []uint64) {
 }
 
 // DiscardUnproved is Discard for blocks that may well be valid. It first salvages their chains, because the hashes of
-// an adapter cannot be computed. The blocks count for at most SalvageTimeout and a tick more.
+// an adapter cannot be computed. The blocks count for at most SalvageTimeout and two ticks more.
 func (sl *Healing) DiscardUnproved(lora string, blocks []uint64, now time.Time) {
-	d := &pendingDiscard{blocks: blocks}
-	if len(blocks) == 0 || !sl.Salvage(nil, func() { d.read.Store(true) }) {
+	if len(blocks) == 0 || !sl.Loop.Healer.running.Load() {
 		sl.Discard(blocks)
 		return
 	}
 	if sl.pending == nil {
 		sl.pending = map[string]*pendingDiscard{}
 	}
-	sl.pending[lora] = d // it includes the blocks of an earlier one
+	sl.pending[lora] = &pendingDiscard{blocks: blocks} // it includes the blocks of an earlier one
 	sl.Start(now)
 }
 
 func (sl *Healing) tickDiscards() {
 	for lora, d := range sl.pending {
+		if !d.asked { // a dump during the batch would lack the blocks that it has stored
+			d.asked = true
+			if !sl.Salvage(nil, func() { d.read.Store(true) }) {
+				d.read.Store(true)
+			}
+		}
 		writes := sl.Tr != nil && sl.Phase == SlotActive && !sl.Inheriting()
 		if writes && d.read.Load() {
 			sl.BeginSynthetic()
