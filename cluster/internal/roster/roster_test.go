@@ -195,3 +195,24 @@ func TestResyncsDoNotQuarantineAFullMember(t *testing.T) {
 	c.require(!quarantinedAfter(9), "the member gets no time after the resyncs")
 	c.require(quarantinedAfter(1), "the member keeps its work although it stays behind")
 }
+
+// A member that only pauses streams, or cannot respond, names no cause.
+func TestCauseEndsWithTheTimeBehind(t *testing.T) {
+	for secondsKeptUp, want := range map[int]bool{1: true, 30: false} {
+		c := newCluster(t, 3)
+		observe := func(report Report) {
+			c.second++
+			c.follow(c.leader)
+			report.Name, report.Boot = "a", 1
+			c.leader.Observe(Round{Began: c.now(), Reports: []Report{report}})
+		}
+		observe(Report{Cause: "disk"})
+		for range secondsKeptUp {
+			observe(Report{})
+		}
+		observe(Report{Paused: true})
+		if got := c.leader.find("a").waitsForDisk(); got != want {
+			t.Errorf("behind again after %d s: waits for its disk is %t", secondsKeptUp, got)
+		}
+	}
+}

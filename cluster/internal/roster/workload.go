@@ -75,8 +75,10 @@ func (r *Roster) noteBehind(now time.Time, member *record, report *Report, resyn
 	workload := &member.workload
 	sinceBehind := now.Sub(workload.behindAt)
 	workload.behindAt = now
-	workload.cause = cmp.Or(report.Cause, workload.cause)
 	fellBehind := sinceBehind >= trialPeriods*r.cfg.Period
+	if fellBehind || report.Cause != "" { // a report without a cause continues the last one
+		workload.cause = report.Cause
+	}
 	workload.noteBacklog(now, fellBehind || r.lastChange.After(workload.progressedAt))
 
 	if !workload.tolerance.Set() || sinceBehind > catchUpPeriods*r.cfg.Period {
