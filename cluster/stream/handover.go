@@ -168,7 +168,7 @@ func (s *source) progress(now time.Time) transfer.Progress {
 		x.Ready = s.mayPause() && (ready == nil || ready())
 	}
 	for _, sl := range s.slots {
-		x.Busy = x.Busy || !sl.Phase.Writes() || sl.Reg.CatchingUp
+		x.Busy = x.Busy || !sl.Phase.Writes() || sl.Reg.CatchingUp || sl.heal.Discarding()
 		x.Stranded = x.Stranded || sl.Phase == ingest.SlotStranded
 	}
 	return x

@@ -150,6 +150,7 @@ func (sl *slot) tick(now time.Time) {
 	if sl.events.NeedsPrompts() {
 		sl.heal.Start(now)
 	}
+	sl.advanceDiscards()
 	sl.heal.Tick(now)
 	if sl.pool != nil {
 		sl.tickPool(now)
@@ -216,6 +217,7 @@ func (sl *slot) applyEvents(b *event.Batch, now time.Time) {
 		sl.Begin()
 		sl.announce(sl.events.Apply(sl.withoutWritten(b), now), now)
 		sl.End()
+		sl.advanceDiscards()
 		return
 	}
 	if sl.pool == nil {
@@ -230,6 +232,17 @@ func (sl *slot) applyEvents(b *event.Batch, now time.Time) {
 	}
 	if sl.heal.HasCandidates() {
 		sl.schedulePool()
+	}
+}
+
+// advanceDiscards drops the blocks of a reloaded adapter once their chains are salvaged.
+func (sl *slot) advanceDiscards() {
+	if !sl.heal.Discarding() {
+		return
+	}
+	l := sl.src.loop
+	if sl.heal.AdvanceDiscards(l.tl.Now(), sl.appliedBarrier, func() { l.tl.Post(sl.advanceDiscards) }) {
+		sl.src.markDirty()
 	}
 }
 

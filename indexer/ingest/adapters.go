@@ -32,8 +32,7 @@ const (
 	// oldRequestsFor is how long requests that began before a reload are expected to store blocks. Their orphans
 	// must be refused for as long as healing could bring their discarded prefixes back.
 	oldRequestsFor = HealFor
-	// salvageGap limits the dumps for an adapter whose first sign recurs with every new extra_key. Each has ended
-	// before the next begins.
+	// salvageGap limits the dumps for an adapter whose first sign recurs with every new extra_key.
 	salvageGap = 2 * SalvageTimeout
 )
 
@@ -150,7 +149,16 @@ func (sl *Interpreter) keepEarlier(a *adapter, lora string) {
 		sl.unproved = map[string]*adapter{}
 	}
 	sl.unproved[lora] = a
-	sl.Doubts.Set(catalog.DoubtAdapterUnproved, true)
+	sl.stateUnproved()
+}
+
+// stateUnproved keeps the worker in doubt while blocks count that may belong to replaced weights.
+func (sl *Interpreter) stateUnproved() {
+	if len(sl.unproved) > 0 || sl.Heal.Discarding() {
+		sl.Doubts.Set(catalog.DoubtAdapterUnproved, true)
+	} else {
+		sl.Doubts.Withdraw(catalog.DoubtAdapterUnproved)
+	}
 }
 
 // addEarlier adds the blocks of a request that began before the reload.
@@ -179,6 +187,7 @@ func (sl *Interpreter) reviewAdapters() {
 			sl.settleAdapter(lora)
 		}
 	}
+	sl.stateUnproved()
 }
 
 // settleAdapter forgets an adapter's earlier blocks, which are valid or gone.
@@ -188,9 +197,7 @@ func (sl *Interpreter) settleAdapter(lora string) {
 		a.earlierRoots = nil
 	}
 	delete(sl.unproved, lora)
-	if len(sl.unproved) == 0 {
-		sl.Doubts.Withdraw(catalog.DoubtAdapterUnproved)
-	}
+	sl.stateUnproved()
 }
 
 // discardEarlier drops the blocks of the lower lora_ids, whose weights have proved to be others.
@@ -211,10 +218,14 @@ func (sl *Interpreter) discardAdapter(a *adapter, ev *event.Event, now time.Time
 	if len(blocks) > 0 {
 		sl.Doubts.Raise(catalog.DoubtAdapterReloaded, indexer.AllTiers.Mask())
 	}
-	if ev.LoraID == 0 && now.Sub(a.salvagedAt) >= salvageGap {
+	switch {
+	case sl.Heal.pending[ev.LoraName] != nil:
+		sl.Heal.discardLater(ev.LoraName, blocks, now)
+	case ev.LoraID == 0 && now.Sub(a.salvagedAt) >= salvageGap:
 		a.salvagedAt = now
-		sl.Heal.DiscardUnproved(ev.LoraName, blocks, now)
-	} else {
+		sl.Heal.discardLater(ev.LoraName, blocks, now)
+	default:
 		sl.Heal.Discard(blocks)
 	}
+	sl.stateUnproved()
 }

@@ -24,8 +24,8 @@
 //	interpreter.go  the state of all steps, and their Findings
 //	forms.go        predicates on events
 //
-// Beside the path, Healing (heal*.go) observes every event and claims blocks whose stores were missed, and a
-// DoubtLedger (ledger.go) keeps the reasons why scores may be wrong. Package ancestry has the chains that healing
+// Beside the path, Healing (heal*.go, discards.go) observes every event and claims blocks whose stores were missed,
+// and a DoubtLedger (ledger.go) keeps the reasons why scores may be wrong. Package ancestry has the chains that healing
 // needs, pool takes the Interpreter's place for a Mooncake master, and dump holds an engine's whole cache.
 //
 // Only the Healer is safe for concurrent use. Every other value belongs to the goroutine of one loop.

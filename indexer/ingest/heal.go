@@ -3,7 +3,6 @@ package ingest
 import (
 	"cmp"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -117,6 +116,7 @@ func (sl *Healing) Observe(ev *event.Event, effect EventEffect, now time.Time) {
 	case ev.Kind == event.Cleared && ev.Tier.Mask().Has(indexer.Device):
 		sl.proofs = nil
 		sl.removals = nil
+		sl.discardPending()
 		sl.Emptied = true
 		sl.Disordered = false // the slot is complete again, and will see it anew
 	case !sl.Active() && !effect.Orphaned:
@@ -281,7 +281,6 @@ func (sl *Healing) Tick(now time.Time) {
 	if !sl.Active() {
 		return
 	}
-	sl.tickDiscards()
 	if now.After(sl.until) && sl.pool.Inventory == nil {
 		sl.until = time.Time{}
 		sl.proofs = nil
@@ -414,57 +413,3 @@ func (sl *Healing) PlaceWindow(ev *event.Event, now time.Time) {
 
 // Unplaced reports whether the blocks of a window-only model wait for the first query that reproduces its hashes.
 func (sl *Healing) Unplaced() bool { return sl.WindowOnly() && len(sl.proofs) > 0 && sl.scheme == 0 }
-
-// The blocks of a reloaded adapter are discarded, although they may still be valid (adapters.go). The engine never
-// announces them again, so a store below one is an orphan on a stream without losses, and is healed.
-
-// pendingDiscard has the blocks of an adapter that wait until the healer has read their chains.
-type pendingDiscard struct {
-	blocks []uint64
-	asked  bool // the healer has the request
-	read   atomic.Bool
-}
-
-// Discard drops the blocks of an adapter. The caller must have begun a translator batch.
-func (sl *Healing) Discard(blocks []uint64) {
-	sl.discarded = sl.discarded || len(blocks) > 0
-	sl.N.Dropped += uint64(sl.Tr.Discard(blocks).Dropped)
-}
-
-// DiscardUnproved is Discard for blocks that may well be valid. It first salvages their chains, because the hashes of
-// an adapter cannot be computed. The blocks count for at most SalvageTimeout and two ticks more.
-func (sl *Healing) DiscardUnproved(lora string, blocks []uint64, now time.Time) {
-	if len(blocks) == 0 || !sl.Loop.Healer.running.Load() {
-		sl.Discard(blocks)
-		return
-	}
-	if sl.pending == nil {
-		sl.pending = map[string]*pendingDiscard{}
-	}
-	sl.pending[lora] = &pendingDiscard{blocks: blocks} // it includes the blocks of an earlier one
-	sl.Start(now)
-}
-
-func (sl *Healing) tickDiscards() {
-	for lora, d := range sl.pending {
-		if !d.asked { // a dump during the batch would lack the blocks that it has stored
-			d.asked = true
-			if !sl.Salvage(nil, func() { d.read.Store(true) }) {
-				d.read.Store(true)
-			}
-		}
-		writes := sl.Tr != nil && sl.Phase == SlotActive && !sl.Inheriting()
-		if writes && d.read.Load() {
-			sl.BeginSynthetic()
-			delete(sl.pending, lora)
-			sl.Discard(d.blocks)
-			sl.Flush()
-			sl.restored = true
-		}
-	}
-}
-
-// mayConcernDiscarded reports whether an event may continue discarded blocks, or remove some that a proof covers.
-func (sl *Healing) mayConcernDiscarded(ev *event.Event) bool {
-	return sl.discarded && (ev.LoraName != "" || ev.Kind == event.Removed && len(sl.proofs) > 0)
-}

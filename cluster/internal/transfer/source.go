@@ -88,7 +88,7 @@ type Progress struct {
 	Ready     bool // the node can reach the owners, and has the capacity for the stream
 	Live      bool // the stream applies batches as they come, and none is buffered
 	Waiting   bool // the stream waits for a slot or for the released batch
-	Busy      bool // a slot queues its batches or is catching up
+	Busy      bool // a slot queues its batches, is catching up, or is about to discard blocks
 	Stranded  bool // a slot is in the phase Stranded
 	// Continuable is true if the successor can rebuild the slots' state from their replicas.
 	Continuable bool
