@@ -22,8 +22,8 @@ const (
 	duplex = filterv3.ProcessingMode_FULL_DUPLEX_STREAMED
 	// skipBody in a reply to headers has the gateway send no body messages in that direction.
 	skipBody = extprocv3.CommonResponse_CONTINUE_AND_REPLACE
-	// maxChunk keeps a reply below the 64 KiB that gateways accept per streamed chunk.
-	maxChunk = 62000
+	// maxChunk keeps a reply within gRPC's buffers of 32 KiB; the next size is 1 MiB. Gateways accept 64 KiB.
+	maxChunk = 32000
 )
 
 // errResponded ends a stream whose client has been sent an immediate response.
@@ -73,7 +73,7 @@ type exchange struct {
 func (x *exchange) run() error {
 	defer x.close()
 	for {
-		message, err := x.stream.Recv()
+		message, err := x.receive()
 		if errors.Is(err, io.EOF) {
 			return nil
 		}

@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/encoding/gzip"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/structpb"
@@ -242,7 +243,7 @@ func (r *rig) routed(first *message, destination string) *gateway {
 func TestStreamedExchange(t *testing.T) {
 	r := newRig(t)
 	g := r.open().send(requestHeaders(false), requestBody(hello[:5], false), requestBody(hello[5:]+strings.Repeat(" ", maxChunk), true))
-	g.expect("request_headers "+r.b.Address()+" 1", "request_body 62000 false", "request_body 27 true")
+	g.expect("request_headers "+r.b.Address()+" 1", "request_body 32000 false", "request_body 27 true")
 	g.send(responseHeaders("200"), responseBody(`{"meta_info":{"cached_tok`, false), responseBody(`ens":2}}`, true))
 	g.expect("response_headers b cache", "response_body 25 false", "response_body 8 true")
 	for _, metric := range []string{"requests_in_flight 0\n", "body_bytes 0\n", "actual_cached_tokens_total 2\n"} {
@@ -345,6 +346,17 @@ func TestLimits(t *testing.T) {
 	idle()
 	r.routed(requestHeaders(false), r.b.Address()+" 1")
 	r.open().send(requestHeaders(false)).expect("immediate 429")
+}
+
+func TestMessagesThatAreRefused(t *testing.T) {
+	r := newRig(t)
+	r.open().send(requestHeaders(false), requestBody(strings.Repeat(" ", budget.MaxBody+1), true)).expect("immediate 413")
+	r.open().send(requestHeaders(false), requestBody(strings.Repeat(" ", maxMessage), true)).expect("closed ResourceExhausted")
+	r.await("body_bytes 0\n")
+
+	g := r.open()
+	g.stream = must(extprocv3.NewExternalProcessorClient(r.conn).Process(t.Context(), grpc.UseCompressor(gzip.Name)))
+	g.send(requestHeaders(true)).expect("closed Unimplemented")
 }
 
 func TestNoEngine(t *testing.T) {

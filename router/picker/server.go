@@ -65,9 +65,6 @@ func Defaults(index string) Config {
 	}
 }
 
-// streamWindow bounds the unread bytes of one stream, which the body budget does not cover.
-const streamWindow = 256 << 10
-
 // Server is an endpoint picker for the engines of one routing group.
 type Server struct {
 	extprocv3.UnimplementedExternalProcessorServer
@@ -132,9 +129,8 @@ func (s *Server) Serve(ctx context.Context, l, health net.Listener) error {
 
 func (s *Server) grpcOptions() []grpc.ServerOption {
 	options := []grpc.ServerOption{
-		grpc.MaxRecvMsgSize(budget.MaxBody + 1<<20), // a buffered body is one message
 		grpc.StaticStreamWindowSize(streamWindow),
-		grpc.StaticConnWindowSize(16 * streamWindow),
+		grpc.StaticConnWindowSize(64 * streamWindow),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: s.cfg.Keepalive, Timeout: s.cfg.Keepalive}),
 		// The default closes the connection of a gateway that pings more than once in five minutes.
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 100 * time.Millisecond, PermitWithoutStream: true}),
@@ -172,7 +168,7 @@ func (s *Server) Process(stream extprocv3.ExternalProcessor_ProcessServer) error
 		shed:   streams > int64(s.cfg.MaxStreams),
 		routed: func() { timeout.Stop() },
 	}
-	// Only returning from here interrupts a blocked Recv or Send.
+	// Only returning from here interrupts a blocked read or Send.
 	done := make(chan error, 1)
 	go func() { done <- x.run() }()
 	select {

@@ -1,6 +1,7 @@
 package routing_test
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -8,8 +9,10 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -31,6 +34,7 @@ type upload struct {
 	left, rate int // bytes, and bytes a second
 	declared   bool
 	start      time.Duration
+	chunk      int // the bytes that a gateway gathers in one message; 0 = few
 }
 
 func (u *upload) Read(p []byte) (int, error) {
@@ -85,14 +89,29 @@ func uploadToProxy(t *testing.T, cfg routing.Config, http2 bool) uploader {
 	}
 }
 
-func uploadToPicker(t *testing.T, core routing.Config) uploader {
+// countedConn adds the bytes that it writes to a counter.
+type countedConn struct {
+	net.Conn
+	written *atomic.Int64
+}
+
+func (c countedConn) Write(p []byte) (int, error) {
+	c.written.Add(int64(len(p)))
+	return c.Conn.Write(p)
+}
+
+// uploadToPicker counts the gateway's bytes in written.
+func uploadToPicker(t *testing.T, core routing.Config, written *atomic.Int64) uploader {
 	cfg := picker.Defaults("")
 	cfg.Config = core
 	s := checked(picker.New(cfg, slog.New(slog.DiscardHandler)))
 	dial := serveInMemory(t, func(ctx context.Context, l net.Listener) error { return s.Serve(ctx, l, nil) })
 	conn := checked(grpc.NewClient("passthrough:picker",
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) { return dial() }),
+		grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
+			conn, err := dial()
+			return countedConn{conn, written}, err
+		}),
 	))
 	t.Cleanup(func() { conn.Close() })
 	return func(u upload) string {
@@ -103,8 +122,8 @@ func uploadToPicker(t *testing.T, core routing.Config) uploader {
 		}
 		headers := headerMessage(header, false, ":method", "POST", ":path", request.ChatPath)
 		err := stream.Send(&extprocv3.ProcessingRequest{Request: &extprocv3.ProcessingRequest_RequestHeaders{RequestHeaders: headers}})
-		for chunk := make([]byte, 30<<10); err == nil && u.left > 0; {
-			n := checked(u.Read(chunk))
+		for chunk := make([]byte, cmp.Or(u.chunk, 30<<10)); err == nil && u.left > 0; {
+			n := checked(io.ReadFull(&u, chunk[:min(len(chunk), u.left)]))
 			body := &extprocv3.HttpBody{Body: chunk[:n], EndOfStream: u.left == 0}
 			err = stream.Send(&extprocv3.ProcessingRequest{Request: &extprocv3.ProcessingRequest_RequestBody{RequestBody: body}})
 		}
@@ -113,17 +132,23 @@ func uploadToPicker(t *testing.T, core routing.Config) uploader {
 	}
 }
 
-// wantAllRead sends the uploads to each front end in virtual time. Those have no index, which they say once a body is whole.
-func wantAllRead(t *testing.T, memory int, uploads []upload) {
+// withoutIndex configures a front end that has no index, which it says once a body is whole.
+func withoutIndex(t *testing.T, memory int) routing.Config {
 	shared := http.DefaultTransport // the index's client copies it
-	defer func() { http.DefaultTransport = shared }()
+	t.Cleanup(func() { http.DefaultTransport = shared })
 	http.DefaultTransport = &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed }}
 	cfg := routing.Defaults("index")
 	cfg.BodyMemory = memory
+	return cfg
+}
+
+// wantAllRead sends the uploads to each front end in virtual time.
+func wantAllRead(t *testing.T, memory int, uploads []upload) {
+	cfg := withoutIndex(t, memory)
 	for name, start := range map[string]func(*testing.T) uploader{
 		"HTTP1":  func(t *testing.T) uploader { return uploadToProxy(t, cfg, false) },
 		"HTTP2":  func(t *testing.T) uploader { return uploadToProxy(t, cfg, true) },
-		"picker": func(t *testing.T) uploader { return uploadToPicker(t, cfg) },
+		"picker": func(t *testing.T) uploader { return uploadToPicker(t, cfg, new(atomic.Int64)) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { sendAll(t, start(t), uploads) })
@@ -164,6 +189,33 @@ func TestBurstsOfUploadsAllPass(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestBurstsOfLongChunksAllPass(t *testing.T) {
+	testtier.System.Require(t)
+	for _, declared := range []bool{true, false} {
+		t.Run(fmt.Sprint("declared ", declared), func(t *testing.T) {
+			uploads := slices.Repeat([]upload{{left: 3 << 20, rate: 4 << 20, declared: declared, chunk: 1 << 20}}, 60)
+			wantAllRead(t, routing.Defaults("").BodyMemory, uploads)
+		})
+	}
+}
+
+// The first upload takes 8 s, and leaves no memory for the second.
+func TestWaitingChunkStaysWithTheGateway(t *testing.T) {
+	const first, second = 32 << 20, 8 << 20
+	cfg := withoutIndex(t, routing.MinBodyMemory)
+	synctest.Test(t, func(t *testing.T) {
+		var written, meanwhile atomic.Int64
+		time.AfterFunc(6*time.Second, func() { meanwhile.Store(written.Load()) })
+		sendAll(t, uploadToPicker(t, cfg, &written), []upload{
+			{left: first, rate: first / 8, declared: true},
+			{left: second, rate: second, declared: true, chunk: second, start: 4 * time.Second},
+		})
+		if beyondFirst := meanwhile.Load() - first/8*6; beyondFirst > 256<<10 {
+			t.Errorf("the picker has taken %d bytes of a chunk that waits for memory", beyondFirst)
+		}
+	})
 }
 
 // Together the bodies exceed the memory.

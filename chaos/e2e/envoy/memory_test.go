@@ -122,3 +122,19 @@ func TestQueueOfUploadsWithoutALengthAddsNoMemory(t *testing.T) {
 		})
 	}
 }
+
+// Envoy sends up to its whole buffer in one message.
+func TestWaitingBodiesStayWithTheGateway(t *testing.T) {
+	bodyOf := func(bytes int) string { return `{"model":"m","prompt":[1],"user":"` + strings.Repeat("x", bytes) + `"}` }
+	t.Run("streamed", func(t *testing.T) {
+		f := startFrontEnd(t, "picker", nil)
+		for range 3 {
+			f.dial(uploadHead(24<<20) + strings.Repeat("x", 24<<20-1))
+		}
+		f.flood("uploads beside unfinished ones", 500, bodyOf(1<<20))
+	})
+	t.Run("buffered", func(t *testing.T) {
+		f := startFrontEnd(t, "picker", func(c *Config) { buffered(nil, c) })
+		f.flood("buffered bodies", 60, bodyOf(16<<20))
+	})
+}

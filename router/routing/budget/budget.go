@@ -68,7 +68,10 @@ type Body struct {
 	upload   quota.Upload
 	grant    *quota.Grant
 	openings [len(openingSteps)]*quota.Grant // nil unless a client sends it without a length
-	holder   *quota.Grant                    // the one that covers the capacity of data; only for the goroutine that appends
+
+	// Only for the goroutine that appends.
+	capacity int          // that is reserved for data
+	holder   *quota.Grant // the one that covers it
 
 	mu       sync.Mutex // never held during a call of grant, which may call discard
 	data     []byte
@@ -165,11 +168,38 @@ func (m *Memory) newBody(length int) *Body {
 
 // Append adds a chunk, and may wait for memory.
 func (b *Body) Append(ctx context.Context, chunk []byte) *request.Error {
-	if b.openings[0] != nil {
-		return b.append(ctx, chunk, undeclaredWait)
-	}
-	return b.append(ctx, chunk, bodyWait)
+	return b.append(ctx, chunk, b.maxWait())
 }
+
+func (b *Body) maxWait() time.Duration {
+	if b.openings[0] != nil {
+		return undeclaredWait
+	}
+	return bodyWait
+}
+
+// Reserve waits for the memory of a chunk that has not been read yet. bytes may be somewhat too high. last is set if
+// the chunk is known to end the body.
+func (b *Body) Reserve(ctx context.Context, bytes int, last bool) *request.Error {
+	data, held := b.content()
+	if !held {
+		return ErrSlowBody
+	}
+	size := min(len(data)+bytes, MaxBody)
+	if last {
+		b.length = size
+	} else if b.length > len(data) {
+		size = min(size, b.length)
+	}
+	refusal := b.reserve(ctx, size, b.maxWait())
+	if refusal == nil && last { // its client has sent it all, so it is no slow upload
+		b.Complete()
+	}
+	return refusal
+}
+
+// Arriving records that a part of a reserved chunk was read. It reports false if the upload has been dropped as slow.
+func (b *Body) Arriving(bytes int) bool { return b.upload.Arrived(bytes) }
 
 // Finish is Append for the last chunk, which may be empty.
 func (b *Body) Finish(ctx context.Context, chunk []byte) *request.Error {
@@ -191,26 +221,44 @@ func (b *Body) append(ctx context.Context, chunk []byte, wait time.Duration) *re
 		return ErrSlowBody
 	case size > MaxBody:
 		return errBodyTooLarge
-	case size > cap(data), size == b.length && size > 0 && b.holder != b.grant:
-		capacity, err := b.grow(ctx, size, cap(data), wait)
-		switch {
-		case errors.Is(err, quota.ErrDropped):
-			return ErrSlowBody
-		case err != nil:
-			return request.UnlessCanceled(ctx, ErrOverloaded)
-		}
-		data = append(make([]byte, 0, capacity), data...)
+	}
+	if refusal := b.reserve(ctx, size, wait); refusal != nil {
+		return refusal
+	}
+	if cap(data) != b.capacity {
+		data = append(make([]byte, 0, b.capacity), data...)
 	}
 	data = append(data, chunk...)
 	if size == b.length && size > 0 {
 		b.Complete()
 	}
+	b.setContent(data)
+	return nil
+}
+
+// reserve gives the body the capacity for size bytes. A complete body must be within the budget, and not in an opening.
+func (b *Body) reserve(ctx context.Context, size int, wait time.Duration) *request.Error {
+	leavesOpening := size == b.length && size > 0 && b.holder != b.grant
+	if size <= b.capacity && !leavesOpening {
+		return nil
+	}
+	capacity, err := b.grow(ctx, size, b.capacity, wait)
+	switch {
+	case errors.Is(err, quota.ErrDropped):
+		return ErrSlowBody
+	case err != nil:
+		return request.UnlessCanceled(ctx, ErrOverloaded)
+	}
+	b.capacity = capacity
+	return nil
+}
+
+func (b *Body) setContent(data []byte) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if !b.released {
 		b.data = data
 	}
-	return nil
 }
 
 // grow reserves memory for size bytes in place of the present capacity, and returns the new one.
@@ -293,11 +341,7 @@ func (b *Body) Replace(data []byte) *request.Error {
 	if b.grant.Grow(context.Background(), quota.Need{Bytes: int64(cap(data)), Limit: b.budget.limitFor(cap(data))}, 0) != nil {
 		return ErrOverloaded
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if !b.released {
-		b.data = data
-	}
+	b.setContent(data)
 	return nil
 }
 
