@@ -1099,7 +1099,7 @@ components:
             changed_prefix: {type: number, description: Queried before with another prefix}
             new: {type: number}
             unknown: {type: number, description: "The history is too short, the response was partial, or several outcomes fit"}
-        error: {type: number, description: "Bounds the sampling error of each outcome that is not held, with 95 % confidence. The held ones are exact."}
+        error: {type: number, description: "Estimates the sampling error of each outcome that is not held, as two standard deviations. The held ones are exact."}
         evicted_after:
           type: object
           description: The time since the last use of the evicted tokens

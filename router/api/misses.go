@@ -25,7 +25,7 @@ type ModelMisses struct {
 	HistorySeconds uint64 `json:"history_seconds"`
 	Restarted      bool   `json:"restarted,omitempty"`
 
-	// Outcomes sum to 1. The held ones are exact. The others are sampled, and Error bounds that error with 95 % confidence.
+	// Outcomes sum to 1. The held ones are exact. The others are sampled, and Error estimates two standard deviations.
 	Outcomes Outcomes `json:"outcomes"`
 	Error    float64  `json:"error"`
 	// EvictedAfter is the time since the last use of the evicted tokens.

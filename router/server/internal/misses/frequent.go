@@ -6,7 +6,8 @@ import "sync/atomic"
 // may have too few blocks for any to be sampled, although it makes up most tokens. Such blocks are found here.
 //
 // Each entry has the block's short hash and its chain's. The zero value is empty, and safe for concurrent use.
-type frequentBlocks [1 << 14]atomic.Uint64
+// It has several times scannedPerNode entries, so that a quiet model's blocks outlast the scans of a busy one.
+type frequentBlocks [1 << 16]atomic.Uint64
 
 func (f *frequentBlocks) entry(group uint32, b block) (*atomic.Uint64, uint64) {
 	content := shorten(b.content + uint64(group))

@@ -51,11 +51,7 @@ type totals struct {
 	New     uint64           `msgpack:"new"`    // after the last hash
 	Unknown uint64           `msgpack:"unknown"`
 	Opaque  uint64           `msgpack:"opaque"` // the part of Missed that had sequence hashes
-	// Scanned is the part of Missed that was looked up among the frequent blocks, and Frequent what was found there.
-	Scanned  uint64 `msgpack:"scanned"`
-	Frequent uint64 `msgpack:"frequent"`
-	// AfterChange is the part of Scanned from each prompt's first frequent block to its end.
-	AfterChange uint64 `msgpack:"after_change"`
+	Scans   scans            `msgpack:"scans"`
 }
 
 func (t *totals) add(o *totals) {
@@ -67,9 +63,7 @@ func (t *totals) add(o *totals) {
 	t.New += o.New
 	t.Unknown += o.Unknown
 	t.Opaque += o.Opaque
-	t.Scanned += o.Scanned
-	t.Frequent += o.Frequent
-	t.AfterChange += o.AfterChange
+	t.Scans.add(&o.Scans)
 }
 
 func (t *totals) tokens() uint64 {
@@ -131,8 +125,11 @@ func (b *batch) key() catalog.GroupKey {
 // A node's models share these limits, per batch. They bound the CPU of all that follows the hashing of a prompt.
 const (
 	samplesPerNode, minSamples = 4096, 64
-	scansPerNode, minScans     = 32, 2
+	scannedPerNode, minScanned = 1 << 14, 1 << 10 // in scanCost
 )
+
+// scanCost is a scan's missed blocks, within limits that allow a node between 32 and 512 scans per batch.
+func scanCost(blocks uint64) uint64 { return min(max(blocks, scannedPerNode/512), scannedPerNode/32) }
 
 // maxLevel samples one of a billion blocks.
 const maxLevel = 30
@@ -147,7 +144,7 @@ type observer struct {
 	mu         sync.Mutex
 	began      time.Time
 	maxSamples int
-	scans      int // in the current batch
+	scanned    uint64 // the scanCost since the batch began, or since scans last became rarer
 	current    batch
 }
 
@@ -185,19 +182,18 @@ func (o *observer) observe(q *Query, frequent *frequentBlocks) {
 	var buffer [16]sample
 	samples := q.appendSamples(buffer[:0], o.level.Load(), frequent)
 	var diverged divergence
+	missed := uint64(len(q.Hashes)) - uint64(q.matched())
 	if every := o.scanEvery.Load(); sum.Missed > 0 && rand.Uint32N(every) == 0 {
 		found, afterChange := frequent.scan(q)
-		sum.Scanned = sum.Missed
-		sum.Frequent = found * uint64(q.Group.BlockSize)
-		sum.AfterChange = afterChange * uint64(q.Group.BlockSize)
+		sum.Scans = oneScan(every, missed, found, afterChange)
 		diverged = divergence{Matched: q.matched(), Blocks: float32(found) * float32(every)}
 	}
 
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.current.Totals.add(&sum)
-	if sum.Scanned > 0 {
-		o.countScanLocked(diverged)
+	if sum.Scans.Missed > 0 {
+		o.countScanLocked(missed, diverged)
 	}
 	if len(samples) > 0 {
 		o.addLocked(samples)
@@ -205,12 +201,13 @@ func (o *observer) observe(q *Query, frequent *frequentBlocks) {
 }
 
 // countScanLocked makes scans rarer during a burst.
-func (o *observer) countScanLocked(d divergence) {
+func (o *observer) countScanLocked(blocks uint64, d divergence) {
 	if d.Blocks > 0 {
 		o.current.Divergences = append(o.current.Divergences, d)
 	}
-	o.scans++
-	if o.scans%scansPerNode == 0 {
+	o.scanned += scanCost(blocks)
+	if o.scanned >= scannedPerNode {
+		o.scanned = 0
 		o.scanEvery.Store(min(2*o.scanEvery.Load(), 1<<30))
 	}
 }
@@ -334,8 +331,9 @@ func (o *observer) take(level uint8, known bool, models int) batch {
 	o.began = time.Now()
 	o.maxSamples = max(minSamples, samplesPerNode/models)
 	o.current = batch{Level: level}
-	o.scans = 0
+	o.scanned = 0
 	o.level.Store(uint32(level))
-	o.scanEvery.Store(uint32(1 + b.Totals.Queries/uint64(max(minScans, scansPerNode/models))))
+	meanMissed := b.Totals.Missed / uint64(b.BlockSize) / max(b.Totals.Queries, 1)
+	o.scanEvery.Store(uint32(1 + b.Totals.Queries*scanCost(meanMissed)/uint64(max(minScanned, scannedPerNode/models))))
 	return b
 }

@@ -56,14 +56,16 @@ func (m *model) report(now time.Time) report {
 	r.Fitting = missed * ratio(w.fitting, sampled)
 	r.Unstored = missed * ratio(w.unstored, sampled)
 	r.Excluded = missed * ratio(w.excluded, sampled)
-	// Two standard deviations of a share of one half, which has the largest, and the replies, which are only inferred.
-	r.Error = missed * min(ratio(math.Sqrt(w.variance)+w.evictedReplies(), sampled), 1)
+	ofSamples := ratio(math.Sqrt(w.variance), sampled) // two standard deviations of a share of one half, which has the largest
+	_, ofScans := w.frequentShare()
+	ofReplies := ratio(w.evictedReplies(), sampled) // they are only inferred
+	r.Error = missed * min(math.Hypot(ofSamples, ofScans)+ofReplies, 1)
 	if r.Outcomes.Evicted > 0 {
 		r.EvictedAfter = &api.Ages{P50Seconds: w.evictedAfter.quantile(0.5), P90Seconds: w.evictedAfter.quantile(0.9)}
 	}
 	if r.Outcomes.ChangedPrefix > 0 {
 		r.DivergesAt = new(uint64(w.divergesAt.quantile(0.5)) * uint64(m.blockSize))
-		afterChange := missed * ratio(float64(w.AfterChange), float64(w.Scanned))
+		afterChange := missed * ratio(w.Scans.AfterChange, w.Scans.Missed)
 		r.MaybeChanged = min(max(afterChange-r.Outcomes.ChangedPrefix, 0), r.Outcomes.New)
 	}
 
@@ -136,13 +138,18 @@ func (t *tally) evictedReplies() float64 {
 	return min(t.evictedAgain*min(ratio(t.heldReplies, t.heldAgain), maxReplies), t.unseen)
 }
 
+// frequentShare is scans.frequentShare, unless every block is a sample.
+func (t *tally) frequentShare() (share, margin float64) {
+	if sampled := t.rare() + t.frequent; t.variance == 0 && sampled > 0 {
+		return t.frequent / sampled, 0
+	}
+	return t.Scans.frequentShare()
+}
+
 // causes returns the parts of totals.Missed. The scans tell how many of those blocks were frequent, and the samples
 // divide that group and the rest.
 func (t *tally) causes(blind, hybrid bool) (c api.Outcomes) {
-	frequent := ratio(float64(t.Frequent), float64(t.Scanned))
-	if sampled := t.rare() + t.frequent; t.variance == 0 && sampled > 0 { // every block is a sample, but not every query is scanned
-		frequent = t.frequent / sampled
-	}
+	frequent, _ := t.frequentShare()
 	c.Evicted = frequent * ratio(t.frequentEvicted, t.frequent)
 	c.ChangedPrefix = frequent - c.Evicted
 	if t.rare() == 0 {
