@@ -68,23 +68,28 @@ func (x *exchange) receive() (*extprocv3.ProcessingRequest, error) {
 	if err != nil {
 		return nil, err
 	}
+	var data []byte // it grows with what arrives, unless the budget covers it
 	reserves := x.phase == awaitingBody && length > streamWindow
 	if reserves {
 		if refusal := x.request.Body.Reserve(ctx, length, x.requestMode != duplex); refusal != nil {
 			return nil, x.refuse(refusal)
 		}
+		data = make([]byte, 0, length)
 	}
-	data := make([]byte, length)
-	for part := range slices.Chunk(data, maxRead) {
-		frames, err := reader.Read(len(part))
+	for len(data) < length {
+		part := min(length-len(data), maxRead)
+		frames, err := reader.Read(part)
 		if errors.Is(err, io.EOF) {
 			return nil, errTruncated
 		} else if err != nil {
 			return nil, err
 		}
-		frames.CopyTo(part)
+		data = slices.Grow(data, part)
+		for _, frame := range frames {
+			data = append(data, frame.ReadOnlyData()...)
+		}
 		frames.Free()
-		if reserves && !x.request.Body.Arriving(len(part)) {
+		if reserves && !x.request.Body.Arriving(part) {
 			return nil, x.refuse(budget.ErrSlowBody)
 		}
 	}
