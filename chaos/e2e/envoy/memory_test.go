@@ -125,7 +125,9 @@ func TestQueueOfUploadsWithoutALengthAddsNoMemory(t *testing.T) {
 
 // Envoy sends up to its whole buffer in one message.
 func TestWaitingBodiesStayWithTheGateway(t *testing.T) {
-	bodyOf := func(bytes int) string { return `{"model":"m","prompt":[1],"user":"` + strings.Repeat("x", bytes) + `"}` }
+	bodyOf := func(bytes int) string {
+		return `{"model":"m","prompt":[1],"user":"` + strings.Repeat("x", bytes) + `"}`
+	}
 	t.Run("streamed", func(t *testing.T) {
 		f := startFrontEnd(t, "picker", nil)
 		for range 3 {
