@@ -306,6 +306,32 @@ func TestTierWithoutRemovalsIsInDoubt(t *testing.T) {
 	})
 }
 
+func TestDoubtPrecedesTheDroppedBlocks(t *testing.T) {
+	for commit, markedFirst := range map[time.Duration]bool{20 * time.Millisecond: true, 120 * time.Millisecond: true, time.Minute: false} {
+		run(t, nil, func(w *world) {
+			e := w.engine("e1", true)
+			w.register("w1", e)
+			e.publish(batch(store("", "abcd")))
+			w.wantDoubts("stored", 0)
+			w.mu.Lock()
+			w.delay = commit
+			w.mu.Unlock()
+			go w.m.LimitCaches(w.t.Context(), 0, nil)
+			var marked, waited time.Duration
+			for ; w.scores(tokens("abcd"), "", "")[catalog.Holder{Worker: "w1"}] == 4 && waited < time.Second; waited += time.Millisecond {
+				if w.doubts() == catalog.DoubtMemoryLimit {
+					marked += time.Millisecond
+				}
+				w.wait(time.Millisecond)
+			}
+			if waited > budget.LimitPeriod || (marked >= commitSpreads-time.Millisecond) != markedFirst {
+				t.Errorf("with commits of %v, the blocks went after %v, of which %v were marked", commit, waited, marked)
+			}
+			w.wait(commit)
+		})
+	}
+}
+
 func TestWronglyCountedCopiesExceedTheCapacity(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)

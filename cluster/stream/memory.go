@@ -6,12 +6,15 @@ import (
 	"math"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/budget"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/indexer/losses"
 	"github.com/kvcluster/kvcluster/shard/catalog"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -19,6 +22,8 @@ const (
 	visitBlocks = 1 << 20
 	// visitTimeout limits the wait of visitSlots for the loops.
 	visitTimeout = 5 * time.Second
+	// commitSpreads is how much later than this node the other members may apply a commit.
+	commitSpreads = 50 * time.Millisecond
 )
 
 // Usage returns the node's memory as KeepBudget last measured it.
@@ -138,17 +143,54 @@ func (m *Manager) LimitDeadCaches(ctx context.Context, blocks uint64, in func(in
 	m.limitCaches(ctx, deadRank, blocks, in)
 }
 
+// limitCaches drops a rank's blocks only after its doubt, because frames reach the replicas sooner than a commit does.
 func (m *Manager) limitCaches(ctx context.Context, of func(*slot) bool, blocks uint64, in func(indexer.PartitionID) bool) {
-	m.visitSlots(ctx, func(sl *slot) (changed bool) {
-		if !of(sl) {
-			return false
-		}
+	exceeds := func(sl *slot) bool { return of(sl) && sl.Size(in) > blocks }
+	shed := func(sl *slot) (dropped bool) {
 		size := sl.Size(in)
-		return size > blocks && sl.shed(float64(size-blocks)/float64(size), in)
+		return of(sl) && size > blocks && sl.shed(float64(size-blocks)/float64(size), in)
+	}
+	var postponed atomic.Bool
+	m.visitSlots(ctx, func(sl *slot) (changed bool) {
+		if !sl.dropsUnmarked() || !exceeds(sl) || budget.Outrun(m.cfg.Process) {
+			return shed(sl)
+		}
+		sl.Doubts.Raise(catalog.DoubtMemoryLimit, indexer.AllTiers.Mask())
+		sl.tickDoubts(sl.src.loop.tl.Now())
+		postponed.Store(true)
+		return true
 	})
+	if postponed.Load() {
+		m.awaitMemoryDoubts(ctx)
+		m.visitSlots(ctx, shed)
+	}
 	ctx, cancel := context.WithTimeout(ctx, budget.LimitPeriod)
 	defer cancel()
 	_ = m.Flush(ctx) // an owner may be dead
+}
+
+// dropsUnmarked reports whether shed would lose blocks that no doubt in the catalog covers. Expiring blocks are no loss,
+// and the doubts of a pool follow from its inventory.
+func (sl *slot) dropsUnmarked() bool {
+	drops := sl.Phase == ingest.SlotActive && !sl.src.hand.phase.Buffers() && !sl.Expires && sl.pool == nil
+	return drops && sl.Reg.Reported&catalog.DoubtMemoryLimit == 0 && sl.src.loop.m.deps.commitsDoubts()
+}
+
+// awaitMemoryDoubts waits until the members have the slots' doubts, for at most budget.LimitPeriod. Memory goes first.
+func (m *Manager) awaitMemoryDoubts(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, budget.LimitPeriod)
+	defer cancel()
+	committed := false
+	for !budget.Outrun(m.cfg.Process) && transport.Sleep(ctx, commitSpreads) == nil && !committed {
+		var missing atomic.Bool
+		m.visitSlots(ctx, func(sl *slot) (changed bool) {
+			if sl.Doubts.Has(catalog.DoubtMemoryLimit) && sl.dropsUnmarked() {
+				missing.Store(true)
+			}
+			return false
+		})
+		committed = !missing.Load()
+	}
 }
 
 func (sl *slot) shed(share float64, in func(indexer.PartitionID) bool) (dropped bool) {
