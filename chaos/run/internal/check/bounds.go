@@ -1,6 +1,7 @@
 package check
 
 import (
+	"cmp"
 	"sort"
 	"time"
 )
@@ -19,9 +20,9 @@ const (
 	ReturnLimit = 10 * time.Minute
 	// RefillLimit replaces it after blocks were dropped, because healing then pauses for a minute.
 	RefillLimit = 2 * time.Minute
-	// SlowLimit bounds the time for which a slow node affects the others. HandoverLimit is added if it ingests a stream
+	// slowLimit bounds the time for which a slow node affects the others. handoverLimit is added if it ingests a stream
 	// without replay.
-	SlowLimit, HandoverLimit = 30 * time.Second, 70 * time.Second
+	slowLimit, handoverLimit = 30 * time.Second, 70 * time.Second
 	// Calm is how long a cluster must be whole and exact to count as recovered.
 	Calm = 2 * time.Second
 )
@@ -67,4 +68,23 @@ func oldest(h *History, r *Response, f *Fault) time.Duration {
 		from = min(from, max(before(h, f.Start, transit), from-staleness[f.Effect]))
 	}
 	return from
+}
+
+// SlowLimit returns for how long a node may affect the others after it began to be slow, by the listings so far. It may
+// get a spare worker meanwhile, and may be too slow to report its streams. Any other node reports one within Calm.
+func (h *History) SlowLimit(slow string, began time.Duration) time.Duration {
+	since := map[string]time.Duration{} // by worker
+	for _, l := range h.Listings {
+		for worker, node := range l.WithoutReplay {
+			if l.Done < began || node != slow && node != "" {
+				delete(since, worker)
+				continue
+			}
+			since[worker] = cmp.Or(since[worker], l.Done)
+			if node == slow || l.Done-since[worker] >= Calm {
+				return slowLimit + handoverLimit
+			}
+		}
+	}
+	return slowLimit
 }

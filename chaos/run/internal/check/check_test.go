@@ -351,3 +351,24 @@ func TestSavedHistoryGetsTheSameVerdict(t *testing.T) {
 		t.Error("a history with an unknown prompt was loaded")
 	}
 }
+
+func TestSlowLimitFollowsTheStreamsWithoutReplay(t *testing.T) {
+	for name, c := range map[string]struct {
+		nodes []string // of one worker, two seconds apart; the fault begins after the first
+		want  time.Duration
+	}{
+		"on another node":         {[]string{"n2", "n2", "n2"}, 30 * sec},
+		"moved before the fault":  {[]string{"n1", "n2", "n2"}, 30 * sec},
+		"on the slow node":        {[]string{"n1", "n1", "n2"}, 100 * sec},
+		"new on another node":     {[]string{"", "", "n2"}, 30 * sec},
+		"new, and never reported": {[]string{"n2", "", ""}, 100 * sec},
+	} {
+		var h History
+		for i, node := range c.nodes {
+			h.Listings = append(h.Listings, Listing{Done: time.Duration(2*i) * sec, WithoutReplay: map[string]string{"w": node}})
+		}
+		if got := h.SlowLimit("n1", sec); got != c.want {
+			t.Errorf("%s: %v, want %v", name, got, c.want)
+		}
+	}
+}

@@ -105,6 +105,8 @@ type Listing struct {
 	Workers []string
 	Cleared []string `json:",omitempty"` // workers with the warning events_lost
 	Dropped []string `json:",omitempty"` // workers with the warning memory_limit
+	// WithoutReplay has the ingest node of each worker that cannot fail over, or "" if that node has not reported.
+	WithoutReplay map[string]string `json:",omitempty"`
 }
 
 // Registration is one call of /register or /unregister for a spare worker.

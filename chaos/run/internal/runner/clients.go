@@ -105,7 +105,7 @@ func (t *traffic) status(ctx context.Context, n *target) {
 }
 
 func (t *traffic) list(ctx context.Context, n *target, audit bool) error {
-	l := check.Listing{Sent: t.Now(), Node: n.Name, Audit: audit}
+	l := check.Listing{Sent: t.Now(), Node: n.Name, Audit: audit, WithoutReplay: map[string]string{}}
 	workers, err := n.client.Workers(ctx)
 	if err != nil {
 		return fmt.Errorf("list the workers of %s: %w", n.Name, err)
@@ -113,6 +113,9 @@ func (t *traffic) list(ctx context.Context, n *target, audit bool) error {
 	l.Done = t.Now()
 	for _, w := range workers {
 		l.Workers = append(l.Workers, string(w.Instance))
+		if rank := w.Listeners["0"]; rank.Replay == "" {
+			l.WithoutReplay[string(w.Instance)] = rank.Reader
+		}
 		if slices.Contains(w.Listeners["0"].WarningKinds, "memory_limit") {
 			l.Dropped = append(l.Dropped, string(w.Instance))
 		}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/run/internal/check"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
@@ -32,16 +31,11 @@ func (t *trial) shortage(read func() (float64, error)) (float64, error) {
 
 // whileImpaired injects a fault that stays until the other nodes have recovered, which must take no longer than documented.
 func (t *trial) whileImpaired(n *node, inject func() error) error {
-	limit := check.SlowLimit
-	handsOver, err := t.traffic.IngestsWithoutReplay(t.ctx, n.name)
-	if handsOver {
-		limit += check.HandoverLimit
-	}
 	began := t.traffic.Now()
-	if err = errors.Join(err, inject()); err != nil {
+	if err := inject(); err != nil {
 		return err
 	}
-	return t.traffic.AwaitRecoveryBeside(t.ctx, n.name, began, pastImpairedBound, limit)
+	return t.traffic.AwaitRecoveryBeside(t.ctx, n.name, began, pastImpairedBound)
 }
 
 // slowCard gives a node less bandwidth than it uses.

@@ -83,23 +83,23 @@ func (t *traffic) noQuarantine() error {
 
 // AwaitRecoveryBeside waits until all nodes but a slow one have been exact for check.Calm. Their responses count from
 // notBefore after the fault began.
-func (t *traffic) AwaitRecoveryBeside(ctx context.Context, slow string, began, notBefore, limit time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, began+limit+check.Calm-t.Now())
-	defer cancel()
-	err := pollUntilDone(ctx, func() error {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		from := t.Now() - check.Calm
-		if from < began+notBefore {
-			return errors.New("the fault has just begun")
+func (t *traffic) AwaitRecoveryBeside(ctx context.Context, slow string, began, notBefore time.Duration) error {
+	for wait := began + notBefore + check.Calm - t.Now(); ; wait = pollEvery {
+		if err := transport.Sleep(ctx, wait); err != nil {
+			return err
 		}
+		t.mu.Lock()
+		from := t.Now() - check.Calm
 		_, err := t.exactSince(from, slow)
-		return err
-	})
-	if err != nil {
-		return fmt.Errorf("%s still affects the others after %v: %w", slow, limit, err)
+		limit := t.h.SlowLimit(slow, began)
+		t.mu.Unlock()
+		switch {
+		case err == nil:
+			return nil
+		case from >= began+limit:
+			return fmt.Errorf("%s still affects the others after %v: %w", slow, limit.Round(time.Second), err)
+		}
 	}
-	return nil
 }
 
 // exactSince checks the responses of all nodes but one, and returns the nodes that were ready. The caller holds t.mu.
@@ -114,19 +114,6 @@ func (t *traffic) exactSince(from time.Duration, except string) (responded map[s
 		}
 	}
 	return responded, nil
-}
-
-// IngestsWithoutReplay reports whether a node reads an engine that cannot replay.
-func (t *traffic) IngestsWithoutReplay(ctx context.Context, node string) (bool, error) {
-	for _, w := range t.h.Workers {
-		if w.Buffer > 0 {
-			continue
-		}
-		if reader, err := t.Reader(ctx, w.Name); err != nil || reader == node {
-			return err == nil, err
-		}
-	}
-	return false, nil
 }
 
 // pollUntilDone calls try until it succeeds. When ctx ends, it returns the last error that ctx did not cause.
