@@ -24,6 +24,8 @@ const (
 	visitTimeout = 5 * time.Second
 	// commitSpreads is how much later than this node the other members may apply a commit.
 	commitSpreads = 50 * time.Millisecond
+	// doubtPoll is how often a postponed drop is tried again.
+	doubtPoll = 10 * time.Millisecond
 )
 
 // Usage returns the node's memory as KeepBudget last measured it.
@@ -143,54 +145,55 @@ func (m *Manager) LimitDeadCaches(ctx context.Context, blocks uint64, in func(in
 	m.limitCaches(ctx, deadRank, blocks, in)
 }
 
-// limitCaches drops a rank's blocks only after its doubt, because frames reach the replicas sooner than a commit does.
 func (m *Manager) limitCaches(ctx context.Context, of func(*slot) bool, blocks uint64, in func(indexer.PartitionID) bool) {
-	exceeds := func(sl *slot) bool { return of(sl) && sl.Size(in) > blocks }
-	shed := func(sl *slot) (dropped bool) {
-		size := sl.Size(in)
-		return of(sl) && size > blocks && sl.shed(float64(size-blocks)/float64(size), in)
+	limit := func(of func(*slot) bool) (postponed bool) {
+		var waits atomic.Bool
+		m.visitSlots(ctx, func(sl *slot) (changed bool) {
+			if !of(sl) {
+				return false
+			}
+			size := sl.Size(in)
+			if size <= blocks {
+				sl.dropFrom = time.Time{}
+				return false
+			}
+			if sl.awaitsMemoryDoubt() {
+				waits.Store(true)
+				return false
+			}
+			return sl.shed(float64(size-blocks)/float64(size), in)
+		})
+		return waits.Load()
 	}
-	var postponed atomic.Bool
-	m.visitSlots(ctx, func(sl *slot) (changed bool) {
-		if !sl.dropsUnmarked() || !exceeds(sl) || budget.Outrun(m.cfg.Process) {
-			return shed(sl)
-		}
-		sl.Doubts.Raise(catalog.DoubtMemoryLimit, indexer.AllTiers.Mask())
-		sl.tickDoubts(sl.src.loop.tl.Now())
-		postponed.Store(true)
-		return true
-	})
-	if postponed.Load() {
-		m.awaitMemoryDoubts(ctx)
-		m.visitSlots(ctx, shed)
+	wasPostponed := func(sl *slot) bool { return of(sl) && !sl.dropFrom.IsZero() }
+	for waits := limit(of); waits && transport.Sleep(ctx, doubtPoll) == nil; {
+		waits = limit(wasPostponed)
 	}
 	ctx, cancel := context.WithTimeout(ctx, budget.LimitPeriod)
 	defer cancel()
 	_ = m.Flush(ctx) // an owner may be dead
 }
 
-// dropsUnmarked reports whether shed would lose blocks that no doubt in the catalog covers. Expiring blocks are no loss,
-// and the doubts of a pool follow from its inventory.
-func (sl *slot) dropsUnmarked() bool {
-	drops := sl.Phase == ingest.SlotActive && !sl.src.hand.phase.Buffers() && !sl.Expires && sl.pool == nil
-	return drops && sl.Reg.Reported&catalog.DoubtMemoryLimit == 0 && sl.src.loop.m.deps.commitsDoubts()
-}
-
-// awaitMemoryDoubts waits until the members have the slots' doubts, for at most budget.LimitPeriod. Memory goes first.
-func (m *Manager) awaitMemoryDoubts(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, budget.LimitPeriod)
-	defer cancel()
-	committed := false
-	for !budget.Outrun(m.cfg.Process) && transport.Sleep(ctx, commitSpreads) == nil && !committed {
-		var missing atomic.Bool
-		m.visitSlots(ctx, func(sl *slot) (changed bool) {
-			if sl.Doubts.Has(catalog.DoubtMemoryLimit) && sl.dropsUnmarked() {
-				missing.Store(true)
-			}
-			return false
-		})
-		committed = !missing.Load()
+// awaitsMemoryDoubt raises the doubt ahead of a slot's first drop, because frames reach the replicas sooner than a
+// commit reaches the members. It returns true until they have it, but at most for budget.LimitPeriod.
+// Expiring blocks are no loss, and the doubts of a pool follow from its inventory.
+func (sl *slot) awaitsMemoryDoubt() bool {
+	l := sl.src.loop
+	now := l.tl.Now()
+	losesBlocks := sl.Phase == ingest.SlotActive && !sl.src.hand.phase.Buffers() && !sl.Expires && sl.pool == nil
+	isFirst := sl.dropFrom.IsZero() && !sl.Doubts.Has(catalog.DoubtMemoryLimit)
+	if losesBlocks && isFirst && l.m.deps.commitsDoubts() {
+		sl.dropFrom = now.Add(budget.LimitPeriod)
+		sl.Doubts.Raise(catalog.DoubtMemoryLimit, indexer.AllTiers.Mask())
+		sl.tickDoubts(now)
 	}
+	if spread := now.Add(commitSpreads); sl.Reg.Reported&catalog.DoubtMemoryLimit != 0 && spread.Before(sl.dropFrom) {
+		sl.dropFrom = spread
+	}
+	if !now.Before(sl.dropFrom) {
+		sl.dropFrom = time.Time{}
+	}
+	return !sl.dropFrom.IsZero()
 }
 
 func (sl *slot) shed(share float64, in func(indexer.PartitionID) bool) (dropped bool) {

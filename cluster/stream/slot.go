@@ -46,6 +46,8 @@ type incarnation struct {
 	// catchUpApplied is the appliedBarrier from when the slot caught up after a failover. currentApplied is
 	// the one from when its stream became current again. Each is nil while that condition does not hold.
 	catchUpApplied, currentApplied func() bool
+
+	dropFrom time.Time // when a postponed drop may begin; zero = there is none
 }
 
 func newSlot(s *source, rank uint32) *slot {
