@@ -347,6 +347,23 @@ func TestWronglyCountedCopiesExceedTheCapacity(t *testing.T) {
 	})
 }
 
+// Such a worker does not heal, so only its next dump brings a prefix back that stays in use.
+func TestDoubtOfADynamoWorkerLastsUntilItsDump(t *testing.T) {
+	runDynamo(t, func(f *dynamoFleet) {
+		d := f.start(1, 0, cached(indexer.Device, 1, 0, 5))
+		f.wantDoubts("loaded", 0)
+		f.m.shedShare(1)
+		f.wantDoubts("dropped", catalog.DoubtMemoryLimit)
+		d.publish(cached(indexer.Device, 2, 0, 8))
+		d.publish(evicted(indexer.Device, 2, 0, 8))
+		f.wantDoubts("other blocks were evicted", catalog.DoubtMemoryLimit)
+		d.want(1, 0)
+		f.wait(time.Minute)
+		d.want(1, 5)
+		f.wantDoubts("dumped", 0)
+	})
+}
+
 func TestDumpEndsTheDoubtsOfADynamoWorker(t *testing.T) {
 	runDynamo(t, func(f *dynamoFleet) {
 		d := f.start(1, 0, cached(indexer.Device, 1, 0, 5))

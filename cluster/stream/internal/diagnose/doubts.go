@@ -82,7 +82,7 @@ func (r *Rank) DoubtsLinger() bool { return !r.endedAt.IsZero() }
 func (r *Rank) currentDoubts(canReplay bool) catalog.Doubts {
 	ledger := &r.Doubts
 	stats := r.Tr.Stats()
-	r.reviewMissedStores(stats.Orphans)
+	r.reviewMissedStores(stats.Orphans, canReplay)
 	ledger.Set(catalog.DoubtJoining, r.Unheard(canReplay))
 	ledger.Set(catalog.DoubtDegraded, r.Degraded != "")
 	r.Events.ReviewDoubts(&stats)
@@ -101,7 +101,7 @@ func (r *Rank) Unheard(canReplay bool) bool {
 	return !st.Cursor.Set && (!canReplay || st.ReplayFails())
 }
 
-func (r *Rank) reviewMissedStores(orphans uint64) {
+func (r *Rank) reviewMissedStores(orphans uint64, canReplay bool) {
 	ledger := &r.Doubts
 	missed := (r.MissedBatches() || r.Short() && !r.Emptied) && !r.Listed
 	switch known := r.missedIn == r.Reg.Incarnation; {
@@ -114,7 +114,11 @@ func (r *Rank) reviewMissedStores(orphans uint64) {
 	}
 	// An orphan's ancestors are on the device, and not in the index.
 	healing := orphans > 0 && r.Events.Heal.Active() && !r.Inheriting()
+	// Only a dump brings a Dynamo worker's dropped blocks back. If none can come, orphans show that they are still in use.
+	stillLacks := r.Lacks && (canReplay || orphans > 0)
 	switch {
+	case stillLacks && ledger.Has(catalog.DoubtMemoryLimit):
+		ledger.Raise(catalog.DoubtMemoryLimit, indexer.AllTiers.Mask())
 	case !healing || r.Reg.IsPool():
 	case ledger.Has(catalog.DoubtMemoryLimit):
 		ledger.Raise(catalog.DoubtMemoryLimit, indexer.Device.Mask())
