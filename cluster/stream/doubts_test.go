@@ -2,6 +2,7 @@ package stream
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -328,6 +329,35 @@ func TestDoubtPrecedesTheDroppedBlocks(t *testing.T) {
 				t.Errorf("with commits of %v, the blocks went after %v, of which %v were marked", commit, waited, marked)
 			}
 			w.wait(commit)
+		})
+	}
+}
+
+func TestPostponedDrop(t *testing.T) {
+	nowhere := func(indexer.PartitionID) bool { return false }
+	for name, c := range map[string]struct {
+		meanwhile func(w *world, e *mockEngine, cancel func())
+		doubts    catalog.Doubts
+	}{
+		"outlasts another call":       {func(w *world, _ *mockEngine, _ func()) { w.m.LimitCaches(w.t.Context(), 0, nowhere) }, catalog.DoubtMemoryLimit},
+		"outlasts its caller":         {func(_ *world, _ *mockEngine, cancel func()) { cancel() }, catalog.DoubtMemoryLimit},
+		"leaves no doubt if unneeded": {func(_ *world, e *mockEngine, _ func()) { e.publish(batch(remove("abcd"))) }, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, nil, func(w *world) {
+				e := w.engine("e1", true)
+				w.register("w1", e)
+				e.publish(batch(store("", "abcd")))
+				w.wantDoubts("stored", 0)
+				ctx, cancel := context.WithCancel(w.t.Context())
+				defer cancel()
+				go w.m.LimitCaches(ctx, 3, nil)
+				w.wait(5 * time.Millisecond)
+				c.meanwhile(w, e, cancel)
+				w.wait(2 * visitTimeout)
+				w.want("abcd", 3)
+				w.wantDoubts("afterwards", c.doubts)
+			})
 		})
 	}
 }

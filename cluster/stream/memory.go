@@ -146,54 +146,52 @@ func (m *Manager) LimitDeadCaches(ctx context.Context, blocks uint64, in func(in
 }
 
 func (m *Manager) limitCaches(ctx context.Context, of func(*slot) bool, blocks uint64, in func(indexer.PartitionID) bool) {
-	limit := func(of func(*slot) bool) (postponed bool) {
-		var waits atomic.Bool
-		m.visitSlots(ctx, func(sl *slot) (changed bool) {
-			if !of(sl) {
-				return false
-			}
-			size := sl.Size(in)
-			if size <= blocks {
-				sl.dropFrom = time.Time{}
-				return false
-			}
-			if sl.awaitsMemoryDoubt() {
-				waits.Store(true)
-				return false
-			}
-			return sl.shed(float64(size-blocks)/float64(size), in)
+	var postponed sync.Map // of *slot
+	var waiting atomic.Int64
+	limit := func(sl *slot) (dropped bool) {
+		size := sl.Size(in)
+		if size > blocks && sl.awaitsMemoryDoubt() {
+			postponed.Store(sl, true)
+			waiting.Add(1)
+			return false
+		}
+		return size > blocks && sl.shed(float64(size-blocks)/float64(size), in)
+	}
+	m.visitSlots(ctx, func(sl *slot) (changed bool) { return of(sl) && limit(sl) })
+
+	// The node needs the memory even if its caller has stopped waiting.
+	retrying, stop := context.WithTimeout(context.WithoutCancel(ctx), visitTimeout)
+	defer stop()
+	for waiting.Swap(0) > 0 && transport.Sleep(retrying, doubtPoll) == nil {
+		m.visitSlots(retrying, func(sl *slot) (changed bool) {
+			_, waits := postponed.LoadAndDelete(sl)
+			return waits && limit(sl)
 		})
-		return waits.Load()
 	}
-	wasPostponed := func(sl *slot) bool { return of(sl) && !sl.dropFrom.IsZero() }
-	for waits := limit(of); waits && transport.Sleep(ctx, doubtPoll) == nil; {
-		waits = limit(wasPostponed)
-	}
+
 	ctx, cancel := context.WithTimeout(ctx, budget.LimitPeriod)
 	defer cancel()
 	_ = m.Flush(ctx) // an owner may be dead
 }
 
-// awaitsMemoryDoubt raises the doubt ahead of a slot's first drop, because frames reach the replicas sooner than a
+// awaitsMemoryDoubt states the doubt ahead of a slot's first drop, because frames reach the replicas sooner than a
 // commit reaches the members. It returns true until they have it, but at most for budget.LimitPeriod.
 // Expiring blocks are no loss, and the doubts of a pool follow from its inventory.
 func (sl *slot) awaitsMemoryDoubt() bool {
 	l := sl.src.loop
 	now := l.tl.Now()
 	losesBlocks := sl.Phase == ingest.SlotActive && !sl.src.hand.phase.Buffers() && !sl.Expires && sl.pool == nil
-	isFirst := sl.dropFrom.IsZero() && !sl.Doubts.Has(catalog.DoubtMemoryLimit)
-	if losesBlocks && isFirst && l.m.deps.commitsDoubts() {
+	if losesBlocks && !sl.Doubts.Has(catalog.DoubtMemoryLimit) && l.m.deps.commitsDoubts() {
 		sl.dropFrom = now.Add(budget.LimitPeriod)
-		sl.Doubts.Raise(catalog.DoubtMemoryLimit, indexer.AllTiers.Mask())
+		sl.Doubts.Set(catalog.DoubtMemoryLimit, true)
 		sl.tickDoubts(now)
+		// A drop raises the doubt anew, but evictions may make it needless.
+		l.tl.AfterFunc(visitTimeout, func() { sl.Doubts.Withdraw(catalog.DoubtMemoryLimit) })
 	}
 	if spread := now.Add(commitSpreads); sl.Reg.Reported&catalog.DoubtMemoryLimit != 0 && spread.Before(sl.dropFrom) {
 		sl.dropFrom = spread
 	}
-	if !now.Before(sl.dropFrom) {
-		sl.dropFrom = time.Time{}
-	}
-	return !sl.dropFrom.IsZero()
+	return now.Before(sl.dropFrom)
 }
 
 func (sl *slot) shed(share float64, in func(indexer.PartitionID) bool) (dropped bool) {

@@ -47,7 +47,7 @@ type incarnation struct {
 	// the one from when its stream became current again. Each is nil while that condition does not hold.
 	catchUpApplied, currentApplied func() bool
 
-	dropFrom time.Time // when a postponed drop may begin; zero = there is none
+	dropFrom time.Time // no blocks are dropped before; see awaitsMemoryDoubt
 }
 
 func newSlot(s *source, rank uint32) *slot {

@@ -75,6 +75,9 @@ func oldest(h *History, r *Response, f *Fault) time.Duration {
 func (h *History) SlowLimit(slow string, began time.Duration) time.Duration {
 	since := map[string]time.Duration{} // by worker
 	for _, l := range h.Listings {
+		if l.Node == slow { // it may lack the reports of healthy nodes
+			continue
+		}
 		for worker, node := range l.WithoutReplay {
 			if l.Done < began || node != slow && node != "" {
 				delete(since, worker)
