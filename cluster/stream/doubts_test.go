@@ -333,6 +333,24 @@ func TestDoubtPrecedesTheDroppedBlocks(t *testing.T) {
 	}
 }
 
+// A prefix that stays in use outlasts the doubt. Its next orphan shows that it was dropped, not that events were lost.
+func TestDroppedPrefixRenewsTheMemoryDoubt(t *testing.T) {
+	run(t, nil, func(w *world) {
+		withHealer(w, func(w *world, _ func(Prompt)) {
+			e := w.engine("e1", true)
+			w.register("w1", e)
+			e.publish(batch(store("", "abcd")))
+			w.wantDoubts("stored", 0)
+			w.m.shedShare(1)
+			w.wantDoubts("dropped", catalog.DoubtMemoryLimit)
+			w.replaceCache(e, "")
+			w.wantDoubts("other blocks were evicted", 0)
+			e.publish(batch(fullStore("abcd", "e")))
+			w.wantDoubts("continued", catalog.DoubtMemoryLimit)
+		})
+	})
+}
+
 func TestPostponedDrop(t *testing.T) {
 	nowhere := func(indexer.PartitionID) bool { return false }
 	for name, c := range map[string]struct {

@@ -47,7 +47,7 @@ func (r *Rank) listed() bool { return r.Dumps || r.Listed }
 func (r *Rank) ReviewDoubts(canReplay bool, now time.Time) catalog.Doubts {
 	d := catalog.DoubtJoining
 	if r.Phase.Writes() && r.Tr != nil {
-		d = r.currentDoubts(canReplay)
+		d = r.currentDoubts(canReplay, now)
 	}
 	if r.Loading() { // the dump has ended them, but is not applied yet
 		d |= r.lingering
@@ -79,10 +79,10 @@ func (h *doubtHistory) linger(d catalog.Doubts, now time.Time) catalog.Doubts {
 // DoubtsLinger reports whether ReviewDoubts will soon end a doubt.
 func (r *Rank) DoubtsLinger() bool { return !r.endedAt.IsZero() }
 
-func (r *Rank) currentDoubts(canReplay bool) catalog.Doubts {
+func (r *Rank) currentDoubts(canReplay bool, now time.Time) catalog.Doubts {
 	ledger := &r.Doubts
 	stats := r.Tr.Stats()
-	r.reviewMissedStores(stats.Orphans, canReplay)
+	r.reviewMissedStores(stats.Orphans, canReplay, now)
 	ledger.Set(catalog.DoubtJoining, r.Unheard(canReplay))
 	ledger.Set(catalog.DoubtDegraded, r.Degraded != "")
 	r.Events.ReviewDoubts(&stats)
@@ -101,7 +101,7 @@ func (r *Rank) Unheard(canReplay bool) bool {
 	return !st.Cursor.Set && (!canReplay || st.ReplayFails())
 }
 
-func (r *Rank) reviewMissedStores(orphans uint64, canReplay bool) {
+func (r *Rank) reviewMissedStores(orphans uint64, canReplay bool, now time.Time) {
 	ledger := &r.Doubts
 	missed := (r.MissedBatches() || r.Short() && !r.Emptied) && !r.Listed
 	switch known := r.missedIn == r.Reg.Incarnation; {
@@ -116,11 +116,12 @@ func (r *Rank) reviewMissedStores(orphans uint64, canReplay bool) {
 	healing := orphans > 0 && r.Events.Heal.Active() && !r.Inheriting()
 	// Only a dump brings a Dynamo worker's dropped blocks back. If none can come, orphans show that they are still in use.
 	stillLacks := r.Lacks && (canReplay || orphans > 0)
+	droppedLately := now.Sub(r.ShedAt) < ReportedFor && !ledger.Has(catalog.DoubtMissedStores)
 	switch {
 	case stillLacks && ledger.Has(catalog.DoubtMemoryLimit):
 		ledger.Raise(catalog.DoubtMemoryLimit, indexer.AllTiers.Mask())
 	case !healing || r.Reg.IsPool():
-	case ledger.Has(catalog.DoubtMemoryLimit):
+	case ledger.Has(catalog.DoubtMemoryLimit), droppedLately:
 		ledger.Raise(catalog.DoubtMemoryLimit, indexer.Device.Mask())
 	default:
 		ledger.Raise(catalog.DoubtMissedStores, indexer.Device.Mask())
