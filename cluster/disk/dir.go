@@ -33,13 +33,18 @@ type Dir struct {
 	log  *slog.Logger // immutable
 	lock *os.File     // holds the flock; set by open and closed by Close
 
-	// mu guards the fields in it, and serializes writes of identity.json and peers.json.
+	// peers serializes writes of peers.json. They do not hold mu, because the status needs it while the disk hangs.
+	// The lock order is peers, then mu.
+	peers struct {
+		sync.Mutex
+		saved string // the content that this process last wrote
+	}
+	// mu guards the fields in it, and serializes writes of identity.json.
 	mu struct {
 		sync.Mutex
 		id      Identity // as stored in identity.json
 		stores  *stores  // nil before Stores and after Close
 		closed  bool     // Close has been called
-		peers   string   // the content that this process last wrote to peers.json
 		damaged []string // IDs of the damaged Raft snapshots that Stores skipped
 	}
 	format atomic.Int64 // the format in identity.json; after Open it changes only under mu
@@ -195,6 +200,8 @@ func (f *Dir) Dir() string { return f.cfg.Dir }
 
 // Close closes the stores and unlocks the directory. Raft must have stopped using the stores.
 func (f *Dir) Close() error {
+	f.peers.Lock()
+	defer f.peers.Unlock()
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.mu.closed {

@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -312,6 +313,28 @@ func TestIdentityMayBeReformatted(t *testing.T) {
 	}
 	if got := mustOpen(t, cfg).Identity(); got != id {
 		t.Errorf("identity %+v, want %+v", got, id)
+	}
+}
+
+// The status reads the directory's state, and must be able to report a disk that hangs.
+func TestHungWriteOfThePeersBlocksNoReader(t *testing.T) {
+	f := mustOpen(t, smallConfig(t.TempDir()))
+	pipe := f.path(peersFile) + ".tmp"
+	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	go f.SavePeers([]string{strings.Repeat("x", 2<<20)}) // more than a pipe holds
+	reader, err := os.Open(pipe)                         // returns once the write has begun
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reader.Close()
+	read := make(chan string, 1)
+	go func() { read <- f.Identity().Name + f.DamagedSnapshot() }()
+	select {
+	case <-read:
+	case <-time.After(10 * time.Second):
+		t.Error("the readers wait for the write")
 	}
 }
 

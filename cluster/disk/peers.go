@@ -35,17 +35,20 @@ func (f *Dir) SavePeers(addrs []string) error {
 	if err != nil {
 		return err
 	}
+	f.peers.Lock()
+	defer f.peers.Unlock()
 	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.mu.closed {
+	closed := f.mu.closed
+	f.mu.Unlock()
+	if closed {
 		return ErrClosed
 	}
-	if f.mu.peers == string(raw) {
+	if f.peers.saved == string(raw) {
 		return nil
 	}
 	if err := ReplaceFile(f.path(peersFile), raw); err != nil {
 		return f.explain(err, "be written")
 	}
-	f.mu.peers = string(raw)
+	f.peers.saved = string(raw)
 	return nil
 }
