@@ -128,5 +128,5 @@ func (p *process) doubts(e *engine) catalog.Doubts {
 	if !ok {
 		return 0
 	}
-	return p.member.UncommittedDoubts().Doubts(worker.Group, &worker.Ranks[0])
+	return worker.Group.Doubts(&worker.Ranks[0])
 }

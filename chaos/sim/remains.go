@@ -12,7 +12,6 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/cluster/stream"
-	"github.com/kvcluster/kvcluster/indexer"
 )
 
 // This file checks that nothing outlives its cause: no mark, refusal, warning or table entry remains for a node,
@@ -154,9 +153,6 @@ func (n *node) complaints() (found []string) {
 	add(len(cut) > 0, "the cut links %v", cut)
 	for _, x := range m.Control().Members() {
 		add(x.Reason != "" || !m.Alive(x.Name), "the member %s as %s: %s", x.Name, x.Condition, x.Reason)
-	}
-	for _, c := range m.AppendCleared(nil) { // a loss of the engines is reported for ten minutes
-		add(c.Group != indexer.GroupID(n.w.group), "the cleared ranks %+v", c)
 	}
 	return found
 }

@@ -122,7 +122,6 @@ func New(cfg Config, deps Deps) (*Node, error) {
 		newWriter = deps.Spread.Fanout.NewWriter
 	}
 	in := stream.Deps{Network: deps.Network, Log: commands{n}, NewWriter: newWriter, Bigram: n.recordBigram, Traits: n.recordTraits, Logger: deps.Logger}
-	in.Supports = func(protocol int) bool { return n.View().Supports(protocol) }
 	if deps.Spread != nil {
 		in.Failover, in.Cursor, in.Ready = deps.Spread.Failover, deps.Spread.Cursor, deps.Spread.Ready
 		in.AwaitsOwners = deps.Spread.AwaitsOwners

@@ -15,11 +15,6 @@ import (
 // Register adds one rank of a worker. It returns once the catalog has the rank, without waiting for the
 // stream to connect. In a cluster the leader assigns the stream, unless the engines connect to this node.
 func (n *Node) Register(ctx context.Context, r catalog.Registration) error {
-	if r.PoolStandbys != "" { // ModelPath is dropped instead, because users do not choose to send it
-		if err := n.View().RequireProtocol(state.Protocol15, "pool_standbys"); err != nil {
-			return fmt.Errorf("%w: %w", catalog.ErrConflict, err) // not an outage, so not retried
-		}
-	}
 	if err := n.admitRank(ctx, r.Worker, r.Rank); err != nil {
 		return err
 	}
@@ -28,9 +23,6 @@ func (n *Node) Register(ctx context.Context, r catalog.Registration) error {
 
 // Replace gives an incarnation of a rank another registration in one Raft entry. See catalog.Replace.
 func (n *Node) Replace(ctx context.Context, r catalog.Registration, incarnation uint64) error {
-	if err := n.View().RequireProtocol(state.Protocol15, "replacing a rank"); err != nil {
-		return fmt.Errorf("%w: %w", catalog.ErrConflict, err)
-	}
 	return n.proposeRank(ctx, r, incarnation)
 }
 
@@ -89,7 +81,7 @@ func (n *Node) publishRankLimit(ctx context.Context) {
 func (n *Node) changedRankLimit() (_ state.RankLimit, outdated bool) {
 	v, u := n.View(), n.usage()
 	self, isMember := v.Member(n.cfg.Name)
-	if !isMember || u.Budget == 0 || !v.Supports(state.Protocol15) {
+	if !isMember || u.Budget == 0 {
 		return state.RankLimit{}, false
 	}
 	return n.rankLimit(v, u), n.rankHeadroom.Outdated(self.MaxRanks, u, v.Catalog.NumRanks())

@@ -173,7 +173,7 @@ func receivesFrames(v *state.View, name string) bool {
 const (
 	methodCacheSizes  = "ingest.cache_sizes"  // the response has each rank's blocks in 64 bits
 	methodLimitCaches = "ingest.limit_caches" // the argument is in blocks
-	// These are the same for dead workers. Release 1.1 rejects them, so its workers all share one limit.
+	// These are the same for dead workers.
 	methodDeadSizes = "ingest.dead_cache_sizes"
 	methodLimitDead = "ingest.limit_dead_caches"
 	// feederTimeout limits one request. A slower feeder still drops its blocks.

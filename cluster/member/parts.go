@@ -10,9 +10,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/replication/send"
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/snapshot"
-	"github.com/kvcluster/kvcluster/cluster/stream"
 	"github.com/kvcluster/kvcluster/indexer/budget"
-	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
@@ -77,14 +75,6 @@ func (m *Member) Congested() bool { return m.pressureState.Congested() }
 func (m *Member) AppendBacklogs(dst []local.Backlog) []local.Backlog {
 	return m.pressure.AppendBacklogs(dst)
 }
-
-// AppendCleared appends the uncommitted doubts of this node and of the other members.
-func (m *Member) AppendCleared(dst []stream.Cleared) []stream.Cleared {
-	return m.pressure.AppendCleared(dst)
-}
-
-// UncommittedDoubts returns the same doubts by worker, or nil.
-func (m *Member) UncommittedDoubts() *catalog.Uncommitted { return m.pressure.UncommittedDoubts() }
 
 // Delays reports whether a backlog of streams can include the events of one of the workers.
 func (m *Member) Delays(b local.Backlog, workers []string) bool {

@@ -37,7 +37,7 @@ type memberReport struct {
 	Unmeasured bool `msgpack:"Unmeasured,omitempty"`
 	// Stripes is decoded by decodeStripes.
 	Stripes []byte `msgpack:"Stripes,omitempty"`
-	// InSync is set if Stripes was counted while the member's replicas lacked no worker. Release 1.1 never sets it.
+	// InSync is set if Stripes was counted while the member's replicas lacked no worker.
 	InSync bool `msgpack:"InSync,omitempty"`
 	// Load is the result of reporterDeps.Load.
 	Load []byte `msgpack:"Load,omitempty"`

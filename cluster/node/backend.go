@@ -110,7 +110,6 @@ func (*backend) SetReplicas(context.Context, int) error {
 // A standalone node has no peers to lose, and always commits its doubts.
 
 func (*backend) Staleness() (server.Completeness, error) { return server.Completeness{}, nil }
-func (*backend) EventsLost(uint32) api.EventsLost        { return api.EventsLost{} }
 func (*backend) Isolation() (reason, cause string)       { return "", "" }
 func (*backend) CutLinks() []api.CutLink                 { return nil }
 func (*backend) Keepers() (string, []string)             { return "", []string{""} }

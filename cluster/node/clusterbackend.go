@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/control"
@@ -14,7 +13,6 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/replication/send"
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/state"
-	"github.com/kvcluster/kvcluster/cluster/stream"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/server"
@@ -202,26 +200,4 @@ func (b *clusterBackend) CutLinks() (out []api.CutLink) {
 		out = append(out, api.CutLink(c))
 	}
 	return out
-}
-
-// EventsLost implements server.Cluster.
-func (b *clusterBackend) EventsLost(group uint32) api.EventsLost {
-	return eventsLost(b.m.AppendCleared(nil), group)
-}
-
-// eventsLost sums the reports of all ingest loops for one index group.
-func eventsLost(all []stream.Cleared, group uint32) (lost api.EventsLost) {
-	for _, c := range all {
-		if uint32(c.Group) != group {
-			continue
-		}
-		lost.Ranks += c.Ranks
-		for _, worker := range c.Workers {
-			if len(lost.Instances) < stream.MaxClearedNames && !slices.Contains(lost.Instances, worker) {
-				lost.Instances = append(lost.Instances, worker)
-			}
-		}
-	}
-	slices.Sort(lost.Instances)
-	return lost
 }

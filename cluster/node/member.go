@@ -199,7 +199,6 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		b := newClusterBackend(cfg, m, dataDir, g)
 		var prompts sampler
 		prompts.attach(&cfg.Router)
-		cfg.Router.UncommittedDoubts = m.UncommittedDoubts
 		heal := stream.HealDeps{Prompts: prompts.shared(m, cfg.Name), DumpSlot: b.DumpSlot}
 		defer background(ctx,
 			func(ctx context.Context) { m.Node().Ingest().Heal(ctx, heal) },

@@ -14,7 +14,6 @@ import (
 	"github.com/klauspost/compress/s2"
 
 	"github.com/kvcluster/kvcluster/cluster/disk"
-	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/server"
 )
@@ -56,7 +55,7 @@ const methodMisses = "node.misses"
 func (b *clusterBackend) Keepers() (self string, all []string) {
 	view := b.m.Node().View()
 	for _, x := range view.Members {
-		if view.Supports(state.Protocol15) && x.Stuck == "" && (x.Name == b.cfg.Name || b.m.Alive(x.Name)) {
+		if x.Stuck == "" && (x.Name == b.cfg.Name || b.m.Alive(x.Name)) {
 			all = append(all, x.Name)
 		}
 	}

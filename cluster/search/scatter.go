@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard"
 )
@@ -81,7 +80,7 @@ func (f *remoteRead) launch(c *call) {
 	q := f.x.req
 	q.index = s.horizonAt(c.index).owners
 	q.except = ^c.stripes
-	q.uncounted = f.x.uncounted && s.deps.View().Supports(state.Protocol15)
+	q.uncounted = f.x.uncounted
 	if c.head > 0 {
 		q.query.Locals = q.query.Locals[:c.head]
 	}

@@ -68,7 +68,7 @@ type readRequest struct {
 	before uint64          // kindPath: the sequence hash that precedes the first one in query
 	slot   indexer.Slot    // kindExplain
 
-	uncounted bool // see indexer.WithUncounted; from protocol 15
+	uncounted bool // see indexer.WithUncounted
 
 	// kindScore; see indexer.Read.
 	selection indexer.Selection

@@ -98,8 +98,6 @@ type Deps struct {
 	Log     Log
 	// NewWriter creates the writer of one loop. The Manager closes it.
 	NewWriter func() sink.Writer
-	// Supports is state.View.Supports of the current view.
-	Supports func(protocol int) bool
 	// Bigram is called once per group, when an engine of the group announces EAGLE pages. Prompts of that group
 	// must then be hashed with overlapping blocks.
 	Bigram func(indexer.GroupID)
@@ -134,8 +132,8 @@ func (d *Deps) validate() error {
 	if d.Network == nil || d.Log == nil || d.NewWriter == nil {
 		return errors.New("ingest: Deps needs Network, Log and NewWriter")
 	}
-	if d.Supports == nil || d.Bigram == nil || d.Traits == nil {
-		return errors.New("ingest: Deps needs Supports, Bigram and Traits")
+	if d.Bigram == nil || d.Traits == nil {
+		return errors.New("ingest: Deps needs Bigram and Traits")
 	}
 	return nil
 }

@@ -18,9 +18,6 @@ type doubtReport struct {
 	endedAt  time.Time // when tickDoubts first saw that the slot waits for an incarnation; zero = it has one
 }
 
-// commitsDoubts reports whether the catalog carries doubts.
-func (d *Deps) commitsDoubts() bool { return d.Supports(state.Protocol15) }
-
 // tickDoubts proposes the slot's doubts if they differ from the catalog's, one command at a time.
 func (sl *slot) tickDoubts(now time.Time) {
 	s := sl.src
@@ -31,14 +28,14 @@ func (sl *slot) tickDoubts(now time.Time) {
 	want := sl.Reg.Reported
 	if sl.Phase != ingest.SlotAdopting && sl.Phase != ingest.SlotUnproved {
 		want = sl.report.ReviewDoubts(sl.hasReplayEndpoint(), now)
-		sl.DoubtsCommitted = l.m.deps.commitsDoubts() && want&^sl.Reg.Reported == 0
+		sl.DoubtsCommitted = want&^sl.Reg.Reported == 0
 	}
 	sl.doubts.inLedger = sl.Doubts.All()
 	if want != sl.doubts.wanted {
 		sl.doubts.wanted = want
 		s.markDirty()
 	}
-	if want == sl.Reg.Reported || sl.Reg.Incarnation == 0 || !l.m.deps.commitsDoubts() {
+	if want == sl.Reg.Reported || sl.Reg.Incarnation == 0 {
 		return
 	}
 	command := state.SetDoubts{Worker: s.spec.Worker, Rank: sl.rank, Incarnation: sl.Reg.Incarnation, AssignmentEpoch: s.epoch, Doubts: want}
@@ -89,7 +86,7 @@ func (sl *slot) doubtSkipped(skipped event.SkipCounts) {
 // must last until then.
 func (sl *slot) doubtsCommitted(now time.Time) bool {
 	sl.tickDoubts(now)
-	return sl.doubts.wanted&^sl.Reg.Reported == 0 || !sl.src.loop.m.deps.commitsDoubts()
+	return sl.doubts.wanted&^sl.Reg.Reported == 0
 }
 
 // doubtsCommitted reports the same for all of a source's slots.
@@ -103,6 +100,6 @@ func (s *source) doubtsCommitted(now time.Time) bool {
 
 // doubtsSettled reports whether no change of the slot's doubts is pending.
 func (sl *slot) doubtsSettled() bool {
-	committed := sl.doubts.wanted == sl.Reg.Reported || !sl.src.loop.m.deps.commitsDoubts()
+	committed := sl.doubts.wanted == sl.Reg.Reported
 	return committed && !sl.report.DoubtsLinger() && !sl.inspection.imminent
 }

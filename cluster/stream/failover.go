@@ -197,9 +197,9 @@ func (sl *slot) rebuild(h *heir) error {
 			sl.stream.Gapped = sl.stream.Gapped || c.Gapped()
 		}
 	}
-	// The predecessor may have ended before the protocol rose, or before its report was committed.
+	// The predecessor may have ended before its report was committed.
 	unreported := anyCursor(Cursor.MissedUnreported)
-	sl.DoubtsCommitted = l.m.deps.commitsDoubts() && !unreported
+	sl.DoubtsCommitted = !unreported
 	sl.report.InheritDoubts(sl.DoubtsCommitted)
 	sl.events.InheritCopies(anyCursor(Cursor.Repeats))
 	if anyCursor(Cursor.Doubted) {

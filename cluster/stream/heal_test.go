@@ -422,25 +422,22 @@ func storeBelowEvicted(e *mockEngine) {
 }
 
 func TestSuccessorDoesNotHealEvictedAncestors(t *testing.T) {
-	for protocol, want := range map[int]int{state.Protocol14: 4, state.Protocol15: 0} {
-		speaks := func(_ *Config, d *Deps) { d.Supports = func(p int) bool { return p <= protocol } }
-		runWithOwners(t, []option{speaks}, func(w *world, x *fakeOwners) {
-			withHealer(w, func(w *world, query func(Prompt)) {
-				e := w.engine("e1", true)
-				w.register("w1", e)
-				e.publish(batch(store("", "xy")))
+	runWithOwners(t, nil, func(w *world, x *fakeOwners) {
+		withHealer(w, func(w *world, query func(Prompt)) {
+			e := w.engine("e1", true)
+			w.register("w1", e)
+			e.publish(batch(store("", "xy")))
+			w.wait(2 * time.Second)
+			storeBelowEvicted(e)
+			for range 2 {
 				w.wait(2 * time.Second)
-				storeBelowEvicted(e)
-				for range 2 {
-					w.wait(2 * time.Second)
-					x.move(func() {})
-				}
-				e.publish(batch(vllmStore("abce", "0", "")))
-				query(Prompt{Tokens: tokens("abce")})
-				w.want("abce", want, "xy", 2)
-			})
+				x.move(func() {})
+			}
+			e.publish(batch(vllmStore("abce", "0", "")))
+			query(Prompt{Tokens: tokens("abce")})
+			w.want("abce", 0, "xy", 2)
 		})
-	}
+	})
 }
 
 func TestHandoverCarriesTheBrokenOrder(t *testing.T) {

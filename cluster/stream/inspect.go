@@ -65,7 +65,7 @@ func (sl *slot) followConnection() {
 // predecessor's doubt, and it still holds because the two subscriptions have overlapped.
 func (sl *slot) inheritUnused() {
 	s := sl.src
-	proved := s.loop.m.deps.commitsDoubts() && sl.Reg.Reported&(catalog.DoubtJoining|catalog.DoubtEventsLost) == 0
+	proved := sl.Reg.Reported&(catalog.DoubtJoining|catalog.DoubtEventsLost) == 0
 	if proved && !sl.hasReplayEndpoint() && s.n.Disconnects == 0 {
 		sl.followConnection()
 		sl.Facts.Unused = true

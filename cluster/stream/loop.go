@@ -22,38 +22,37 @@ import (
 // which are constant once Manager.Run has set w, and may use behind, lagging and the atomic fields of lag
 // and uncommitted. All other fields, and the sources that they refer to, belong to the loop goroutine.
 type loop struct {
-	m           *Manager           // the owner of this loop
-	cfg         *Config            // points to Manager.cfg
-	index       int                // in Manager.loops
-	tl          transport.Loop     // runs the goroutine, its sockets and its timers
-	w           sink.Writer        // receives the frames of all slots of this loop
-	dec         Decoder            // of engines
-	engines     streamKind         // see kindOf
-	dynamo      dynamoLoop         // see kindOf
-	batches     []rawBatch         // buffer for those of one message
-	log         *slog.Logger       // has the loop index as an attribute
-	rnd         *rand.Rand         // for jitter
-	sources     map[uint64]*source // by ID; excludes sources on standby for a handover
-	schedule    schedule           // schedules the sources' ticks
-	rounds      handoverRounds
-	watched     map[*source]bool  // sources that poll visits; see watch
-	pollDue     time.Time         // time of the next poll; zero = none is scheduled
-	attempts    uint64            // ID of the latest proposal attempt
-	bound       map[string]*bound // listening sockets, by endpoint
-	purges      []*purge          // retired slots whose Purged command has not succeeded yet
-	buffers     bufferLimit       // memory limit of all backlogs
-	replays     replayQueue       // admission of replays
-	loader      loader            // of dumps
-	intake      *intakeLoop       // admission of late streams
-	lag         diagnose.LagMeter // lag histogram
-	lagTick     bool              // settleLag is scheduled
-	tickDue     time.Time         // time of the next tick
-	probes      int               // probes and checks begun in this tick
-	adopted     time.Time         // when the latest adoption got its response
-	stalled     bool              // the latest tick was late, so the time before it counts towards no deadline
-	slow        slowResponse      // see replay.excused
-	uncommitted uncommittedDoubts // see Manager.AppendCleared
-	out         ingest.Output     // after its first error the sources have the state Failed, so no frame is dropped silently
+	m        *Manager           // the owner of this loop
+	cfg      *Config            // points to Manager.cfg
+	index    int                // in Manager.loops
+	tl       transport.Loop     // runs the goroutine, its sockets and its timers
+	w        sink.Writer        // receives the frames of all slots of this loop
+	dec      Decoder            // of engines
+	engines  streamKind         // see kindOf
+	dynamo   dynamoLoop         // see kindOf
+	batches  []rawBatch         // buffer for those of one message
+	log      *slog.Logger       // has the loop index as an attribute
+	rnd      *rand.Rand         // for jitter
+	sources  map[uint64]*source // by ID; excludes sources on standby for a handover
+	schedule schedule           // schedules the sources' ticks
+	rounds   handoverRounds
+	watched  map[*source]bool  // sources that poll visits; see watch
+	pollDue  time.Time         // time of the next poll; zero = none is scheduled
+	attempts uint64            // ID of the latest proposal attempt
+	bound    map[string]*bound // listening sockets, by endpoint
+	purges   []*purge          // retired slots whose Purged command has not succeeded yet
+	buffers  bufferLimit       // memory limit of all backlogs
+	replays  replayQueue       // admission of replays
+	loader   loader            // of dumps
+	intake   *intakeLoop       // admission of late streams
+	lag      diagnose.LagMeter // lag histogram
+	lagTick  bool              // settleLag is scheduled
+	tickDue  time.Time         // time of the next tick
+	probes   int               // probes and checks begun in this tick
+	adopted  time.Time         // when the latest adoption got its response
+	stalled  bool              // the latest tick was late, so the time before it counts towards no deadline
+	slow     slowResponse      // see replay.excused
+	out      ingest.Output     // after its first error the sources have the state Failed, so no frame is dropped silently
 	// flush sends the messages that the writer has batched.
 	flush       func()
 	flushPosted bool               // flushBatch has been posted and has not run yet

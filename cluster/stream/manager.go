@@ -158,7 +158,6 @@ func (m *Manager) newLoop(index int, tl transport.Loop) *loop {
 		replays: replayQueue{node: &m.replays, post: tl.Post},
 	}
 	l.out = ingest.Output{Emit: l.emit, CursorEvery: cfg.CursorEvery, Log: l.log}
-	l.out.Protocol15 = deps.commitsDoubts
 	if deps.Cursor != nil {
 		l.out.Cursor = func(c ingest.Cursor) {
 			l.flushSoon()
@@ -167,7 +166,6 @@ func (m *Manager) newLoop(index int, tl transport.Loop) *loop {
 	}
 	l.healing = ingest.HealLoop{Healer: m.healer, Seed: cfg.HashSeed}
 	l.schedule.sources = map[int64][]*source{}
-	l.uncommitted.sources = map[*source]sourceDoubts{}
 	l.intake = l.newIntake()
 	l.engines = &engineKind{Loop: tl, Decoder: l.dec}
 	l.dynamo.Loop = tl

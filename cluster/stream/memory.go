@@ -181,7 +181,7 @@ func (sl *slot) awaitsMemoryDoubt() bool {
 	l := sl.src.loop
 	now := l.tl.Now()
 	losesBlocks := sl.Phase == ingest.SlotActive && !sl.src.hand.phase.Buffers() && !sl.Expires && sl.pool == nil
-	if losesBlocks && !sl.Doubts.Has(catalog.DoubtMemoryLimit) && l.m.deps.commitsDoubts() {
+	if losesBlocks && !sl.Doubts.Has(catalog.DoubtMemoryLimit) {
 		sl.dropFrom = now.Add(budget.LimitPeriod)
 		sl.Doubts.Set(catalog.DoubtMemoryLimit, true)
 		sl.tickDoubts(now)

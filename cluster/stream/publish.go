@@ -51,7 +51,6 @@ func (s *source) publish(now time.Time) {
 	st.Movable = s.movable()
 	st.LastError = s.lastError.Shown(now, st.State == Failed)
 	s.entry.status.Store(st)
-	s.loop.noteUncommitted(s, s.slots)
 	if !st.Connected && !st.Binds {
 		s.loop.m.unconnected.Add(1)
 	}

@@ -88,7 +88,7 @@ func newScriptCluster(t *testing.T) *scriptCluster {
 	c.cursors, c.positions = map[indexer.Slot]Cursor{}, map[replicaKey]indexer.Header{}
 	c.w = &world{t: t, model: "m"}
 	c.w.index = reference.New(reference.Config{OnFault: func(h indexer.Header, err error) { t.Errorf("frame %+v: %v", h, err) }})
-	c.commit(state.Command{Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 8, Replicas: 2}, Protocol: state.Protocol14})
+	c.commit(state.Command{Bootstrap: &state.BootstrapConfig{ClusterID: "c", Partitions: 8, Replicas: 2}, Protocol: state.LatestProtocol})
 	ctx, cancel := context.WithCancel(t.Context())
 	c.stop = func() {
 		cancel()
@@ -110,7 +110,6 @@ func newScriptCluster(t *testing.T) *scriptCluster {
 			Ready:  n.ready,
 			Logger: slog.New(phaseHandler{n}),
 		})
-		deps.Supports = func(protocol int) bool { return protocol <= state.Protocol14 } // the scripts show no doubts
 		var err error
 		n.m, err = New(Config{Layout: shard.Layout{Partitions: 8}, ProbeAfter: -1}, deps)
 		if err != nil {

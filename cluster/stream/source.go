@@ -126,7 +126,6 @@ func (s *source) close(ended func(catalog.Rank) bool) {
 		sl.leave(ended(sl.Reg))
 	}
 	s.account()
-	s.loop.noteUncommitted(s, nil)
 }
 
 // closeSocket closes the source's subscription, or leaves its shared listening socket.

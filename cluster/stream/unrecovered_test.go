@@ -19,9 +19,6 @@ func wantLosses(w *world, losses uint64) {
 	if w.doubts()&catalog.DoubtEventsLost != 0 {
 		marked++
 	}
-	for _, c := range w.m.AppendCleared(nil) {
-		marked += c.Ranks
-	}
 	equal(w.t, "ranks that responses report", uint64(marked), min(losses, 1))
 }
 

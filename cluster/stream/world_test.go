@@ -55,7 +55,6 @@ type world struct {
 
 // currentProtocol completes the dependencies for a cluster at the latest protocol, whose catalog ignores traits.
 func currentProtocol(d Deps) Deps {
-	d.Supports = func(int) bool { return true }
 	d.Bigram = func(indexer.GroupID) {}
 	d.Traits = func(indexer.GroupID, catalog.Traits) {}
 	return d

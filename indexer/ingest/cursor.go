@@ -25,7 +25,6 @@ const (
 	noteGapped  = 0xfffe // see Sequencer.Gapped
 	noteMissed  = 0x8000 // the slot is not complete
 
-	// Before protocol 15, these would be read as part of the group's number.
 	noteDisordered = 0x4000 // Incarnation.Disordered
 	noteRepeats    = 0x2000 // Incarnation.Repeats
 	noteDoubted    = 0x1000 // see flagDoubts
@@ -86,10 +85,10 @@ func (s *SlotWriter) note(group int64, sound bool) uint16 {
 	if s.incomplete() && s.DoubtsCommitted {
 		note |= noteReported
 	}
-	if s.Disordered && s.Out.Protocol15() {
+	if s.Disordered {
 		note |= noteDisordered
 	}
-	if s.Repeats && s.Out.Protocol15() {
+	if s.Repeats {
 		note |= noteRepeats
 	}
 	return note
@@ -146,7 +145,7 @@ func (s *SlotWriter) uncommitted(d catalog.Doubts) catalog.Doubts {
 	if s.Reg.Reported&catalog.DoubtEventsLost != 0 {
 		d &^= catalog.DoubtMissedStores
 	}
-	if d == 0 || s.Reg.IsPool() || !s.Out.Protocol15() {
+	if s.Reg.IsPool() {
 		return 0
 	}
 	return d
@@ -166,7 +165,7 @@ func (s *SlotWriter) flagDoubts() {
 	if s.uncommitted(s.Doubts.All()&catalog.DoubtAdapterUnproved) != 0 {
 		flags |= noteUnproved
 	}
-	if s.Repeats && s.Out.Protocol15() {
+	if s.Repeats {
 		flags |= noteRepeats
 	}
 	last := s.sent.last

@@ -34,24 +34,19 @@ func TestStoredNotes(t *testing.T) {
 	}
 }
 
-func TestFlagsNeedProtocol15(t *testing.T) {
-	for supported, want := range map[bool]uint16{false: 0x0003, true: 0x6003} {
-		s := SlotWriter{Out: &Output{Protocol15: func() bool { return supported }}}
-		s.Disordered = true
-		s.Repeats = true
-		if got := s.note(2, true); got != want {
-			t.Errorf("protocol 15 is %v: note %#x, want %#x", supported, got, want)
-		}
+func TestNoteCarriesTheFlags(t *testing.T) {
+	var s SlotWriter
+	s.Disordered = true
+	s.Repeats = true
+	if got := s.note(2, true); got != 0x6003 {
+		t.Errorf("note %#x, want 0x6003", got)
 	}
 }
 
-// A node of release 1.1 would read these flags as part of the cache group's number.
-func TestDoubtsAreNotFlaggedBeforeProtocol15(t *testing.T) {
-	for supported, want := range map[bool]catalog.Doubts{false: 0, true: catalog.DoubtMemoryLimit} {
-		s := SlotWriter{Out: &Output{Protocol15: func() bool { return supported }}}
-		s.Doubts.Raise(catalog.DoubtMemoryLimit, indexer.AllTiers.Mask())
-		if got := s.uncommitted(s.Doubts.Losses()); got != want {
-			t.Errorf("protocol 15 is %v: the cursor waits for %q, want %q", supported, got, want)
-		}
+func TestCursorWaitsForADoubtThatTheCatalogLacks(t *testing.T) {
+	var s SlotWriter
+	s.Doubts.Raise(catalog.DoubtMemoryLimit, indexer.AllTiers.Mask())
+	if got := s.uncommitted(s.Doubts.Losses()); got != catalog.DoubtMemoryLimit {
+		t.Errorf("the cursor waits for %q", got)
 	}
 }

@@ -17,10 +17,8 @@ type Output struct {
 	Cursor      func(Cursor) // nil = no other node continues a slot
 	CursorEvery time.Duration
 	NextCursors time.Time // when all slots next send their cursors, so that those share one message per peer
-	// Protocol15 reports whether the catalog carries doubts, and every possible successor knows the cursor's flags.
-	Protocol15 func() bool
-	Log        *slog.Logger
-	Err        error // the first one of Emit: the index is closed or broken
+	Log         *slog.Logger
+	Err         error // the first one of Emit: the index is closed or broken
 }
 
 // SlotWriter is the last stage of an event's path, for one rank across its incarnations. It holds the translator,
@@ -72,7 +70,7 @@ type Incarnation struct {
 	// nothing about their ancestors.
 	Disordered      bool
 	Doubts          DoubtLedger
-	DoubtsCommitted bool // the catalog has all of them, which needs protocol 15
+	DoubtsCommitted bool // the catalog has all of them
 	Acked           Acknowledged
 	sent            sentCursor
 	loaded          map[indexer.PartitionID]indexer.Header // the replicas that a dump in several pieces has written; nil = none is open

@@ -24,10 +24,8 @@ type Cluster interface {
 	// them and closes them in Close.
 	NewSearcher() Searcher
 
-	// AppendBacklogs appends the nodes that are behind. EventsLost returns the ranks that have the doubt events_lost
-	// although the catalog lacks it. Every query calls both, so they must be cheap while there are none.
+	// AppendBacklogs appends the nodes that are behind. Every query calls it, so it must be cheap while there are none.
 	AppendBacklogs(dst []Backlog) []Backlog
-	EventsLost(group uint32) api.EventsLost
 	// Staleness is Searcher.Marks for a response that is read from the catalog alone.
 	Staleness() (Completeness, error)
 

@@ -175,7 +175,6 @@ func (f *fakeCluster) Remove(_ context.Context, name string, force bool) error {
 // The fake has no peers. Tests of these methods override them.
 
 func (*fakeCluster) AppendBacklogs(dst []Backlog) []Backlog           { return dst }
-func (*fakeCluster) EventsLost(uint32) api.EventsLost                 { return api.EventsLost{} }
 func (*fakeCluster) Staleness() (Completeness, error)                 { return Completeness{}, nil }
 func (*fakeCluster) DrainWorker(context.Context, catalog.Drain) error { return catalog.ErrConflict }
 func (*fakeCluster) IngestTotals() (uint64, indexer.Histogram)        { return 0, indexer.Histogram{} }

@@ -29,7 +29,7 @@ func (c *call) beginSearch(g *catalog.Group, l *query.Limits) error {
 	if c.route.explains {
 		ctx = indexer.WithUncounted(ctx)
 	}
-	c.search.Begin(ctx, backlogs, c.router.cluster.EventsLost(g.ID), c.router.uncommittedDoubts())
+	c.search.Begin(ctx, backlogs, c.router.uncommittedDoubts())
 	return nil
 }
 

@@ -82,10 +82,7 @@ func (c *call) status() error {
 	out.Misses = r.collapsedModels()
 	out.Routing = r.describeRouting()
 	out.Queries = r.metrics.Latency("/query", "/query_by_hash")
-	out.Features = []string{api.FeatureNoFullReports, api.FeatureDynamo, api.FeaturePools}
-	if out.Cluster == nil || out.Cluster.Protocol >= 15 {
-		out.Features = append(out.Features, api.FeaturePoolStandbys, api.FeatureModelPath)
-	}
+	out.Features = []string{api.FeatureNoFullReports, api.FeatureDynamo, api.FeaturePools, api.FeaturePoolStandbys, api.FeatureModelPath}
 	out.OpenAccess = r.cfg.Access.Closure.describe(c.r.Context())
 	out.Deployments = r.describeDeployments()
 	out.QueryServersMissing = slices.ContainsFunc(out.Deployments, api.Deployment.Abandoned)

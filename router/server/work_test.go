@@ -114,7 +114,7 @@ func TestNewConditionsKeepTheRankTable(t *testing.T) {
 	rankTable := func() *api.RankTable {
 		s := r.pool.Acquire(nil)
 		defer r.pool.Release(s)
-		s.Begin(t.Context(), nil, api.EventsLost{}, nil)
+		s.Begin(t.Context(), nil, nil)
 		return s.Score(f.view.Groups()[0], new(query.Query), 0, nil).Roster.Table()
 	}
 	table := rankTable()

@@ -161,7 +161,7 @@ func (g *Group) doubts(r *Rank, reported Doubts) Doubts {
 	return reported | DoubtBehind
 }
 
-// Uncommitted holds the doubts that routers report, and those of ingest nodes while the cluster's protocol keeps them out of the catalog.
+// Uncommitted holds the doubts that routers report. They bypass Raft, so the catalog lacks them.
 // It is immutable, so a pointer identifies its content. A nil pointer has none.
 type Uncommitted struct {
 	ByWorker map[string]Doubts

@@ -2,7 +2,6 @@ package pressure
 
 import (
 	"cmp"
-	"maps"
 	"slices"
 	"time"
 
@@ -40,37 +39,6 @@ func (m *Monitor) Struggles(name string) bool {
 	member, _ := m.deps.Peers.View().Member(name)
 	latest := m.notices.of(name)
 	return !member.Quarantine.IsZero() || len(latest.Backlogs) > 0 || latest.Overloaded
-}
-
-// AppendCleared appends the uncommitted doubts of this node and of the other members.
-func (m *Monitor) AppendCleared(dst []stream.Cleared) []stream.Cleared {
-	dst = m.node().Ingest().AppendCleared(dst)
-	for x := range m.notices.valid {
-		dst = append(dst, x.Cleared...)
-	}
-	return dst
-}
-
-// UncommittedDoubts returns the same doubts by worker, as of the latest sample. It returns nil if there are none.
-func (m *Monitor) UncommittedDoubts() *catalog.Uncommitted { return m.uncommitted.Load() }
-
-// sampleDoubts replaces the result of UncommittedDoubts only if it has changed, because queries cache what they derive.
-func (m *Monitor) sampleDoubts() {
-	all := map[string]catalog.Doubts{}
-	for _, c := range m.AppendCleared(nil) {
-		for worker, d := range c.Doubts {
-			all[worker] |= d
-		}
-		for _, worker := range c.Workers { // all that release 1.1 sends
-			all[worker] |= catalog.DoubtEventsLost
-		}
-	}
-	switch old := m.uncommitted.Load(); {
-	case len(all) == 0:
-		m.uncommitted.Store(nil)
-	case old == nil || !maps.Equal(old.ByWorker, all):
-		m.uncommitted.Store(&catalog.Uncommitted{ByWorker: all})
-	}
 }
 
 func (m *Monitor) appendOwnBacklogs(dst []local.Backlog, now time.Time) []local.Backlog {

@@ -12,7 +12,6 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/local"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
-	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
@@ -47,7 +46,6 @@ type Monitor struct {
 
 	streams     atomic.Pointer[streams] // nil before Attach
 	transitLag  atomic.Int64            // a time.Duration; see replicaLag
-	uncommitted atomic.Pointer[catalog.Uncommitted]
 	latestRoles atomic.Pointer[roles]
 	sent        atomic.Pointer[[]byte] // the latest notice, encoded; nil once it no longer holds
 	timers      lateTimers             // belongs to Run
@@ -96,7 +94,7 @@ func (m *Monitor) readsLate() bool {
 	return cause == admission.CPU || cause != "" && !m.notices.anyOverloaded()
 }
 
-// Run samples the pressure until ctx is done. It sends notices while this node is behind or has uncommitted doubts, and
+// Run samples the pressure until ctx is done. It sends notices while this node is behind, and
 // a few more after a change.
 func (m *Monitor) Run(ctx context.Context) error {
 	timer := time.NewTimer(0)
@@ -113,7 +111,6 @@ func (m *Monitor) Run(ctx context.Context) error {
 		case <-m.node().Ingest().BehindChanged():
 		}
 		m.sample(time.Since(due))
-		m.sampleDoubts()
 
 		now := time.Now()
 		if err := m.announce(&announced, m.ownNotice(now), now); err != nil {
@@ -156,7 +153,6 @@ func (m *Monitor) ownNotice(now time.Time) notice {
 		Overloaded: m.UnderPressure(),
 		Adopting:   m.AdoptedSince(now.Add(-2 * renewEvery)),
 		Backlogs:   m.appendOwnBacklogs(nil, now),
-		Cleared:    m.node().Ingest().AppendCleared(nil),
 	}
 }
 

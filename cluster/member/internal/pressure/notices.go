@@ -3,7 +3,6 @@ package pressure
 import (
 	"cmp"
 	"maps"
-	"reflect"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -11,12 +10,11 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/local"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
-	"github.com/kvcluster/kvcluster/cluster/stream"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// A node that is behind, or has doubts that the catalog cannot carry yet, notifies all members, so that each marks its
-// responses. The notices bypass Raft, because an overloaded node cannot afford a commit for each stream.
+// A node that is behind notifies all members, so that each marks its responses.
+// The notices bypass Raft, because an overloaded node cannot afford a commit for each stream.
 const (
 	methodBehind = "ingest.behind"
 	noticeEvery  = 100 * time.Millisecond
@@ -29,12 +27,11 @@ const (
 
 // notice is the request of methodBehind. It replaces the sender's previous one.
 type notice struct {
-	Boot       uint64           `msgpack:"Boot"`   // the sender's boot ID
-	Number     uint64           `msgpack:"Number"` // orders the notices of that process
-	Backlogs   []local.Backlog  `msgpack:"Backlogs"`
-	Cleared    []stream.Cleared `msgpack:"Cleared"`
-	Overloaded bool             `msgpack:"Overloaded"` // see State.UnderPressure
-	Adopting   bool             `msgpack:"Adopting"`   // see State.Adopting
+	Boot       uint64          `msgpack:"Boot"`   // the sender's boot ID
+	Number     uint64          `msgpack:"Number"` // orders the notices of that process
+	Backlogs   []local.Backlog `msgpack:"Backlogs"`
+	Overloaded bool            `msgpack:"Overloaded"` // see State.UnderPressure
+	Adopting   bool            `msgpack:"Adopting"`   // see State.Adopting
 
 	// The receiver sets these. They are not encoded.
 	peer      string
@@ -48,12 +45,12 @@ func (x *notice) marksAt(now time.Time) bool {
 }
 
 func (x *notice) empty() bool {
-	return len(x.Backlogs)+len(x.Cleared) == 0 && !x.Overloaded && !x.Adopting
+	return len(x.Backlogs) == 0 && !x.Overloaded && !x.Adopting
 }
 
 // sameMarks reports whether two notices mark the same responses.
 func (x *notice) sameMarks(other *notice) bool {
-	return reflect.DeepEqual(x.Cleared, other.Cleared) && slices.EqualFunc(x.Backlogs, other.Backlogs, func(a, b local.Backlog) bool {
+	return slices.EqualFunc(x.Backlogs, other.Backlogs, func(a, b local.Backlog) bool {
 		sameKind := a.Replicas == b.Replicas && (a.Streams == 0) == (b.Streams == 0)
 		return sameKind && a.Group == b.Group && a.Workers == b.Workers
 	})
@@ -118,7 +115,7 @@ func (n *notices) forget(transits []link.Transit, now time.Time) {
 func (n *notices) publishLocked() {
 	var active []notice
 	for _, o := range n.latest {
-		if len(o.Backlogs)+len(o.Cleared) > 0 {
+		if len(o.Backlogs) > 0 {
 			active = append(active, o)
 		}
 	}

@@ -306,10 +306,6 @@ func (m *Meter) sendReports(upkeep bool) {
 func (m *Meter) Misses() api.Misses {
 	out := api.Misses{Models: []api.ModelMisses{}}
 	_, keepers := m.node.Keepers()
-	if len(keepers) == 0 {
-		out.Unavailable = "the cluster measures misses once it runs protocol 15: upgrade all nodes, and remove --max-protocol"
-		return out
-	}
 	m.mu.Lock()
 	all := slices.Collect(maps.Values(m.reports))
 	m.mu.Unlock()

@@ -92,13 +92,13 @@ type Scorer struct {
 	longest int // the most blocks of any prompt, for which the buffers have grown
 }
 
-// Begin starts a request. The backlogs that can affect it make its response partial. lost and uncommitted are
-// the doubts that the catalog lacks during an upgrade.
-func (s *Scorer) Begin(ctx context.Context, backlogs []api.Backlog, lost api.EventsLost, uncommitted *catalog.Uncommitted) {
+// Begin starts a request. The backlogs that can affect it make its response partial. uncommitted holds
+// the doubts that routers report, which the catalog lacks.
+func (s *Scorer) Begin(ctx context.Context, backlogs []api.Backlog, uncommitted *catalog.Uncommitted) {
 	s.uncommitted = uncommitted
 	s.counted = !indexer.Uncounted(ctx)
 	s.behind.backlogs = backlogs
-	s.behind.lost = lost
+	s.behind.lost = api.EventsLost{}
 	s.Searcher.Begin(ctx)
 }
 
