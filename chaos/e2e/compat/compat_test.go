@@ -25,7 +25,7 @@ import (
 var withdrawnCommands = regexp.MustCompile(`^bench (routing|routers|cluster|churn) `)
 
 // previousRelease is the fixture whose flags must still exist.
-const previousRelease = "testdata/5e70497"
+const previousRelease = "testdata/fdf198ef"
 
 func TestCompatibility(t *testing.T) {
 	testtier.System.Require(t)

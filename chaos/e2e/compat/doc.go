@@ -14,6 +14,8 @@
 // Since 0dc8868 the directories include the order of use (copies.order, format 1).
 // Since 24649df they include the file deployments (format 1), and ledger records without their block in place of format 2.
 // Since 5e70497 they include pools and their engines (Raft state image 6).
+// Since fdf198ef they include doubts, the fields that engines report and the members' limits of ranks (Raft state image 9).
+// That release also wrote access.json (format 1), which later ones ignore.
 //
 // To add a fixture, run: make fixture NAME=format-3 [FIXTURE_BIN=path].
 // Existing files are never overwritten. Writing takes up to five minutes, because Raft

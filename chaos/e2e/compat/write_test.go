@@ -67,6 +67,7 @@ func (c *cluster) writeExport(path string) {
 	c.addDrained("in-export")
 	c.addDynamo(70)
 	c.addPool("export", 73)
+	c.addDoubted("in-export")
 	c.ok(0, "kvcluster export "+path)
 	must(c.t, os.Chmod(path, 0o644))
 }
@@ -83,6 +84,12 @@ func (c *cluster) addDrained(id string) {
 func (c *cluster) addDynamo(id int) {
 	c.ok(0, fmt.Sprintf(`POST /register {"instance_id":%d,"model_name":"dynamo","block_size":2,"endpoint":"ipc:///nonexistent/%[1]d",
 		"replay_endpoint":"tcp://%s","dynamo_publisher_id":%d,"dynamo_recovery_path":"recovery/%[1]d"}`, id, c.address(id), 1<<63+uint64(id)))
+}
+
+// addDoubted registers a worker that needs Raft state image 8, and has the doubt untracked_group.
+func (c *cluster) addDoubted(name string) {
+	c.ok(0, fmt.Sprintf(`POST /register {"instance_id":"doubted-%s","model_name":"doubted","block_size":2,"endpoint":"ipc:///nonexistent/doubted-%[1]s",
+		"untracked_groups":true,"capacity_blocks":100,"model_path":"org/weights"}`, name))
 }
 
 // addHybrid registers a worker that has stored blocks in all groups, and has evicted the last one's full attention.
@@ -125,7 +132,7 @@ func (c *cluster) requireFormats() {
 	}
 	if c.nodes > 1 {
 		var image struct{ Format int }
-		if err := msgpack.Unmarshal(read("n1/snapshots/*/state.bin"), &image); err != nil || image.Format < 6 {
+		if err := msgpack.Unmarshal(read("n1/snapshots/*/state.bin"), &image); err != nil || image.Format < 9 {
 			c.t.Fatalf("Raft state image of format %d: %v", image.Format, err)
 		}
 	}
@@ -140,6 +147,7 @@ func (c *cluster) writeArchive(path string) {
 			c.addDrained("in-image")
 			c.addDynamo(71)
 			c.addPool("image", 74)
+			c.addDoubted("in-image")
 			c.forceRaftSnapshot() // the last worker is then only in the log
 		}
 		var device, lower []encode.Event
@@ -161,6 +169,7 @@ func (c *cluster) writeArchive(path string) {
 	c.addDrained("in-log")
 	c.addDynamo(72)
 	c.addPool("log", 75)
+	c.addDoubted("in-log")
 	c.addHybrid(hybridWorker, engines[len(workers)], last, hybridBlocks+1, 1)
 	c.addHybrid(unmappedWorker, engines[len(workers)+1], last, unmappedBlocks, 1, 2)
 	c.ok(0, `POST /routing/report {"name":"server","kind":"dynamo","routing_group":"default","boot":1,"number":1,
