@@ -3,6 +3,7 @@ package misses
 import (
 	"fmt"
 	"math"
+	"math/bits"
 	"runtime"
 	"slices"
 	"strings"
@@ -374,5 +375,57 @@ func BenchmarkObserve(b *testing.B) {
 	for i := 0; b.Loop(); i++ {
 		q.Hashes[i%1000]++
 		s.meters[0].Observe(&q)
+	}
+}
+
+// The few blocks of a prompt that the caches keep losing are either not sampled, or count for too many.
+func TestErrorCoversAFewBlocksThatAreMostMisses(t *testing.T) {
+	for seed := range uint64(4) {
+		synctest.Test(t, func(t *testing.T) {
+			s := newSite(t, 1)
+			f := s.add("m", newFleet(1, 4))
+			traffic := chats{}.begin(seed)
+			lost := traffic.blocks(nil, 8)
+			s.query("m", lost, nil)
+			awaitReport()
+			s.meters[0].deliver(&message{Batches: []batch{{Model: "m", Group: "default", BlockSize: blockSize, Level: 3, Thinned: true}}})
+			play(110*time.Second, func() {
+				s.query("m", traffic.blocks(nil, 4), nil)
+				s.query("m", lost, nil)
+			})
+			awaitReport()
+			m, truth := s.find("m"), f.truth.New/f.total
+			if math.Abs(m.Outcomes.New-truth) > m.Error {
+				t.Errorf("seed %d: %.3f ± %.3f is new, but the truth is %.3f", seed, m.Outcomes.New, m.Error, truth)
+			}
+		})
+	}
+}
+
+func TestLongPromptIsThinnedWhileItIsSampled(t *testing.T) {
+	g := &catalog.Group{BlockSize: 1}
+	random := chats{}.begin(1).blocks(nil, 1<<20)
+	for name, prompt := range map[string][]uint64{"random": random, "periodic": slices.Repeat(random[:64], 1<<14)} {
+		o := newObserver(g, 0, 1)
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		o.observe(&Query{Group: g, Hashes: prompt, Partial: true}, new(frequentBlocks))
+		runtime.ReadMemStats(&after)
+		if allocated := after.TotalAlloc - before.TotalAlloc; allocated > 2<<20 {
+			t.Errorf("%s: %d KiB were allocated", name, allocated>>10)
+		}
+
+		got := o.take(0, false, 1)
+		want := 0
+		var b block
+		for _, hash := range prompt {
+			b = b.next(hash)
+			if bits.LeadingZeros64(b.content) >= int(got.Level) {
+				want++
+			}
+		}
+		if len(got.samples) != want || want > samplesPerNode || !got.Thinned {
+			t.Errorf("%s: %d samples of %d blocks of level %d; thinned: %v", name, len(got.samples), want, got.Level, got.Thinned)
+		}
 	}
 }

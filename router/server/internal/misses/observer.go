@@ -180,7 +180,8 @@ func shorten(hash uint64) uint32 { return uint32(mix(hash^hash>>29) >> 32) }
 func (o *observer) observe(q *Query, frequent *frequentBlocks) {
 	sum := q.totals()
 	var buffer [16]sample
-	samples := q.appendSamples(buffer[:0], o.level.Load(), frequent)
+	asked := o.level.Load()
+	samples, level := q.appendSamples(buffer[:0], asked, frequent)
 	var diverged divergence
 	missed := uint64(len(q.Hashes)) - uint64(q.matched())
 	if every := o.scanEvery.Load(); sum.Missed > 0 && rand.Uint32N(every) == 0 {
@@ -194,6 +195,10 @@ func (o *observer) observe(q *Query, frequent *frequentBlocks) {
 	o.current.Totals.add(&sum)
 	if sum.Scans.Missed > 0 {
 		o.countScanLocked(missed, diverged)
+	}
+	if level > asked && uint8(level) > o.current.Level {
+		o.current.Thinned = true
+		o.raiseLocked(uint8(level))
 	}
 	if len(samples) > 0 {
 		o.addLocked(samples)
@@ -236,13 +241,21 @@ func (q *Query) totals() totals {
 	return t
 }
 
-func (q *Query) appendSamples(dst []sample, level uint32, frequent *frequentBlocks) []sample {
+// appendSamples appends the prompt's blocks of a level or more, and returns that level. It raises the level whenever
+// the prompt alone has more samples than a batch may hold, so that a very long prompt takes little memory.
+func (q *Query) appendSamples(dst []sample, level uint32, frequent *frequentBlocks) ([]sample, uint32) {
 	highest := uint64(math.MaxUint64) >> level
 	var b block
 	for i, hash := range q.Hashes {
 		b = b.next(hash)
-		if b.content <= highest {
-			dst = append(dst, q.sampleAt(i, b, frequent))
+		if b.content > highest || len(dst) > samplesPerNode {
+			continue
+		}
+		dst = append(dst, q.sampleAt(i, b, frequent))
+		for len(dst) > samplesPerNode && level < maxLevel {
+			level++
+			highest >>= 1
+			dst = withoutLevelsBelow(dst, uint8(level))
 		}
 	}
 	if q.Restricted && len(dst) > 0 {
@@ -251,7 +264,11 @@ func (q *Query) appendSamples(dst []sample, level uint32, frequent *frequentBloc
 			dst[i].Candidates = digest
 		}
 	}
-	return dst
+	return dst, level
+}
+
+func withoutLevelsBelow(samples []sample, level uint8) []sample {
+	return slices.DeleteFunc(samples, func(s sample) bool { return s.Level < level })
 }
 
 // digestOf is never 0.
@@ -311,7 +328,7 @@ func (o *observer) addLocked(samples []sample) {
 func (o *observer) raiseLocked(level uint8) {
 	b := &o.current
 	b.Level = level
-	b.samples = slices.DeleteFunc(b.samples, func(s sample) bool { return s.Level < level })
+	b.samples = withoutLevelsBelow(b.samples, level)
 	o.level.Store(uint32(level))
 }
 

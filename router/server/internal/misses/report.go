@@ -56,7 +56,7 @@ func (m *model) report(now time.Time) report {
 	r.Fitting = missed * ratio(w.fitting, sampled)
 	r.Unstored = missed * ratio(w.unstored, sampled)
 	r.Excluded = missed * ratio(w.excluded, sampled)
-	ofSamples := ratio(math.Sqrt(w.variance), sampled) // two standard deviations of a share of one half, which has the largest
+	ofSamples := w.samplingError(m.blockSize)
 	_, ofScans := w.frequentShare()
 	ofReplies := ratio(w.evictedReplies(), sampled) // they are only inferred
 	r.Error = missed * min(math.Hypot(ofSamples, ofScans)+ofReplies, 1)
@@ -127,6 +127,26 @@ func (t *tally) misrouted() float64 {
 
 // rare returns the missed blocks that were not among the frequent ones.
 func (t *tally) rare() float64 { return t.evicted + t.changed + t.excluded + t.unstored + t.unseen }
+
+// samplingError returns the error of a cause's share of the missed blocks.
+//
+// The variance assumes that each miss is sampled on its own. But all misses of one block are sampled together or not at
+// all, which matters if a few blocks make up most misses. The samples then stand for far more or fewer blocks than the
+// exact total has, and that difference may belong to any cause.
+func (t *tally) samplingError(blockSize uint32) float64 {
+	if t.variance == 0 { // every block is a sample
+		return 0
+	}
+	// Two standard deviations of a share of one half, which has the largest.
+	independent := ratio(math.Sqrt(t.variance), t.rare()+t.frequent)
+	frequent, _ := t.frequentShare()
+	rare := (1 - frequent) * float64(t.Missed/uint64(blockSize))
+	unexplained := (1 - frequent) * ratio(math.Abs(t.rare()-rare), max(t.rare(), rare))
+	if unexplained <= 2*independent { // chance explains it
+		return independent
+	}
+	return independent + unexplained
+}
 
 // maxReplies bounds the replies per block of the turn before them. More held blocks that no query has shown come from
 // traffic that the index does not see.
