@@ -714,6 +714,7 @@ components:
         text: {type: string, description: Only in /workers and /explain}
         all: {type: boolean, description: "In a query response: it concerns every worker of the model and routing group"}
         instances: {type: array, items: {type: string}, description: "In a query response: the workers that it concerns, unless all is set"}
+        omitted: {type: integer, description: "In a query response: the further workers that it concerns, which top_k has left out"}
     Explanation:
       type: object
       required: [instance_id, dp_rank, model_name, routing_group, block_size, blocks, gpu, cpu, disk, stops, path]
@@ -972,7 +973,7 @@ components:
         missing: {type: array, items: {type: string}, description: "What is unavailable; the last may be \"and 7 more\""}
         stale: {type: boolean, description: "The shard map is unconfirmed or hints from a peer were used, so scores may be too high or too low"}
         map_age_ms: {type: integer, description: 0 = unknown}
-        doubts: {type: array, items: {$ref: "#/components/schemas/Doubt"}, description: "The model's workers whose scores may be wrong, whether or not they have a score"}
+        doubts: {type: array, items: {$ref: "#/components/schemas/Doubt"}, description: "The candidates whose scores may be wrong, whether or not they have a score"}
         events_lost:
           type: object
           description: The ranks with the doubt events_lost

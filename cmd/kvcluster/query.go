@@ -183,8 +183,12 @@ func doubtedWorkers(d api.Doubt) string {
 	if d.All {
 		return "all workers"
 	}
-	names := client.Printable(strings.Join(d.Instances[:min(len(d.Instances), maxMissing)], ", "))
-	if more := len(d.Instances) - maxMissing; more > 0 {
+	if len(d.Instances) == 0 {
+		return fmt.Sprintf("%d of the workers that are not listed", d.Omitted)
+	}
+	shown := d.Instances[:min(len(d.Instances), maxMissing)]
+	names := client.Printable(strings.Join(shown, ", "))
+	if more := len(d.Instances) - len(shown) + d.Omitted; more > 0 {
 		return fmt.Sprintf("%s and %d more", names, more)
 	}
 	return names

@@ -15,9 +15,12 @@ type Doubt struct {
 	// Text explains the reason. Only /workers and /explain have it, where a doubt belongs to one rank.
 	Text string `json:"text,omitempty"`
 	// In Scores, the doubt concerns all workers of the model and routing group, or those in Instances. They need
-	// not have a score.
+	// not have a score, but they are among the query's candidates.
 	All       bool     `json:"all,omitempty"`
 	Instances []string `json:"instances,omitempty"`
+	// Omitted counts the further workers with this doubt that the query's top_k has left out. If their scores are too
+	// low, they may belong among the best.
+	Omitted int `json:"omitted,omitempty"`
 }
 
 // Concerns reports whether a doubt of Scores applies to a worker.

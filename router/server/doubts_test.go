@@ -86,6 +86,39 @@ func (f *fleet) doubtsIn(t *testing.T, form queryForm, body []byte) map[string][
 	return got
 }
 
+// namedWithTopK returns the doubts that a response with top_k must name: those of its listed workers, and those that
+// all workers have. It checks that the response counts the others.
+func (f *fleet) namedWithTopK(t *testing.T, all map[string][]string, body []byte) map[string][]string {
+	var scores api.Scores
+	if err := json.Unmarshal(body, &scores); err != nil {
+		t.Fatal(err)
+	}
+	workersWith := map[string]int{}
+	for _, reasons := range all {
+		for _, reason := range reasons {
+			workersWith[reason]++
+		}
+	}
+	named := map[string][]string{}
+	for worker, reasons := range all {
+		_, listed := scores.Instances[worker]
+		for _, reason := range reasons {
+			if listed || workersWith[reason] == len(f.view.Workers()) {
+				named[worker] = append(named[worker], reason)
+			}
+		}
+	}
+	for _, d := range scores.Doubts {
+		if d.All || len(d.Instances)+d.Omitted == workersWith[d.Reason] {
+			delete(workersWith, d.Reason)
+		}
+	}
+	if len(workersWith) > 0 {
+		t.Errorf("the response does not count these doubts: %v", workersWith)
+	}
+	return named
+}
+
 func askingForDoubts(form queryForm) queryForm {
 	if form.accept != "" {
 		form.accept += api.CompactScoresDoubts
@@ -122,6 +155,10 @@ func TestEveryDialectNamesTheWorkersInDoubt(t *testing.T) {
 		}
 		for _, form := range queryForms {
 			body := f.query(t, r, askingForDoubts(form)).response(t)
+			want := want
+			if form.fields["top_k"] != nil {
+				want = f.namedWithTopK(t, want, body)
+			}
 			if got := f.doubtsIn(t, form, body); !reflect.DeepEqual(got, want) || bytes.Contains(body, []byte("partial")) {
 				t.Fatalf("round %d, %s: got %v, want %v, and no partial response", round, form.name, got, want)
 			}

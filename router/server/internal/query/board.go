@@ -223,7 +223,8 @@ type Result struct {
 	// Completeness is left to the caller, who gets it from Scorer.End.
 	Completeness Completeness
 
-	topK int
+	topK    int
+	limited limitedDoubts
 }
 
 // Tokens converts a number of blocks.

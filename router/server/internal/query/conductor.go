@@ -16,7 +16,7 @@ func appendConductor(b []byte, l *Limits, found *Result) []byte {
 	for range listedWorkers(l, found) {
 		workers++
 	}
-	b = AppendConductorHead(b, &found.Completeness, found.Doubts, workers)
+	b = AppendConductorHead(b, &found.Completeness, found.encodedDoubts(l, Msgpack), workers)
 	entries := repeater{found: found, format: func(b []byte, found *Result, w *Worker) []byte {
 		return conductorWorker{found, w, listsMisses(l)}.pack(b)
 	}}
@@ -27,7 +27,8 @@ func appendConductor(b []byte, l *Limits, found *Result) []byte {
 }
 
 // AppendConductorHead appends a msgpack response up to its workers. With 0 workers, the response is complete.
-func AppendConductorHead(b []byte, m *Completeness, doubts *Doubts, workers int) []byte {
+// doubts is the encoded list, or nil.
+func AppendConductorHead(b []byte, m *Completeness, doubts []byte, workers int) []byte {
 	head := len(b)
 	b = packMapHead(b, 1) // of fewer than 16 entries, so its one byte counts them
 	if m.Partial {
@@ -45,7 +46,7 @@ func AppendConductorHead(b []byte, m *Completeness, doubts *Doubts, workers int)
 	}
 	if doubts != nil {
 		b[head]++
-		b = append(packKey(b, "doubts"), doubts.Encoded(Msgpack, doubtsAsMsgpack)...)
+		b = append(packKey(b, "doubts"), doubts...)
 	}
 	return packMapHead(packKey(b, "instances"), workers)
 }

@@ -36,6 +36,8 @@ const (
 	numEncodings
 )
 
+var doubtEncoders = [numEncodings]func([]byte, []api.Doubt) []byte{JSON: appendDoubtList, Msgpack: packDoubtList}
+
 // newDoubts returns nil if no rank has a doubt. It keeps both slices.
 func newDoubts(workers []Worker, byPlace []catalog.Doubts) *Doubts {
 	var all catalog.Doubts
@@ -60,12 +62,20 @@ func (d *Doubts) Of(w *Worker) (all catalog.Doubts) {
 	return all
 }
 
-// Encoded returns the result of encode for ByWorker. It is kept for later queries.
-func (d *Doubts) Encoded(e Encoding, encode func([]api.Doubt) []byte) []byte {
+// encodedDoubts returns the field "doubts" of a response, or nil if it has none. A query without limits gets the whole
+// model's list, which is kept for later queries.
+func (r *Result) encodedDoubts(l *Limits, e Encoding) []byte {
+	d := r.Doubts
+	if d == nil {
+		return nil
+	}
+	if !l.None() {
+		return r.limited.encode(r, l, e)
+	}
 	if kept := d.encoded[e].Load(); kept != nil {
 		return *kept
 	}
-	b := encode(d.ByWorker())
+	b := doubtEncoders[e](nil, d.ByWorker())
 	d.encoded[e].Store(&b)
 	return b
 }

@@ -6,7 +6,7 @@ import (
 )
 
 // appendDynamo appends the score response of Dynamo's indexer. All numbers are tokens.
-func appendDynamo(b []byte, found *Result) []byte {
+func appendDynamo(b []byte, l *Limits, found *Result) []byte {
 	b = append(b, `{"scores":{`...)
 	entries := repeater{found: found, format: appendDeviceScores}
 	for w := range found.Holders {
@@ -28,7 +28,7 @@ func appendDynamo(b []byte, found *Result) []byte {
 		b = appendNumber(b, `,"events_lost":{"ranks":`, uint64(lost.Ranks))
 		b = append(appendStrings(append(b, `,"instances":`...), lost.Instances), '}')
 	}
-	b = appendDoubts(b, found.Doubts)
+	b = appendDoubts(b, l, found)
 	return append(appendCompleteness(b, &found.Completeness), '}')
 }
 

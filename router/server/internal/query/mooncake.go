@@ -8,14 +8,14 @@ import (
 )
 
 // appendMooncakeDraft appends a response in Mooncake's first draft, which lists only the workers with a hit.
-func appendMooncakeDraft(b []byte, found *Result) []byte {
+func appendMooncakeDraft(b []byte, l *Limits, found *Result) []byte {
 	b = append(b, `{"data":{`...)
 	entries := repeater{found: found, format: appendHits}
 	for w := range found.Holders {
 		b = append(wire.Comma(b), w.Key...)
 		b = append(entries.append(b, w), '}')
 	}
-	b = appendDoubts(append(b, '}'), found.Doubts)
+	b = appendDoubts(append(b, '}'), l, found)
 	return append(appendCompleteness(b, &found.Completeness), '}')
 }
 

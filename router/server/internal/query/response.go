@@ -34,7 +34,7 @@ type Writer struct {
 func (w *Writer) Append(b []byte, header http.Header, req *Request, l *Limits, found *Result) (body []byte, mediaType string) {
 	switch req.Dialect {
 	case MooncakeDraft:
-		return appendMooncakeDraft(b, found), "application/json"
+		return appendMooncakeDraft(b, l, found), "application/json"
 	case MooncakeJSON:
 		return appendMooncakeJSON(b, req.Group().RoutingGroup, l, found), "application/json"
 	case MooncakeMsgpack:
@@ -43,7 +43,7 @@ func (w *Writer) Append(b []byte, header http.Header, req *Request, l *Limits, f
 	if WantsCompact(req.Dialect, header) {
 		return w.appendCompact(b, header, found), api.CompactScores
 	}
-	return appendDynamo(b, found), "application/json"
+	return appendDynamo(b, l, found), "application/json"
 }
 
 // WantsCompact reports whether a request gets api.CompactScores, which have no text.
@@ -121,36 +121,42 @@ func (r *repeater) append(b []byte, w *Worker) []byte {
 	return b
 }
 
-// appendDoubts appends the field "doubts" to a JSON object, unless d is nil.
-func appendDoubts(b []byte, d *Doubts) []byte {
-	if d == nil {
+// appendDoubts appends the field "doubts" to a JSON object, unless the result has none.
+func appendDoubts(b []byte, l *Limits, found *Result) []byte {
+	doubts := found.encodedDoubts(l, JSON)
+	if doubts == nil {
 		return b
 	}
-	return append(wire.AppendKey(b, "doubts"), d.Encoded(JSON, doubtsAsJSON)...)
+	return append(wire.AppendKey(b, "doubts"), doubts...)
 }
 
-func doubtsAsJSON(doubts []api.Doubt) []byte {
-	b := []byte{'['}
+func appendDoubtList(b []byte, doubts []api.Doubt) []byte {
+	b = append(b, '[')
+	var flags [3]string
 	for _, d := range doubts {
 		b = wire.AppendString(append(wire.Comma(b), `{"reason":`...), d.Reason)
-		for _, flag := range flagsOf(d) {
+		for _, flag := range appendFlags(flags[:0], d) {
 			b = append(wire.AppendKey(b, flag), "true"...)
 		}
 		if !d.All {
 			b = appendStrings(wire.AppendKey(b, "instances"), d.Instances)
+		}
+		if d.Omitted > 0 {
+			b = wire.AppendUintField(b, "omitted", uint64(d.Omitted))
 		}
 		b = append(b, '}')
 	}
 	return append(b, ']')
 }
 
-func doubtsAsMsgpack(doubts []api.Doubt) []byte {
-	b := packArrayHead(nil, len(doubts))
+func packDoubtList(b []byte, doubts []api.Doubt) []byte {
+	b = packArrayHead(b, len(doubts))
+	var flags [3]string
 	for _, d := range doubts {
 		head := len(b)
 		b = packMapHead(b, 1) // of fewer than 16 entries, so its one byte counts them
 		b = packString(packKey(b, "reason"), d.Reason)
-		for _, flag := range flagsOf(d) {
+		for _, flag := range appendFlags(flags[:0], d) {
 			b[head]++
 			b = append(packKey(b, flag), msgpcode.True)
 		}
@@ -158,12 +164,16 @@ func doubtsAsMsgpack(doubts []api.Doubt) []byte {
 			b[head]++
 			b = packStrings(packKey(b, "instances"), d.Instances)
 		}
+		if d.Omitted > 0 {
+			b[head]++
+			b = packUint(packKey(b, "omitted"), uint64(d.Omitted))
+		}
 	}
 	return b
 }
 
-// flagsOf returns the keys of a doubt's fields that are true.
-func flagsOf(d api.Doubt) (flags []string) {
+// appendFlags appends the keys of a doubt's fields that are true.
+func appendFlags(flags []string, d api.Doubt) []string {
 	if d.TooLow {
 		flags = append(flags, "too_low")
 	}

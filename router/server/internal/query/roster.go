@@ -234,7 +234,7 @@ func (n *Names) withWorkers(old *Roster, v *catalog.View, g *catalog.Group, chan
 	var keys []byte
 	next := 0 // in old.Workers
 	for _, instance := range instances {
-		at, found := slices.BinarySearchFunc(old.Workers, instance, func(w Worker, name string) int { return cmp.Compare(w.Instance, name) })
+		at, found := old.findWorker(instance)
 		r.copyWorkers(old, next, at)
 		next = at
 		if found {
@@ -332,6 +332,11 @@ func (r *Roster) placeOf(slot indexer.Slot) Place {
 		return nowhere
 	}
 	return r.places[slot]
+}
+
+// findWorker returns the position in Workers that a name has, or would have.
+func (r *Roster) findWorker(instance string) (at int, found bool) {
+	return slices.BinarySearchFunc(r.Workers, instance, func(w Worker, name string) int { return cmp.Compare(w.Instance, name) })
 }
 
 func (r *Roster) workerAt(p Place) *Worker { return &r.Workers[r.Ranks[p].worker] }
