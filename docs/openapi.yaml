@@ -902,6 +902,14 @@ components:
         index_limit_bytes: {type: integer, description: "--memory-limit, if memory_fill refers to it"}
         resync_wait_cause: {type: string, description: "What the node's resyncs waited for longest, as in kvcluster_resync_wait_seconds_total; absent if none waited"}
         resync_wait: {type: number, description: Share of the time in which a resync waited for that cause}
+        secret_faults: {$ref: "#/components/schemas/SecretFaults"}
+    SecretFaults:
+      type: object
+      description: What is wrong with a process's files of keys, tokens and certificates. Each text names a flag and its file.
+      properties:
+        invalid: {type: string, maxLength: 1024, description: "The process could not start with the file's present content"}
+        expiring: {type: string, maxLength: 1024, description: A certificate is near its end}
+        expired: {type: string, maxLength: 1024}
     Move:
       type: object
       required: [partition]
@@ -1208,6 +1216,7 @@ components:
         first_token_p50_ms: {type: number, description: Of streamed responses}
         first_token_p90_ms: {type: number}
         clients: {$ref: "#/components/schemas/Clients"}
+        secret_faults: {$ref: "#/components/schemas/SecretFaults"}
     Clients:
       type: object
       description: What a router's clients received. A retried request counts once.
@@ -1302,6 +1311,7 @@ components:
         ranks_out: {type: integer}
         ranks_drained: {type: integer}
         clients: {$ref: "#/components/schemas/Clients"}
+        secret_faults: {$ref: "#/components/schemas/SecretFaults"}
         engines: {type: array, items: {$ref: "#/components/schemas/EngineReport"}, description: "At most 16384"}
         requests: {type: integer}
         errors: {type: integer, description: "Those that an engine failed or refused"}

@@ -73,7 +73,7 @@ func serveLoadTest(ctx context.Context, binary string) error {
 
 func (l *loadLab) startNodes() {
 	public, private, _ := ed25519.GenerateKey(nil) // crypto/rand does not fail
-	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour)}
+	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().AddDate(1, 0, 0)}
 	for h := range rig.Host(loadNodes) {
 		template.IPAddresses = append(template.IPAddresses, net.ParseIP((h + 1).IP()))
 	}

@@ -66,6 +66,7 @@ func (b *backend) IngestTotals() (events uint64, lag indexer.Histogram) {
 func (b *backend) addLoads(members []api.Member, loads map[string]api.NodeLoad) {
 	if own, ok := b.meter.Load(); ok {
 		own.MemoryOthers = resources.Others()
+		own.Secrets = b.cfg.Router.Access.Files.Faults()
 		loads[b.cfg.Name] = withMemory(own, b.node.Ingest().Usage())
 	}
 	for i, m := range members {
@@ -97,6 +98,7 @@ func (b *clusterBackend) exchangeLoads() {
 			return nil
 		}
 		own.MemoryOthers = resources.Others()
+		own.Secrets = b.cfg.Router.Access.Files.Faults()
 		encoded, _ := json.Marshal(own) // nil, like an unknown load, if a ratio is not finite
 		return encoded
 	})

@@ -21,8 +21,12 @@ import (
 
 // selfSigned returns a PEM certificate for 127.0.0.1 and its key.
 func selfSigned(t *testing.T) (cert, key string) {
+	return certificateUntil(t, time.Now().AddDate(1, 0, 0))
+}
+
+func certificateUntil(t *testing.T, end time.Time) (cert, key string) {
 	public, private, _ := ed25519.GenerateKey(nil) // crypto/rand does not fail
-	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour), IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}}
+	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: end, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, public, private)
 	if err != nil {
 		t.Fatal(err)
@@ -89,11 +93,13 @@ func TestCommandsWithHTTPSAndTokens(t *testing.T) {
 	_, peerLog := beside(t, "serve", "--listen", "127.0.0.1:0", "--peers", "https://"+node, "--peer-ca-file", ca, "--peer-token-file", query)
 	eventually(t, "a peer loads the dump", func() bool { return strings.Contains(peerLog.String(), "loaded the peer's dump") })
 
-	following, err := auth.FileToken("--token-file", query, noLog)
+	var files auth.Files
+	defer files.Watch(slog.New(slog.DiscardHandler))()
+	following, err := files.Token("--token-file", query)
 	if err != nil {
 		t.Fatal(err)
 	}
-	running, err := (&serverFlags{Server: node, Timeout: time.Minute, credentialFlags: credentialFlags{CAFile: ca, TokenFile: query}}).client()
+	running, err := (&serverFlags{Server: node, Timeout: time.Minute, credentialFlags: credentialFlags{CAFile: ca, TokenFile: query, files: &files}}).client()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -105,7 +111,7 @@ func TestCommandsWithHTTPSAndTokens(t *testing.T) {
 		}
 	}
 	eventually(t, "the files are reloaded", func() bool {
-		return strings.Count(log.String(), "reloaded a secret file") == 3 && strings.Contains(log.String(), "cannot reload") && following() == "secret-after-rotation"
+		return strings.Count(log.String(), "reloaded a secret file") == 2 && strings.Count(log.String(), "cannot reload") == 2 && following() == "secret-after-rotation"
 	})
 	eventually(t, "a running client trusts the new certificate", func() bool { return running.Get(t.Context(), "/workers", nil, nil) == nil })
 	ok(t, "workers")

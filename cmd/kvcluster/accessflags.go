@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/cluster/node/keyring"
 	"github.com/kvcluster/kvcluster/router/auth"
@@ -30,16 +29,11 @@ func (f *httpsFlags) serverTLS(files *auth.Files) (*tls.Config, error) {
 	if certFile == "" || keyFile == "" {
 		return nil, fmt.Errorf("HTTPS needs both %s-cert-file and %[1]s-key-file", prefix)
 	}
-	var current atomic.Pointer[tls.Certificate]
-	err := files.Load(prefix+"-cert-file", func(contents [][]byte) error {
-		cert, err := auth.ParseKeyPair(contents[0], contents[1])
-		if err != nil {
-			return fmt.Errorf("%w; expected a PEM certificate and its unencrypted key in %s-key-file %s", err, prefix, keyFile)
-		}
-		current.Store(&cert)
-		return nil
-	}, certFile, keyFile)
-	return &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return current.Load(), nil }}, err
+	current, err := files.Certificate(prefix+"-cert-file", certFile, prefix+"-key-file", keyFile)
+	if err != nil {
+		return nil, err
+	}
+	return &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return current(), nil }}, nil
 }
 
 // accessFlags protect a node.
@@ -69,11 +63,9 @@ func (f *accessFlags) access(files *auth.Files) (a server.Access, err error) {
 	a.Register, errs[3] = loadTokenSet(files, "--register-token-file", f.RegisterTokenFile)
 	a.Route, errs[4] = loadTokenSet(files, "--route-token-file", f.RouteTokenFile)
 	a.Admin, errs[5] = loadTokenSet(files, "--admin-token-file", f.AdminTokenFile)
-	a.PeerTLS, _, errs[6] = auth.TrustFile("--peer-ca-file", f.PeerCAFile, noLog)
-	var token func() string
-	if token, errs[7] = auth.FileToken("--peer-token-file", f.PeerTokenFile, noLog); token != nil {
-		a.PeerToken = token()
-	}
+	a.PeerRoots, errs[6] = files.Roots("--peer-ca-file", f.PeerCAFile)
+	a.PeerToken, errs[7] = files.Token("--peer-token-file", f.PeerTokenFile)
+	a.Files = files
 	if len(f.AllowEngines) > 0 {
 		if a.Engines, err = server.ParseAllowList(f.AllowEngines); err != nil {
 			return a, fmt.Errorf("--allow-engines: %w", err)
@@ -85,8 +77,8 @@ func (f *accessFlags) access(files *auth.Files) (a server.Access, err error) {
 // loadKeys follows a key file.
 func loadKeys(files *auth.Files, path string, log *slog.Logger) (ring *keyring.Keyring, tokens *server.DerivedTokens, err error) {
 	tokens = &server.DerivedTokens{}
-	err = files.Load("--key-file", func(contents [][]byte) error {
-		keys, err := auth.ParseKeys(contents[0])
+	err = files.Load("--key-file", path, func(content []byte) error {
+		keys, err := auth.ParseKeys(content)
 		if err != nil {
 			return err
 		}
@@ -96,27 +88,26 @@ func loadKeys(files *auth.Files, path string, log *slog.Logger) (ring *keyring.K
 		}
 		ring, err = keyring.New(keys, log)
 		return err
-	}, path)
+	})
 	return ring, tokens, err
 }
 
-// loadTokenSet returns nil without a path. An empty file is a mistake at startup; later it
-// revokes every token of the file.
+// loadTokenSet returns nil without a path. An empty file revokes every token of the file. It is still an error,
+// because it prevents a start.
 func loadTokenSet(files *auth.Files, flag, path string) (*server.TokenSet, error) {
 	if path == "" {
 		return nil, nil
 	}
-	set, starting := &server.TokenSet{}, true
-	return set, files.Load(flag, func(contents [][]byte) error {
-		tokens, err := auth.ParseTokens(contents[0])
+	set := &server.TokenSet{}
+	return set, files.Load(flag, path, func(content []byte) error {
+		tokens, err := auth.ParseTokens(content)
 		if err != nil {
 			return err
 		}
-		if starting && len(tokens) == 0 {
+		set.Replace(tokens)
+		if len(tokens) == 0 {
 			return auth.ErrNoToken
 		}
-		starting = false
-		set.Replace(tokens)
 		return nil
-	}, path)
+	})
 }

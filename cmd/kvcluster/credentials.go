@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -21,33 +22,34 @@ type credentialFlags struct {
 	KeyFile   string `help:"The cluster's key file, which yields the least token that this command needs. A node in this process uses it as serve does." type:"existingfile" placeholder:"FILE"`
 	CAFile    string `help:"PEM certificates to trust for HTTPS to the nodes. Addresses without a scheme then use HTTPS." name:"ca-file" type:"existingfile" placeholder:"FILE"`
 
-	role    auth.Role    // of the token that KeyFile yields
-	ownNode bool         // KeyFile is for the node in this process, and may be a pipe that only that can read
-	log     *slog.Logger // receives the errors of reloading the files
+	role    auth.Role   // of the token that KeyFile yields
+	ownNode bool        // KeyFile is for the node in this process, and may be a pipe that only that can read
+	files   *auth.Files // keeps the files current; nil = they are read once
 }
 
 // AfterApply takes the role from the command's tag. The parser calls it.
 func (f *credentialFlags) AfterApply(line *kong.Context, root *commands) (err error) {
-	f.log = root.log
+	f.files = &root.secrets
 	f.ownNode = runsOwnNode(line)
 	f.role, err = auth.ParseRole(line.Selected().Tag.Get("role"))
 	return err
 }
 
-// noLog is for a file that is read only once.
-var noLog = slog.New(slog.DiscardHandler)
-
 func (f *credentialFlags) clientOptions(timeout time.Duration) (client.Options, error) {
-	log := cmp.Or(f.log, noLog)
-	token, tokenErr := auth.FileToken("--token-file", f.TokenFile, log)
+	files := cmp.Or(f.files, &auth.Files{})
+	token, tokenErr := files.Token("--token-file", f.TokenFile)
 	if f.TokenFile == "" && f.KeyFile != "" && !f.ownNode {
-		token, tokenErr = auth.KeyToken(f.KeyFile, f.role, log)
+		token, tokenErr = files.KeyToken(f.KeyFile, f.role)
 	}
-	trust, roots, trustErr := auth.TrustFile("--ca-file", f.CAFile, log)
+	roots, trustErr := files.Roots("--ca-file", f.CAFile)
 	if err := errors.Join(tokenErr, trustErr); err != nil {
 		return client.Options{}, fmt.Errorf("%w: %w", errUsage, err)
 	}
-	return client.Options{Timeout: timeout, Token: token, Role: f.role.String(), TLS: trust, RootCAs: roots}, nil
+	options := client.Options{Timeout: timeout, Token: token, Role: f.role.String(), RootCAs: roots}
+	if roots != nil {
+		options.TLS = &tls.Config{RootCAs: roots()}
+	}
+	return options, nil
 }
 
 type tokenCmd struct {
@@ -85,7 +87,7 @@ func (c *tokenCmd) Run(a *app) error {
 			return fmt.Errorf("%w: give the cluster's --key-file; no node has generated a key for this user: %w", errUsage, err)
 		}
 	}
-	token, err := auth.KeyToken(c.KeyFile, role, noLog)
+	token, err := a.secrets.KeyToken(c.KeyFile, role)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}

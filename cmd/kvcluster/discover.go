@@ -45,7 +45,7 @@ func (c *discoverCmd) Run(a *app) error {
 		return err
 	}
 	defer index.Close()
-	key, err := c.engineKey()
+	key, err := c.engineKey(c.files)
 	if err != nil {
 		return err
 	}

@@ -109,6 +109,7 @@ func (c *dynamoCmd) Run(a *app, line *kong.Context) (err error) {
 		return err
 	}
 	cfg.ResponsePort = c.ResponsePort
+	cfg.Secrets = a.secrets
 	host, _ := os.Hostname() // without one, the port still tells query servers apart
 	cfg.Address, cfg.Name = address, net.JoinHostPort(host, strconv.Itoa(int(address.Port())))
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/auth"
 )
 
 const anyNodePort = "--node-listen=127.0.0.1:0"
@@ -303,9 +304,14 @@ func TestRegisterSeveralURLs(t *testing.T) {
 
 func TestEngineKeyFile(t *testing.T) {
 	for text, want := range map[string]string{
-		"key": "key", "\ufeff# the engines' key\r\n\r\n key \r\n  # old\r\n": "key", "#key\n": "#key", "# no key\n": "", "one\ntwo\n": "", "": "",
+		"key": "key", "\ufeff# the engines' key\r\n\r\n key \r\n  # old\r\n": "key", "#TODO\n": "", `\#key`: "#key", "# no key\n": "", "one\ntwo\n": "", "": "",
 	} {
-		if got, err := (engineKeyFlag{inputFile(t, text)}).engineKey(); got != want || (err != nil) != (want == "") {
+		got := ""
+		key, err := (engineKeyFlag{inputFile(t, text)}).engineKey(&auth.Files{})
+		if err == nil {
+			got = key()
+		}
+		if got != want || (err != nil) != (want == "") {
 			t.Errorf("%q: %q, %v; want %q", text, got, err, want)
 		}
 	}

@@ -28,6 +28,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/node"
 	"github.com/kvcluster/kvcluster/cluster/node/resources"
+	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
@@ -81,9 +82,10 @@ type commands struct {
 	Replay replayCmd `cmd:"" role:"register" section:"for tests" help:"Publish a recorded stream of event batches, or record one."`
 	Bench  benchCmd  `cmd:"" section:"for tests" help:"Run benchmarks with checked results."`
 
-	stderr io.Writer
-	file   *fileResolver // of --config, or nil
-	log    *slog.Logger
+	stderr  io.Writer
+	file    *fileResolver // of --config, or nil
+	log     *slog.Logger
+	secrets auth.Files
 }
 
 // AfterApply creates the log. The parser calls it before the hooks of the selected command.
@@ -94,10 +96,11 @@ func (c *commands) AfterApply() error {
 
 // app is the environment that every command's Run receives. It is immutable.
 type app struct {
-	ctx    context.Context
-	stdout io.Writer
-	stderr io.Writer
-	log    *slog.Logger
+	ctx     context.Context
+	stdout  io.Writer
+	stderr  io.Writer
+	log     *slog.Logger
+	secrets *auth.Files // reloaded while the command runs
 }
 
 // gcPercent replaces the runtime's default of 100. Blocks live outside the Go heap, so
@@ -178,7 +181,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		fmt.Fprintln(stderr, "Try: kvcluster", helpFor(err))
 		return exitUsage
 	}
-	a := &app{ctx: ctx, stdout: stdout, stderr: stderr, log: c.log}
+	a := &app{ctx: ctx, stdout: stdout, stderr: stderr, log: c.log, secrets: &c.secrets}
+	defer a.secrets.Watch(a.log)()
 	warnIgnored(a.log, kctx, c.file)
 	err = kctx.Run(a)
 	if ctx.Err() != nil && strings.HasPrefix(kctx.Command(), "bench ") {

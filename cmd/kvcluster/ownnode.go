@@ -128,13 +128,13 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 	if err != nil {
 		return nil, nil, fmt.Errorf("%w: %w", errUsage, err)
 	}
-	var files auth.Files
+	var files auth.Files // apart from the router's, so that status has each fault once
 	token := rand.Text()
 	cfg, err := s.securedConfig(a, "", &files)
 	if err == nil {
 		cfg.Router.Access.Own = &server.TokenSet{}
 		cfg.Router.Access.Own.Replace([]string{token})
-		core.MemberToken, err = memberToken(s.QueryTokenFile, cfg.Cluster)
+		core.MemberToken, err = memberToken(&files, s.QueryTokenFile, cfg.Cluster)
 	}
 	if err == nil {
 		err = cfg.Place(a.ctx, a.log)
@@ -205,10 +205,10 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 
 // memberToken returns the token with which a router queries the other members of its own node's cluster. All nodes
 // have the same key and token files.
-func memberToken(queryTokenFile string, cluster *node.ClusterConfig) (func() string, error) {
+func memberToken(files *auth.Files, queryTokenFile string, cluster *node.ClusterConfig) (func() string, error) {
 	switch {
 	case queryTokenFile != "":
-		return auth.FileToken("--query-token-file", queryTokenFile, noLog)
+		return files.Token("--query-token-file", queryTokenFile)
 	case cluster != nil && cluster.Keys != nil:
 		return cluster.Keys.QueryToken, nil
 	}

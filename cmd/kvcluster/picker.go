@@ -8,7 +8,6 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/picker"
 )
 
@@ -54,11 +53,9 @@ func (c *pickerCmd) Run(a *app, line *kong.Context) (err error) {
 	case c.Plaintext && c.TLSCertFile+c.TLSKeyFile != "":
 		return fmt.Errorf("%w: give either --plaintext or a certificate, not both", errUsage)
 	}
-	var files auth.Files
-	if cfg.TLS, err = c.serverTLS(&files); err != nil {
+	if cfg.TLS, err = c.serverTLS(a.secrets); err != nil {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
-	defer files.Watch(a.log)()
 	if cfg.TLS == nil && !c.Plaintext {
 		if cfg.TLS, err = picker.SelfSigned(); err != nil {
 			return fmt.Errorf("create a self-signed certificate: %w", err)

@@ -8,7 +8,6 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/proxy"
 	"github.com/kvcluster/kvcluster/router/routing"
 )
@@ -48,12 +47,10 @@ func (c *proxyCmd) Run(a *app, line *kong.Context) (err error) {
 	if err := routing.CheckRoutes(c.AllowRoute); err != nil {
 		return fmt.Errorf("%w: --allow-route: %w", errUsage, err)
 	}
-	var files auth.Files
-	https, err := c.serverTLS(&files)
+	https, err := c.serverTLS(a.secrets)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
-	defer files.Watch(a.log)()
 	closeLog, err := c.openAccessLog(&core)
 	if err != nil {
 		return err

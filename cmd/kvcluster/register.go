@@ -54,8 +54,8 @@ type registerCmd struct {
 	enginePortFlags
 	engineKeyFlag
 
-	key   string   // from --engine-key-file, which may be a pipe that can be read only once
-	unset []string // the fields whose flags are given without a value
+	key   func() string // from --engine-key-file, which may be a pipe that can be read only once
+	unset []string      // the fields whose flags are given without a value
 }
 
 // noteEmptyFlags finds the flags that return a registered rank's fields to their defaults.
@@ -100,7 +100,7 @@ func (c *registerCmd) Run(a *app, line *kong.Context) error {
 		return err
 	}
 	if isHTTP(c.Instance) || isHTTP(c.Endpoint) {
-		if c.key, err = c.engineKey(); err != nil {
+		if c.key, err = c.engineKey(c.files); err != nil {
 			return err
 		}
 	}

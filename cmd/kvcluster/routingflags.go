@@ -14,7 +14,6 @@ import (
 
 	"github.com/coreos/go-systemd/v22/activation"
 
-	"github.com/kvcluster/kvcluster/indexer/bounded"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/routing"
@@ -26,17 +25,11 @@ type engineKeyFlag struct {
 	EngineKeyFile string `help:"File with the engines' API key, used to read their model lists and settings." type:"existingfile" placeholder:"FILE"`
 }
 
-func (f engineKeyFlag) engineKey() (string, error) {
-	if f.EngineKeyFile == "" {
-		return "", nil
-	}
-	raw, err := bounded.ReadFile(f.EngineKeyFile, 1)
+// engineKey returns nil without the flag.
+func (f engineKeyFlag) engineKey(files *auth.Files) (func() string, error) {
+	key, err := files.EngineKey(f.EngineKeyFile)
 	if err != nil {
-		return "", fmt.Errorf("%w: --engine-key-file: %w", errUsage, err)
-	}
-	key, err := auth.ParseEngineKey(raw)
-	if err != nil {
-		return "", fmt.Errorf("%w: --engine-key-file %s: %w", errUsage, f.EngineKeyFile, err)
+		return nil, fmt.Errorf("%w: %w", errUsage, err)
 	}
 	return key, nil
 }
@@ -98,6 +91,7 @@ func (f *routingFlags) routingConfig(engines []string) (routing.Config, error) {
 	cfg.Name, cfg.Version = f.RouterName, version
 	cfg.NoSpread = f.NoSpread
 	cfg.Zone = f.Zone
+	cfg.Secrets = f.files
 	if !headerName.MatchString(f.SessionHeader) {
 		return cfg, fmt.Errorf("%w: invalid --session-header %q: expected a header name such as X-Session-Id, or nothing", errUsage, f.SessionHeader)
 	}
@@ -125,7 +119,7 @@ func (f *routingFlags) routingConfig(engines []string) (routing.Config, error) {
 		}
 		cfg.Tokenizers = append(cfg.Tokenizers, u)
 	}
-	if cfg.EngineKey, err = f.engineKey(); err != nil {
+	if cfg.EngineKey, err = f.engineKey(f.files); err != nil {
 		return cfg, err
 	}
 	index, err := f.clientOptions(0)

@@ -94,15 +94,13 @@ func (c *serveCmd) Run(a *app) error { return c.serve(a, "") }
 
 // serve runs the node. join is the seed of the join command, or "" for serve.
 func (c *serveCmd) serve(a *app, join string) error {
-	var files auth.Files
-	cfg, err := c.securedConfig(a, join, &files)
+	cfg, err := c.securedConfig(a, join, a.secrets)
 	if err == nil {
 		err = cfg.Place(a.ctx, a.log)
 	}
 	if err != nil {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
-	defer files.Watch(a.log)()
 	cfg.Router.OnListen = func(addr net.Addr) {
 		a.log.Info("serving", "listen", addr.String(), "node", cfg.Name, "version", version)
 		c.writeAddress(addr, a.log)

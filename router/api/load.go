@@ -34,6 +34,8 @@ type NodeLoad struct {
 	// one did. Both are zero if none waited. The runbook lists the causes.
 	ResyncWaitCause string  `json:"resync_wait_cause,omitempty"`
 	ResyncWait      float64 `json:"resync_wait,omitempty"`
+	// Secrets is current, like the memory figures.
+	Secrets SecretFaults `json:"secret_faults,omitzero"`
 }
 
 func (l *NodeLoad) nearlyFull() bool {

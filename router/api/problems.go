@@ -48,6 +48,7 @@ func Diagnose(s *Status, members []Member, workers []Worker) []Problem {
 		d.cluster(s.Cluster, members)
 	}
 	d.access(s.OpenAccess)
+	d.secrets(members, s.Routing)
 	d.backlogs(s.Backlogs, members)
 	d.refusals(members, s.Backlogs)
 	d.loads(members)

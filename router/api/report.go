@@ -64,6 +64,8 @@ type RouterReport struct {
 	Deployments []DeploymentReport `json:"deployments,omitempty"`
 	// Models has those with successful requests. Nodes before 1.2 ignore it.
 	Models []ModelReport `json:"models,omitempty"`
+	// Secrets has texts of up to MaxReportReason. Nodes before 1.3 ignore it.
+	Secrets SecretFaults `json:"secret_faults,omitzero"`
 }
 
 // ModelReport is the successful requests of one model of the index in a RouterReport, with those for its adapters.

@@ -54,7 +54,8 @@ type Router struct {
 	Ranks    int  `json:"ranks"`
 	RanksOut int  `json:"ranks_out"`
 	Traffic
-	Clients Clients `json:"clients,omitzero"`
+	Clients Clients      `json:"clients,omitzero"`
+	Secrets SecretFaults `json:"secret_faults,omitzero"`
 }
 
 // Clients is what the clients of a router received in a period. Unlike Traffic, it counts a retried

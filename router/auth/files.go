@@ -2,9 +2,9 @@ package auth
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
-	"crypto/tls"
 	"crypto/x509"
 	"encoding/hex"
 	"errors"
@@ -14,10 +14,14 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer/bounded"
+	"github.com/kvcluster/kvcluster/indexer/metric"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // secretPoll is the interval between two reads of a secret file. Polling follows the symbolic
@@ -27,32 +31,41 @@ const secretPoll = time.Second
 // maxFileMiB limits the size of a secret file.
 const maxFileMiB = 4
 
-// secretFiles applies the content of files whenever it changes. Errors never quote the content.
-type secretFiles struct {
+// maxExpiryNotice is how long before its end a certificate is reported.
+const maxExpiryNotice = 30 * 24 * time.Hour
+
+// validity is the period of a certificate. The zero value never ends.
+type validity struct{ from, until time.Time }
+
+func validityOf(c *x509.Certificate) validity { return validity{from: c.NotBefore, until: c.NotAfter} }
+
+// endsSoon is true in the last tenth of a short period, because issuers such as cert-manager renew when a third is left.
+func (v validity) endsSoon(now time.Time) bool {
+	notice := min(maxExpiryNotice, v.until.Sub(v.from)/10)
+	return !v.until.IsZero() && v.until.Sub(now) < notice
+}
+
+// secret is the file of one flag, or a certificate's two files. Errors never quote the content.
+type secret struct {
 	flag  string
 	paths []string
-	apply func(contents [][]byte) error
+	apply func(contents [][]byte) (validity, error)
+	piped bool // a path is a pipe or standard input, which can be read only once
 
-	applied [][]byte // the content last passed to apply
-	seen    [][]byte // the content at the last poll
-	failure string   // the read error last reported
+	// These belong to the goroutine of Watch.
+	seen         [][]byte // the content at the last poll
+	applied      [][]byte // the content last passed to apply; nil after a read has failed
+	loggedExpiry string
+
+	state atomic.Pointer[secretState]
 }
 
-// loadSecret calls apply with the content of each path.
-func loadSecret(flag string, apply func(contents [][]byte) error, paths ...string) (*secretFiles, error) {
-	s := &secretFiles{flag: flag, paths: paths, apply: apply}
-	contents, err := s.read()
-	if err == nil {
-		err = apply(contents)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("%s %s: %w", flag, paths[0], err)
-	}
-	s.applied, s.seen = contents, contents
-	return s, nil
+type secretState struct {
+	valid   validity // of the content in effect
+	failure string   // why the present content is unusable; "" = it is in effect
 }
 
-func (s *secretFiles) read() (contents [][]byte, err error) {
+func (s *secret) read() (contents [][]byte, err error) {
 	for _, path := range s.paths {
 		raw, err := bounded.ReadFile(path, maxFileMiB)
 		if err != nil {
@@ -63,153 +76,193 @@ func (s *secretFiles) read() (contents [][]byte, err error) {
 	return contents, nil
 }
 
+func isPipe(path string) bool {
+	info, err := os.Stat(path)
+	return path == "-" || err == nil && !info.Mode().IsRegular()
+}
+
 // poll applies a change once two consecutive reads agree, which skips half-written files. It
-// reports each change and each failure once. Pipes and standard input are not read again.
-func (s *secretFiles) poll() (changed bool, err error) {
-	for _, path := range s.paths {
-		if info, err := os.Stat(path); path == "-" || err == nil && !info.Mode().IsRegular() {
-			return false, nil
-		}
+// returns each change and each failure once.
+func (s *secret) poll() (changed bool, err error) {
+	if s.piped {
+		return false, nil
+	}
+	if slices.ContainsFunc(s.paths, isPipe) { // a read could block
+		return false, s.unreadable(errors.New("the file is no longer a regular one"))
 	}
 	contents, err := s.read()
 	if err != nil {
-		if err.Error() == s.failure {
-			return false, nil
-		}
-		s.failure = err.Error()
-		return false, err
+		return false, s.unreadable(err)
 	}
 	stable := slices.EqualFunc(contents, s.seen, bytes.Equal)
-	s.seen, s.failure = contents, ""
+	s.seen = contents
 	if !stable || slices.EqualFunc(contents, s.applied, bytes.Equal) {
 		return false, nil
 	}
 	s.applied = contents
-	err = s.apply(contents)
-	return err == nil, err
+	valid, err := s.apply(contents)
+	if err != nil {
+		s.fail(err)
+		return false, err
+	}
+	s.state.Store(&secretState{valid: valid})
+	return true, nil
 }
 
-// reload polls once, and logs a change or a failure.
-func (s *secretFiles) reload(log *slog.Logger) {
-	if changed, err := s.poll(); err != nil {
-		log.Error("cannot reload a secret file; its previous content stays in effect", "flag", s.flag, "file", s.paths[0], "error", err)
-	} else if changed {
-		log.Info("reloaded a secret file", "flag", s.flag, "file", s.paths[0])
+// unreadable records a failed read. It returns nil if the last poll has failed in the same way.
+func (s *secret) unreadable(err error) error {
+	s.applied = nil
+	if err.Error() == s.state.Load().failure {
+		return nil
 	}
-}
-
-// Files is the set of secret files that a command keeps current.
-type Files []*secretFiles
-
-// Load calls apply with the content of each path, now and after each change. Errors name the flag.
-func (all *Files) Load(flag string, apply func(contents [][]byte) error, paths ...string) error {
-	s, err := loadSecret(flag, apply, paths...)
-	if err == nil {
-		*all = append(*all, s)
-	}
+	s.fail(err)
 	return err
 }
 
-// Watch reloads the files in the background until stop is called.
-func (all Files) Watch(log *slog.Logger) (stop func()) {
+func (s *secret) fail(err error) {
+	s.state.Store(&secretState{valid: s.state.Load().valid, failure: err.Error()})
+}
+
+func (s *secret) faults(now time.Time) (faults api.SecretFaults) {
+	state := s.state.Load()
+	name := s.flag + " " + s.paths[0]
+	if state.failure != "" {
+		faults.Invalid = name + ": " + state.failure
+	}
+	if !state.valid.endsSoon(now) {
+		return faults
+	}
+	end := state.valid.until.UTC().Format(time.RFC3339)
+	if now.After(state.valid.until) {
+		faults.Expired = name + " expired at " + end
+	} else {
+		faults.Expiring = name + " expires at " + end
+	}
+	return faults
+}
+
+// reload polls once, and logs a change, a failure or a new stage of expiry.
+func (s *secret) reload(log *slog.Logger) {
+	if changed, err := s.poll(); err != nil {
+		log.Error("cannot reload a secret file; the process could not start with it", "flag", s.flag, "file", s.paths[0], "error", err)
+	} else if changed {
+		log.Info("reloaded a secret file", "flag", s.flag, "file", s.paths[0])
+	}
+	faults := s.faults(time.Now())
+	expiry := cmp.Or(faults.Expired, faults.Expiring)
+	if expiry != "" && expiry != s.loggedExpiry {
+		log.Warn("replace a certificate", "reason", expiry)
+	}
+	s.loggedExpiry = expiry
+}
+
+// Files is the set of secret files that a node or a command keeps current. The zero value is empty, and nil has no
+// faults and no metrics. It is safe for concurrent use, and only loading and Watch wait for a disk.
+type Files struct {
+	mu      sync.Mutex
+	secrets []*secret // only appended to
+}
+
+func (f *Files) list() []*secret {
+	if f == nil {
+		return nil
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.secrets
+}
+
+// Load calls apply with the content of a file, now and after each change. Errors name the flag.
+func (f *Files) Load(flag, path string, apply func(content []byte) error) error {
+	return f.load(flag, func(contents [][]byte) (validity, error) { return validity{}, apply(contents[0]) }, []string{path})
+}
+
+func (f *Files) load(flag string, apply func(contents [][]byte) (validity, error), paths []string) error {
+	s := &secret{flag: flag, paths: paths, apply: apply, piped: slices.ContainsFunc(paths, isPipe)}
+	var state secretState
+	contents, err := s.read()
+	if err == nil {
+		state.valid, err = apply(contents)
+	}
+	if err != nil {
+		return fmt.Errorf("%s %s: %w", flag, paths[0], err)
+	}
+	s.applied = contents
+	s.seen = contents
+	s.state.Store(&state)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.secrets = append(f.secrets, s)
+	return nil
+}
+
+// Watch reloads the files in the background until stop is called, also those that are loaded later.
+func (f *Files) Watch(log *slog.Logger) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		for len(all) > 0 {
+		for {
 			select {
 			case <-ctx.Done():
 				return
 			case <-time.After(secretPoll):
 			}
-			for _, s := range all {
+			for _, s := range f.list() {
 				s.reload(log)
 			}
 		}
 	}()
-	return func() { cancel(); <-done }
+	return func() {
+		cancel()
+		select {
+		case <-done:
+		case <-time.After(secretPoll): // the disk hangs
+		}
+	}
 }
 
-// FileToken returns a function that follows the first token of a file, or nil without a path.
-func FileToken(flag, path string, log *slog.Logger) (func() string, error) {
-	if path == "" {
-		return nil, nil
+// Faults returns the first fault of each kind, within the limit of a router's report.
+func (f *Files) Faults() (first api.SecretFaults) {
+	now := time.Now()
+	for _, s := range f.list() {
+		faults := s.faults(now)
+		first.Invalid = cmp.Or(first.Invalid, clip(faults.Invalid))
+		first.Expiring = cmp.Or(first.Expiring, clip(faults.Expiring))
+		first.Expired = cmp.Or(first.Expired, clip(faults.Expired))
 	}
-	return followToken(flag, path, log, func(content []byte) (string, error) {
-		tokens, err := ParseTokens(content)
-		if err != nil {
-			return "", err
-		}
-		if len(tokens) == 0 {
-			return "", ErrNoToken
-		}
-		return tokens[0], nil
-	})
+	return first
 }
 
-// KeyToken returns a function that follows a role's token for the first key of a file.
-func KeyToken(path string, role Role, log *slog.Logger) (func() string, error) {
-	return followToken("--key-file", path, log, func(content []byte) (string, error) {
-		keys, err := ParseKeys(content)
-		if err != nil {
-			return "", err
-		}
-		return Token(keys[0], role), nil
-	})
+func clip(text string) string {
+	return strings.ToValidUTF8(text[:min(len(text), api.MaxReportReason)], "")
 }
 
-func followToken(flag, path string, log *slog.Logger, parse func(content []byte) (string, error)) (func() string, error) {
-	var token string
-	file, err := loadSecret(flag, func(contents [][]byte) error {
-		parsed, err := parse(contents[0])
-		if err == nil {
-			token = parsed
+// CollectMetrics implements metric.Source.
+func (f *Files) CollectMetrics(out metric.Sink) {
+	now := time.Now()
+	exported := map[string]bool{} // a node and its router can follow the same flag
+	for _, s := range f.list() {
+		if exported[s.flag] {
+			continue
 		}
-		return err
-	}, path)
-	if err != nil {
-		return nil, err
+		exported[s.flag] = true
+		state := s.state.Load()
+		out.Gauge("kvcluster_secret_invalid", "1 while the file of a key, token or certificate cannot be reloaded, so that the process could not start again.",
+			oneIf(state.failure != ""), "flag", s.flag)
+		if until := state.valid.until; !until.IsZero() {
+			out.Gauge("kvcluster_certificate_expiry_timestamp_seconds", "When the certificate in use ends, in Unix time.", float64(until.Unix()), "flag", s.flag)
+			out.Gauge("kvcluster_certificate_expiring", "1 in a certificate's last 30 days, or the last tenth of a short period, and after its end.",
+				oneIf(state.valid.endsSoon(now)), "flag", s.flag)
+		}
 	}
-	var mu sync.Mutex
-	polled := time.Now()
-	return func() string {
-		mu.Lock()
-		defer mu.Unlock()
-		if time.Since(polled) >= secretPoll {
-			// A change needs two reads, and an idle client must not send a retired token first.
-			file.reload(log)
-			file.reload(log)
-			polled = time.Now()
-		}
-		return token
-	}, nil
 }
 
-// TrustFile trusts only the certificates of a file, and roots reads that file again. Both are nil without a path.
-func TrustFile(flag, path string, log *slog.Logger) (cfg *tls.Config, roots func() *x509.CertPool, err error) {
-	if path == "" {
-		return nil, nil, nil
+func oneIf(b bool) float64 {
+	if b {
+		return 1
 	}
-	var pool *x509.CertPool
-	file, err := loadSecret(flag, func(contents [][]byte) error {
-		parsed, err := parseCertificates(contents[0])
-		if err == nil {
-			pool = parsed
-		}
-		return err
-	}, path)
-	if err != nil {
-		return nil, nil, err
-	}
-	var mu sync.Mutex
-	return &tls.Config{RootCAs: pool}, func() *x509.CertPool {
-		mu.Lock()
-		defer mu.Unlock()
-		// As for the token, a change needs two reads.
-		file.reload(log)
-		file.reload(log)
-		return pool
-	}, nil
+	return 0
 }
 
 // CreateKeyFile keeps an existing file, also one that another node creates at the same moment.

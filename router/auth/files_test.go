@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/text/encoding/unicode"
 )
@@ -57,8 +58,8 @@ func TestJoinedAndWrappedFilesAreRefusedByLine(t *testing.T) {
 	_, tokens := ParseTokens(joined)
 	_, keys := ParseKeys(joined)
 	_, certificates := parseCertificates(joined)
-	_, pair := ParseKeyPair(joined, nil)
-	_, engine := ParseEngineKey(joined)
+	_, pair := parseKeyPair(joined, nil)
+	_, engine := parseEngineKey(joined)
 	for i, err := range []error{tokens, keys, certificates, pair, engine} {
 		if err == nil || !strings.Contains(err.Error(), "line 2 contains the invisible character U+FEFF") {
 			t.Errorf("format %d: %v", i, err)
@@ -91,30 +92,52 @@ func TestSecretFileReload(t *testing.T) {
 	if err := os.WriteFile(path, []byte("first"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s, err := loadSecret("--flag", func(contents [][]byte) error {
-		if len(contents[0]) == 0 {
+	var files Files
+	err := files.Load("--flag", path, func(content []byte) error {
+		if len(content) == 0 {
 			return ErrNoToken
 		}
-		current = string(contents[0])
+		current = string(content)
 		return nil
-	}, path)
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	const deleted = "-"
 	for i, step := range []struct {
-		file, want string
-		fails      bool
+		file, want     string
+		fails, invalid bool // fails only in the step that logs the failure
 	}{
-		{"first", "first", false}, {"sec", "first", false}, {"second", "first", false}, {"second", "second", false},
-		{"", "second", false}, {"", "second", true}, {"", "second", false},
-		{deleted, "second", true}, {deleted, "second", false}, {"third", "second", false}, {"third", "third", false},
+		{"first", "first", false, false}, {"sec", "first", false, false}, {"second", "first", false, false}, {"second", "second", false, false},
+		{"", "second", false, false}, {"", "second", true, true}, {"", "second", false, true},
+		{deleted, "second", true, true}, {deleted, "second", false, true}, {"third", "second", false, true}, {"third", "third", false, false},
+		{deleted, "third", true, true}, {"third", "third", false, false},
 	} {
 		if err := os.RemoveAll(path); err == nil && step.file != deleted {
 			_ = os.WriteFile(path, []byte(step.file), 0o600) // a failure shows below
 		}
-		if _, err := s.poll(); current != step.want || (err != nil) != step.fails {
+		if _, err := files.list()[0].poll(); current != step.want || (err != nil) != step.fails {
 			t.Errorf("step %d: content %q, error %v", i, current, err)
+		}
+		if fault := files.Faults().Invalid; (fault != "") != step.invalid {
+			t.Errorf("step %d: fault %q", i, fault)
+		}
+	}
+}
+
+func TestExpiryNoticeFollowsTheCertificatesPeriod(t *testing.T) {
+	const day = 24 * time.Hour
+	now := time.Now()
+	for _, c := range []struct {
+		period, left time.Duration
+		soon         bool
+	}{
+		{365 * day, 31 * day, false}, {365 * day, 29 * day, true}, {3650 * day, 31 * day, false}, {365 * day, -day, true},
+		{90 * day, 29 * day, false}, {90 * day, 8 * day, true}, {day, 7 * time.Hour, false}, {day, 2 * time.Hour, true},
+	} {
+		until := now.Add(c.left)
+		if got := (validity{from: until.Add(-c.period), until: until}).endsSoon(now); got != c.soon {
+			t.Errorf("%+v: %v", c, got)
 		}
 	}
 }

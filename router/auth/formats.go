@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"encoding/base64"
 	"encoding/hex"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"regexp"
@@ -86,16 +87,24 @@ func decodeKey(text string) []byte {
 	return nil
 }
 
-// ParseKeys reads one hex or base64 key per line, or a file that is a single raw key.
+// ParseKeys reads one hex or base64 key per line, or a binary file that is a single raw key.
 func ParseKeys(raw []byte) ([][]byte, error) {
 	keys, err := parseKeyLines(raw)
 	if err == nil {
 		return keys, nil
 	}
-	if isKeySize(raw) {
+	if isKeySize(raw) && !isText(raw) {
 		return [][]byte{raw}, nil
 	}
-	return nil, fmt.Errorf("%w; the file has %d bytes, and a key has 16, 24 or 32: raw, or one per line as hex or base64, not wrapped (create one with: openssl rand -hex 32)", err, len(raw))
+	return nil, fmt.Errorf("%w; write one key of 16, 24 or 32 bytes per line, as hex or base64, not wrapped (create one with: openssl rand -hex 32)", err)
+}
+
+// isText tells a comment, a placeholder or a damaged key from the random bytes of a raw key. A comment counts in
+// any encoding.
+func isText(raw []byte) bool {
+	text := decodeText(raw)
+	isBinary := func(r rune) bool { return r == unicode.ReplacementChar || unicode.IsControl(r) && !unicode.IsSpace(r) }
+	return strings.HasPrefix(text, "# ") || !strings.ContainsFunc(text, isBinary)
 }
 
 func parseKeyLines(raw []byte) (keys [][]byte, err error) {
@@ -128,20 +137,25 @@ func cleanPEM(raw []byte) ([]byte, error) {
 	return []byte(strings.Join(lines, "\n")), err
 }
 
-func parseCertificates(raw []byte) (*x509.CertPool, error) {
+// parseCertificates returns at least one certificate. Like x509.CertPool, it skips those that it cannot parse.
+func parseCertificates(raw []byte) (certificates []*x509.Certificate, err error) {
 	text, err := cleanPEM(raw)
 	if err != nil {
 		return nil, err
 	}
-	pool := x509.NewCertPool()
-	if !pool.AppendCertsFromPEM(text) {
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if c, err := x509.ParseCertificate(block.Bytes); err == nil && block.Type == "CERTIFICATE" {
+			certificates = append(certificates, c)
+		}
+	}
+	if len(certificates) == 0 {
 		return nil, errors.New("no PEM certificate found; expected a -----BEGIN CERTIFICATE----- block")
 	}
-	return pool, nil
+	return certificates, nil
 }
 
-// ParseKeyPair reads a PEM certificate chain and its private key.
-func ParseKeyPair(chain, key []byte) (tls.Certificate, error) {
+// parseKeyPair reads a PEM certificate chain and its private key.
+func parseKeyPair(chain, key []byte) (tls.Certificate, error) {
 	chain, err := cleanPEM(chain)
 	if err != nil {
 		return tls.Certificate{}, err
@@ -152,18 +166,18 @@ func ParseKeyPair(chain, key []byte) (tls.Certificate, error) {
 	return tls.X509KeyPair(chain, key)
 }
 
-// ParseEngineKey reads the one API key of a file.
-func ParseEngineKey(raw []byte) (string, error) {
+// parseEngineKey reads the one API key of a file. A key that begins with # is written with \#.
+func parseEngineKey(raw []byte) (string, error) {
 	lines, err := textLines(raw)
 	if err != nil {
 		return "", err
 	}
 	words := strings.Fields(strings.Join(lines, " "))
-	if all := strings.Fields(decodeText(raw)); len(all) == 1 { // an engine's key may begin with #
-		words = all
-	}
 	if len(words) != 1 {
-		return "", fmt.Errorf("the file has %d words outside # comment lines; expected only the key", len(words))
+		return "", fmt.Errorf("the file has %d words outside # comment lines; expected only the key, with \\# for a # at its start", len(words))
+	}
+	if strings.HasPrefix(words[0], `\#`) {
+		return words[0][1:], nil
 	}
 	return words[0], nil
 }

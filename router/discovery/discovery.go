@@ -47,7 +47,7 @@ type Config struct {
 	Selector   string
 	Prefix     string            // of worker IDs; one Discoverer owns all workers with it
 	Defaults   map[string]string // settings for pods without the annotation
-	EngineKey  string
+	EngineKey  func() string
 	Resync     time.Duration // interval between full lists
 }
 

@@ -38,7 +38,7 @@ type StaticConfig struct {
 	URLs      []*url.URL                 // with distinct WorkerIDs
 	Ports     map[string]engineapi.Ports // by URL, for engines that report no publishers
 	Group     string
-	EngineKey string
+	EngineKey func() string
 	Poll      time.Duration // between two reads of the worker list
 	// Maintainer is this router's entry in the maintainers of its workers. See catalog.WithMaintainer.
 	Maintainer string

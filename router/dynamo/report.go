@@ -90,6 +90,7 @@ func (r *reporter) send(ctx context.Context, final bool) {
 		Ranks:       uint32(fleet.numRanks()),
 		Clients:     r.clients(),
 		Deployments: r.deployments(),
+		Secrets:     r.cfg.Secrets.Faults(),
 	}
 	report.Counts = api.Counts{Requests: report.Clients.Requests, Errors: report.Clients.Failed}
 	report.Standby = !slices.ContainsFunc(report.Deployments, func(d api.DeploymentReport) bool { return d.Dependent })
@@ -186,7 +187,7 @@ func (q *QueryServer) CollectMetrics(s metric.Sink) {
 // With ?standby=true, a standby is ready too.
 func (q *QueryServer) Monitoring() http.Handler {
 	metrics := prometheus.NewRegistry()
-	metrics.MustRegister(metric.Collector(q), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	metrics.MustRegister(metric.Collector(q, q.cfg.Secrets), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
 	mux.HandleFunc("GET /health", func(http.ResponseWriter, *http.Request) {})

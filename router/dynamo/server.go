@@ -31,6 +31,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/dynamo/registry"
 	"github.com/kvcluster/kvcluster/router/quota"
@@ -57,6 +58,8 @@ type Config struct {
 	HandOverTimeout time.Duration
 	// Shadow confines the query server to the deployments that were last switched to kvcluster.
 	Shadow bool
+	// Secrets, if set, has the files whose faults the query server reports.
+	Secrets *auth.Files
 }
 
 // QueryServer is one instance of the indexer.

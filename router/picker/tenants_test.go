@@ -97,7 +97,7 @@ func TestExtraKeyIsSaltedOrRefused(t *testing.T) {
 }
 
 func TestTheEnginesKeyFetchesNoMediaForOtherClients(t *testing.T) {
-	r := newKeyedRig(t, func(c *Config) { c.EngineKey = "key" })
+	r := newKeyedRig(t, func(c *Config) { c.EngineKey = func() string { return "key" } })
 	const body = `{"model":"m","messages":[{"role":"user","content":[{"type":"image_url","image_url":{"url":"http://192.0.2.1/a"}}]}]}`
 	for want, key := range []string{"", routingtest.Key} {
 		r.verdict(duplex, requestHeaders(false, "authorization", key), body)

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/client/prompthash"
 	"github.com/kvcluster/kvcluster/router/routing/budget"
@@ -39,7 +40,8 @@ type Config struct {
 	NoSpread        bool                  // queries go only to Index
 	Zone            string                // see client.Options.Zone
 	Group           string                // routing group
-	EngineKey       string                // API key for model lists and probes; "" = none
+	EngineKey       func() string         // API key for model lists and probes; nil = none
+	Secrets         *auth.Files           // whose faults the router reports; may be nil
 	Static          StaticEngines         // engines that are served even without the index; nil = none
 	Tokenizers      []*url.URL            // servers that tokenize instead of the engines
 	Peers           []peers.Address       // monitoring addresses of the replicas
@@ -143,7 +145,7 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	c.engines = &upstream.Config{
 		Transport:     c.transport,
-		Authorization: c.EngineAuthorization(),
+		Key:           cfg.EngineKey,
 		ProbeTimeout:  cfg.ProbeTimeout,
 		Warn:          c.warn,
 		RenderRefused: c.renderRefused,

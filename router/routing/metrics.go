@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/routing/fleet"
 	"github.com/kvcluster/kvcluster/router/routing/health"
@@ -31,6 +32,7 @@ type metrics struct {
 func newMetrics(c *Core) *metrics {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	registry.MustRegister(metric.Collector(c.cfg.Secrets))
 	prefixed := prometheus.WrapRegistererWithPrefix("kvcluster_proxy_", registry)
 	prefixed.MustRegister(fleetCollector{c})
 	f := promauto.With(prefixed)

@@ -146,6 +146,7 @@ func (c *Core) nextReport(report api.RouterReport) *api.RouterReport {
 	report.Ranks = uint32(ranks)
 	report.Engines = rows
 	report.Clients = c.takeClients()
+	report.Secrets = c.cfg.Secrets.Faults()
 	for i, row := range rows {
 		rows[i].OutDetail = clip(row.OutDetail)
 		if row.Out == api.OutDraining {

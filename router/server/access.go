@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"crypto/subtle"
 	"crypto/tls"
+	"crypto/x509"
 	"encoding/hex"
 	"fmt"
 	"net/http"
@@ -34,9 +35,11 @@ type Access struct {
 	TLS *tls.Config
 	// Engines, if set, limits the addresses that a registration may name.
 	Engines *AllowList
-	// PeerToken and PeerTLS are used for requests to Config.Peers.
-	PeerToken string
-	PeerTLS   *tls.Config
+	// PeerToken and PeerRoots, if set, are used for requests to Config.Peers.
+	PeerToken func() string
+	PeerRoots func() *x509.CertPool
+	// Files, if set, has the files behind the fields above. Their faults appear in the status and the metrics.
+	Files *auth.Files
 }
 
 // protects reports whether a token file makes every caller need a token for a role.

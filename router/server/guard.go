@@ -74,6 +74,7 @@ func (g *guard) CollectMetrics(out metric.Sink) {
 	g.mu.Lock()
 	refused := g.mu.refused
 	g.mu.Unlock()
+	out.Include(g.access.Files)
 	for need := auth.Query; need <= auth.Admin; need++ {
 		out.Counter("kvcluster_access_denied_total", "Requests refused for their token or origin, by required role.",
 			refused[need].total, "role", need.String())

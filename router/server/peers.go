@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"maps"
@@ -151,10 +152,13 @@ func fetchDump(ctx context.Context, peer string, access *Access) (*query.PeerDum
 	if err != nil {
 		return nil, err
 	}
-	if access.PeerToken != "" {
-		req.Header.Set("Authorization", "Bearer "+access.PeerToken)
+	if access.PeerToken != nil {
+		req.Header.Set("Authorization", "Bearer "+access.PeerToken())
 	}
-	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: access.PeerTLS, ResponseHeaderTimeout: dumpTimeout / 2}
+	transport := &http.Transport{DisableKeepAlives: true, ResponseHeaderTimeout: dumpTimeout / 2}
+	if access.PeerRoots != nil {
+		transport.TLSClientConfig = &tls.Config{RootCAs: access.PeerRoots()}
+	}
 	res, err := transport.RoundTrip(req)
 	if err != nil {
 		return nil, err

@@ -50,12 +50,12 @@ type Engine struct {
 	RenderRefused func(path string, engine *url.URL)
 }
 
-// Bearer returns the Authorization value for an API key, or "" for no key.
-func Bearer(key string) string {
-	if key == "" {
+// Bearer returns the Authorization value for the current API key, or "" if key is nil.
+func Bearer(key func() string) string {
+	if key == nil {
 		return ""
 	}
-	return "Bearer " + key
+	return "Bearer " + key()
 }
 
 // StatusError is an engine's error response.

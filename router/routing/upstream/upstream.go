@@ -34,7 +34,7 @@ const generateTimeouts = 15
 // Config is shared by all engines.
 type Config struct {
 	Transport     http.RoundTripper
-	Authorization string // for the router's own calls
+	Key           func() string // for the router's own calls; nil = none
 	ProbeTimeout  time.Duration
 	Warn          func(message string, args ...any)
 	RenderRefused func(path string, engine *url.URL) // optional
@@ -90,6 +90,9 @@ func (e *Engine) setAddress(text string) {
 
 // Address returns the destination for a gateway. It is nil until a host name has been resolved.
 func (e *Engine) Address() *netip.AddrPort { return e.address.Load() }
+
+// ownAPI returns a client for the router's own calls.
+func (e *Engine) ownAPI() engineapi.Engine { return e.API(engineapi.Bearer(e.cfg.Key)) }
 
 // API returns a client that sends an Authorization value.
 func (e *Engine) API(authorization string) engineapi.Engine {
@@ -173,7 +176,7 @@ func routedAlike(a, b engineapi.Model) bool {
 }
 
 func (e *Engine) models(ctx context.Context) ([]engineapi.Model, error) {
-	server := e.API(e.cfg.Authorization)
+	server := e.ownAPI()
 	server.Server = new(string)
 	cards, err := server.Models(ctx)
 	if status := engineapi.StatusOf(err); status == http.StatusBadGateway || status == http.StatusServiceUnavailable {
@@ -198,7 +201,7 @@ func (e *Engine) readRole(ctx context.Context) {
 		if e.roleKnown.Load() {
 			return
 		}
-		settings, err := e.API(e.cfg.Authorization).Settings(ctx)
+		settings, err := e.ownAPI().Settings(ctx)
 		if Unhealthy(err) {
 			return
 		}
@@ -279,7 +282,7 @@ func (e *Engine) probe(thorough bool) error {
 func (e *Engine) checkHealth() error {
 	ctx, cancel := context.WithTimeout(e.Context, e.cfg.ProbeTimeout)
 	defer cancel()
-	server := e.API(e.cfg.Authorization)
+	server := e.ownAPI()
 	server.Server = new(string)
 	err := server.Check(ctx, "/health", nil)
 	sidecar := e.listGatewayError.Load() || *cmp.Or(e.listServer.Load(), server.Server) != *server.Server
@@ -307,7 +310,7 @@ func (e *Engine) checkAwake() error {
 	}
 	ctx, cancel := context.WithTimeout(e.Context, timeout)
 	defer cancel()
-	sleeping, maySleep, err := e.API(e.cfg.Authorization).Sleeping(ctx)
+	sleeping, maySleep, err := e.ownAPI().Sleeping(ctx)
 	switch {
 	case Unhealthy(err) && e.slept.Load(): // it is waking, or its ranks disagree
 		return errSleeping
@@ -341,7 +344,7 @@ func (e *Engine) runStep() {
 func (e *Engine) check(path string, timeouts time.Duration) error {
 	ctx, cancel := context.WithTimeout(e.Context, timeouts*e.cfg.ProbeTimeout)
 	defer cancel()
-	return e.API(e.cfg.Authorization).Check(ctx, path, nil)
+	return e.ownAPI().Check(ctx, path, nil)
 }
 
 // Unhealthy accepts a 4xx status: an engine without the route or our key is still alive.
@@ -354,7 +357,7 @@ func Unhealthy(err error) bool {
 func (e *Engine) Test(model, rankHeader string) error {
 	ctx, cancel := context.WithTimeout(e.Context, generateTimeouts*e.cfg.ProbeTimeout)
 	defer cancel()
-	server := e.API(e.cfg.Authorization)
+	server := e.ownAPI()
 	if rankHeader != "" {
 		server.Header = http.Header{RankHeader: {rankHeader}}
 	}
@@ -410,7 +413,7 @@ func (e *Engine) readAdapters() {
 	facts.read.Store(new(time.Now()))
 	ctx, cancel := context.WithTimeout(e.Context, 2*e.cfg.ProbeTimeout)
 	defer cancel()
-	use, err := e.API(e.cfg.Authorization).AdapterUse(ctx, listed)
+	use, err := e.ownAPI().AdapterUse(ctx, listed)
 	if err != nil {
 		return
 	}

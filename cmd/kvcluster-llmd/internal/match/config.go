@@ -65,7 +65,7 @@ func (c Config) validate() error {
 }
 
 // connect returns the client of the index. It has no timeout, since every call has a deadline.
-func (c Config) connect(token func() string, log *slog.Logger) (*client.Client, error) {
+func (c Config) connect(token func() string, log *slog.Logger, warn func(message string, args ...any)) (*client.Client, error) {
 	options := client.Options{Token: token, Spread: !c.NoSpread, Zone: c.Zone, HashBlocks: prompthash.Blocks, Logger: log}
 	if c.CAFile != "" {
 		roots, err := readRoots(c.CAFile)
@@ -74,7 +74,10 @@ func (c Config) connect(token func() string, log *slog.Logger) (*client.Client, 
 		}
 		options.TLS = &tls.Config{RootCAs: roots}
 		options.RootCAs = func() *x509.CertPool {
-			roots, _ := readRoots(c.CAFile) // after an error the previous ones stay
+			roots, err := readRoots(c.CAFile)
+			if err != nil {
+				warn("cannot reload caFile; the previous certificates stay in effect", "error", err)
+			}
 			return roots
 		}
 	}

@@ -68,7 +68,7 @@ func newIndex(cfg Config, r prometheus.Registerer, log *slog.Logger) (x *Index, 
 	if err := x.loadToken(); err != nil {
 		return nil, err
 	}
-	if x.client, err = cfg.connect(token, log); err != nil {
+	if x.client, err = cfg.connect(token, log, x.warn); err != nil {
 		return nil, err
 	}
 	x.metrics, err = newMetrics(r, func() bool { return !x.outage() && x.fleet.Load().servers != nil })

@@ -82,6 +82,8 @@ func (p parser) reportField(r *api.RouterReport, key []byte) (err error) {
 		r.RanksDrained, err = p.uint32()
 	case "clients":
 		err = p.object(func(key []byte) error { return p.clientsField(&r.Clients, key) })
+	case "secret_faults":
+		err = p.object(func(key []byte) error { return p.secretsField(&r.Secrets, key) })
 	case "deployments":
 		err = p.Array(func() error { return p.deployment(r) })
 	case "models":
@@ -124,6 +126,20 @@ func (p parser) clientsField(c *api.Clients, key []byte) (err error) {
 		c.HistoryRewritten, err = p.text(api.MaxReportText)
 	case "route_without_scores":
 		c.RouteWithoutScores, err = p.text(api.MaxReportText)
+	default:
+		err = p.Skip()
+	}
+	return err
+}
+
+func (p parser) secretsField(s *api.SecretFaults, key []byte) (err error) {
+	switch string(key) {
+	case "invalid":
+		s.Invalid, err = p.text(api.MaxReportReason)
+	case "expiring":
+		s.Expiring, err = p.text(api.MaxReportReason)
+	case "expired":
+		s.Expired, err = p.text(api.MaxReportReason)
 	default:
 		err = p.Skip()
 	}

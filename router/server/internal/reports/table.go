@@ -67,6 +67,7 @@ type router struct {
 	reportedAt           time.Time // when that report arrived
 	window               window
 	clients              clientWindow
+	secrets              api.SecretFaults
 
 	// These are zero unless it is reporting.
 	ranks, ranksOut, ranksDrained int
@@ -202,6 +203,7 @@ func (t *Table) apply(r *router, report *api.RouterReport, rows []api.EngineRepo
 	r.kind = report.Kind
 	r.group = report.Group
 	r.version = report.Version
+	r.secrets = report.Secrets
 	r.number = report.Number
 	r.reportedAt = t.now
 	r.ranks = int(report.Ranks)

@@ -292,6 +292,7 @@ func fullReport() *api.RouterReport {
 		Name: "<p>\x1b", Kind: "proxy", Group: "g", Version: "v", Boot: math.MaxUint64, Number: 9, Final: true, Ranks: 12, RanksOut: 10, RanksDrained: 2, Counts: counts,
 		Clients: api.Clients{Requests: 9, Failed: 4, Rejected: 3, Routed: 8, Unscored: 2, RoutingMicros: 70, LastFailure: "f", LastRejection: "r", ModelsWithoutWorkers: "m", RouteWithoutScores: "/r", HistoryRewritten: "h"},
 		Engines: []api.EngineReport{{Instance: "é", Rank: 11, Counts: counts, Out: "probe", OutDetail: `"why"`, Unindexed: true}},
+		Secrets: api.SecretFaults{Invalid: "i", Expiring: "s", Expired: "e"},
 		Models:  []api.ModelReport{{Model: "m", PromptTokens: 7, OtherWorkerTokens: 2, UnscoredTokens: 1}},
 	}
 }

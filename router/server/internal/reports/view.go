@@ -92,6 +92,7 @@ func (t *Table) summary() api.RoutingSummary {
 			RanksOut: r.ranksOut,
 			Traffic:  r.window.traffic(t.step, r.inFlight),
 			Clients:  r.clients.sum(t.step),
+			Secrets:  r.secrets,
 		})
 		if r.state == reporting {
 			groups[r.group] = append(groups[r.group], r)
