@@ -21,6 +21,12 @@ var layers = []string{"cmd", "chaos", "cluster", "router", "transport", "indexer
 // socketPackages know nothing of the index or of event formats.
 var socketPackages = []string{"transport", "transport/zmq", "transport/zmtp"}
 
+// shippedChaos are the packages of chaos that cmd may import, for demo, mock, replay, bench load and bench goodput.
+var shippedChaos = []string{
+	"chaos/demo", "chaos/rig", "chaos/mock/mockengine", "chaos/mock/trace", "chaos/mock/recording",
+	"chaos/bench", "chaos/bench/driver", "chaos/bench/loadbench", "chaos/bench/goodput",
+}
+
 type pkg struct {
 	ImportPath string
 	GoFiles    []string
@@ -77,6 +83,8 @@ func brokenImportRule(from, to string) string {
 		return "routers are clients of the index"
 	case strings.HasSuffix(to, "test") && !strings.HasSuffix(from, "test") && !within(from, "chaos"):
 		return "only tests and chaos import contracts and fakes"
+	case within(from, "cmd") && within(to, "chaos") && !slices.Contains(shippedChaos, to):
+		return "the command links only the mocks and benchmarks that users run"
 	case slices.Contains(socketPackages, from) && to != "transport" && !within(to, "transport/internal", "transport/rawconn"):
 		return "sockets carry only bytes"
 	}
@@ -90,6 +98,7 @@ func TestWrongImportsAreRecognized(t *testing.T) {
 		{"router/proxy", "router/server"},
 		{"cmd/kvcluster", "indexer/indextest"},
 		{"transport/zmq", "indexer/event"},
+		{"cmd/kvcluster", "chaos/bench/indexbench"},
 	} {
 		if brokenImportRule(wrong[0], wrong[1]) == "" {
 			t.Errorf("%s may import %s", wrong[0], wrong[1])

@@ -24,7 +24,7 @@ func TestPeerInItsShortForm(t *testing.T) {
 		t.Run(row.Name, func(t *testing.T) {
 			t.Parallel()
 			figures, err := bench.Result(t.Context(), func(s *bench.Scenario) report.Figures {
-				return row.Prepare(&compare.Bench{Scenario: s, Config: &compare.Config{Ours: []string{bin}, Quick: true}})(s, []string{compare.ArmOne})
+				return row.Prepare(&compare.Bench{Scenario: s, Config: &compare.Config{Ours: []string{bin}, Harness: buildHarness(t), Quick: true}})(s, []string{compare.ArmOne})
 			})
 			if key := row.Measures[0].Key; err != nil || !(figures[key] > 0) {
 				t.Errorf("no %s in %v: %v", key, figures, err)

@@ -1,9 +1,10 @@
 // Package bench has the Scenario in which every benchmark runs, and the errors that they share. Its tests are
 // those that need the kvcluster binary.
 //
-// Each package whose name ends in "bench", and goodput, implements the `kvcluster bench` command of that name;
-// indexbench also implements `bench oplist`, and fleetbench `bench size`.
-// Command overload is `make overload` and `make bench-scale-out`, and command overflow is `make overflow`.
+// loadbench and goodput are `kvcluster bench load` and `kvcluster bench goodput`, which users run.
+// Command kvbench runs the developers' benchmarks, each of which is the package whose name ends in "bench".
+// indexbench also implements `kvbench oplist`, and fleetbench `kvbench size`.
+// Command overload is `make overload` and `make bench NAME=scale-out`, and command overflow is `make overflow`.
 // The other packages support them, and import only those listed below them:
 //
 //	compare     interleaved runs of kvcluster beside another program

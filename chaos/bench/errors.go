@@ -53,11 +53,11 @@ func Map[E, R any](elements []E, of func(E) R) []R {
 func Selects(only []string, name string) bool { return len(only) == 0 || slices.Contains(only, name) }
 
 // OnlyLoopback refuses a machine on which another project's program could reach a network, or be reached from one.
-func OnlyLoopback(programs, target string) error {
+func OnlyLoopback(programs, benchmark string) error {
 	interfaces, err := net.Interfaces()
 	for _, i := range interfaces {
 		if i.Flags&net.FlagUp != 0 && i.Flags&net.FlagLoopback == 0 {
-			return fmt.Errorf("%w: %s would use the interface %s; use `make %s`, which creates a network namespace", ErrJob, programs, i.Name, target)
+			return fmt.Errorf("%w: %s would use the interface %s; use `make bench NAME=%s`, which creates a network namespace", ErrJob, programs, i.Name, benchmark)
 		}
 	}
 	return err

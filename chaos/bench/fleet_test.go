@@ -15,6 +15,7 @@ import (
 func shortFleet(t *testing.T, workers int) fleetbench.Config {
 	return fleetbench.Config{
 		Program:   buildCommand(t),
+		Harness:   buildHarness(t),
 		Workers:   []int{workers},
 		Repeat:    1,
 		EventRate: 1,

@@ -23,15 +23,20 @@ func TestMain(m *testing.M) {
 }
 
 var (
-	commandDir string
-	buildOnce  = sync.OnceValues(func() ([]byte, error) {
-		return exec.Command("go", "build", "-o", commandDir, "../../cmd/kvcluster").CombinedOutput()
-	})
+	commandDir   string
+	buildCommand = builder("../../cmd/kvcluster")
+	buildHarness = builder("./kvbench")
 )
 
-func buildCommand(t *testing.T) string {
-	if msg, err := buildOnce(); err != nil {
-		t.Fatalf("build the command: %v\n%s", err, msg)
+// builder returns a function that builds a program at its first call, and returns the program's path.
+func builder(source string) func(*testing.T) string {
+	build := sync.OnceValues(func() ([]byte, error) {
+		return exec.Command("go", "build", "-o", commandDir, source).CombinedOutput()
+	})
+	return func(t *testing.T) string {
+		if msg, err := build(); err != nil {
+			t.Fatalf("build %s: %v\n%s", source, err, msg)
+		}
+		return filepath.Join(commandDir, filepath.Base(source))
 	}
-	return filepath.Join(commandDir, "kvcluster")
 }

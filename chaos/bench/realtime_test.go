@@ -99,7 +99,7 @@ func TestPacedClusterInItsShortForm(t *testing.T) {
 func TestServedArmsInItsShortForm(t *testing.T) {
 	testtier.Long.Require(t)
 	t.Parallel()
-	c := compare.Config{Ours: []string{buildCommand(t)}, Arms: []string{compare.ArmOne, compare.ArmThree, compare.ArmFloor}, Repeat: 1, Quick: true}
+	c := compare.Config{Ours: []string{buildCommand(t)}, Harness: buildHarness(t), Arms: []string{compare.ArmOne, compare.ArmThree, compare.ArmFloor}, Repeat: 1, Quick: true}
 	r, err := c.Run(t.Context(), "peer", func(b *compare.Bench) { b.Measure(realtimebench.BesideDynamo()[1:2]) })
 	if err != nil {
 		t.Fatal(err)

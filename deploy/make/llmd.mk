@@ -3,7 +3,7 @@ LLMD_MODULE := cmd/kvcluster-llmd
 LLMD        := bin/kvcluster-llmd
 VLLM_CPU    ?= bin/.vllm-cpu
 
-.PHONY: build-llmd run-llmd lint-llmd test-llmd test-llmd-engines bench-llmd
+.PHONY: build-llmd run-llmd lint-llmd test-llmd test-llmd-engines
 build-llmd: ## build bin/kvcluster-llmd, llm-d's picker with the kvcluster plugin (about ten CPU-minutes the first time)
 	$(GO) build -C $(LLMD_MODULE) -ldflags '-s -w' -o $(abspath $(LLMD)) .
 
@@ -26,8 +26,3 @@ test-llmd-engines: build build-llmd $(ENVOY) ## that picker with Envoy, llm-d's 
 	$(GO) build -C $(LLMD_MODULE) -o $(abspath bin/pd-sidecar) github.com/llm-d/llm-d-router/cmd/pd-sidecar
 	@deploy/setup.sh namespaces && chaos/engines/install-cpu.sh $(VLLM_CPU)
 	@chaos/engines/llmd.sh $(abspath $(VLLM_CPU)) $(abspath bin/.nixl) --binary $(BIN) --picker $(LLMD) --sidecar bin/pd-sidecar --envoy $(ENVOY)
-
-bench-llmd: build build-llmd $(ENVOY) ## llm-d's picker with its own index and with the plugin, in a network namespace; LLMD_ARGS adds flags
-	@deploy/setup.sh namespaces
-	$(GO) test -tags ondemand -c -o bin/llmd.test ./chaos/e2e/llmd
-	$(IN_NAMESPACE) bin/llmd.test -test.v -test.parallel 2 -kvcluster $(abspath $(BIN)) -picker $(abspath $(LLMD)) -envoy $(abspath $(ENVOY)) -traces $(TRACES) $(LLMD_ARGS)

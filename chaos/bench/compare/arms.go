@@ -91,7 +91,7 @@ func (c *Config) StartPaced(s *bench.Scenario, arm string, settings driver.Confi
 	a := &Paced{Fleet: cluster.OpenFleet(fleet), Arm: arm}
 	switch {
 	case arm == ArmFloor:
-		a.startFloor()
+		a.startFloor(c.Harness)
 	case fleet.Dynamo:
 		a.startServed(c.Python)
 	case arm == ArmDynamo:
@@ -138,10 +138,10 @@ func (a *Paced) startServed(python string) {
 	})
 }
 
-func (a *Paced) startFloor() {
+func (a *Paced) startFloor(harness string) {
 	c, address := a.Cluster, driver.FreeAddress()
 	endpoints := bench.Map(driver.Range(0, a.Workers), func(i int) string { return a.Registration(i).Endpoint })
-	a.serve(c.RunProgram(a.Arm, address, slices.Concat(c.Command, []string{"bench", "floor", address}, endpoints)))
+	a.serve(c.RunProgram(a.Arm, address, slices.Concat(driver.LowPriority, []string{harness, "floor", address}, endpoints)))
 	c.Server.Target, c.Server.Discards = address+"/floor", true
 	c.Await("the floor", func() error { return dynamo.Ping(c, address) })
 }

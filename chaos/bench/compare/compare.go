@@ -22,6 +22,7 @@ import (
 type Config struct {
 	Ours     []string // starts kvcluster: the words before "serve"
 	Baseline []string // starts another kvcluster; nil = none
+	Harness  string   // the program kvbench, which plays the floor and the index alone
 	Python   string   // an interpreter that has Dynamo's indexer
 	Chain    string   // the program built from chaos/oplist/chain
 	Trace    string   // empty = generated

@@ -22,7 +22,8 @@ var defaultPhases = []string{"idle", "metrics", "dump", "unregister", "kill"}
 
 // Config describes the benchmark of fleet management on three nodes.
 type Config struct {
-	Program  string // the kvcluster binary to measure; it also plays the engines
+	Program  string // the kvcluster binary to measure
+	Harness  string // the program kvbench, which plays the engines
 	Baseline string // another one to interleave with; "" = none
 	Workers  []int  // fleet sizes, ascending
 	Repeat   int

@@ -43,7 +43,7 @@ func (e *engines) startGenerator(log string) *generator {
 	defer theirs.Close()
 	g := &generator{rpc: rpc.NewClient(bench.Must(net.FileConn(ours)))}
 	e.Cleanup(func() { _ = g.rpc.Close() }) // fails only if it is closed already
-	cmd := exec.Command(e.program, "bench", "generator")
+	cmd := exec.Command(e.program, "generator")
 	cmd.Stdin = theirs
 	cmd.Env = append(os.Environ(), "GOMAXPROCS=1") // idle threads would spin after each wake-up
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}

@@ -146,7 +146,7 @@ func (r *fleetRun) withCluster(s *bench.Scenario, plan ...phase) {
 		r.Cluster = driver.Start(s, driver.Config{Command: []string{r.program}, Dir: dir, Timeout: r.cfg.Timeout, RequestTimeout: fleetTimeout}, fleetNodes)
 		r.AwaitRest(time.Second)
 		config := pacedfleet.Config{Replay: true, OwnFirstBlocks: r.prompts == OwnPrompts, Serve: r.cfg.selects("proxy")}
-		r.engines = &engines{Scenario: s, program: r.cfg.Program, dir: dir, config: config}
+		r.engines = &engines{Scenario: s, program: r.cfg.Harness, dir: dir, config: config}
 		r.queries = &queries{client: r.RouterClient(queryTimeout), engines: r.engines, system: pacedfleet.SystemPrompt()}
 		r.blames = newBlames()
 		r.steadyCores = 0

@@ -137,7 +137,7 @@ func openFullNode(b *testing.B, group StateGroup, batches int) *inlineNode {
 }
 
 // BenchmarkIngest gives the CPU of a block operation from the payload to the tree, for each kind of model and
-// interleaved with a plain one. With five batches per request, it plays the events of `bench release --only models`.
+// interleaved with a plain one. With five batches per request, it plays the events of `kvbench release --only models`.
 // That also counts the sockets and the hop to the lane, so its ratios are lower.
 func BenchmarkIngest(b *testing.B) {
 	for _, kind := range []struct {

@@ -48,7 +48,7 @@ func Measure(ctx context.Context, c compare.Config) (*report.Report, error) {
 	return c.Run(ctx, "peer", func(b *compare.Bench) {
 		rows := bench.Must(selectRows(&c))
 		if slices.ContainsFunc(rows, func(r compare.Row) bool { return r.Peer == compare.ArmDynamo }) {
-			bench.Check(bench.OnlyLoopback("Dynamo's indexer, which listens on all addresses,", "bench-peer"))
+			bench.Check(bench.OnlyLoopback("Dynamo's indexer, which listens on all addresses,", "peer"))
 		}
 		b.Measure(rows)
 	})
@@ -89,7 +89,7 @@ func prepareChain(b *compare.Bench, list oplist.Config) compare.Repetition {
 	tape, want := indexbench.WriteTape(b.Scenario, b.Trace, b.Size(0, 200), list)
 	b.Inputs = fmt.Sprintf("%s, %d held blocks", list, want.Held)
 	spawners := map[string]indexbench.Spawner{
-		compare.ArmOne:   indexbench.Command(slices.Concat(b.Ours, []string{"bench", "child"})...),
+		compare.ArmOne:   indexbench.Command(b.Harness, "child"),
 		compare.ArmChain: indexbench.Command(b.Chain, tape),
 	}
 	return compare.EachArm(func(s *bench.Scenario, arm string) report.Figures {

@@ -91,7 +91,7 @@ func Rows(other string) []compare.Row {
 	}
 }
 
-// BesideDynamo returns the rows that `bench peer` runs beside Dynamo's standalone and served indexers.
+// BesideDynamo returns the rows that `kvbench peer` runs beside Dynamo's standalone and served indexers.
 func BesideDynamo() []compare.Row {
 	figures := ingestFigures(0.3, 0, 0)
 	lag := &figures[slices.IndexFunc(figures, func(f figure) bool { return f.key == "lag50" })]

@@ -82,7 +82,7 @@ type Streams struct {
 func (s Streams) Run(ctx context.Context, w io.Writer) error {
 	return bench.Run(ctx, func(all *bench.Scenario) {
 		if slices.Contains(s.Policies, SMG) {
-			bench.Check(bench.OnlyLoopback("smg", "bench-streams"))
+			bench.Check(bench.OnlyLoopback("smg", "streams"))
 		}
 		table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 		fmt.Fprintln(table, "REQUEST\tROUTER\tCPU/REQUEST\tRANGE\tINDEX NODE, BESIDES")

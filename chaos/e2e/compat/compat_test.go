@@ -21,8 +21,8 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// withdrawnCommands matches the flags of the commands that the changelog lists as removed.
-var withdrawnCommands = regexp.MustCompile(`^bench (routing|routers|cluster|churn) `)
+// withdrawnCommands matches the flags of the commands that the changelog lists as moved.
+var withdrawnCommands = regexp.MustCompile(`^bench (oplist|index|realtime|release|fleet|streams|peer|size) `)
 
 // previousRelease is the fixture whose flags must still exist.
 const previousRelease = "testdata/fdf198ef"

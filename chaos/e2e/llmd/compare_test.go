@@ -39,7 +39,7 @@ type setup struct {
 // TestComparison replays both sides at the same time, so that other load on the machine affects both.
 func TestComparison(t *testing.T) {
 	if interfaces, err := net.Interfaces(); err != nil || slices.ContainsFunc(interfaces, func(i net.Interface) bool { return i.Flags&(net.FlagUp|net.FlagLoopback) == net.FlagUp }) {
-		t.Fatalf("llm-d's picker binds every interface; use make bench-llmd, which creates a network namespace (error %v)", err)
+		t.Fatalf("llm-d's picker binds every interface; use make bench NAME=llmd, which creates a network namespace (error %v)", err)
 	}
 	if min(*requests, *engines, *repeats) < 1 || !(*speed > 0) {
 		t.Fatal("-requests, -engines, -repeat and -speed must be positive")

@@ -1,3 +1,3 @@
 // Package llmd compares llm-d's picker with its own precise index and with the kvcluster plugin, on
-// mock engines. `make bench-llmd` runs it.
+// mock engines. `make bench NAME=llmd` runs it.
 package llmd

@@ -1,4 +1,4 @@
-//! Runs an op list on smg's chain index (the crate kv-index), for `kvcluster bench peer`.
+//! Runs an op list on smg's chain index (the crate kv-index), for `kvbench peer`.
 //!
 //! Usage: chain-oplist TAPE. It prints one JSON result, in the form of `bench.Result`.
 

@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/bench"
 	"github.com/kvcluster/kvcluster/chaos/bench/compare"
 	"github.com/kvcluster/kvcluster/chaos/bench/peerbench"
 	"github.com/kvcluster/kvcluster/chaos/bench/realtimebench"
@@ -25,7 +27,7 @@ type fleetLoadFlags struct {
 	Window  time.Duration `help:"Duration of an ingest measurement; the others scale with it. Default: 5s."`
 }
 
-type benchRealtimeCmd struct {
+type realtimeCmd struct {
 	Baseline string   `help:"Another kvcluster binary to compare with in interleaved runs." type:"existingfile" placeholder:"FILE"`
 	Only     []string `help:"Rows to measure: one, eight, page1, idle, proxy, picker, growth-2m, growth-4m, growth-chat, reference16, reference1, reference16-router, reference1-router. Default: the first six."`
 	Repeat   int      `help:"Runs of each binary." default:"5" short:"n"`
@@ -36,7 +38,7 @@ type benchRealtimeCmd struct {
 }
 
 // Help explains the rows.
-func (benchRealtimeCmd) Help() string {
+func (realtimeCmd) Help() string {
 	return `Plays a fleet in an open loop. Every worker has its own sockets and publishes small batches
 with evictions. Sampled scores and all routing decisions are checked.
 
@@ -54,13 +56,13 @@ Rows:
                  With the suffix -router, both play vLLM's events and the routers' queries to one node.
 
 Examples:
-  kvcluster bench realtime --only one --repeat 1
-  kvcluster bench realtime --only growth-4m --own-first-blocks
-  kvcluster bench realtime --baseline ./kvcluster-old --out bench-out`
+  kvbench realtime --only one --repeat 1
+  kvbench realtime --only growth-4m --own-first-blocks
+  kvbench realtime --baseline ./kvcluster-old --out bench-out`
 }
 
 // Run measures and prints.
-func (c *benchRealtimeCmd) Run(a *app) error {
+func (c *realtimeCmd) Run(a *app) error {
 	cfg := compare.Config{Only: c.Only, Repeat: c.Repeat, Quick: c.Quick, FleetLoad: compare.FleetLoad(c.fleetLoadFlags)}
 	cfg.OwnFirstBlocks = c.OwnFirstBlocks
 	if c.Baseline != "" {
@@ -69,18 +71,15 @@ func (c *benchRealtimeCmd) Run(a *app) error {
 	return runComparison(a, realtimebench.Measure, cfg, c.Out)
 }
 
-// runComparison measures this program, and prints the rows that succeeded.
+// runComparison measures --binary, and prints the rows that succeeded.
 func runComparison(a *app, benchmark func(context.Context, compare.Config) (*report.Report, error), cfg compare.Config, out string) error {
-	self, err := os.Executable()
-	if err != nil {
-		return fmt.Errorf("find this program: %w", err)
-	}
 	if out != "" {
 		if err := os.MkdirAll(out, 0o755); err != nil {
-			return fmt.Errorf("%w: --out: %w", errUsage, err)
+			return fmt.Errorf("%w: --out: %w", bench.ErrJob, err)
 		}
 	}
-	cfg.Ours = []string{self}
+	cfg.Ours = []string{a.binary}
+	cfg.Harness = a.harness
 	r, err := measure(a, benchmark, cfg)
 	if r == nil || len(r.Rows) == 0 {
 		return err
@@ -91,7 +90,7 @@ func runComparison(a *app, benchmark func(context.Context, compare.Config) (*rep
 	return err
 }
 
-type benchPeerCmd struct {
+type peerCmd struct {
 	Python   string   `help:"Python interpreter that has the ai-dynamo package." placeholder:"FILE"`
 	Chain    string   `help:"Program that runs smg's chain index, built from chaos/oplist/chain." placeholder:"FILE"`
 	Trace    string   `help:"Trace of requests (Mooncake JSON lines); without it one is generated." type:"existingfile" short:"t"`
@@ -105,19 +104,19 @@ type benchPeerCmd struct {
 }
 
 // Help explains how to run it.
-func (benchPeerCmd) Help() string {
+func (peerCmd) Help() string {
 	return `Gives kvcluster and Dynamo's standalone indexer the same bytes in interleaved runs, and
 checks the answers of both. Dynamo listens on all addresses, so this runs only where loopback is
-the only interface. "make bench-peer" installs Dynamo and creates such a network namespace.
+the only interface. "make bench NAME=peer" installs Dynamo and creates such a network namespace.
 
-The chain rows run op lists on the index alone, beside smg's chain index ("make bench-chain").
+The chain rows run op lists on the index alone, beside smg's chain index ("make bench NAME=chain").
 
 Examples:
-  kvcluster bench peer --python bin/.dynamo/bin/python --only lag --repeat 3`
+  kvbench peer --python bin/.dynamo/bin/python --only lag --repeat 3`
 }
 
 // Run measures and prints.
-func (c *benchPeerCmd) Run(a *app) error {
+func (c *peerCmd) Run(a *app) error {
 	config := compare.Config{
 		Python: c.Python, Chain: c.Chain, Trace: c.Trace, Only: c.Only, Arms: c.Arms, Repeat: c.Repeat, Quick: c.Quick, FleetLoad: compare.FleetLoad(c.fleetLoadFlags),
 	}
@@ -127,15 +126,15 @@ func (c *benchPeerCmd) Run(a *app) error {
 	return runComparison(a, peerbench.Measure, config, c.Out)
 }
 
-type benchFloorCmd struct {
+type floorCmd struct {
 	Listen    string   `arg:"" help:"Address for queries."`
 	Endpoints []string `arg:"" help:"The workers' event endpoints."`
 }
 
 // Run serves until interrupted.
-func (c *benchFloorCmd) Run(a *app) error { return peerbench.ServeFloor(a.ctx, c.Listen, c.Endpoints) }
+func (c *floorCmd) Run(a *app) error { return peerbench.ServeFloor(a.ctx, c.Listen, c.Endpoints) }
 
-type benchReleaseCmd struct {
+type releaseCmd struct {
 	Baseline string   `help:"The kvcluster binary to compare with. Only the rows models and queries run without one." type:"existingfile" placeholder:"FILE"`
 	Trace    string   `help:"Trace of requests (Mooncake JSON lines); without it one is generated." type:"existingfile" short:"t"`
 	Only     []string `help:"Rows to measure: ingest2000, ingest-full, ingest-window-all, query2000, block16, page1, query1, query8, lone3, models, queries. Default: all but the last two."`
@@ -156,8 +155,8 @@ type modelFlags struct {
 }
 
 // Help explains the rows.
-func (benchReleaseCmd) Help() string {
-	return `Gives this binary and another the same work in interleaved runs, and checks every answer.
+func (releaseCmd) Help() string {
+	return `Gives --binary and --baseline the same work in interleaved runs, and checks every answer.
 block16 and page1 use fresh processes; other rows share one loaded cluster per binary. Queries are
 whole prompts with top_k 8 over 256 connections.
 
@@ -190,28 +189,24 @@ Dialects:
   events                   requests of 100 workers without pauses, per full-attention block operation
 
 Examples:
-  kvcluster bench release --baseline ./kvcluster-old --trace conversation_trace.jsonl
-  kvcluster bench release --only models --kinds window,mamba --dialects compact --nodes 1`
+  kvbench release --baseline ./kvcluster-old --trace conversation_trace.jsonl
+  kvbench release --only models --kinds window,mamba --dialects compact --nodes 1`
 }
 
 // Run measures and prints.
-func (c *benchReleaseCmd) Run(a *app) error {
-	self, err := os.Executable()
-	if err != nil {
-		return fmt.Errorf("find this program: %w", err)
-	}
-	cfg := compare.Config{Ours: []string{self}, Trace: c.Trace, Only: c.Only, Repeat: c.Repeat, Quick: c.Quick}
+func (c *releaseCmd) Run(a *app) error {
+	cfg := compare.Config{Ours: []string{a.binary}, Trace: c.Trace, Only: c.Only, Repeat: c.Repeat, Quick: c.Quick}
 	if c.Baseline != "" {
 		cfg.Baseline = []string{c.Baseline}
 	}
 	r, err := measure(a, releasebench.Measure, releasebench.Config{Config: cfg, Models: releasebench.Models(c.modelFlags)})
-	if r == nil || errors.Is(err, errUsage) {
+	if r == nil || errors.Is(err, bench.ErrJob) {
 		return err
 	}
 	return errors.Join(err, printResult(a, r, c.JSON))
 }
 
-type benchStreamsCmd struct {
+type streamsCmd struct {
 	Routers     []streamsbench.Policy `help:"Routers to compare: ${enum}." enum:"proxy,envoy,smg" default:"proxy,envoy,smg"`
 	Only        string                `help:"Run only the requests whose name contains this text, as in 'new tokens, 2 events'." placeholder:"TEXT"`
 	Repeat      int                   `help:"Runs of each case; the table shows their median and range." default:"3"`
@@ -222,39 +217,38 @@ type benchStreamsCmd struct {
 }
 
 // Help describes the traffic.
-func (benchStreamsCmd) Help() string {
+func (streamsCmd) Help() string {
 	return `Sends streamed chats through each router to four mock engines, in real time: long responses, short
 ones, and follow-ups of 100,000 tokens. smg runs only where loopback is the only interface;
-"make bench-streams" installs it and creates such a network namespace.
+"make bench NAME=streams" installs it and creates such a network namespace.
 
 Examples:
-  kvcluster bench streams --routers proxy --repeat 1`
+  kvbench streams --routers proxy --repeat 1`
 }
 
 // Run prints the comparison.
-func (c *benchStreamsCmd) Run(a *app) error {
+func (c *streamsCmd) Run(a *app) error {
 	if len(c.Routers) == 0 || c.Repeat < 1 || c.Repeat > 100 {
-		return fmt.Errorf("%w: --routers needs a value, and --repeat must be 1 to 100", errUsage)
+		return fmt.Errorf("%w: --routers needs a value, and --repeat must be 1 to 100", bench.ErrJob)
 	}
-	programs, err := c.programs()
+	programs, err := c.programs(a.binary)
 	if err != nil {
-		return fmt.Errorf("%w: %w", errUsage, err)
+		return fmt.Errorf("%w: %w", bench.ErrJob, err)
 	}
 	traffic := slices.DeleteFunc(slices.Clone(streamsbench.StreamTraffic), func(t streamsbench.Traffic) bool { return !strings.Contains(t.Name, c.Only) })
 	if len(traffic) == 0 {
-		return fmt.Errorf("%w: --only %q selects no request; use a part of a name in the table", errUsage, c.Only)
+		return fmt.Errorf("%w: --only %q selects no request; use a part of a name in the table", bench.ErrJob, c.Only)
 	}
-	return streamsbench.Streams{Programs: programs, Traffic: traffic, Policies: c.Routers, Repeats: c.Repeat, Log: a.log}.Run(a.ctx, a.stdout)
+	return streamsbench.Streams{Programs: programs, Traffic: traffic, Policies: c.Routers, Repeats: c.Repeat, Log: slog.New(slog.NewTextHandler(a.stderr, nil))}.Run(a.ctx, a.stdout)
 }
 
-func (c *benchStreamsCmd) programs() (p streamsbench.Programs, err error) {
-	p = streamsbench.Programs{Rivals: c.Rivals, Envoy: c.Envoy, EnvoyConfig: c.EnvoyConfig, Flags: map[streamsbench.Policy][]string{}}
+func (c *streamsCmd) programs(kvcluster string) (streamsbench.Programs, error) {
+	p := streamsbench.Programs{Kvcluster: kvcluster, Rivals: c.Rivals, Envoy: c.Envoy, EnvoyConfig: c.EnvoyConfig, Flags: map[streamsbench.Policy][]string{}}
 	for name, flags := range c.Flags {
 		if !slices.Contains(c.Routers, streamsbench.Policy(name)) {
 			return p, fmt.Errorf("--flags names %q, which is not in --routers", name)
 		}
 		p.Flags[streamsbench.Policy(name)] = strings.Fields(flags)
 	}
-	p.Kvcluster, err = os.Executable()
-	return p, err
+	return p, nil
 }
