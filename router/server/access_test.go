@@ -112,11 +112,11 @@ func TestEveryRouteChecksItsToken(t *testing.T) {
 }
 
 func TestATokenSetProtectsItsRoleAndHigherOnes(t *testing.T) {
-	for a, from := range map[Access]auth.Role{
+	for a, from := range map[*Access]auth.Role{
 		{Query: &TokenSet{}}: auth.Query, {Report: tokenSet(auth.Report)}: auth.Report, {Register: tokenSet(auth.Register)}: auth.Report,
 		{Admin: tokenSet(auth.Admin)}: auth.Admin, {}: auth.Admin + 1,
 	} {
-		f, _ := guarded(t, a)
+		f, _ := guarded(t, *a)
 		for _, op := range f.operations() {
 			if got := f.refusal(op); (got == 401) != (roleOf(op.method, op.path) >= from) {
 				t.Errorf("tokens from role %d: %v: refusal %d", from, op, got)
