@@ -71,7 +71,7 @@ func upgradesWithLittleMemory(seed uint64, steps int) (Config, []Step) {
 const closingFile = "cluster/closing/closing.go"
 
 // replayAll makes a new ingest node translate batches again that the partitions have already applied.
-var replayAll = edit{"indexer/translate/inherit.go", "t.heir != nil && t.heir.cursor(p) >= t.seq", "OLD && !MUTANT"}
+var replayAll = edit{"indexer/translate/replay.go", "t.heir != nil && t.heir.cursor(p) >= t.seq", "OLD && !MUTANT"}
 
 // trustUnowned skips the check of replicas (rule Q5) in stripes that a node does not own. That
 // check would otherwise hide a wrong ownership behind partial responses.
@@ -144,7 +144,7 @@ var mutants = []mutant{
 	{name: "translate.replayAll", in: Failovers, wantFailure: " batch, {", edits: []edit{replayAll}},
 	{name: "translate.copiesSkip", in: Failovers, edits: []edit{replayAll,
 		{"cluster/replication/send/slot.go", "s.position[p] = h.Sequence", "if MUTANT && h.Sequence <= s.position[p] { return nil }; OLD"}}},
-	{name: "translate.noTrim", in: Schedule, edits: []edit{{"indexer/translate/store.go", "t.blocks.tiers(id).Has(tier)", "OLD && !MUTANT"}}},
+	{name: "translate.noTrim", in: Schedule, edits: []edit{{"indexer/translate/maprun.go", "t.blocks.tiers(id).Has(tier)", "OLD && !MUTANT"}}},
 	{name: "fanout.stopAtCommit", in: Moves, wantFailure: wrongScore, edits: []edit{{"cluster/replication/send/routing.go", "l.stripes != 0", "OLD && !MUTANT"}}},
 	{name: "fanout.twoParts", in: Schedule, wantFailure: "the same batch", edits: []edit{
 		{"cluster/replication/send/slot.go", "n, bytes, known, err := c.sess.sendFrame(w, fr)", `if MUTANT && fr.NumOps() > 1 {

@@ -66,39 +66,6 @@ func rootKey(s *Store) uint64 {
 	return firstLocal(c, 0, blockhash.Seed)
 }
 
-// storeLower translates a lower-tier store under Config.TrustDevice. Mapped hashes keep their position, and a
-// root store takes its namespace from the first of them. If the event still contradicts the map, it is treated
-// as a placeholder, which only claims the tier for known hashes.
-func (t *Translator) storeLower(s *Store, at place, out *Outcome) {
-	ids := t.lookupAll(s.Engines)
-	known := false
-	loose := s.HasParent && t.isLoose(s.Parent)
-	for i, id := range ids {
-		if id == 0 {
-			continue
-		}
-		if !known && at.kind == atRoot {
-			at.ns = t.runOf(id).ns
-		}
-		known = true
-		loose = loose || t.isLoose(s.Engines[i])
-	}
-	newRoot := at.kind == atRoot && !known
-	switch {
-	case newRoot && s.Keyless && t.keyed.ambiguous(s):
-		out.Uncredited = len(ids)
-	case t.heir != nil && t.storeIsApplied(s, at, ids):
-		t.replayAppliedStore(s, at, ids, out)
-	case loose:
-		t.placeholder(s, out)
-		t.stats.LooseDropped += uint64(out.Unknown)
-	case at.kind == atTainted || t.contradiction(s, at, ids) != "":
-		t.placeholder(s, out)
-	default:
-		t.apply(s, at, ids, nil, out)
-	}
-}
-
 // mayRelocate reports whether a lower tier may have misplaced blocks of a device store without contradicting it.
 func (t *Translator) mayRelocate(s *Store, at place, ids []uint32) bool {
 	return s.Content.Multimodal != nil || t.inOtherPartition(s, at, ids)

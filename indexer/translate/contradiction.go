@@ -1,5 +1,7 @@
 package translate
 
+import "fmt"
+
 // contradiction checks a whole event against rule N2 before any of it is applied. It returns the reason for
 // rejecting the event, or "". ids are the blocks of the event's hashes, from lookupAll.
 func (t *Translator) contradiction(s *Store, at place, ids []uint32) string {
@@ -79,13 +81,42 @@ func (t *Translator) mappedElsewhere(s *Store, id uint32, path *eventPath) strin
 	return ""
 }
 
-// tagAt returns the tag of the path that ends at the place, or 0 if the path is unknown.
-func (t *Translator) tagAt(at place) uint16 {
-	switch {
-	case at.kind == atRoot:
-		return t.namespaces.tag(at.ns)
-	case at.id != 0:
-		return t.blocks.tag(at.id)
+// reject taints the hashes of a store that contradicts the map (rule N2).
+func (t *Translator) reject(s *Store, why string, out *Outcome) {
+	for _, h := range s.Engines {
+		t.taintHash(h)
 	}
-	return 0
+	out.Uncredited = len(s.Engines)
+	out.Err = fmt.Errorf("store of %d blocks: %w: %s", len(s.Engines), ErrRejected, why)
+	t.checkTaint(out)
+}
+
+// taintHash taints a hash for the rest of the incarnation. It also taints and removes the orphans that descend
+// from it, because they could only be stored below a tainted hash.
+func (t *Translator) taintHash(h uint64) {
+	work := []uint64{h}
+	for len(work) > 0 {
+		h := work[len(work)-1]
+		work = work[:len(work)-1]
+		t.taint[h] = struct{}{}
+		t.pool.remove(h)
+		t.copies.forget(h)
+		for c, ok := t.pool.firstChild(h); ok; c, ok = t.pool.firstChild(h) {
+			t.pool.remove(c)
+			work = append(work, c)
+		}
+	}
+}
+
+// checkTaint drops all blocks and rejects all further stores once more than Config.MaxTainted hashes are
+// tainted.
+func (t *Translator) checkTaint(out *Outcome) {
+	if len(t.taint) <= t.cfg.MaxTainted {
+		return
+	}
+	t.clearAll()
+	t.refused = true
+	out.Refusal = true
+	t.taint = map[uint64]struct{}{}
+	out.Err = fmt.Errorf("%w: more than %d hashes contradict each other", ErrRefused, t.cfg.MaxTainted)
 }

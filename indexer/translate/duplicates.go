@@ -81,20 +81,29 @@ func (c *copyCounts) forget(h uint64) {
 	}
 }
 
-// clearCopies discards the extra copies in one tier or in all. It skips partitions that have already applied the
-// current batch.
-func (t *Translator) clearCopies(tier indexer.Tier) {
-	for one := range indexer.Tier(indexer.NumTiers) {
-		if !tier.Mask().Has(one) {
-			continue
-		}
-		for h := range t.copies.extra[one] {
-			if !t.hashHasBatch(h) {
-				t.copies.set(h, one, 0)
-			}
-		}
-		if len(t.copies.extra[one]) == 0 {
-			t.copies.extra[one] = nil
-		}
+// uncountedFilter is a Bloom filter of the hashes of which the engine may hold more copies than were counted.
+// Such a block can outlive its claim. A false positive only lowers a count.
+type uncountedFilter [1 << 10]uint64
+
+// markUncounted marks a hash for which no doubt is recorded.
+func (c *copyCounts) markUncounted(h uint64) {
+	c.filter(h)
+	c.unrecorded = true
+}
+
+func (c *copyCounts) filter(h uint64) {
+	if c.uncounted == nil {
+		c.uncounted = new(uncountedFilter)
 	}
+	c.uncounted.add(h)
+}
+
+func (d *uncountedFilter) add(h uint64) {
+	bit := h * tagMul >> 48
+	d[bit/64] |= 1 << (bit % 64)
+}
+
+func (d *uncountedFilter) has(h uint64) bool {
+	bit := h * tagMul >> 48
+	return d != nil && d[bit/64]&(1<<(bit%64)) != 0
 }

@@ -271,28 +271,21 @@ func (t *Translator) changePieces(key pieceKey, tier indexer.Tier, change func(u
 	}
 }
 
-// clearGroups applies a clear to the groups. dropped reports whether the clear removed any mapped blocks.
-func (t *Translator) clearGroups(tier indexer.Tier, dropped bool) {
+// forgetCounts sets the counts of a node and its pieces to 0 in the given tiers of every group.
+func (t *Translator) forgetCounts(n node, tiers indexer.TierMask) {
 	y := t.hybrid
-	mask := tier.Mask()
-	if y == nil || !dropped && !y.holdsAny(mask) {
-		return
-	}
-	y.markAll()
-	for _, n := range y.dirty {
-		if !t.stateHasBatch(n.hash) {
-			t.forgetCounts(y.node(n.hash), mask)
+	for c := range y.cells.all(y.list(n)) {
+		if tiers.Has(c.column.tier()) {
+			t.setCellCount(n, c, 0)
 		}
-		t.dropCheckpoint(y.node(n.hash), tier)
 	}
-	t.flushRanges()
-}
-
-// holdsAny reports whether some group holds a block in one of the tiers.
-func (y *hybrid) holdsAny(tiers indexer.TierMask) bool {
-	onDevice := tiers.Has(indexer.Device) && y.held[indexer.Device] > 0
-	onHost := tiers.Has(indexer.Host) && y.held[indexer.Host] > 0
-	return onDevice || onHost
+	for _, p := range y.piecesOf[n.hash] {
+		for tier := range indexer.Tier(2) {
+			if tiers.Has(tier) {
+				y.setPiece(p, tier, 0)
+			}
+		}
+	}
 }
 
 // inheritState restores the count of a group from a ledger record.

@@ -24,31 +24,9 @@ func (t *Translator) Orphaned() (batch uint64, ok bool) { return t.pool.oldest()
 // ErrInherit is wrapped by errors of Inherit.
 var ErrInherit = errors.New("cannot be inherited")
 
-// heir is the replay state of a translator after Inherit. It exists until the replay passes the highest cursor.
-type heir struct {
-	cursors map[indexer.PartitionID]uint64 // applied position of each inherited partition
-	last    uint64                         // the highest cursor
-}
-
-func (h *heir) cursor(p indexer.PartitionID) uint64 {
-	if c, ok := h.cursors[p]; ok {
-		return c
-	}
-	return h.last
-}
-
-// Inheriting reports whether the replay is still in progress: no batch beyond the highest cursor has begun.
-func (t *Translator) Inheriting() bool { return t.heir != nil }
-
-// InheritedPosition returns the highest applied position of the inherited replicas. It requires Inheriting.
-func (t *Translator) InheritedPosition() uint64 { return t.heir.last }
-
 // Sound returns false once a hash is tainted. Dumps do not record taint, so an heir would credit blocks that
 // rule N2 excludes.
 func (t *Translator) Sound() bool { return len(t.taint) == 0 && !t.refused }
-
-// Disinherit ends the replay early. All later batches apply to every partition.
-func (t *Translator) Disinherit() { t.heir = nil }
 
 // Inherit initializes an empty translator from the dumps of the slot's replicas. parts must include every
 // partition that has a replica. A missing partition is treated as having the highest cursor. The caller
@@ -269,96 +247,6 @@ func (t *Translator) inheritNames(b *inheritedRun, st *indexer.Extent) bool {
 		}
 	}
 	return true
-}
-
-// hasBatch reports whether a partition applied the current batch before the failover (rule T4).
-func (t *Translator) hasBatch(p indexer.PartitionID) bool {
-	return t.heir != nil && t.heir.cursor(p) >= t.seq
-}
-
-// blockHasBatch is hasBatch for the partition of a block.
-func (t *Translator) blockHasBatch(id uint32) bool {
-	return t.hasBatch(t.parts.list[t.runOf(id).part].id)
-}
-
-// hashHasBatch reports whether a hash is mapped in a partition that has already applied the current batch.
-func (t *Translator) hashHasBatch(h uint64) bool {
-	if t.heir == nil {
-		return false
-	}
-	id := t.blocks.find(h)
-	return id != 0 && t.blockHasBatch(id)
-}
-
-// stateHasBatch is hashHasBatch for the counts of cache groups, which a partition can also have for an unmapped hash.
-func (t *Translator) stateHasBatch(h uint64) bool {
-	if t.heir == nil || t.ledger == nil {
-		return t.hashHasBatch(h)
-	}
-	part, ok := t.ledger.home(h)
-	return ok && t.hasBatch(t.parts.list[part].id) || t.hashHasBatch(h)
-}
-
-// storeIsApplied reports whether a store belongs to a partition that has already applied the current batch.
-func (t *Translator) storeIsApplied(s *Store, at place, ids []uint32) bool {
-	switch at.kind {
-	case atRoot:
-		return t.hasBatch(t.cfg.Partition(firstLocal(s.Content, 0, t.namespaces.seed(at.ns))))
-	case atBlock:
-		return t.blockHasBatch(at.id)
-	}
-	first := slices.IndexFunc(ids, func(id uint32) bool { return id != 0 })
-	return first >= 0 && t.blockHasBatch(ids[first])
-}
-
-// replayAppliedStore handles a store that its partition has already applied. It emits nothing, but recovers
-// orphans.
-//
-// A block of the store that is missing from the dump was either removed later or is still an orphan, so it is
-// put in the pool. If it was removed, the replay of that removal takes it out again. Otherwise it attaches
-// when its parent is mapped, which only a batch that is new to the partition can do. A store at the root has
-// no orphans.
-func (t *Translator) replayAppliedStore(s *Store, at place, ids []uint32, out *Outcome) {
-	out.Settled = len(ids)
-	if at.kind == atRoot || at.kind == atTainted {
-		return
-	}
-	parent := s.Parent
-	for i := 0; i < len(ids); {
-		j := i
-		for j < len(ids) && ids[j] == 0 {
-			j++
-		}
-		if j > i {
-			t.poolExtent(s, parent, i, j, out)
-		} else {
-			j++
-		}
-		parent = s.Engines[j-1]
-		i = j
-	}
-	out.Settled -= out.Orphaned
-}
-
-// clearUnapplied applies a clear during the replay: to the orphans, and to the partitions that have not
-// applied the current batch. It returns the number of claims dropped.
-func (t *Translator) clearUnapplied(tier indexer.Tier) (n int) {
-	t.flushRanges()
-	t.dropLedgerForClear(tier)
-	for p := range t.parts.list {
-		if rec := &t.parts.list[p]; rec.runs > 0 && !t.hasBatch(rec.id) {
-			t.builder(uint32(p)).Clear(tier)
-		}
-	}
-	t.blocks.eachUnit(func(u uint32) {
-		if !t.blockHasBatch(u << 2) {
-			n += t.dropTiers(u, wholeUnit, tier.Mask(), false)
-		}
-	})
-	t.pool.clear(tier)
-	t.clearCopies(tier)
-	t.blocks.fit()
-	return n
 }
 
 // checkInherited checks the conditions on dumps that involve more than one run.

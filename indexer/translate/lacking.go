@@ -16,16 +16,6 @@ func (c *lackingCounts) clear(tiers indexer.TierMask) {
 	}
 }
 
-// shrinkPool evicts the orphans above the pool's limits, and returns their number.
-func (t *Translator) shrinkPool() (lost int) {
-	before := t.pool.held
-	lost = t.pool.shrink(&t.copies)
-	for tier, n := range before {
-		t.lacking[tier] += uint64(n - t.pool.held[tier])
-	}
-	return lost
-}
-
 // noteShed counts the claims that have ended since Stats.Held was before.
 func (t *Translator) noteShed(before [indexer.NumTiers]uint64) {
 	for tier, n := range before {

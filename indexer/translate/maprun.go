@@ -1,9 +1,112 @@
 package translate
 
 import (
+	"sort"
+
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
+
+// place describes the parent of the next block of an event.
+type place struct {
+	kind placeKind
+	id   uint32 // the parent block if it is mapped, otherwise 0
+	ns   uint32 // the namespace; valid for atRoot or if id != 0
+	hash uint64 // the parent's engine hash; valid for atOrphan
+}
+
+type placeKind uint8
+
+const (
+	atRoot    placeKind = iota
+	atBlock             // below a mapped block
+	atOrphan            // below a hash that is not mapped
+	atTainted           // below a tainted hash
+)
+
+// startPlace resolves the parent and the namespace of an event. parent is the parent's block, or 0. why is not
+// empty if the event contradicts the parent's namespace.
+func (t *Translator) startPlace(s *Store, parent uint32) (at place, why string) {
+	if !s.HasParent {
+		if s.Lora == "" && s.Salt == "" {
+			return place{kind: atRoot}, ""
+		}
+		lora := s.Lora
+		salt := s.Salt
+		if lora == "" {
+			lora = t.cfg.Lora
+		}
+		if salt == "" {
+			salt = t.cfg.Salt
+		}
+		return place{kind: atRoot, ns: t.namespaces.intern(lora, salt)}, ""
+	}
+	at = place{kind: atOrphan, id: parent, hash: s.Parent}
+	if parent != 0 {
+		at.kind = atBlock
+		at.ns = t.runOf(parent).ns
+		if !t.namespaces.agrees(at.ns, s.Lora, s.Salt) {
+			why = "namespace differs from the parent's"
+		}
+	}
+	if t.tainted(s.Parent) {
+		at.kind = atTainted
+	}
+	return at, why
+}
+
+// tagAt returns the tag of the path that ends at the place, or 0 if the path is unknown.
+func (t *Translator) tagAt(at place) uint16 {
+	switch {
+	case at.kind == atRoot:
+		return t.namespaces.tag(at.ns)
+	case at.id != 0:
+		return t.blocks.tag(at.id)
+	}
+	return 0
+}
+
+// storeExtent maps hashes below at, adds the stores to the frame, and returns the place after the last hash.
+// It extends the predecessor's run if possible. first is the index of the first block in c.
+//
+// whole selects the fast path. The hashes must then be located and fit in one run. If one is already mapped or
+// occurs twice, nothing changes and ok is false. Without whole, the caller must have checked that the hashes
+// are new.
+func (t *Translator) storeExtent(at place, tier indexer.Tier, engines []uint64, c blockhash.Content, first int, whole bool) (after place, ok bool) {
+	seed := t.namespaces.seed(at.ns)
+	for done := 0; done < len(engines); {
+		tag := t.tagAt(at)
+		need := 1
+		if whole {
+			need = len(engines)
+		}
+		run, start, parent := t.openRun(at, c, first+done, seed, need)
+		m := min(len(engines)-done, indexer.MaxRunLength-start)
+		rec := t.runs.at(run)
+		column := engines[done : done+m]
+		if !whole {
+			t.blocks.reserve(m)
+			t.blocks.reserveUnits(m/4 + 2)
+			t.blocks.locate(column, t.scratch.probes(m))
+		}
+		last, ok := t.mapRun(at, run, rec, start, tier, column)
+		if !ok {
+			return at, false
+		}
+		if t.hybrid != nil {
+			t.placeHybrid(at, m, &parent)
+		}
+		locals, copied := t.builder(uint32(rec.part)).Store(tier, rec.name(), uint32(start), parent, m)
+		appendLocals(locals[:0], c, first+done, first+done+m, seed)
+		copy(copied, column)
+		if start == 0 {
+			t.builder(uint32(rec.part)).Mark(indexer.Mark{Set: true, Tag: tag, Note: t.namespaces.note(at.ns)})
+		}
+		at = place{kind: atBlock, id: last, ns: at.ns}
+		done += m
+	}
+	return at, true
+}
 
 // openRun returns the run for the blocks after at, and the position of the first. It extends the predecessor's
 // run if the predecessor is its last position and need more blocks fit (rule N3). Otherwise it opens a new run
@@ -131,4 +234,62 @@ func (t *Translator) unmapRun(rec *runRecord, run uint32, start int, blocks []pr
 		t.namespaces.release(rec.ns)
 		t.runs.cancel(&t.parts, run)
 	}
+}
+
+// claim adds a tier to a mapped block. If the tier already holds the block, it counts a duplicate.
+func (t *Translator) claim(id uint32, h uint64, tier indexer.Tier, out *Outcome) {
+	t.runs.touch(t.runOf(id))
+	if t.blocks.tiers(id).Has(tier) {
+		t.copies.add(h, tier)
+		out.Trimmed++
+		return
+	}
+	out.Claimed++
+	t.addTier(id, tier)
+	t.hybrid.touch(node{h, id})
+}
+
+func (t *Translator) addTier(id uint32, tier indexer.Tier) {
+	t.blocks.setTier(id, tier)
+	t.stats.Held[tier]++
+	t.addRange(indexer.OpClaim, tier, t.blocks.run(id), t.runOf(id), t.blocks.pos(id), 1)
+}
+
+// claimMissingTiers claims the tiers in mask that do not hold the block yet.
+func (t *Translator) claimMissingTiers(id uint32, h uint64, mask indexer.TierMask, out *Outcome) {
+	for mask &^= t.blocks.tiers(id); mask != 0; mask &= mask - 1 {
+		t.claim(id, h, lowest(mask), out)
+	}
+}
+
+// appendLocals appends the local hashes of blocks [i, j).
+func appendLocals(dst []uint64, c blockhash.Content, i, j int, seed uint64) []uint64 {
+	if c.Locals != nil {
+		return append(dst, c.Locals[i:j]...)
+	}
+	return subContent(c, i, j).AppendLocals(dst, seed)
+}
+
+func firstLocal(c blockhash.Content, i int, seed uint64) uint64 {
+	var one [1]uint64
+	return appendLocals(one[:0], c, i, i+1, seed)[0]
+}
+
+// subContent returns the content of blocks [i, j).
+func subContent(c blockhash.Content, i, j int) blockhash.Content {
+	if c.Locals != nil {
+		c.Locals = c.Locals[i:j]
+		return c
+	}
+	c.Tokens = c.Tokens[i*c.BlockSize : (j-1)*c.BlockSize+c.Window]
+	if c.Multimodal != nil {
+		from := sort.Search(len(c.Multimodal), func(k int) bool { return c.Multimodal[k].Block >= i })
+		of := c.Multimodal[from:]
+		of = of[:sort.Search(len(of), func(k int) bool { return of[k].Block >= j })]
+		c.Multimodal = make([]blockhash.Item, 0, len(of)) // not nil
+		for _, it := range of {
+			c.Multimodal = append(c.Multimodal, blockhash.Item{Block: it.Block - i, Hash: it.Hash})
+		}
+	}
+	return c
 }

@@ -1,6 +1,7 @@
 package translate
 
 import (
+	"iter"
 	"maps"
 	"math/bits"
 	"slices"
@@ -20,6 +21,39 @@ func (y *hybrid) nodeAt(id uint32) node { return node{y.blocks.key(id), id} }
 // firstOf returns the node at the first of some positions of a unit.
 func (y *hybrid) firstOf(u, set uint32) node {
 	return y.nodeAt(u<<2 | uint32(bits.TrailingZeros32(set)))
+}
+
+// parent returns the parent of a mapped node. ok is false at the root.
+func (y *hybrid) parent(n node) (_ node, ok bool) {
+	if id := y.blocks.before(n.id, y.blocks.liveBits(n.id>>2)); id != 0 {
+		return y.nodeAt(id), true
+	}
+	if f, ok := y.forks.byChild[n.hash]; ok {
+		return y.node(f.parent), true
+	}
+	return node{}, false
+}
+
+// children yields the mapped children of a node, which need not be mapped itself.
+func (y *hybrid) children(n node) iter.Seq[node] {
+	return func(yield func(node) bool) {
+		if n.id != 0 {
+			if id := y.blocks.after(n.id, y.blocks.liveBits(n.id>>2)); id != 0 && !yield(y.nodeAt(id)) {
+				return
+			}
+		}
+		first, more := y.forks.byParent[n.hash]
+		for h := first; more && yield(y.node(h)); more = h != first {
+			h = y.forks.byChild[h].next
+		}
+	}
+}
+
+func (y *hybrid) isLeaf(n node) bool {
+	for range y.children(n) {
+		return false
+	}
+	return true
 }
 
 // isResident reports whether the device or the host holds a block.
@@ -111,23 +145,6 @@ func (y *hybrid) heldIn(n node, tier indexer.Tier) bool {
 		}
 	}
 	return false
-}
-
-// forgetCounts sets the counts of a node and its pieces to 0 in the given tiers of every group.
-func (t *Translator) forgetCounts(n node, tiers indexer.TierMask) {
-	y := t.hybrid
-	for c := range y.cells.all(y.list(n)) {
-		if tiers.Has(c.column.tier()) {
-			t.setCellCount(n, c, 0)
-		}
-	}
-	for _, p := range y.piecesOf[n.hash] {
-		for tier := range indexer.Tier(2) {
-			if tiers.Has(tier) {
-				y.setPiece(p, tier, 0)
-			}
-		}
-	}
 }
 
 // mark queues a node for the refresh at the end of the batch.

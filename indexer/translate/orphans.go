@@ -2,9 +2,7 @@ package translate
 
 import (
 	"maps"
-	"math/bits"
 	"slices"
-	"sort"
 	"unsafe"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -252,114 +250,6 @@ func (p *orphanPool) clear(tier indexer.Tier) {
 	}
 }
 
-// poolExtent puts blocks [i, j) of an event into the pool. None of them may be mapped.
-func (t *Translator) poolExtent(s *Store, parent uint64, i, j int, out *Outcome) {
-	refs := 0
-	for _, h := range s.Engines[i:j] {
-		if !t.pool.has(h) {
-			refs++
-		}
-	}
-	var group *orphanGroup
-	if refs > 0 {
-		group = t.pool.newGroup(s, i, j, refs)
-	}
-	for k, h := range s.Engines[i:j] {
-		if o, ok := t.pool.get(h); !ok {
-			t.pool.insert(h, parent, group, uint32(k), s.Tier, t.seq)
-			out.Orphaned++
-		} else if o.tiers.Has(s.Tier) {
-			t.copies.add(h, s.Tier)
-			out.Trimmed++
-		} else {
-			t.pool.addTier(h, s.Tier)
-			out.Orphaned++
-		}
-		parent = h
-	}
-	out.OrphansLost += t.shrinkPool()
-}
-
-// attach stores the orphans of the newly mapped blocks in Scratch.fresh, and then their descendants.
-func (t *Translator) attach(out *Outcome) {
-	sc := t.scratch
-	for len(sc.fresh) > 0 && t.pool.len() > 0 {
-		id := sc.fresh[len(sc.fresh)-1]
-		sc.fresh = sc.fresh[:len(sc.fresh)-1]
-		parent := t.blocks.key(id)
-		for c, ok := t.pool.firstChild(parent); ok; c, ok = t.pool.firstChild(parent) {
-			t.attachChain(id, c, out)
-		}
-	}
-	t.flushRanges()
-}
-
-// attachChain stores orphan h below block id. The same store includes h's first child, and so on, while their
-// lowest tier and namespace match. attach finds the other descendants through Scratch.fresh.
-func (t *Translator) attachChain(id uint32, h uint64, out *Outcome) {
-	ns := t.runOf(id).ns
-	o, _ := t.pool.get(h)
-	if g := o.group; !t.namespaces.agrees(ns, g.lora, g.salt) {
-		if t.cfg.TrustDevice && !o.tiers.Has(indexer.Device) {
-			t.pool.remove(h)
-			t.copies.forget(h)
-		} else {
-			t.taintHash(h)
-		}
-		out.Uncredited++
-		return
-	}
-	tier := lowest(o.tiers)
-	sc := t.scratch
-	sc.engines = sc.engines[:0]
-	sc.locals = sc.locals[:0]
-	sc.masks = sc.masks[:0]
-	seed := t.namespaces.seed(ns)
-	for ok := true; ok; {
-		o, _ = t.pool.get(h)
-		g := o.group
-		if lowest(o.tiers) != tier || !t.namespaces.agrees(ns, g.lora, g.salt) {
-			break
-		}
-		sc.engines = append(sc.engines, h)
-		sc.locals = appendLocals(sc.locals, g.content, int(o.index), int(o.index)+1, seed)
-		sc.masks = append(sc.masks, o.tiers)
-		t.pool.remove(h)
-		h, ok = t.pool.firstChild(h)
-	}
-	t.storeExtent(place{kind: atBlock, id: id, ns: ns}, tier, sc.engines, blockhash.Content{Locals: sc.locals}, 0, false)
-	out.Attached += len(sc.engines)
-	for i, e := range sc.engines {
-		t.copies.mapped(e)
-		if m := sc.masks[i] &^ tier.Mask(); m != 0 {
-			t.claimMissingTiers(t.blocks.find(e), e, m, out)
-		}
-	}
-}
-
-func lowest(m indexer.TierMask) indexer.Tier {
-	return indexer.Tier(bits.TrailingZeros8(uint8(m)))
-}
-
-// subContent returns the content of blocks [i, j).
-func subContent(c blockhash.Content, i, j int) blockhash.Content {
-	if c.Locals != nil {
-		c.Locals = c.Locals[i:j]
-		return c
-	}
-	c.Tokens = c.Tokens[i*c.BlockSize : (j-1)*c.BlockSize+c.Window]
-	if c.Multimodal != nil {
-		from := sort.Search(len(c.Multimodal), func(k int) bool { return c.Multimodal[k].Block >= i })
-		of := c.Multimodal[from:]
-		of = of[:sort.Search(len(of), func(k int) bool { return of[k].Block >= j })]
-		c.Multimodal = make([]blockhash.Item, 0, len(of)) // not nil
-		for _, it := range of {
-			c.Multimodal = append(c.Multimodal, blockhash.Item{Block: it.Block - i, Hash: it.Hash})
-		}
-	}
-	return c
-}
-
 func cloneContent(c blockhash.Content) blockhash.Content {
 	if c.Locals != nil {
 		return blockhash.Content{Locals: slices.Clone(c.Locals)}
@@ -367,17 +257,4 @@ func cloneContent(c blockhash.Content) blockhash.Content {
 	c.Tokens = slices.Clone(c.Tokens)
 	c.Multimodal = slices.Clone(c.Multimodal)
 	return c
-}
-
-// appendLocals appends the local hashes of blocks [i, j).
-func appendLocals(dst []uint64, c blockhash.Content, i, j int, seed uint64) []uint64 {
-	if c.Locals != nil {
-		return append(dst, c.Locals[i:j]...)
-	}
-	return subContent(c, i, j).AppendLocals(dst, seed)
-}
-
-func firstLocal(c blockhash.Content, i int, seed uint64) uint64 {
-	var one [1]uint64
-	return appendLocals(one[:0], c, i, i+1, seed)[0]
 }

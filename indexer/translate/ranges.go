@@ -1,6 +1,64 @@
 package translate
 
-import "github.com/kvcluster/kvcluster/indexer"
+import (
+	"math/bits"
+
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
+// dropUnit drops a unit's positions in the bit set dead from one tier. send is false if the frame clears the tier.
+// The caller must erase the table entries of the positions that no tier holds any more.
+func (t *Translator) dropUnit(u, dead uint32, tier indexer.Tier, send bool) {
+	if dead == 0 {
+		return
+	}
+	m := &t.blocks
+	run := m.run(u << 2)
+	t.stats.Held[tier] -= uint64(bits.OnesCount32(dead))
+	if send {
+		t.dropPositions(tier, run, t.runs.at(run), m.pos(u<<2), dead)
+	}
+	m.clearTierBits(u, dead, tier)
+	live := m.liveBits(u)
+	if t.hybrid != nil && dead&^live != 0 {
+		t.unlink(u, dead&^live)
+	}
+	if live == 0 {
+		m.freeUnit(u)
+		t.releaseUnit(run, t.runs.at(run))
+	}
+}
+
+// dropTiers is dropUnit for several tiers, which need not hold the positions. It also erases the table entries,
+// and returns the number of claims dropped.
+func (t *Translator) dropTiers(u, set uint32, tiers indexer.TierMask, send bool) (claims int) {
+	m := &t.blocks
+	before := m.liveBits(u)
+	for ; tiers != 0; tiers &= tiers - 1 {
+		held := set & m.tierBits(u, lowest(tiers))
+		claims += bits.OnesCount32(held)
+		t.dropUnit(u, held, lowest(tiers), send)
+	}
+	for dead := before &^ m.liveBits(u); dead != 0; dead &= dead - 1 {
+		m.erase(m.unit(u)[1+bits.TrailingZeros32(dead)])
+	}
+	return claims
+}
+
+// dropPositions adds drops for the positions in the bit set dead, of a unit that begins at position base.
+func (t *Translator) dropPositions(tier indexer.Tier, run uint32, rec *runRecord, base int, dead uint32) {
+	for dead != 0 {
+		first := firstRange[dead&0xf]
+		t.addRange(indexer.OpDrop, tier, run, rec, base+int(first.from), int(first.n))
+		dead &= dead + dead&-dead
+	}
+}
+
+// firstRange maps each set of a unit's four positions to its first range of consecutive positions.
+var firstRange = [16]struct{ from, n uint8 }{
+	0b0001: {0, 1}, 0b0010: {1, 1}, 0b0011: {0, 2}, 0b0100: {2, 1}, 0b0101: {0, 1}, 0b0110: {1, 2}, 0b0111: {0, 3},
+	0b1000: {3, 1}, 0b1001: {0, 1}, 0b1010: {1, 1}, 0b1011: {0, 2}, 0b1100: {2, 2}, 0b1101: {0, 1}, 0b1110: {1, 3}, 0b1111: {0, 4},
+}
 
 // pendingRange is a range of claimed or dropped positions that is not yet in a frame, because adjacent
 // positions may still be merged into it. The translator has one per tier.

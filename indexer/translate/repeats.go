@@ -109,25 +109,6 @@ func (t *Translator) placeRepeat(h uint64) {
 	}
 }
 
-// removeWithRepeats is remove for the device. It stops before each repeated block, whose hash may occur twice.
-func (t *Translator) removeWithRepeats(engines []uint64, out *Outcome) {
-	r := t.repeats
-	r.peak = max(r.peak, t.stats.Held[indexer.Device])
-	from := 0
-	for i, h := range engines {
-		r.removed++
-		if !r.filter.has(h) || r.blocks[h] == nil || r.blocks[h].copies == 0 {
-			continue
-		}
-		if from < i {
-			t.remove(indexer.Device, engines[from:i], out)
-			from = i
-		}
-		t.noteRemovedRepeat(h, out)
-	}
-	t.remove(indexer.Device, engines[from:], out)
-}
-
 // noteRemovedRepeat must precede the removal of a block that may have uncounted copies.
 func (t *Translator) noteRemovedRepeat(h uint64, out *Outcome) {
 	r := t.repeats

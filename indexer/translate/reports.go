@@ -6,33 +6,6 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// uncountedFilter is a Bloom filter of the hashes of which the engine may hold more copies than were counted.
-// Such a block can outlive its claim. A false positive only lowers a count.
-type uncountedFilter [1 << 10]uint64
-
-// markUncounted marks a hash for which no doubt is recorded.
-func (c *copyCounts) markUncounted(h uint64) {
-	c.filter(h)
-	c.unrecorded = true
-}
-
-func (c *copyCounts) filter(h uint64) {
-	if c.uncounted == nil {
-		c.uncounted = new(uncountedFilter)
-	}
-	c.uncounted.add(h)
-}
-
-func (d *uncountedFilter) add(h uint64) {
-	bit := h * tagMul >> 48
-	d[bit/64] |= 1 << (bit % 64)
-}
-
-func (d *uncountedFilter) has(h uint64) bool {
-	bit := h * tagMul >> 48
-	return d != nil && d[bit/64]&(1<<(bit%64)) != 0
-}
-
 // losses returns a counter that grows whenever the translator discards a block that the engine may hold.
 func (t *Translator) losses() uint64 {
 	return t.stats.Uncredited + t.stats.OrphansLost + t.stats.Shed + t.stats.Rejected

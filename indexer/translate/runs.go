@@ -108,6 +108,16 @@ func (r *runTable) retire(parts *partTable, run uint32) {
 	r.retired = append(r.retired, retiredRun{run: run})
 }
 
+// releaseUnit decrements a run's unit count after a unit was freed, and retires the run if it is empty.
+func (t *Translator) releaseUnit(run uint32, rec *runRecord) {
+	rec.extent -= oneUnit
+	if rec.units() == 0 {
+		t.namespaces.release(rec.ns)
+		t.runs.retire(&t.parts, run)
+		t.repeats.forgetRun(run)
+	}
+}
+
 func (r *runTable) recycle(parts *partTable, run uint32) {
 	rec := r.at(run)
 	p := &parts.list[rec.part]

@@ -47,28 +47,3 @@ func (t *Translator) sharedPrefixes(runs []uint32) []uint64 {
 	}
 	return ends
 }
-
-// listShared begins an order with the shared prefixes of the wanted partitions, whose runs are given.
-func (t *Translator) listShared(o *dropOrder, runs []uint32, wanted []bool) {
-	left := 0
-	for _, run := range runs {
-		left += 4 * t.runs.at(run).units()
-	}
-	left = min(left, t.blocks.len()) / sharedDivisor
-	for _, h := range t.sharedPrefixes(runs) {
-		id := t.blocks.find(h)
-		if wanted != nil && !wanted[t.runOf(id).part] {
-			continue
-		}
-		path := t.listPath(o, t.blocks.run(id), uint32(t.blocks.pos(id))+1)
-		blocks := 0
-		for _, s := range path {
-			blocks += int(s.to - s.from)
-		}
-		if blocks <= left {
-			left -= blocks
-		} else {
-			o.unlist(path)
-		}
-	}
-}

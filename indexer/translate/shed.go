@@ -101,6 +101,31 @@ type dropOrder struct {
 	listed   []uint32 // by run: the leading positions that segments has
 }
 
+// listShared begins an order with the shared prefixes of the wanted partitions, whose runs are given.
+func (t *Translator) listShared(o *dropOrder, runs []uint32, wanted []bool) {
+	left := 0
+	for _, run := range runs {
+		left += 4 * t.runs.at(run).units()
+	}
+	left = min(left, t.blocks.len()) / sharedDivisor
+	for _, h := range t.sharedPrefixes(runs) {
+		id := t.blocks.find(h)
+		if wanted != nil && !wanted[t.runOf(id).part] {
+			continue
+		}
+		path := t.listPath(o, t.blocks.run(id), uint32(t.blocks.pos(id))+1)
+		blocks := 0
+		for _, s := range path {
+			blocks += int(s.to - s.from)
+		}
+		if blocks <= left {
+			left -= blocks
+		} else {
+			o.unlist(path)
+		}
+	}
+}
+
 // listPath appends and returns the unlisted part of the path that ends before position to of a run.
 func (t *Translator) listPath(o *dropOrder, run, to uint32) []segment {
 	first := len(o.segments)

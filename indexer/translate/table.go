@@ -3,7 +3,6 @@ package translate
 import (
 	"math/bits"
 	"math/rand/v2"
-	"slices"
 )
 
 // The hash table of a blockMap consists of buckets of one cache line, each with 16 words of 32 bits:
@@ -196,227 +195,85 @@ func (m *blockMap) eraseAt(home, b uint64, slot int) {
 	m.removed++
 }
 
-// Load factors of the table. While the slot's cache is filling, the table doubles. Once the map has churned,
-// the table is fitted to its content. It then tolerates a higher peak, because engines announce a store before
-// the evictions that it caused.
-const (
-	maxLoad    = 0.75  // before churn, the table grows above this load
-	growLoad   = 0.375 // before churn, the load after growing
-	fitLoad    = 0.75  // after churn, the load after resizing
-	peakLoad   = 0.90  // after churn, the table grows above this load
-	shrinkLoad = 0.62  // after churn, the table shrinks below this load
-	minTable   = 4     // buckets
-
-	// burstChecks is the number of size checks for which a table that had to grow again keeps the space. Prompts that
-	// are long for the slot's cache are rarer than checks, and each would otherwise rebuild the table twice.
-	burstChecks = 32
-)
-
-// expect makes the next fit leave space for a store of n blocks.
-func (m *blockMap) expect(n int) {
-	m.burst = max(m.burst, n)
-	if m.keep > 0 && n > m.burst/2 {
-		m.keep = burstChecks
+// probe scans the home buckets of all keys in one pass, so that their cache misses overlap. It returns the
+// number of keys that may be mapped. out must be at least as long as keys, and the table must have buckets.
+func (m *blockMap) probe(keys []uint64, out []probe) (open int) {
+	if len(keys) == 0 {
+		return 0
 	}
+	out = out[:len(keys)]
+	m.locate(keys, out)
+	return m.probeBatch(keys, out)
 }
 
-// reserve grows the table if needed, so that n more entries fit.
-func (m *blockMap) reserve(n int) {
-	limit := maxLoad
-	load := growLoad
-	if m.churned {
-		limit = peakLoad
-		load = fitLoad
-	}
-	need := m.count + n
-	m.expect(n)
-	for float64(need) > limit*float64(m.buckets*bucketSlots) {
-		idBits := bits.TrailingZeros32(m.tagMask)
-		if m.churned || m.count < need/2 || idBits+1 > maxIDBits {
-			if m.churned {
-				m.keep = burstChecks
-			}
-			m.rebuild(need, load)
-			return
+// lookupAll returns the block of each hash, or 0 if it is not mapped. The result is valid until the next call.
+func (t *Translator) lookupAll(engines []uint64) (ids []uint32) {
+	ids = sized(&t.scratch.ids, len(engines))
+	clear(ids)
+	probes := t.scratch.probes(len(engines))
+	open := t.blocks.probe(engines, probes)
+	for i := 0; open > 0; i++ {
+		if p := &probes[i]; p.found&probeMatch != 0 || p.found&probeEnds == 0 {
+			open--
+			ids[i] = t.blocks.resolve(engines[i], p)
 		}
-		m.double(idBits + 1)
 	}
+	return ids
 }
 
-// double doubles the table, mostly without reading keys. The top bit of a tag selects one of the two new
-// buckets. The ID field gains the bit that the tag loses, which it needs for twice as many blocks. Only the
-// entries of a bucket whose predecessor has spilled are rehashed from their keys, because their home is
-// unknown.
-func (m *blockMap) double(idBits int) {
-	oldMask := m.tagMask
-	old := m.newTable(2*m.buckets, idBits)
-	m.split(old, oldMask)
-	m.reinsert(func(add func(uint32)) {
-		spill := old[len(old)-1] & spillMask
-		for from := range slices.Chunk(old, bucketWords) {
-			for i := 0; spill != 0 && i < bucketSlots; i++ {
-				if from[i] != 0 {
-					add(from[i] &^ oldMask)
-				}
-			}
-			spill = from[bucketSlots] & spillMask
-		}
-	})
-	release(m.mem, old)
-}
-
-// newTable replaces the table by an empty one. The caller must release the old one.
-func (m *blockMap) newTable(buckets uint64, idBits int) (old []uint32) {
-	old = m.table
-	m.table = allocate[uint32](m.mem, int(buckets)*bucketWords)
-	m.buckets = buckets
-	m.tagMask = ^uint32(0) << idBits
-	m.count = 0
-	clear(m.table)
-	return old
-}
-
-// splitGo is the portable kernel of split.
-func (m *blockMap) splitGo(old []uint32, oldMask uint32) {
-	spill := old[len(old)-1] & spillMask
-	for b := 0; b < len(old); b += bucketWords {
-		from := (*[bucketWords]uint32)(old[b:])
-		if spill == 0 {
-			pair := (*[2 * bucketWords]uint32)(m.table[2*b:])
-			// The bits are random, so avoid branching on them: a free entry writes a zero, which the next entry
-			// overwrites.
-			var next [2]uint32
-			for _, e := range from[:bucketSlots] {
-				top := e >> 31
-				pair[top*bucketWords+next[top]&(bucketWords-1)] = e&oldMask<<1 | e&^oldMask
-				used := (e | -e) >> 31
-				next[top] += used
-				m.count += int(used)
-			}
-		}
-		spill = from[bucketSlots] & spillMask
+// enter maps each keys[i] to the block blocks[i].id, whose unit must already contain the key. If a key is
+// already mapped or occurs twice, enter changes nothing and returns false.
+func (m *blockMap) enter(keys []uint64, blocks []probe) bool {
+	if len(keys) == 0 {
+		return true
 	}
+	m.locate(keys, blocks)
+	return m.enterLocated(keys, blocks)
 }
 
-// fit calls shrink once the removals since its last call exceed half of the remaining entries.
-func (m *blockMap) fit() {
-	if m.removed > m.count/2 && m.buckets > minTable {
-		m.shrink()
-		m.removed = 0
-		m.keep = max(m.keep-1, 0)
-		if m.keep == 0 {
-			m.burst = 0
+// enterLocated is enter for keys on which locate has been called since the last resize.
+//
+// The kernel inserts every key whose probe sequence has no entry with the same tag. It defers the others,
+// about one in a thousand, and search compares their full keys.
+func (m *blockMap) enterLocated(keys []uint64, blocks []probe) bool {
+	deferred := m.scratch.indexLists(len(keys))
+	left := m.enterBatch(keys, blocks, deferred)
+	m.count += len(keys) - left
+	for _, i := range deferred[:left] {
+		p := &blocks[i]
+		if id, _, _ := m.search(keys[i], uint64(p.home), p.tag); id != 0 {
+			m.undoEnter(keys, blocks)
+			return false
+		}
+		m.place(uint64(p.home), p.tag|p.id)
+	}
+	return true
+}
+
+// undoEnter removes the entries that enterLocated has inserted.
+func (m *blockMap) undoEnter(keys []uint64, blocks []probe) {
+	for i, p := range blocks {
+		if id, b, slot := m.search(keys[i], uint64(p.home), p.tag); id == p.id {
+			m.eraseAt(uint64(p.home), b, slot)
+			m.removed--
 		}
 	}
 }
 
-// economize is shrink without the space that the table keeps for recurring long prompts.
-func (m *blockMap) economize() {
-	if m.keep > 0 {
-		m.keep = 0
-		m.burst = 0
-	}
-	m.shrink()
-}
-
-// shrink shrinks the table and the units if they are much too large. It may change block IDs.
-func (m *blockMap) shrink() {
-	if m.count == 0 {
-		m.reset()
-	}
-	if m.buckets <= minTable {
-		return
-	}
-	// Keep space for the largest recent store. Otherwise each long prompt would rebuild the table twice.
-	load := min(fitLoad, peakLoad*float64(m.count)/float64(m.count+min(m.burst, m.count)))
-	m.churned = true
-	m.trimUnits()
-	if float64(m.count) < load*(shrinkLoad/fitLoad)*float64(m.buckets*bucketSlots) {
-		m.rebuild(m.count, load)
-	}
-	m.compact()
-}
-
-// rebuild replaces the table by one that has the given load with need entries.
-func (m *blockMap) rebuild(need int, load float64) {
-	buckets := max(uint64(float64(need)/load/bucketSlots)+1, minTable)
-	// The tag gets the bits that the IDs do not need. reserveUnits widens the IDs if they outgrow their bits.
-	ids := max(uint64(len(m.chunks)+1)*chunkIDs, uint64(float64(need)*1.25))
-	m.retable(buckets, max(bits.Len64(ids), m.scratch.minIDBits))
-}
-
-func (m *blockMap) retable(buckets uint64, idBits int) {
-	if idBits > maxIDBits {
-		panic("translate: block ids exhausted") // unreachable, because MaxBlocks <= maxHeld
-	}
-	release(m.mem, m.newTable(buckets, idBits))
-	m.reinsert(func(add func(uint32)) {
-		m.eachUnit(func(u uint32) {
-			for live := m.liveBits(u); live != 0; live &= live - 1 {
-				add(u<<2 | uint32(bits.TrailingZeros32(live)))
-			}
-		})
-	})
-}
-
-// reserveUnits ensures that n units are free. It rebuilds the table with wider IDs if they no longer fit.
-func (m *blockMap) reserveUnits(n int) {
-	for m.freeUnits < n {
-		m.addChunk()
-	}
-	if top := uint32(len(m.chunks)*chunkIDs - 1); top&m.tagMask != 0 {
-		m.retable(m.buckets, bits.Len32(top)+1)
-	}
-}
-
-// compact moves units out of the highest chunks and releases those, if many units are free.
-func (m *blockMap) compact() {
-	used := (len(m.chunks)-m.holes)*chunkUnits - 1 - m.freeUnits
-	if m.freeUnits < used/4+2*chunkUnits {
-		return
-	}
-	keep := used*9/8 + chunkUnits // units that stay allocated
-	for at := len(m.chunks) - 1; at > 0 && (len(m.chunks)-m.holes)*chunkUnits > keep+chunkUnits; at-- {
-		if m.chunks[at] == nil {
-			continue
+// take removes the entries of keys, and sets blocks[i].id to the block of keys[i], or to 0 if it was not
+// mapped. If a key occurs twice, only one occurrence gets the block. take does not change the units.
+func (m *blockMap) take(keys []uint64, blocks []probe) {
+	m.locate(keys, blocks)
+	deferred := m.scratch.indexLists(len(keys))
+	left := m.takeBatch(keys, blocks, deferred)
+	m.count -= len(keys) - left
+	m.removed += len(keys) - left
+	for _, i := range deferred[:left] {
+		p := &blocks[i]
+		id, b, slot := m.search(keys[i], uint64(p.home), p.tag)
+		p.id = id
+		if id != 0 {
+			m.eraseAt(uint64(p.home), b, slot)
 		}
-		// Mark the chunk's free units as used, so that moveUnit does not allocate them.
-		used := ^m.free[at]
-		m.freeUnits -= bits.OnesCount64(m.free[at])
-		m.free[at] = 0
-		for ; used != 0; used &= used - 1 {
-			m.moveUnit(uint32(at)<<6 | uint32(bits.TrailingZeros64(used)))
-		}
-		m.freeUnits += chunkUnits
-		m.dropChunk(at)
-	}
-	for n := len(m.chunks); n > 1 && m.chunks[n-1] == nil; n = len(m.chunks) {
-		m.chunks = m.chunks[:n-1]
-		m.free = m.free[:n-1]
-		if m.lower != nil {
-			m.lower = m.lower[:n-1]
-		}
-		m.holes--
-	}
-	m.lowestHole = 0
-	m.rotor = 0
-}
-
-// moveUnit copies a unit to a newly allocated one, and updates the block IDs in the table.
-func (m *blockMap) moveUnit(from uint32) {
-	to := m.allocUnit()
-	src := m.unit(from)
-	dst := m.unit(to)
-	*dst = *src
-	m.moveAnnex(from, to)
-	if low := m.lowerOf(from); low != 0 {
-		m.lowerWord(to)[to%chunkUnits] = low
-	}
-	for live := m.liveBits(from); live != 0; live &= live - 1 {
-		off := uint32(bits.TrailingZeros32(live))
-		k := src[1+off]
-		home, tag := m.hash(k)
-		_, b, slot := m.search(k, home, tag)
-		m.bucket(b)[slot] = tag | to<<2 | off
 	}
 }

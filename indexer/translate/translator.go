@@ -190,36 +190,6 @@ func (t *Translator) tainted(h uint64) bool {
 	return ok
 }
 
-// taintHash taints a hash for the rest of the incarnation. It also taints and removes the orphans that descend
-// from it, because they could only be stored below a tainted hash.
-func (t *Translator) taintHash(h uint64) {
-	work := []uint64{h}
-	for len(work) > 0 {
-		h := work[len(work)-1]
-		work = work[:len(work)-1]
-		t.taint[h] = struct{}{}
-		t.pool.remove(h)
-		t.copies.forget(h)
-		for c, ok := t.pool.firstChild(h); ok; c, ok = t.pool.firstChild(h) {
-			t.pool.remove(c)
-			work = append(work, c)
-		}
-	}
-}
-
-// checkTaint drops all blocks and rejects all further stores once more than Config.MaxTainted hashes are
-// tainted.
-func (t *Translator) checkTaint(out *Outcome) {
-	if len(t.taint) <= t.cfg.MaxTainted {
-		return
-	}
-	t.clearAll()
-	t.refused = true
-	out.Refusal = true
-	t.taint = map[uint64]struct{}{}
-	out.Err = fmt.Errorf("%w: more than %d hashes contradict each other", ErrRefused, t.cfg.MaxTainted)
-}
-
 // count adds an event's outcome to the counters.
 func (t *Translator) count(out *Outcome) {
 	s := &t.stats

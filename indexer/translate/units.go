@@ -282,3 +282,7 @@ func (m *blockMap) eachHeld(tier indexer.Tier, n int, visit func(u, set uint32))
 		}
 	}
 }
+
+func lowest(m indexer.TierMask) indexer.Tier {
+	return indexer.Tier(bits.TrailingZeros8(uint8(m)))
+}

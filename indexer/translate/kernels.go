@@ -18,17 +18,6 @@ const (
 	probeEnds      = 1 << 31
 )
 
-// probe scans the home buckets of all keys in one pass, so that their cache misses overlap. It returns the
-// number of keys that may be mapped. out must be at least as long as keys, and the table must have buckets.
-func (m *blockMap) probe(keys []uint64, out []probe) (open int) {
-	if len(keys) == 0 {
-		return 0
-	}
-	out = out[:len(keys)]
-	m.locate(keys, out)
-	return m.probeBatch(keys, out)
-}
-
 // locateGo is the portable kernel of locate.
 func (m *blockMap) locateGo(keys []uint64, blocks []probe) {
 	for i, k := range keys {
@@ -78,4 +67,34 @@ func (m *blockMap) scanGo(b uint64, tag uint32) uint32 {
 		found |= probeEnds
 	}
 	return found
+}
+
+// splitGo is the portable kernel of split.
+func (m *blockMap) splitGo(old []uint32, oldMask uint32) {
+	spill := old[len(old)-1] & spillMask
+	for b := 0; b < len(old); b += bucketWords {
+		from := (*[bucketWords]uint32)(old[b:])
+		if spill == 0 {
+			pair := (*[2 * bucketWords]uint32)(m.table[2*b:])
+			// The bits are random, so avoid branching on them: a free entry writes a zero, which the next entry
+			// overwrites.
+			var next [2]uint32
+			for _, e := range from[:bucketSlots] {
+				top := e >> 31
+				pair[top*bucketWords+next[top]&(bucketWords-1)] = e&oldMask<<1 | e&^oldMask
+				used := (e | -e) >> 31
+				next[top] += used
+				m.count += int(used)
+			}
+		}
+		spill = from[bucketSlots] & spillMask
+	}
+}
+
+// deferAll is the portable kernel of enter and take: it defers all n keys to the caller's scalar loop.
+func deferAll(deferred []uint32, n int) (left int) {
+	for i := range n {
+		deferred[i] = uint32(i)
+	}
+	return n
 }

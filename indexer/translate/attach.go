@@ -1,0 +1,135 @@
+package translate
+
+import (
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
+)
+
+// poolExtent puts blocks [i, j) of an event into the pool. None of them may be mapped.
+func (t *Translator) poolExtent(s *Store, parent uint64, i, j int, out *Outcome) {
+	refs := 0
+	for _, h := range s.Engines[i:j] {
+		if !t.pool.has(h) {
+			refs++
+		}
+	}
+	var group *orphanGroup
+	if refs > 0 {
+		group = t.pool.newGroup(s, i, j, refs)
+	}
+	for k, h := range s.Engines[i:j] {
+		if o, ok := t.pool.get(h); !ok {
+			t.pool.insert(h, parent, group, uint32(k), s.Tier, t.seq)
+			out.Orphaned++
+		} else if o.tiers.Has(s.Tier) {
+			t.copies.add(h, s.Tier)
+			out.Trimmed++
+		} else {
+			t.pool.addTier(h, s.Tier)
+			out.Orphaned++
+		}
+		parent = h
+	}
+	out.OrphansLost += t.shrinkPool()
+}
+
+// shrinkPool evicts the orphans above the pool's limits, and returns their number.
+func (t *Translator) shrinkPool() (lost int) {
+	before := t.pool.held
+	lost = t.pool.shrink(&t.copies)
+	for tier, n := range before {
+		t.lacking[tier] += uint64(n - t.pool.held[tier])
+	}
+	return lost
+}
+
+// attach stores the orphans of the newly mapped blocks in Scratch.fresh, and then their descendants.
+func (t *Translator) attach(out *Outcome) {
+	sc := t.scratch
+	for len(sc.fresh) > 0 && t.pool.len() > 0 {
+		id := sc.fresh[len(sc.fresh)-1]
+		sc.fresh = sc.fresh[:len(sc.fresh)-1]
+		parent := t.blocks.key(id)
+		for c, ok := t.pool.firstChild(parent); ok; c, ok = t.pool.firstChild(parent) {
+			t.attachChain(id, c, out)
+		}
+	}
+	t.flushRanges()
+}
+
+// attachChain stores orphan h below block id. The same store includes h's first child, and so on, while their
+// lowest tier and namespace match. attach finds the other descendants through Scratch.fresh.
+func (t *Translator) attachChain(id uint32, h uint64, out *Outcome) {
+	ns := t.runOf(id).ns
+	o, _ := t.pool.get(h)
+	if g := o.group; !t.namespaces.agrees(ns, g.lora, g.salt) {
+		if t.cfg.TrustDevice && !o.tiers.Has(indexer.Device) {
+			t.pool.remove(h)
+			t.copies.forget(h)
+		} else {
+			t.taintHash(h)
+		}
+		out.Uncredited++
+		return
+	}
+	tier := lowest(o.tiers)
+	sc := t.scratch
+	sc.engines = sc.engines[:0]
+	sc.locals = sc.locals[:0]
+	sc.masks = sc.masks[:0]
+	seed := t.namespaces.seed(ns)
+	for ok := true; ok; {
+		o, _ = t.pool.get(h)
+		g := o.group
+		if lowest(o.tiers) != tier || !t.namespaces.agrees(ns, g.lora, g.salt) {
+			break
+		}
+		sc.engines = append(sc.engines, h)
+		sc.locals = appendLocals(sc.locals, g.content, int(o.index), int(o.index)+1, seed)
+		sc.masks = append(sc.masks, o.tiers)
+		t.pool.remove(h)
+		h, ok = t.pool.firstChild(h)
+	}
+	t.storeExtent(place{kind: atBlock, id: id, ns: ns}, tier, sc.engines, blockhash.Content{Locals: sc.locals}, 0, false)
+	out.Attached += len(sc.engines)
+	for i, e := range sc.engines {
+		t.copies.mapped(e)
+		if m := sc.masks[i] &^ tier.Mask(); m != 0 {
+			t.claimMissingTiers(t.blocks.find(e), e, m, out)
+		}
+	}
+}
+
+// adoptPooled counts blocks [i, j) of an event, which have just been stored. It removes those that were
+// orphans from the pool, and claims the other tiers that they had there.
+func (t *Translator) adoptPooled(s *Store, i, j int, out *Outcome) {
+	out.Stored += j - i
+	if t.pool.len() == 0 {
+		return
+	}
+	for _, h := range s.Engines[i:j] {
+		if o, ok := t.pool.get(h); ok {
+			t.pool.remove(h)
+			out.Stored--
+			out.Attached++
+			t.copies.mapped(h)
+			t.claimMissingTiers(t.blocks.find(h), h, o.tiers, out)
+			if o.tiers.Has(s.Tier) {
+				t.copies.add(h, s.Tier)
+			}
+		}
+	}
+}
+
+// removeUnmapped applies the removal of a hash that is not mapped, but may be an orphan.
+func (t *Translator) removeUnmapped(h uint64, tier indexer.Tier, out *Outcome) {
+	switch {
+	case !t.pool.holds(h, tier):
+		out.Unknown++
+	case t.copies.take(h, tier):
+		out.Trimmed++
+	default:
+		t.pool.dropTier(h, tier)
+		out.Forgotten++
+	}
+}
