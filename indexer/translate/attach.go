@@ -5,40 +5,40 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// poolExtent puts blocks [i, j) of an event into the pool. None of them may be mapped.
-func (t *Translator) poolExtent(s *Store, parent uint64, i, j int, out *Outcome) {
+// keepOrphans puts blocks [i, j) of an event into the pool. None of them may be mapped.
+func (t *Translator) keepOrphans(s *Store, parent uint64, i, j int, out *Outcome) {
 	refs := 0
 	for _, h := range s.Engines[i:j] {
-		if !t.pool.has(h) {
+		if !t.orphans.has(h) {
 			refs++
 		}
 	}
 	var group *orphanGroup
 	if refs > 0 {
-		group = t.pool.newGroup(s, i, j, refs)
+		group = t.orphans.newGroup(s, i, j, refs)
 	}
 	for k, h := range s.Engines[i:j] {
-		if o, ok := t.pool.get(h); !ok {
-			t.pool.insert(h, parent, group, uint32(k), s.Tier, t.seq)
+		if o, ok := t.orphans.get(h); !ok {
+			t.orphans.insert(h, parent, group, uint32(k), s.Tier, t.seq)
 			out.Orphaned++
 		} else if o.tiers.Has(s.Tier) {
 			t.copies.add(h, s.Tier)
 			out.Trimmed++
 		} else {
-			t.pool.addTier(h, s.Tier)
+			t.orphans.addTier(h, s.Tier)
 			out.Orphaned++
 		}
 		parent = h
 	}
-	out.OrphansLost += t.shrinkPool()
+	out.OrphansLost += t.shrinkOrphans()
 }
 
-// shrinkPool evicts the orphans above the pool's limits, and returns their number.
-func (t *Translator) shrinkPool() (lost int) {
-	before := t.pool.held
-	lost = t.pool.shrink(&t.copies)
+// shrinkOrphans evicts the orphans above the pool's limits, and returns their number.
+func (t *Translator) shrinkOrphans() (lost int) {
+	before := t.orphans.held
+	lost = t.orphans.shrink(&t.copies)
 	for tier, n := range before {
-		t.lacking[tier] += uint64(n - t.pool.held[tier])
+		t.lacking[tier] += uint64(n - t.orphans.held[tier])
 	}
 	return lost
 }
@@ -46,11 +46,11 @@ func (t *Translator) shrinkPool() (lost int) {
 // attach stores the orphans of the newly mapped blocks in Scratch.fresh, and then their descendants.
 func (t *Translator) attach(out *Outcome) {
 	sc := t.scratch
-	for len(sc.fresh) > 0 && t.pool.len() > 0 {
+	for len(sc.fresh) > 0 && t.orphans.len() > 0 {
 		id := sc.fresh[len(sc.fresh)-1]
 		sc.fresh = sc.fresh[:len(sc.fresh)-1]
 		parent := t.blocks.key(id)
-		for c, ok := t.pool.firstChild(parent); ok; c, ok = t.pool.firstChild(parent) {
+		for c, ok := t.orphans.firstChild(parent); ok; c, ok = t.orphans.firstChild(parent) {
 			t.attachChain(id, c, out)
 		}
 	}
@@ -61,10 +61,10 @@ func (t *Translator) attach(out *Outcome) {
 // lowest tier and namespace match. attach finds the other descendants through Scratch.fresh.
 func (t *Translator) attachChain(id uint32, h uint64, out *Outcome) {
 	ns := t.runOf(id).ns
-	o, _ := t.pool.get(h)
+	o, _ := t.orphans.get(h)
 	if g := o.group; !t.namespaces.agrees(ns, g.lora, g.salt) {
 		if t.cfg.TrustDevice && !o.tiers.Has(indexer.Device) {
-			t.pool.remove(h)
+			t.orphans.remove(h)
 			t.copies.forget(h)
 		} else {
 			t.taintHash(h)
@@ -79,7 +79,7 @@ func (t *Translator) attachChain(id uint32, h uint64, out *Outcome) {
 	sc.masks = sc.masks[:0]
 	seed := t.namespaces.seed(ns)
 	for ok := true; ok; {
-		o, _ = t.pool.get(h)
+		o, _ = t.orphans.get(h)
 		g := o.group
 		if lowest(o.tiers) != tier || !t.namespaces.agrees(ns, g.lora, g.salt) {
 			break
@@ -87,8 +87,8 @@ func (t *Translator) attachChain(id uint32, h uint64, out *Outcome) {
 		sc.engines = append(sc.engines, h)
 		sc.locals = appendLocals(sc.locals, g.content, int(o.index), int(o.index)+1, seed)
 		sc.masks = append(sc.masks, o.tiers)
-		t.pool.remove(h)
-		h, ok = t.pool.firstChild(h)
+		t.orphans.remove(h)
+		h, ok = t.orphans.firstChild(h)
 	}
 	t.storeExtent(place{kind: atBlock, id: id, ns: ns}, tier, sc.engines, blockhash.Content{Locals: sc.locals}, 0, false)
 	out.Attached += len(sc.engines)
@@ -100,16 +100,16 @@ func (t *Translator) attachChain(id uint32, h uint64, out *Outcome) {
 	}
 }
 
-// adoptPooled counts blocks [i, j) of an event, which have just been stored. It removes those that were
+// adoptOrphans counts blocks [i, j) of an event, which have just been stored. It removes those that were
 // orphans from the pool, and claims the other tiers that they had there.
-func (t *Translator) adoptPooled(s *Store, i, j int, out *Outcome) {
+func (t *Translator) adoptOrphans(s *Store, i, j int, out *Outcome) {
 	out.Stored += j - i
-	if t.pool.len() == 0 {
+	if t.orphans.len() == 0 {
 		return
 	}
 	for _, h := range s.Engines[i:j] {
-		if o, ok := t.pool.get(h); ok {
-			t.pool.remove(h)
+		if o, ok := t.orphans.get(h); ok {
+			t.orphans.remove(h)
 			out.Stored--
 			out.Attached++
 			t.copies.mapped(h)
@@ -124,12 +124,12 @@ func (t *Translator) adoptPooled(s *Store, i, j int, out *Outcome) {
 // removeUnmapped applies the removal of a hash that is not mapped, but may be an orphan.
 func (t *Translator) removeUnmapped(h uint64, tier indexer.Tier, out *Outcome) {
 	switch {
-	case !t.pool.holds(h, tier):
+	case !t.orphans.holds(h, tier):
 		out.Unknown++
 	case t.copies.take(h, tier):
 		out.Trimmed++
 	default:
-		t.pool.dropTier(h, tier)
+		t.orphans.dropTier(h, tier)
 		out.Forgotten++
 	}
 }

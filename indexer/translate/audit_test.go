@@ -47,15 +47,15 @@ func (t *Translator) audit() error {
 		}
 	}
 	var waiting [indexer.NumTiers]int
-	for _, o := range t.pool.blocks {
+	for _, o := range t.orphans.blocks {
 		for tier := range waiting {
 			if o.tiers.Has(indexer.Tier(tier)) {
 				waiting[tier]++
 			}
 		}
 	}
-	if waiting != t.pool.held {
-		return fmt.Errorf("orphans %v, counted %v", waiting, t.pool.held)
+	if waiting != t.orphans.held {
+		return fmt.Errorf("orphans %v, counted %v", waiting, t.orphans.held)
 	}
 	if blocks != m.count {
 		return fmt.Errorf("%d blocks, counted %d", blocks, m.count)

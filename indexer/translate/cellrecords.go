@@ -3,10 +3,10 @@ package translate
 import "slices"
 
 // Nearly all ledger records of a hybrid slot repeat the count of a cell. Such a record is attached: the cell has its
-// position, and ledger.records omits it. It is detached before the count changes or the block is unmapped.
+// position, and persistedCounts.records omits it. It is detached before the count changes or the block is unmapped.
 
 // maxAttachedRun is the highest run index that fits in cell.record.
-const maxAttachedRun = 1<<32/ledgerRun - 1
+const maxAttachedRun = 1<<32/maxRecordRun - 1
 
 func (y *hybrid) countRecord(c *cell) countRecord {
 	return countRecord{count: c.count, tier: c.column.tier(), pathOnly: y.pathOnly, group: y.groups[c.column.group()]}
@@ -47,16 +47,16 @@ func (t *Translator) attachRecord(run uint32, pos uint16, c *cell) bool {
 		c.record = 0
 		return false
 	}
-	c.record = run*ledgerRun + uint32(pos)
-	t.ledger.attached++
+	c.record = run*maxRecordRun + uint32(pos)
+	t.persisted.attached++
 	return true
 }
 
 // awaitsRecord is the cell.record of a cell that newCellRecords has listed. It names run 0, which is unused.
 const awaitsRecord = 1
 
-// newCellRecords returns the records that the cells of refreshed nodes lack, in the order of the nodes. writeLedger
-// must have handled ledger.dirty before. It thus costs no lookup to record a block that a group has just stored.
+// newCellRecords returns the records that the cells of refreshed nodes lack, in the order of the nodes. writeRecords
+// must have handled persistedCounts.dirty before. It thus costs no lookup to record a block that a group has just stored.
 func (t *Translator) newCellRecords(nodes []node) []newRecord {
 	y := t.hybrid
 	fresh := t.scratch.records[:0]
@@ -65,7 +65,7 @@ func (t *Translator) newCellRecords(nodes []node) []newRecord {
 			continue
 		}
 		for c := range y.cells.all(y.list(n)) { // none if the block has been unmapped since
-			if c.count == 0 || c.record != 0 || len(t.ledger.records) > 0 && t.ledger.lists(n.hash, y.encode(c)) {
+			if c.count == 0 || c.record != 0 || len(t.persisted.records) > 0 && t.persisted.lists(n.hash, y.encode(c)) {
 				continue
 			}
 			c.record = awaitsRecord
@@ -83,7 +83,7 @@ func (t *Translator) newCellRecords(nodes []node) []newRecord {
 }
 
 // lists reports whether a hash has this record, and it is not attached.
-func (l *ledger) lists(h uint64, e encodedCount) bool {
+func (l *persistedCounts) lists(h uint64, e encodedCount) bool {
 	return slices.ContainsFunc(l.records[h], func(r record) bool { return r.encodedCount == e })
 }
 
@@ -93,9 +93,9 @@ func (t *Translator) dropAttached(h uint64, c *cell) {
 	if c.record == 0 {
 		return
 	}
-	t.scratch.dropped = append(t.scratch.dropped, droppedRecord{h, t.runs.at(c.record / ledgerRun).part})
-	t.dropRecord(c.record/ledgerRun, int(c.record%ledgerRun), t.hybrid.encode(c).blocks())
-	t.ledger.attached--
+	t.scratch.dropped = append(t.scratch.dropped, droppedRecord{h, t.runs.at(c.record / maxRecordRun).part})
+	t.dropRecord(c.record/maxRecordRun, int(c.record%maxRecordRun), t.hybrid.encode(c).blocks())
+	t.persisted.attached--
 	c.record = 0
 }
 
@@ -108,7 +108,7 @@ type droppedRecord struct {
 // recallHomes finds the partition of the unmapped hashes that a group holds, and whose records dropAttached has
 // dropped in this batch. Otherwise their counts would be recorded only if the block was removed before its groups.
 func (t *Translator) recallHomes() {
-	l := t.ledger
+	l := t.persisted
 	if !t.recordsDoubts() || !slices.ContainsFunc(t.scratch.visited, t.lacksHome) {
 		return
 	}
@@ -125,7 +125,7 @@ func (t *Translator) lacksHome(n node) bool {
 	if n.id != 0 || t.hybrid.unplaced[n.hash] == 0 {
 		return false
 	}
-	_, ok := t.ledger.home(n.hash)
+	_, ok := t.persisted.home(n.hash)
 	return !ok
 }
 
@@ -133,16 +133,16 @@ func (t *Translator) detachRecord(n node, c *cell) {
 	if c.record == 0 {
 		return
 	}
-	run := c.record / ledgerRun
-	t.ledger.list(record{
+	run := c.record / maxRecordRun
+	t.persisted.list(record{
 		hash:         n.hash,
 		encodedCount: t.hybrid.encode(c),
 		run:          run,
-		pos:          uint16(c.record % ledgerRun),
+		pos:          uint16(c.record % maxRecordRun),
 		part:         t.runs.at(run).part,
 	})
-	t.ledger.touch(n.hash)
-	t.ledger.attached--
+	t.persisted.touch(n.hash)
+	t.persisted.attached--
 	c.record = 0
 }
 

@@ -28,7 +28,7 @@ func (c column) tier() indexer.Tier { return indexer.Tier(c & 1) }
 // cell stores a state in 16 bytes. Between batches, a hash has cells only for its states that are not zero.
 type cell struct {
 	next   uint32 // the hash's next cell, or the next free one; 0 = none
-	record uint32 // run*ledgerRun + position of the ledger record with this count; 0 = see ledger.records
+	record uint32 // run*maxRecordRun + position of the ledger record with this count; 0 = see persistedCounts.records
 	streak uint32
 	offset uint16
 	count  uint8

@@ -22,7 +22,7 @@ func (t *Translator) refreshCheckpoints() {
 		}
 	}
 	y.postponed = nil
-	if l := t.ledger; l != nil && y.placed+len(l.records) > 0 {
+	if l := t.persisted; l != nil && y.placed+len(l.records) > 0 {
 		for _, n := range y.dirty {
 			if y.placed > 0 || len(l.records[n.hash]) > 0 {
 				l.touch(n.hash)
@@ -32,7 +32,7 @@ func (t *Translator) refreshCheckpoints() {
 	slices.Reverse(y.dirty) // a stack, which grows during the loop
 	for len(y.dirty)+len(y.lostChild) > 0 {
 		for _, h := range y.lostChild {
-			if n := y.node(h); n.id != 0 || t.pool.has(h) {
+			if n := y.node(h); n.id != 0 || t.orphans.has(h) {
 				y.mark(n)
 			}
 		}
@@ -59,9 +59,9 @@ func (t *Translator) refreshCheckpoints() {
 func (t *Translator) endHybridBatch() {
 	y := t.hybrid
 	s := t.scratch
-	if t.ledger != nil {
+	if t.persisted != nil {
 		t.storeFresh(t.newCellRecords(s.visited))
-		t.ledger.recalled = nil
+		t.persisted.recalled = nil
 	}
 	s.dirty = reuseShared(y.dirty)
 	y.dirty = nil
@@ -129,11 +129,11 @@ func (t *Translator) refresh(n node, next uint32) {
 	y := t.hybrid
 	if y.pathOnly && !y.heldIn(n, indexer.Device) && y.isLeaf(n) && !t.postpone(n) {
 		t.dropTier(n, indexer.Device)
-		t.pool.remove(n.hash)
+		t.orphans.remove(n.hash)
 	}
 	if n.id != 0 && !y.blocks.isResident(n.id) {
 		t.setCheckpoints(n.id>>2, 1<<(n.id&3)) // drops them, which unmaps the block
-		t.ledger.touch(n.hash)
+		t.persisted.touch(n.hash)
 		n.id = 0
 	}
 	if y.refreshStreaks(n, t.scratch.above, t.scratch.own) {

@@ -37,12 +37,12 @@ func (t *Translator) Clear(tier indexer.Tier) Outcome {
 
 // clearAll drops every claim and every orphan, and returns the number of claims.
 func (t *Translator) clearAll() int {
-	if t.blocks.len() == 0 && t.pool.len() == 0 && t.ledger.bytes() == 0 {
+	if t.blocks.len() == 0 && t.orphans.len() == 0 && t.persisted.bytes() == 0 {
 		return 0
 	}
 	t.dropDoubts()
 	t.repeats = nil
-	t.ledger.reset()
+	t.persisted.reset()
 	t.sendClear(indexer.AllTiers)
 	n := 0
 	for tier := range t.stats.Held {
@@ -57,7 +57,7 @@ func (t *Translator) clearAll() int {
 		t.namespaces.release(rec.ns)
 		t.runs.retire(&t.parts, run)
 	})
-	t.pool.clear(indexer.AllTiers)
+	t.orphans.clear(indexer.AllTiers)
 	t.clearCopies(indexer.AllTiers)
 	t.clearGroups(indexer.AllTiers, true)
 	return n
@@ -67,7 +67,7 @@ func (t *Translator) clearAll() int {
 // tier, because a batch may contain a million clears.
 func (t *Translator) clearTier(tier indexer.Tier) int {
 	n := int(t.stats.Held[tier])
-	if n == 0 && t.pool.held[tier] == 0 {
+	if n == 0 && t.orphans.held[tier] == 0 {
 		return 0
 	}
 	if n > 0 {
@@ -75,14 +75,14 @@ func (t *Translator) clearTier(tier indexer.Tier) int {
 		// share of the blocks.
 		few := n < t.blocks.len()/smallClearDivisor
 		if !few {
-			t.dropLedgerForClear(tier)
+			t.dropRecordsForClear(tier)
 			t.sendClear(tier)
 		}
 		t.blocks.eachHeld(tier, n, func(u, set uint32) { t.dropTiers(u, set, tier.Mask(), few) })
 		t.flushRanges()
 		t.blocks.fit()
 	}
-	t.pool.clear(tier)
+	t.orphans.clear(tier)
 	t.clearCopies(tier)
 	return n
 }
@@ -101,7 +101,7 @@ func (t *Translator) sendClear(tier indexer.Tier) {
 // applied the current batch. It returns the number of claims dropped.
 func (t *Translator) clearUnapplied(tier indexer.Tier) (n int) {
 	t.flushRanges()
-	t.dropLedgerForClear(tier)
+	t.dropRecordsForClear(tier)
 	for p := range t.parts.list {
 		if rec := &t.parts.list[p]; rec.runs > 0 && !t.hasBatch(rec.id) {
 			t.builder(uint32(p)).Clear(tier)
@@ -112,7 +112,7 @@ func (t *Translator) clearUnapplied(tier indexer.Tier) (n int) {
 			n += t.dropTiers(u, wholeUnit, tier.Mask(), false)
 		}
 	})
-	t.pool.clear(tier)
+	t.orphans.clear(tier)
 	t.clearCopies(tier)
 	t.blocks.fit()
 	return n

@@ -94,7 +94,7 @@ func (r *oracleRun) compare(t *testing.T) (checkpoints int) {
 			}
 		}
 	}
-	l := r.tr.ledger
+	l := r.tr.persisted
 	detached := 0
 	for h, list := range l.records {
 		detached += len(list)
@@ -240,8 +240,8 @@ func TestRecordsOfConsecutiveBatchesShareARun(t *testing.T) {
 			t.Fatalf("block %d has the records %+v, want one at position %d", last, stores, wantStart)
 		}
 	}
-	for i := range uint32(ledgerTail + 3) {
-		decode(i % ledgerTail)
+	for i := range uint32(maxRecordTail + 3) {
+		decode(i % maxRecordTail)
 	}
 	batch(func() { tr.RemoveGroup(1, indexer.Device, []uint64{last - 1}) })
 	decode(3)

@@ -92,9 +92,9 @@ func (t *Translator) yieldToDevice(s *Store, ids []uint32) (dropped []looseBlock
 		if ids[i] != 0 && !t.blocks.tiers(ids[i]).Has(indexer.Device) {
 			dropped = append(dropped, t.dropLoose(h, ids[i]))
 			ids[i] = 0
-		} else if o, ok := t.pool.get(h); ok && !o.tiers.Has(indexer.Device) {
+		} else if o, ok := t.orphans.get(h); ok && !o.tiers.Has(indexer.Device) {
 			dropped = append(dropped, looseBlock{h, o.tiers})
-			t.pool.remove(h)
+			t.orphans.remove(h)
 			t.copies.forget(h)
 		}
 	}

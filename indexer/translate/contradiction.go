@@ -31,7 +31,7 @@ func (t *Translator) contradiction(s *Store, at place, ids []uint32) string {
 			path.ns = t.runOf(id).ns
 			path.tag = t.blocks.tag(id)
 		} else {
-			if o, ok := t.pool.get(h); ok {
+			if o, ok := t.orphans.get(h); ok {
 				if !path.endsIn(o.parent) {
 					return "an orphan gets another parent"
 				}
@@ -99,10 +99,10 @@ func (t *Translator) taintHash(h uint64) {
 		h := work[len(work)-1]
 		work = work[:len(work)-1]
 		t.taint[h] = struct{}{}
-		t.pool.remove(h)
+		t.orphans.remove(h)
 		t.copies.forget(h)
-		for c, ok := t.pool.firstChild(h); ok; c, ok = t.pool.firstChild(h) {
-			t.pool.remove(c)
+		for c, ok := t.orphans.firstChild(h); ok; c, ok = t.orphans.firstChild(h) {
+			t.orphans.remove(c)
 			work = append(work, c)
 		}
 	}

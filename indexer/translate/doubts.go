@@ -29,7 +29,7 @@ type doubts struct {
 }
 
 func (t *Translator) recordsDoubts() bool {
-	return t.ledger != nil && t.hybrid != nil && !t.hybrid.pathOnly
+	return t.persisted != nil && t.hybrid != nil && !t.hybrid.pathOnly
 }
 
 // doubt marks the hashes of an uncounted root store, and prepares their doubts.
@@ -90,13 +90,13 @@ func (t *Translator) keepDoubt(h uint64, part uint16) {
 	}
 	t.doubts.parts[h] = part
 	t.copies.filter(h)
-	t.ledger.touch(h)
+	t.persisted.touch(h)
 }
 
 // dropDoubts forgets the doubts, but not the marks in the filter.
 func (t *Translator) dropDoubts() {
 	for h := range t.doubts.parts {
-		t.ledger.touch(h)
+		t.persisted.touch(h)
 	}
 	t.doubts = doubts{}
 	t.copies.unrecorded = t.copies.uncounted != nil
@@ -105,7 +105,7 @@ func (t *Translator) dropDoubts() {
 // wantedDoubt appends the doubt that a hash needs, if any. recorded is true if its counts are recorded.
 func (t *Translator) wantedDoubt(dst []newRecord, h uint64, recorded bool) []newRecord {
 	part, wanted := t.doubts.parts[h]
-	had := t.ledger.records[h]
+	had := t.persisted.records[h]
 	losesRecords := !recorded && len(had) > 0
 	if !wanted && losesRecords && t.recordsDoubts() {
 		part = had[0].part
@@ -123,7 +123,7 @@ func (t *Translator) noteUnmapped(h uint64) {
 	if !t.hybrid.heldIn(node{hash: h}, indexer.Device) || !t.recordsDoubts() {
 		return
 	}
-	if _, hasHome := t.ledger.home(h); !hasHome && len(t.ledger.records[h]) == 0 {
+	if _, hasHome := t.persisted.home(h); !hasHome && len(t.persisted.records[h]) == 0 {
 		t.copies.markUncounted(h)
 	}
 }

@@ -102,7 +102,7 @@ func TestDoubtsEndWithTheirCause(t *testing.T) {
 	s := doubtingSlot(t)
 	s.batch(2, func() { s.Remove(indexer.Device, []uint64{30}) })
 	s.batch(3, func() { s.RemoveGroup(7, indexer.Device, []uint64{30}) })
-	if s.ledger.count > 0 {
+	if s.persisted.count > 0 {
 		t.Error("a doubt outlives the window's block")
 	}
 	s.batch(4, s.store)
@@ -111,7 +111,7 @@ func TestDoubtsEndWithTheirCause(t *testing.T) {
 		t.Errorf("after an uncounted store: complete %v, inheritable %v", s.Complete(), s.Inheritable())
 	}
 	s.batch(6, func() { s.Clear(indexer.AllTiers) })
-	if s.ledger.count > 0 || !s.Complete() {
+	if s.persisted.count > 0 || !s.Complete() {
 		t.Error("a doubt outlives a clear")
 	}
 }
@@ -120,8 +120,8 @@ func TestDoubtsEndWithTheirCause(t *testing.T) {
 func TestRecordsWithoutBlocksAreClearedAndNotDropped(t *testing.T) {
 	s := doubtingSlot(t)
 	s.batch(2, func() { s.Remove(indexer.Device, []uint64{30}) })
-	if s.blocks.len() > 0 || s.ledger.count == 0 {
-		t.Fatalf("%d blocks and %d records", s.blocks.len(), s.ledger.count)
+	if s.blocks.len() > 0 || s.persisted.count == 0 {
+		t.Fatalf("%d blocks and %d records", s.blocks.len(), s.persisted.count)
 	}
 	s.Begin(0)
 	s.Clear(indexer.AllTiers)

@@ -20,7 +20,7 @@ const (
 type copyCounts struct {
 	on         bool                               // the store being translated is counted
 	extra      [indexer.NumTiers]map[uint64]uint8 // per tier and hash: copies beyond the first
-	ledger     *ledger                            // notified of every change; nil without Config.PersistCounts
+	persisted  *persistedCounts                   // notified of every change; nil without Config.PersistCounts
 	uncounted  *uncountedFilter                   // hashes whose device count may be too low; nil = none
 	unrecorded bool                               // some of those have no doubt in the ledger
 }
@@ -33,7 +33,7 @@ func (c *copyCounts) len() (n int) {
 }
 
 func (c *copyCounts) set(h uint64, tier indexer.Tier, extra uint8) {
-	c.ledger.touch(h)
+	c.persisted.touch(h)
 	if extra == 0 {
 		delete(c.extra[tier], h)
 		return
@@ -67,7 +67,7 @@ func (c *copyCounts) take(h uint64, tier indexer.Tier) bool {
 func (c *copyCounts) mapped(h uint64) {
 	for _, extra := range c.extra {
 		if extra[h] > 0 {
-			c.ledger.touch(h)
+			c.persisted.touch(h)
 		}
 	}
 }

@@ -269,8 +269,8 @@ func TestCountsAndCheckpoints(t *testing.T) {
 					}
 				}
 			}
-			if held, s := index.Stats().Held, tr.Stats(); held != [indexer.NumTiers]uint64{} || s.Runs > 0 || tr.hybrid.bytes()+tr.ledger.bytes() > 0 {
-				t.Errorf("left after the last clear: %v in the index, %d runs, %d bytes of nodes, %d of records", held, s.Runs, tr.hybrid.bytes(), tr.ledger.bytes())
+			if held, s := index.Stats().Held, tr.Stats(); held != [indexer.NumTiers]uint64{} || s.Runs > 0 || tr.hybrid.bytes()+tr.persisted.bytes() > 0 {
+				t.Errorf("left after the last clear: %v in the index, %d runs, %d bytes of nodes, %d of records", held, s.Runs, tr.hybrid.bytes(), tr.persisted.bytes())
 			}
 		})
 	}

@@ -19,7 +19,7 @@ type Inherited struct {
 
 // Orphaned returns the batch that stored the oldest orphan. Dumps do not contain orphans, so an heir
 // recovers them only if the replay starts at that batch or earlier.
-func (t *Translator) Orphaned() (batch uint64, ok bool) { return t.pool.oldest() }
+func (t *Translator) Orphaned() (batch uint64, ok bool) { return t.orphans.oldest() }
 
 // ErrInherit is wrapped by errors of Inherit.
 var ErrInherit = errors.New("cannot be inherited")
@@ -62,7 +62,7 @@ func (t *Translator) Inherit(parts []Inherited) (blocks, loose int, err error) {
 		}
 	}
 	t.linkInherited(parts)
-	if err := t.inheritLedger(parts); err != nil {
+	if err := t.inheritPersisted(parts); err != nil {
 		return 0, 0, err
 	}
 	if err := t.checkInherited(parts); err != nil {
@@ -149,7 +149,7 @@ func byRun(extents []indexer.Extent) iter.Seq[[]indexer.Extent] {
 // inheritRun maps the names of one run. of holds all its extents, in order.
 func (t *Translator) inheritRun(part uint32, of []indexer.Extent) error {
 	if of[0].Anchor == indexer.LedgerAnchor {
-		return nil // see inheritLedger
+		return nil // see inheritPersisted
 	}
 	mark := of[0].Mark
 	first := indexer.NewPath(of[0].Path, of[0].Locals)
@@ -259,12 +259,12 @@ func (t *Translator) checkInherited(parts []Inherited) error {
 			return errors.New("it holds blocks of both a hybrid and a full-attention model")
 		}
 	}
-	if t.ledger == nil {
+	if t.persisted == nil {
 		return nil
 	}
-	if err := t.checkLedger(); err != nil {
+	if err := t.checkRecords(); err != nil {
 		return err
 	}
-	t.ledger.dirty = nil
+	t.persisted.dirty = nil
 	return nil
 }

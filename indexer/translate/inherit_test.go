@@ -170,9 +170,9 @@ func failover(batches [][]step, n int, cursors [failoverParts]uint64, v variant,
 	old := New(cfg)
 	truth := newModel()
 	low := slices.Min(cursors[:])
-	var pool *orphanPool
+	var pool *orphanTable
 	keep := func() {
-		p := old.pool
+		p := old.orphans
 		p.blocks, p.children = maps.Clone(p.blocks), maps.Clone(p.children)
 		p.order, p.budget = slices.Clone(p.order), nil
 		pool = &p
@@ -233,7 +233,7 @@ func failover(batches [][]step, n int, cursors [failoverParts]uint64, v variant,
 				pool.remove(h)
 			}
 		}
-		heir.pool = *pool
+		heir.orphans = *pool
 	}
 	emit := func(f indexer.Frame) error {
 		h := f.Header()

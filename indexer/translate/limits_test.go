@@ -168,8 +168,8 @@ func TestOrphanBound(t *testing.T) {
 	if o.names() != 60 || tr.Lookup(1000) != HashUnknown || tr.Lookup(10_009) != HashHeld {
 		t.Errorf("%d names", o.names())
 	}
-	if tr.pool.content != 0 || len(tr.pool.children) != 0 {
-		t.Errorf("pool keeps %d bytes of content, %d children", tr.pool.content, len(tr.pool.children))
+	if tr.orphans.content != 0 || len(tr.orphans.children) != 0 {
+		t.Errorf("pool keeps %d bytes of content, %d children", tr.orphans.content, len(tr.orphans.children))
 	}
 }
 

@@ -61,7 +61,7 @@ func (t *Translator) restoreTiers(dropped []looseBlock, out *Outcome) {
 		}
 		t.stats.LooseDropped++
 		for tiers := w.tiers; tiers != 0; tiers &= tiers - 1 {
-			t.pool.addTier(w.hash, lowest(tiers)) // no effect unless the hash is an orphan
+			t.orphans.addTier(w.hash, lowest(tiers)) // no effect unless the hash is an orphan
 		}
 	}
 }

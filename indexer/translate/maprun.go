@@ -172,7 +172,7 @@ func (t *Translator) mapRun(at place, run uint32, rec *runRecord, start int, tie
 		t.unmapRun(rec, run, start, blocks)
 		return 0, false
 	}
-	if t.pool.len() > 0 {
+	if t.orphans.len() > 0 {
 		for i := range blocks {
 			t.scratch.fresh = append(t.scratch.fresh, blocks[i].id)
 		}

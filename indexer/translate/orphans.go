@@ -9,10 +9,10 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// orphanPool holds the blocks whose parent is not mapped. It keeps their tokens, because their local hashes
+// orphanTable holds the blocks whose parent is not mapped. It keeps their tokens, because their local hashes
 // depend on the parent's namespace. The pool is limited in blocks and in bytes, and evicts the oldest blocks
 // first. Consecutive orphans of one event share an orphanGroup, which is freed with the last of them.
-type orphanPool struct {
+type orphanTable struct {
 	blocks   map[uint64]orphan     // by engine hash
 	children map[uint64]uint64     // first orphan of each parent hash
 	order    []orphanStamp         // insertion order; may have stale entries of removed orphans
@@ -45,7 +45,7 @@ type orphanGroup struct {
 	refs       int    // orphans that use the group
 }
 
-// orphanStamp is an entry of orphanPool.order. batch is the sequence of the batch that stored the orphan.
+// orphanStamp is an entry of orphanTable.order. batch is the sequence of the batch that stored the orphan.
 type orphanStamp struct{ hash, stamp, batch uint64 }
 
 // The estimated overhead per orphan and per group, without content. An orphan has an entry in order and in
@@ -55,17 +55,17 @@ const (
 	groupBytes  = 160
 )
 
-func newOrphanPool(max int, budget *Headroom) orphanPool {
-	return orphanPool{blocks: map[uint64]orphan{}, children: map[uint64]uint64{}, max: max, budget: budget}
+func newOrphanTable(max int, budget *Headroom) orphanTable {
+	return orphanTable{blocks: map[uint64]orphan{}, children: map[uint64]uint64{}, max: max, budget: budget}
 }
 
-func (p *orphanPool) len() int { return len(p.blocks) }
+func (p *orphanTable) len() int { return len(p.blocks) }
 
 // bytes returns an estimate of the pool's memory that tends to be too high.
-func (p *orphanPool) bytes() int64 { return int64(p.peak)*orphanBytes + p.content }
+func (p *orphanTable) bytes() int64 { return int64(p.peak)*orphanBytes + p.content }
 
 // charge updates the budget to the pool's current size.
-func (p *orphanPool) charge() {
+func (p *orphanTable) charge() {
 	if n := p.bytes(); n != p.charged {
 		p.budget.add(n - p.charged)
 		p.charged = n
@@ -79,24 +79,24 @@ func (g *orphanGroup) bytes() int64 {
 	return groupBytes + content + items + int64(len(g.lora)+len(g.salt))
 }
 
-func (p *orphanPool) has(h uint64) bool {
+func (p *orphanTable) has(h uint64) bool {
 	_, ok := p.blocks[h]
 	return ok
 }
 
-func (p *orphanPool) get(h uint64) (orphan, bool) {
+func (p *orphanTable) get(h uint64) (orphan, bool) {
 	o, ok := p.blocks[h]
 	return o, ok
 }
 
-func (p *orphanPool) holds(h uint64, tier indexer.Tier) bool { return p.blocks[h].tiers.Has(tier) }
+func (p *orphanTable) holds(h uint64, tier indexer.Tier) bool { return p.blocks[h].tiers.Has(tier) }
 
-func (p *orphanPool) firstChild(parent uint64) (uint64, bool) {
+func (p *orphanTable) firstChild(parent uint64) (uint64, bool) {
 	c, ok := p.children[parent]
 	return c, ok
 }
 
-func (p *orphanPool) addTier(h uint64, tier indexer.Tier) bool {
+func (p *orphanTable) addTier(h uint64, tier indexer.Tier) bool {
 	o, ok := p.blocks[h]
 	if ok && !o.tiers.Has(tier) {
 		o.tiers |= tier.Mask()
@@ -107,13 +107,13 @@ func (p *orphanPool) addTier(h uint64, tier indexer.Tier) bool {
 }
 
 // newGroup copies the content of blocks [i, j) of an event for refs orphans.
-func (p *orphanPool) newGroup(s *Store, i, j, refs int) *orphanGroup {
+func (p *orphanTable) newGroup(s *Store, i, j, refs int) *orphanGroup {
 	g := &orphanGroup{content: cloneContent(subContent(s.Content, i, j)), lora: s.Lora, salt: s.Salt, refs: refs}
 	p.content += g.bytes()
 	return g
 }
 
-func (p *orphanPool) insert(h, parent uint64, group *orphanGroup, index uint32, tier indexer.Tier, batch uint64) {
+func (p *orphanTable) insert(h, parent uint64, group *orphanGroup, index uint32, tier indexer.Tier, batch uint64) {
 	p.stamp++
 	first, more := p.children[parent]
 	p.blocks[h] = orphan{
@@ -137,7 +137,7 @@ func (p *orphanPool) insert(h, parent uint64, group *orphanGroup, index uint32, 
 }
 
 // remove removes an orphan, if it is in the pool.
-func (p *orphanPool) remove(h uint64) {
+func (p *orphanTable) remove(h uint64) {
 	o, ok := p.get(h)
 	if !ok {
 		return
@@ -172,7 +172,7 @@ func (p *orphanPool) remove(h uint64) {
 }
 
 // shrinkMaps reallocates the maps and order, to release the memory of removed orphans.
-func (p *orphanPool) shrinkMaps() {
+func (p *orphanTable) shrinkMaps() {
 	blocks := p.blocks
 	children := p.children
 	p.blocks = make(map[uint64]orphan, len(blocks))
@@ -184,7 +184,7 @@ func (p *orphanPool) shrinkMaps() {
 }
 
 // compactOrder replaces order by its entries that are not stale, appended to the slice to.
-func (p *orphanPool) compactOrder(to []orphanStamp) {
+func (p *orphanTable) compactOrder(to []orphanStamp) {
 	for _, e := range p.order[p.head:] {
 		if o, ok := p.blocks[e.hash]; ok && o.stamp == e.stamp {
 			to = append(to, e)
@@ -195,7 +195,7 @@ func (p *orphanPool) compactOrder(to []orphanStamp) {
 }
 
 // oldest returns the batch that stored the oldest orphan.
-func (p *orphanPool) oldest() (batch uint64, ok bool) {
+func (p *orphanTable) oldest() (batch uint64, ok bool) {
 	for ; p.head < len(p.order) && len(p.blocks) > 0; p.head++ {
 		e := p.order[p.head]
 		if o, ok := p.blocks[e.hash]; ok && o.stamp == e.stamp {
@@ -206,7 +206,7 @@ func (p *orphanPool) oldest() (batch uint64, ok bool) {
 }
 
 // shrink evicts the oldest orphans until the pool is within its limits, and returns their number.
-func (p *orphanPool) shrink(copies *copyCounts) (lost int) {
+func (p *orphanTable) shrink(copies *copyCounts) (lost int) {
 	p.charge()
 	for len(p.blocks) > p.max || len(p.blocks) > 0 && p.budget.full() {
 		e := p.order[p.head]
@@ -225,7 +225,7 @@ func (p *orphanPool) shrink(copies *copyCounts) (lost int) {
 }
 
 // dropTier removes an orphan from one tier.
-func (p *orphanPool) dropTier(h uint64, tier indexer.Tier) {
+func (p *orphanTable) dropTier(h uint64, tier indexer.Tier) {
 	if o := p.blocks[h]; o.tiers == tier.Mask() {
 		p.remove(h)
 	} else if o.tiers.Has(tier) {
@@ -236,10 +236,10 @@ func (p *orphanPool) dropTier(h uint64, tier indexer.Tier) {
 }
 
 // clear removes all orphans from one tier or from all tiers.
-func (p *orphanPool) clear(tier indexer.Tier) {
+func (p *orphanTable) clear(tier indexer.Tier) {
 	if tier == indexer.AllTiers {
 		p.budget.add(-p.charged)
-		*p = newOrphanPool(p.max, p.budget)
+		*p = newOrphanTable(p.max, p.budget)
 		return
 	}
 	if p.held[tier] == 0 {

@@ -16,8 +16,8 @@ func (t *Translator) Prefetch(stage int) {
 		cpucache.PrefetchFront(t.parts.list, limit)
 		cpucache.PrefetchFront(t.parts.active[:cap(t.parts.active)], 1)
 		cpucache.PrefetchFront(t.namespaces.list, 1)
-		if t.ledger != nil {
-			cpucache.Prefetch(t.ledger)
+		if t.persisted != nil {
+			cpucache.Prefetch(t.persisted)
 		}
 		if t.hybrid != nil {
 			cpucache.Prefetch(t.hybrid)

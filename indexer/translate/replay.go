@@ -49,10 +49,10 @@ func (t *Translator) hashHasBatch(h uint64) bool {
 
 // stateHasBatch is hashHasBatch for the counts of cache groups, which a partition can also have for an unmapped hash.
 func (t *Translator) stateHasBatch(h uint64) bool {
-	if t.heir == nil || t.ledger == nil {
+	if t.heir == nil || t.persisted == nil {
 		return t.hashHasBatch(h)
 	}
-	part, ok := t.ledger.home(h)
+	part, ok := t.persisted.home(h)
 	return ok && t.hasBatch(t.parts.list[part].id) || t.hashHasBatch(h)
 }
 

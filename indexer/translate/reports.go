@@ -56,7 +56,7 @@ func (t *Translator) mayBeReport(engines []uint64, missed bool) bool {
 		if pathOnly {
 			return !t.copies.uncounted.has(h) && !t.hybrid.heldIn(t.hybrid.node(h), indexer.Device)
 		}
-		return !t.copies.uncounted.has(h) && !t.tiersOf(h).Has(indexer.Device) && !t.pool.has(h)
+		return !t.copies.uncounted.has(h) && !t.tiersOf(h).Has(indexer.Device) && !t.orphans.has(h)
 	}
 	needed := engines
 	if pathOnly { // a hit needs only the last window
@@ -95,12 +95,12 @@ func (t *Translator) Complete() bool {
 // about its hash.
 func (t *Translator) Inheritable() bool {
 	if _, pathOnly := t.Hybrid(); pathOnly { // its dump is complete while every block has a position
-		placed := len(t.hybrid.unplaced) == 0 && t.pool.len() == 0
+		placed := len(t.hybrid.unplaced) == 0 && t.orphans.len() == 0
 		return placed && t.copies.uncounted == nil && t.losses() == t.lossesAtClear
 	}
 	if t.Complete() {
 		return true
 	}
-	recorded := !t.copies.unrecorded && t.doubts.queued == 0 && t.pool.len() == 0
+	recorded := !t.copies.unrecorded && t.doubts.queued == 0 && t.orphans.len() == 0
 	return recorded && t.recordsDoubts() && t.losses() == t.lossesAtClear
 }

@@ -38,7 +38,7 @@ func (t *Translator) Restore(c Chain, proved func(hash uint64) indexer.TierMask)
 		}
 		if id == 0 {
 			looseParent := i > 0 && t.isLoose(c.Engines[i-1])
-			if tiers == 0 || t.pool.has(h) || looseParent {
+			if tiers == 0 || t.orphans.has(h) || looseParent {
 				break
 			}
 			end := i + 1

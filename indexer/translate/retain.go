@@ -11,7 +11,7 @@ import (
 func (t *Translator) BeginRetain() (left int) {
 	t.mustBeOpen()
 	t.heir = nil
-	t.pool.clear(indexer.AllTiers)
+	t.orphans.clear(indexer.AllTiers)
 	t.copies.uncounted = nil
 	t.lossesAtClear = t.losses()
 	t.lacking = lackingCounts{}

@@ -57,7 +57,7 @@ func (t *Translator) Size(in func(indexer.PartitionID) bool) uint64 {
 // Economize frees memory without dropping a mapped block: the table's space for growth, and the orphans above their
 // budget. Call it between batches.
 func (t *Translator) Economize() Outcome {
-	out := Outcome{OrphansLost: t.shrinkPool()}
+	out := Outcome{OrphansLost: t.shrinkOrphans()}
 	t.blocks.economize()
 	t.count(&out)
 	return out

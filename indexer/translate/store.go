@@ -74,5 +74,5 @@ func (t *Translator) storeBlocks(s *Store, out *Outcome) {
 // consider.
 func (t *Translator) fastPathAllowed() bool {
 	inherited := t.heir != nil || len(t.loose) > 0
-	return !inherited && len(t.taint) == 0 && t.pool.len() == 0
+	return !inherited && len(t.taint) == 0 && t.orphans.len() == 0
 }

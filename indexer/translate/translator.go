@@ -19,23 +19,23 @@ const (
 // Translator converts the events of one slot into frames. It is not safe for concurrent use: all fields, and all
 // structures that they own, belong to the goroutine that calls its methods.
 type Translator struct {
-	blocks  blockMap                       // engine hash to block
-	scratch *Scratch                       // buffers shared with the goroutine's other translators
-	seq     uint64                         // sequence of the current or last batch
-	open    bool                           // true between Begin and End
-	refused bool                           // MaxTainted was exceeded, so all stores are rejected
-	pending [indexer.NumTiers]pendingRange // per tier: the range that is not yet in a frame
-	taint   map[uint64]struct{}            // tainted hashes (rule N2)
-	copies  copyCounts                     // the engine's duplicate copies of blocks
-	ledger  *ledger                        // nil without Config.PersistCounts
-	doubts  doubts
-	hybrid  *hybrid // nil for full-attention models
-	stats   Stats   // counters and Held; Stats computes the other gauges
+	blocks    blockMap                       // engine hash to block
+	scratch   *Scratch                       // buffers shared with the goroutine's other translators
+	seq       uint64                         // sequence of the current or last batch
+	open      bool                           // true between Begin and End
+	refused   bool                           // MaxTainted was exceeded, so all stores are rejected
+	pending   [indexer.NumTiers]pendingRange // per tier: the range that is not yet in a frame
+	taint     map[uint64]struct{}            // tainted hashes (rule N2)
+	copies    copyCounts                     // the engine's duplicate copies of blocks
+	persisted *persistedCounts               // nil without Config.PersistCounts
+	doubts    doubts
+	hybrid    *hybrid // nil for full-attention models
+	stats     Stats   // counters and Held; Stats computes the other gauges
 
 	runs       runTable       // run numbers and lengths
 	parts      partTable      // partitions and their open frames
 	namespaces namespaceTable // interned namespaces
-	pool       orphanPool     // blocks whose parent is not mapped
+	orphans    orphanTable    // blocks whose parent is not mapped
 
 	cfg   Config              // immutable, with defaults applied
 	heir  *heir               // set from Inherit until the replay ends
@@ -67,10 +67,10 @@ func New(cfg Config) *Translator {
 	t.blocks.init(cfg.Memory, t.scratch)
 	t.runs.init(cfg.Memory)
 	t.namespaces.init(cfg.Lora, cfg.Salt)
-	t.pool = newOrphanPool(cfg.MaxOrphanBlocks, cfg.OrphanHeadroom)
+	t.orphans = newOrphanTable(cfg.MaxOrphanBlocks, cfg.OrphanHeadroom)
 	if cfg.PersistCounts {
-		t.ledger = newLedger()
-		t.copies.ledger = t.ledger
+		t.persisted = newPersistedCounts()
+		t.copies.persisted = t.persisted
 	}
 	return t
 }
@@ -80,7 +80,7 @@ func (t *Translator) Close() {
 	t.blocks.reset()
 	t.hybrid.reset()
 	t.runs.close()
-	t.pool.clear(indexer.AllTiers)
+	t.orphans.clear(indexer.AllTiers)
 }
 
 // Begin opens a batch. Changes that no engine batch caused also need one; see indexer.Sequence for their
@@ -116,8 +116,8 @@ func (t *Translator) End(emit func(indexer.Frame) error) error {
 	if t.doubts.queued > 0 {
 		t.placeDoubts()
 	}
-	if t.ledger != nil && len(t.ledger.dirty) > 0 {
-		t.writeLedger()
+	if t.persisted != nil && len(t.persisted.dirty) > 0 {
+		t.writeRecords()
 	}
 	if t.hybrid != nil {
 		t.endHybridBatch()
@@ -151,7 +151,7 @@ func (t *Translator) Lookup(engine uint64) HashState {
 	if t.tainted(engine) {
 		return HashTainted
 	}
-	if t.pool.has(engine) {
+	if t.orphans.has(engine) {
 		return HashOrphan
 	}
 	return HashUnknown
@@ -162,8 +162,8 @@ func (t *Translator) Stats() Stats {
 	s := t.stats
 	s.Mapped = uint64(t.blocks.len())
 	s.Runs = uint64(t.runs.live)
-	s.Orphans = uint64(t.pool.len())
-	s.OrphanBytes = uint64(t.pool.bytes())
+	s.Orphans = uint64(t.orphans.len())
+	s.OrphanBytes = uint64(t.orphans.bytes())
 	s.Tainted = uint64(len(t.taint))
 	s.Loose = uint64(len(t.loose))
 	s.Lacking = slices.Max(t.lacking[:]) + s.Orphans
@@ -172,7 +172,7 @@ func (t *Translator) Stats() Stats {
 		s.Held[indexer.DeviceCheckpoint] = 0
 		s.Held[indexer.HostCheckpoint] = 0
 	}
-	s.HeapBytes = 16*uint64(len(t.taint)+t.copies.len()+len(t.keyed.blocks)+len(t.doubts.parts)+len(t.adapterRoots)) + t.ledger.bytes()
+	s.HeapBytes = 16*uint64(len(t.taint)+t.copies.len()+len(t.keyed.blocks)+len(t.doubts.parts)+len(t.adapterRoots)) + t.persisted.bytes()
 	t.repeats.addTo(&s)
 	s.Bytes = uint64(unsafe.Sizeof(*t)) + t.blocks.bytes() + t.runs.bytes() + t.parts.bytes() + s.OrphanBytes + s.HeapBytes + t.hybrid.bytes()
 	s.HeapBytes += t.hybrid.heapBytes()

@@ -98,11 +98,11 @@ func (t *Translator) apply(s *Store, at place, ids []uint32, dropped []looseBloc
 				j++
 			}
 			if at.kind == atOrphan {
-				t.poolExtent(s, at.hash, i, j, out)
+				t.keepOrphans(s, at.hash, i, j, out)
 				at.hash = s.Engines[j-1]
 			} else {
 				at, _ = t.storeExtent(at, s.Tier, s.Engines[i:j], s.Content, i, false)
-				t.adoptPooled(s, i, j, out)
+				t.adoptOrphans(s, i, j, out)
 			}
 			i = j
 		}
@@ -124,7 +124,7 @@ func (t *Translator) placeholder(s *Store, out *Outcome) {
 			out.Settled++
 		case id != 0:
 			t.claim(id, h, s.Tier, out)
-		case t.pool.addTier(h, s.Tier):
+		case t.orphans.addTier(h, s.Tier):
 			out.Orphaned++
 		default:
 			out.Unknown++
@@ -151,7 +151,7 @@ func (t *Translator) replayAppliedStore(s *Store, at place, ids []uint32, out *O
 			j++
 		}
 		if j > i {
-			t.poolExtent(s, parent, i, j, out)
+			t.keepOrphans(s, parent, i, j, out)
 		} else {
 			j++
 		}

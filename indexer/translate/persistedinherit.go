@@ -7,8 +7,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// inheritLedger restores the records once all blocks are mapped, so that they can be attached at once.
-func (t *Translator) inheritLedger(parts []Inherited) error {
+// inheritPersisted restores the records once all blocks are mapped, so that they can be attached at once.
+func (t *Translator) inheritPersisted(parts []Inherited) error {
 	for _, p := range parts {
 		for run := range byRun(p.Extents) {
 			if run[0].Anchor != indexer.LedgerAnchor {
@@ -24,13 +24,13 @@ func (t *Translator) inheritLedger(parts []Inherited) error {
 
 // inheritRecords restores one run of records and the counts in it.
 func (t *Translator) inheritRecords(part uint32, of []indexer.Extent) error {
-	if t.ledger == nil {
+	if t.persisted == nil {
 		return errors.New("holds counts, and Config.PersistCounts is off")
 	}
-	run := t.runs.make(runRecord{wire: uint32(of[0].Run), part: uint16(part), ns: t.namespaces.hold(0), extent: ledgerRun})
+	run := t.runs.make(runRecord{wire: uint32(of[0].Run), part: uint16(part), ns: t.namespaces.hold(0), extent: maxRecordRun})
 	t.parts.list[part].runs++
 	t.runs.live++
-	blocks, err := ledgerBlocks(run, uint16(part), of)
+	blocks, err := recordBlocks(run, uint16(part), of)
 	if err != nil {
 		return err
 	}
@@ -48,11 +48,11 @@ func (t *Translator) inheritRecords(part uint32, of []indexer.Extent) error {
 	return nil
 }
 
-// ledgerBlocks returns each block of a run of records as if it began a record.
-func ledgerBlocks(run uint32, part uint16, of []indexer.Extent) (blocks []record, err error) {
+// recordBlocks returns each block of a run of records as if it began a record.
+func recordBlocks(run uint32, part uint16, of []indexer.Extent) (blocks []record, err error) {
 	end := 0
 	for _, st := range of {
-		if !liesWithin(&st, end, ledgerRun) || st.Tiers != indexer.Device.Mask() {
+		if !liesWithin(&st, end, maxRecordRun) || st.Tiers != indexer.Device.Mask() {
 			return nil, errors.New("malformed stretch of records")
 		}
 		end = int(st.Start) + len(st.Engines)
@@ -102,11 +102,11 @@ func (t *Translator) inheritCount(r record) error {
 	return nil
 }
 
-// checkLedger checks that each inherited count is in the partition of the hash that it describes.
-func (t *Translator) checkLedger() error {
-	for h, records := range t.ledger.records {
+// checkRecords checks that each inherited count is in the partition of the hash that it describes.
+func (t *Translator) checkRecords() error {
+	for h, records := range t.persisted.records {
 		id := t.blocks.find(h)
-		part, _ := t.ledger.home(h)
+		part, _ := t.persisted.home(h)
 		if id != 0 {
 			part = t.runOf(id).part
 		}

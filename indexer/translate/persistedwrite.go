@@ -14,9 +14,9 @@ type newRecord struct {
 	cell *cell // the one that it repeats, if that is known
 }
 
-// writeLedger adds operations to the batch's frames that drop the outdated records and store the new ones.
-func (t *Translator) writeLedger() {
-	l := t.ledger
+// writeRecords adds operations to the batch's frames that drop the outdated records and store the new ones.
+func (t *Translator) writeRecords() {
+	l := t.persisted
 	slices.Sort(l.dirty)
 	fresh := t.scratch.records[:0]
 	obsolete := t.scratch.obsolete[:0]
@@ -84,14 +84,14 @@ func (t *Translator) partOfCounts(n node) (part uint16, ok bool) {
 	if n.id != 0 {
 		return t.runOf(n.id).part, true
 	}
-	part, ok = t.ledger.home(n.hash)
+	part, ok = t.persisted.home(n.hash)
 	return part, ok && (t.recordsDoubts() || t.hasBatch(t.parts.list[part].id))
 }
 
 // takeRecords moves the detached records of a hash for which obsolete returns true to dst, and tries to attach
 // the others.
 func (t *Translator) takeRecords(dst []record, h uint64, obsolete func(record) bool) []record {
-	l := t.ledger
+	l := t.persisted
 	left := slices.DeleteFunc(l.records[h], func(r record) bool {
 		if !obsolete(r) {
 			return t.attachRecord(r.run, r.pos, t.cellOf(&r))
@@ -128,7 +128,7 @@ func (t *Translator) storeFresh(fresh []newRecord) {
 	for left := fresh; len(left) > 0; {
 		n := 0
 		blocks := 0
-		for ; n < len(left) && blocks+left[n].blocks() <= ledgerRun && left[n].part == left[0].part; n++ {
+		for ; n < len(left) && blocks+left[n].blocks() <= maxRecordRun && left[n].part == left[0].part; n++ {
 			blocks += left[n].blocks()
 		}
 		t.storeRecords(left[:n], blocks)
@@ -148,8 +148,8 @@ func (r *record) compare(o *record) int {
 
 // runFor returns the run for that many further blocks of records: the partition's tail if they fit, or else a new one.
 func (t *Translator) runFor(part uint16, blocks int) uint32 {
-	l := t.ledger
-	if run := l.tail(part); run != 0 && t.runs.at(run).length()+blocks <= ledgerTail {
+	l := t.persisted
+	if run := l.tail(part); run != 0 && t.runs.at(run).length()+blocks <= maxRecordTail {
 		return run
 	}
 	for len(l.tails) <= int(part) {
@@ -186,10 +186,10 @@ func (t *Translator) storeRecords(records []newRecord, blocks int) {
 	}
 }
 
-// dropLedgerForClear drops all records before a clear of the device tier, which would also remove them at the
+// dropRecordsForClear drops all records before a clear of the device tier, which would also remove them at the
 // owners. End stores those again that are still valid.
-func (t *Translator) dropLedgerForClear(tier indexer.Tier) {
-	l := t.ledger
+func (t *Translator) dropRecordsForClear(tier indexer.Tier) {
+	l := t.persisted
 	if l == nil || l.count == 0 || !tier.Mask().Has(indexer.Device) {
 		return
 	}

@@ -2,15 +2,15 @@ package translate
 
 import "github.com/kvcluster/kvcluster/indexer"
 
-// ledger persists the counts that a dump of blocks does not contain, so that they survive failover, resync and
+// persistedCounts persists the counts that a dump of blocks does not contain, so that they survive failover, resync and
 // snapshots. These are the counts of duplicate copies and of cache groups. Each count is one record, which is
 // stored in the index as a block below indexer.LedgerAnchor. It uses the partition and frame of the block that
-// it describes. ledgerformat.go has the encoding, ledgerwrite.go updates the records at the end of a batch, and
-// ledgerinherit.go reads them after a failover.
+// it describes. persistedformat.go has the encoding, persistedwrite.go updates the records at the end of a batch, and
+// persistedinherit.go reads them after a failover.
 //
 // A group may hold a hash after its block is gone. Its records then stay in their partition. Other counts of unmapped
 // hashes have no partition and are not recorded. Losing them only lowers scores.
-type ledger struct {
+type persistedCounts struct {
 	records  map[uint64][]record // the stored records that are not attached (cellrecords.go), by described hash
 	peak     int                 // of len(records); see shrunk
 	count    int                 // number of stored records
@@ -32,33 +32,33 @@ type record struct {
 }
 
 const (
-	// ledgerRun limits the blocks of one run, because a run's storage is freed only with its last record.
-	ledgerRun = 64
-	// ledgerTail limits a run that later batches extend. Their records may be dropped at very different times, so the
+	// maxRecordRun limits the blocks of one run, because a run's storage is freed only with its last record.
+	maxRecordRun = 64
+	// maxRecordTail limits a run that later batches extend. Their records may be dropped at very different times, so the
 	// storage that one of them keeps should not exceed by much what a run of its own takes.
-	ledgerTail = 16
+	maxRecordTail = 16
 	// hashBytes and recordBytes estimate the memory for a described hash, and for each of its records.
 	hashBytes   = 64
 	recordBytes = 48
 )
 
-func newLedger() *ledger {
-	return &ledger{records: map[uint64][]record{}}
+func newPersistedCounts() *persistedCounts {
+	return &persistedCounts{records: map[uint64][]record{}}
 }
 
-func (l *ledger) touch(h uint64) {
+func (l *persistedCounts) touch(h uint64) {
 	if l != nil {
 		l.dirty = append(l.dirty, h)
 	}
 }
 
-func (l *ledger) list(r record) {
+func (l *persistedCounts) list(r record) {
 	l.records[r.hash] = append(l.records[r.hash], r)
 	l.peak = max(l.peak, len(l.records))
 }
 
 // home returns the partition of a hash's counts, unless they are all attached. It is an index in partTable.
-func (l *ledger) home(h uint64) (part uint16, ok bool) {
+func (l *persistedCounts) home(h uint64) (part uint16, ok bool) {
 	for _, r := range l.records[h] {
 		if r.encodedCount != doubtRecord {
 			return r.part, true
@@ -68,7 +68,7 @@ func (l *ledger) home(h uint64) (part uint16, ok bool) {
 	return part, ok
 }
 
-func (l *ledger) tail(part uint16) uint32 {
+func (l *persistedCounts) tail(part uint16) uint32 {
 	if int(part) < len(l.tails) {
 		return l.tails[part]
 	}
@@ -76,13 +76,13 @@ func (l *ledger) tail(part uint16) uint32 {
 }
 
 // reset forgets all records. The caller must retire their runs and send a clear to the owners.
-func (l *ledger) reset() {
+func (l *persistedCounts) reset() {
 	if l != nil {
-		*l = *newLedger()
+		*l = *newPersistedCounts()
 	}
 }
 
-func (l *ledger) bytes() uint64 {
+func (l *persistedCounts) bytes() uint64 {
 	if l == nil {
 		return 0
 	}
@@ -95,10 +95,10 @@ func (t *Translator) addRecord(r *record, c *cell) {
 		c = t.cellOf(r)
 	}
 	if !t.attachRecord(r.run, r.pos, c) {
-		t.ledger.list(*r)
+		t.persisted.list(*r)
 	}
 	t.runs.at(r.run).records++
-	t.ledger.count++
+	t.persisted.count++
 }
 
 // dropRecord drops a stored record that is neither listed nor attached any more. The caller must call flushRanges
@@ -106,9 +106,9 @@ func (t *Translator) addRecord(r *record, c *cell) {
 func (t *Translator) dropRecord(run uint32, pos, blocks int) {
 	rec := t.runs.at(run)
 	t.addRange(indexer.OpDrop, indexer.Device, run, rec, pos, blocks)
-	t.ledger.count--
-	if pos+blocks == rec.length() && t.ledger.tail(rec.part) == run {
-		t.ledger.tails[rec.part] = 0
+	t.persisted.count--
+	if pos+blocks == rec.length() && t.persisted.tail(rec.part) == run {
+		t.persisted.tails[rec.part] = 0
 	}
 	rec.records--
 	if rec.records == 0 {
