@@ -37,7 +37,9 @@ func (t *Translator) Remove(tier indexer.Tier, engines []uint64) Outcome {
 	if len(t.loose) > 0 {
 		t.forgetLoose(engines)
 	}
-	t.lacking.subtract(tier, out.Unknown)
+	if out.Unknown > 0 {
+		t.lacking.subtract(tier, out.Unknown)
+	}
 	t.blocks.expect(len(engines)) // an engine usually evicts before a store of similar size
 	t.blocks.fit()
 	t.count(&out)
@@ -53,71 +55,24 @@ func (t *Translator) remove(tier indexer.Tier, engines []uint64, out *Outcome) {
 		}
 		return
 	}
-	probes := t.scratch.probes(len(engines))
-	if tier == indexer.Device && (m.lower == nil || t.hybridOnDevice()) {
-		if len(t.copies.extra[tier]) > 0 {
-			t.scratch.keys = slices.DeleteFunc(append(t.scratch.keys[:0], engines...), func(h uint64) bool { return t.copies.take(h, tier) })
-			out.Trimmed += len(engines) - len(t.scratch.keys)
-			engines = t.scratch.keys
-			if len(engines) == 0 {
-				return
-			}
-			probes = probes[:len(engines)]
-		}
-		m.take(engines, probes)
-		if t.hybrid != nil {
-			t.dropTakenHybrid(engines, probes, out)
-		} else {
-			t.dropTaken(engines, probes, out)
-		}
+	onlyTier := tier == indexer.Device && (m.lower == nil || t.hybridOnDevice())
+	if !onlyTier {
+		t.removeFromTier(tier, engines, out)
 		return
 	}
-	m.probe(engines, probes)
-	ending := tier.Mask() // the tiers that a block leaves
-	if t.hybrid != nil && tier <= indexer.Host {
-		ending |= checkpointOf[tier].Mask()
-	}
-	var cur, have, dead uint32 // the current unit, its positions held in the tier, and those to drop
-	for i, h := range engines {
-		p := &probes[i]
-		id := p.id
-		if id == 0 || m.key(id) != h {
-			id = m.resolve(h, p)
-		}
-		if id == 0 {
-			t.removeUnmapped(h, tier, out)
-			continue
-		}
-		if id>>2 != cur {
-			t.dropRemoved(cur, dead, tier)
-			cur = id >> 2
-			dead = 0
-			have = m.tierBits(cur, tier)
-		}
-		bit := uint32(1) << (id & 3)
-		if have&^dead&bit == 0 {
-			out.Unknown++
-			continue
-		}
-		if t.copies.take(h, tier) {
-			out.Trimmed++ // other copies remain, so the claim stays
-			continue
-		}
-		dead |= bit
-		out.Dropped++
-		if m.lower != nil && m.tiers(id)&^ending != 0 {
-			t.hybrid.touch(node{h, id})
-			continue
-		}
-		if p.found&probeMatch != 0 && p.id == id {
-			m.table[p.home*bucketWords+uint32(bits.TrailingZeros32(p.found))] = 0
-			m.count--
-			m.removed++
-		} else {
-			m.erase(h)
+	if len(t.copies.extra[tier]) > 0 {
+		engines = t.removeDuplicates(engines, out)
+		if len(engines) == 0 {
+			return
 		}
 	}
-	t.dropRemoved(cur, dead, tier)
+	probes := t.scratch.probes(len(engines))
+	m.take(engines, probes)
+	if t.hybrid != nil {
+		t.dropTakenHybrid(engines, probes, out)
+	} else {
+		t.dropTaken(engines, probes, out)
+	}
 }
 
 // dropTaken completes the fast path of remove. It drops the blocks whose entries take has removed, and frees
@@ -213,6 +168,66 @@ func (t *Translator) removeWithRepeats(engines []uint64, out *Outcome) {
 		t.noteRemovedRepeat(h, out)
 	}
 	t.remove(indexer.Device, engines[from:], out)
+}
+
+// removeDuplicates ends one copy of each hash that the device holds several times, and returns the other hashes.
+func (t *Translator) removeDuplicates(engines []uint64, out *Outcome) []uint64 {
+	hadDuplicate := func(h uint64) bool { return t.copies.take(h, indexer.Device) }
+	t.scratch.keys = slices.DeleteFunc(append(t.scratch.keys[:0], engines...), hadDuplicate)
+	out.Trimmed += len(engines) - len(t.scratch.keys)
+	return t.scratch.keys
+}
+
+// removeFromTier is the general path of remove.
+func (t *Translator) removeFromTier(tier indexer.Tier, engines []uint64, out *Outcome) {
+	m := &t.blocks
+	probes := t.scratch.probes(len(engines))
+	m.probe(engines, probes)
+	ending := tier.Mask() // the tiers that a block leaves
+	if t.hybrid != nil && tier <= indexer.Host {
+		ending |= checkpointOf[tier].Mask()
+	}
+	var cur, have, dead uint32 // the current unit, its positions held in the tier, and those to drop
+	for i, h := range engines {
+		p := &probes[i]
+		id := p.id
+		if id == 0 || m.key(id) != h {
+			id = m.resolve(h, p)
+		}
+		if id == 0 {
+			t.removeUnmapped(h, tier, out)
+			continue
+		}
+		if id>>2 != cur {
+			t.dropRemoved(cur, dead, tier)
+			cur = id >> 2
+			dead = 0
+			have = m.tierBits(cur, tier)
+		}
+		bit := uint32(1) << (id & 3)
+		if have&^dead&bit == 0 {
+			out.Unknown++
+			continue
+		}
+		if t.copies.take(h, tier) {
+			out.Trimmed++ // other copies remain, so the claim stays
+			continue
+		}
+		dead |= bit
+		out.Dropped++
+		if m.lower != nil && m.tiers(id)&^ending != 0 {
+			t.hybrid.touch(node{h, id})
+			continue
+		}
+		if p.found&probeMatch != 0 && p.id == id {
+			m.table[p.home*bucketWords+uint32(bits.TrailingZeros32(p.found))] = 0
+			m.count--
+			m.removed++
+		} else {
+			m.erase(h)
+		}
+	}
+	t.dropRemoved(cur, dead, tier)
 }
 
 // dropTakenHybrid is dropTaken for a slot that also has checkpoints and links to drop.

@@ -54,14 +54,16 @@ func (t *Translator) storeBlocks(s *Store, out *Outcome) {
 		t.storeLower(s, at, out)
 		return
 	}
-	if t.cfg.TrustDevice && !s.HasParent {
+	keyedRoot := !s.HasParent && (s.Salt != "" || s.Lora != "")
+	if t.cfg.TrustDevice && keyedRoot {
 		t.keyed.add(s)
 	}
 	placed := why == "" && at.kind <= atBlock
 	if placed && t.fastPathAllowed() && n <= indexer.MaxRunLength {
 		// Fast path: nearly always, all hashes are new. Only a hash that is already mapped or occurs twice can
 		// then contradict the map, and inserting the hashes detects both.
-		if _, ok := t.storeExtent(at, s.Tier, s.Engines, s.Content, 0, true); ok {
+		_, allNew := t.storeExtent(at, s.Tier, s.Engines, s.Content, 0, true)
+		if allNew {
 			out.Stored = n
 			t.enforceMaxBlocks(out)
 			return
