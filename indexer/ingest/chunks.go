@@ -1,12 +1,13 @@
 package ingest
 
 import (
-	"slices"
+	"math/bits"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/translate"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // LMCache in an engine's process announces each chunk in an event of its own, and never a removal. A prompt's first
@@ -32,20 +33,6 @@ const (
 	repeated                  // the slot has the chunk already, so its parent does not matter
 	unplaced                  // the slot lacks its parent
 )
-
-// findRoots treats a parent hash of 0 as the root, which is how llm-d-inference-sim encodes it. It stops
-// doing so once the stream has stored a block with that hash. LMCache means an unnamed parent; see placeChunk.
-func (sl *Interpreter) findRoots(events []event.Event) {
-	for i := 0; i < len(events) && !sl.storedZero; i++ {
-		ev := &events[i]
-		if ev.HasParent && ev.Parent == 0 {
-			stored := sl.Tr.Lookup(0) != translate.HashUnknown // inherited or healed
-			sl.zeroIsRoot = sl.zeroIsRoot || !stored && deviceStore(ev)
-			ev.HasParent = stored || chunkForm(ev) && !sl.zeroIsRoot
-		}
-		sl.storedZero = ev.Kind == event.Stored && slices.Contains(ev.Hashes, 0)
-	}
-}
 
 // unnamedParent reports whether a store of chunkForm continues a prompt without naming the previous chunk.
 func (sl *Interpreter) unnamedParent(ev *event.Event) bool {
@@ -147,4 +134,70 @@ func (sl *Interpreter) noteChunk(ev *event.Event, cause DropCause) {
 		c.search.learn(ev, &sl.Scratch.chunk)
 		c.search.add(ev.Hashes[0], ev.Continued)
 	}
+}
+
+// The product of these is 1, modulo 2^64.
+const (
+	chunkFactor  = 0xd6e8feb86659fd93
+	chunkInverse = 0xcfee444d8b59a89b
+)
+
+// chunkName derives an engine hash for the block at distance fromEnd from a chunk's end. The last block also
+// gets a derived hash, because the chunk's hash may equal the engine's own hash of that block.
+func chunkName(chunk uint64, fromEnd int) uint64 {
+	return (bits.RotateLeft64(chunk, 29) + uint64(fromEnd) + 1) * chunkFactor
+}
+
+// chunkOf is the inverse of chunkName for a chunk's last block.
+func chunkOf(name uint64) uint64 { return bits.RotateLeft64(name*chunkInverse-1, -29) }
+
+// findChunks reports the size of a store's chunks as a trait, and splits those that have one hash into blocks.
+func (sl *Interpreter) findChunks(ev *event.Event, st *translate.Store) {
+	if blocks := chunkBlocks(ev, sl.Source.Group.BlockSize); blocks > 0 {
+		sl.splitChunks(st, blocks)
+		sl.reportTraits(catalog.Traits{Chunk: uint32(blocks)})
+	} else if ev.Keyless && len(ev.Hashes) > 1 { // vLLM's offloading sends one event for each chunk
+		sl.reportTraits(catalog.Traits{Chunk: uint32(len(ev.Hashes)), MinLoad: uint32(len(ev.Hashes))})
+	}
+}
+
+// splitChunks rewrites a store of chunks as a store of blocks.
+func (sl *Interpreter) splitChunks(st *translate.Store, blocks int) {
+	sc := sl.Scratch
+	sc.names = sc.names[:0]
+	for _, chunk := range st.Engines {
+		for i := blocks - 1; i >= 0; i-- {
+			sc.names = append(sc.names, chunkName(chunk, i))
+		}
+	}
+	st.Engines = sc.names
+	st.Parent = chunkName(st.Parent, 0)
+	st.Keyless = true
+}
+
+// isChunk reports whether a hash names a stored chunk.
+func (sl *Interpreter) isChunk(h uint64) bool {
+	return sl.Tr.Lookup(chunkName(h, 0)) != translate.HashUnknown
+}
+
+// withChunks returns the hashes of a lower-tier removal with each chunk replaced by its blocks.
+func (sl *Interpreter) withChunks(hashes []uint64) []uint64 {
+	sc := sl.Scratch
+	sc.names = sc.names[:0]
+	var seen map[uint64]bool // a repeated chunk must not multiply the work
+	for _, h := range hashes {
+		n := 0
+		for ; n < maxChunk && !seen[h] && sl.Tr.Lookup(chunkName(h, n)) != translate.HashUnknown; n++ {
+			sc.names = append(sc.names, chunkName(h, n))
+		}
+		if n == 0 {
+			sc.names = append(sc.names, h)
+			continue
+		}
+		if seen == nil {
+			seen = map[uint64]bool{}
+		}
+		seen[h] = true
+	}
+	return sc.names
 }

@@ -1,6 +1,7 @@
 package ingest
 
 import (
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -10,6 +11,16 @@ import (
 
 // This file names the steps of a batch, a store and a removal in their order. Each step is in another file, and the
 // comment beside its call says which. No step calls back into this file.
+
+// batchState is the state that the events of one batch share.
+type batchState struct {
+	now      time.Time
+	position int32                   // of the current event
+	report   bool                    // the current event may be part of a full report (reports.go)
+	roots    int                     // the root stores that report still applies to
+	offloads map[uint64]lastOffloads // see findOffloads
+	early    map[uint64]bool         // see claimOffloads
+}
 
 // Apply translates the events of a batch, between the slot's Begin and End.
 // The result is valid until the next call with the same Scratch.
@@ -49,6 +60,26 @@ func (sl *Interpreter) Apply(events []event.Event, now time.Time) *Findings {
 	}
 	sl.stateDoubts() // doubts.go
 	return &sl.Scratch.found
+}
+
+// findRoots treats a parent hash of 0 as the root, which is how llm-d-inference-sim encodes it. It stops
+// doing so once the stream has stored a block with that hash. LMCache means an unnamed parent; see placeChunk.
+func (sl *Interpreter) findRoots(events []event.Event) {
+	for i := 0; i < len(events) && !sl.storedZero; i++ {
+		ev := &events[i]
+		if ev.HasParent && ev.Parent == 0 {
+			stored := sl.Tr.Lookup(0) != translate.HashUnknown // inherited or healed
+			sl.zeroIsRoot = sl.zeroIsRoot || !stored && deviceStore(ev)
+			ev.HasParent = stored || chunkForm(ev) && !sl.zeroIsRoot
+		}
+		sl.storedZero = ev.Kind == event.Stored && slices.Contains(ev.Hashes, 0)
+	}
+}
+
+// mayBeginReport reports whether an event has the form of a full report's first store.
+func (sl *Interpreter) mayBeginReport(ev *event.Event) bool {
+	rootStore := deviceStore(ev) && !ev.HasParent
+	return rootStore && ev.Group >= 0 && !sl.Reg.NoFullReports
 }
 
 // applyEvent translates one event, and shows healing its effect.
@@ -150,49 +181,4 @@ func (sl *Interpreter) clear(tier indexer.Tier) {
 	if tier == indexer.AllTiers {
 		sl.Degraded = "" // a full clear also removes the blocks whose removal was lost
 	}
-}
-
-// applyWaiting applies the stores in Scratch.waiting.
-func (sl *Interpreter) applyWaiting(now time.Time) {
-	sc := sl.Scratch
-	for i, w := range sc.waiting {
-		sl.applyTracked(w.event, w.count, now)
-		sl.Heal.Observe(w.event, EventEffect{}, now)
-		sc.waiting[i].event = nil // it would keep the batch in memory
-	}
-	sc.waiting = sc.waiting[:0]
-}
-
-// applyTracked translates a store or removal of a tracked group besides the indexed one.
-func (sl *Interpreter) applyTracked(ev *event.Event, count translate.Counting, now time.Time) {
-	id := uint16(ev.Group)
-	blockSize := sl.Source.Group.BlockSize
-	if len(sl.groups.drafter.witnesses) > 0 && ev.Tier == indexer.Device {
-		sl.groups.drafter.observe(ev, sl.MissedStores()) // drafter.go
-	}
-	if ev.Kind == event.Removed {
-		sl.countRemoval(ev, sl.Tr.RemoveGroup(id, ev.Tier, ev.Hashes))
-		return
-	}
-	group, _ := sl.Tr.Group(id)
-	if inside(ev, group, blockSize) && !sl.groups.resumesInside(ev.BlockSize) {
-		return
-	}
-	hashes := sl.provedHashes(ev, group, count) // reports.go
-	out := sl.Tr.StoreGroup(id, ev.Tier, hashes, count)
-
-	// Without full attention, these stores and healing must also supply the path.
-	if sl.WindowOnly() && ev.Tier == indexer.Device {
-		sl.Heal.HashAlong(ev) // heal.go
-		if hashesEveryBlock(ev) && ev.BlockSize == blockSize {
-			st := sl.describe(ev, translate.CountNever)
-			if !sl.admitAdapter(ev, &st, now) {
-				sl.count(event.Stored, out)
-				return
-			}
-			out = sl.Tr.Store(st)
-		}
-		sl.Heal.PlaceWindow(ev, now) // heal.go
-	}
-	sl.count(event.Stored, out)
 }

@@ -77,8 +77,6 @@ func (sl *Healing) Restored() bool {
 // DropProofs must be called if removals may have been lost.
 func (sl *Healing) DropProofs() { sl.proofs = nil }
 
-func (sl *Healing) group() indexer.GroupID { return indexer.GroupID(sl.Source.Group.ID) }
-
 // proof is evidence that the chain ending in parent was on the device. Healing.removals[since:] lists the
 // hashes that have been removed since then.
 type proof struct {
@@ -307,17 +305,6 @@ func (sl *Healing) Tick(now time.Time) {
 	}
 }
 
-func (sl *Healing) hashProfile() ancestry.Profile {
-	return ancestry.Profile{
-		Group:     sl.group(),
-		BlockSize: int(sl.Source.Group.BlockSize),
-		Salt:      sl.Reg.Salt,
-		Seed:      sl.seed(),
-		Continued: sl.Recurrent && sl.WindowOnly(),
-		Pooled:    sl.pool.Inventory != nil,
-	}
-}
-
 // requestChains requests the chains that the slot lacks from the healer. A request expires unless repeated.
 func (sl *Healing) requestChains(now time.Time) {
 	if sl.unprovable() || sl.throttled(now) {
@@ -379,37 +366,3 @@ func (sl *Healing) Unhealed(now time.Time) string {
 	return "no other worker holds these hashes and hashing the queried tokens does not reproduce them; " +
 		"if the engine sets a PYTHONHASHSEED that is no small number, pass its value as --engine-hash-seed" + remedy
 }
-
-// HashAlong computes the hashes that a model with only Mamba layers omits. It announces every token, but only the
-// hashes of the states that it keeps. No query contains an answer before the next turn is scored.
-func (sl *Healing) HashAlong(ev *event.Event) {
-	p := sl.hashProfile()
-	hasAdapter := ev.LoraName != "" || ev.LoraID != 0 || sl.Reg.Lora != ""
-	if !p.Continued || int(ev.BlockSize) != p.BlockSize || hasAdapter {
-		return
-	}
-	chains := &sl.Loop.Healer.chains
-	if ev.HasParent {
-		chains.LearnContinuation(p, ev.Parent, ev.Tokens)
-	} else {
-		chains.LearnPrompt(p, cmp.Or(sl.scheme, ancestry.VLLMSchemes), ev.Tokens, "", cmp.Or(ev.Salt, p.Salt))
-	}
-}
-
-// PlaceWindow uses healing to find the chain that leads to the blocks of a window-only model. A store that is
-// longer than the window lists only the hashes that vLLM retains, without their positions.
-func (sl *Healing) PlaceWindow(ev *event.Event, now time.Time) {
-	// A query that omits the prompt's last token may not contain the last block.
-	for _, h := range slices.Backward(ev.Hashes[max(0, len(ev.Hashes)-2):]) {
-		if sl.Tr.Lookup(h) == translate.HashHeld {
-			return
-		}
-		if p := sl.newProof(h, ev); !sl.restore(p, now) {
-			sl.keep(p)
-		}
-		sl.Start(now)
-	}
-}
-
-// Unplaced reports whether the blocks of a window-only model wait for the first query that reproduces its hashes.
-func (sl *Healing) Unplaced() bool { return sl.WindowOnly() && len(sl.proofs) > 0 && sl.scheme == 0 }

@@ -48,6 +48,19 @@ func (sl *Healing) seedSearch() *seedSearch {
 	return sl.search
 }
 
+func (sl *Healing) group() indexer.GroupID { return indexer.GroupID(sl.Source.Group.ID) }
+
+func (sl *Healing) hashProfile() ancestry.Profile {
+	return ancestry.Profile{
+		Group:     sl.group(),
+		BlockSize: int(sl.Source.Group.BlockSize),
+		Salt:      sl.Reg.Salt,
+		Seed:      sl.seed(),
+		Continued: sl.Recurrent && sl.WindowOnly(),
+		Pooled:    sl.pool.Inventory != nil,
+	}
+}
+
 // seed returns the most likely seed. A pool has no stores with tokens, so it takes that of its group's engines.
 func (sl *Healing) seed() string {
 	if sl.pool.Inventory != nil && sl.Loop.Seed == DefaultHashSeed {

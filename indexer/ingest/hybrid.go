@@ -130,33 +130,6 @@ func (sl *Interpreter) NeedsPrompts() bool {
 	return hybrid
 }
 
-// placePieces places the blocks of groups with a smaller block size, once the batch's events are applied.
-func (sl *Interpreter) placePieces(events []event.Event) {
-	for i := range events {
-		if ev := &events[i]; deviceStore(ev) && ev.BlockSize < sl.Source.Group.BlockSize && sl.stateGroup(ev) {
-			sl.Tr.PlacePieces(uint16(ev.Group), ev.Parent, ev.Hashes)
-		}
-	}
-}
-
-// orderRemovals lets another group's removal overtake the indexed group's. They commute, and a block that no group
-// holds is cheaper to remove.
-func (sl *Interpreter) orderRemovals(first, second *event.Event) {
-	if first.Kind != event.Removed || second.Kind != event.Removed || first.Tier != second.Tier {
-		return
-	}
-	if !sl.stateGroup(first) && sl.stateGroup(second) {
-		*first, *second = *second, *first
-	}
-}
-
-// waits reports whether a store of a tracked group waits for the full-attention store after it. Counting mapped
-// hashes is cheaper.
-func (sl *Interpreter) waits(ev *event.Event) bool {
-	groupStore := sl.groups.hybrid && deviceStore(ev) && sl.stateGroup(ev)
-	return groupStore && !sl.WindowOnly()
-}
-
 // A model can have full-attention groups of several block sizes, as with a drafter. The one with the registered
 // size is indexed. Each further one is tracked like a window that covers the whole prefix. Groups of the indexed
 // one's size need no tracking, because vLLM evicts the first group's block before theirs.

@@ -2,7 +2,6 @@ package ingest
 
 import (
 	"fmt"
-	"time"
 
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/indexer/event"
@@ -63,16 +62,6 @@ type Scratch struct {
 type waitingStore struct {
 	event *event.Event
 	count translate.Counting
-}
-
-// batchState is the state that the events of one batch share.
-type batchState struct {
-	now      time.Time
-	position int32                   // of the current event
-	report   bool                    // the current event may be part of a full report (reports.go)
-	roots    int                     // the root stores that report still applies to
-	offloads map[uint64]lastOffloads // see findOffloads
-	early    map[uint64]bool         // see claimOffloads
 }
 
 // Findings is what a batch has revealed besides its blocks. The caller reports it before the frames are written.

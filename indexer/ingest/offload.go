@@ -1,58 +1,12 @@
 package ingest
 
 import (
-	"math/bits"
 	"slices"
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/translate"
-	"github.com/kvcluster/kvcluster/shard/catalog"
 )
-
-// The product of these is 1, modulo 2^64.
-const (
-	chunkFactor  = 0xd6e8feb86659fd93
-	chunkInverse = 0xcfee444d8b59a89b
-)
-
-// chunkName derives an engine hash for the block at distance fromEnd from a chunk's end. The last block also
-// gets a derived hash, because the chunk's hash may equal the engine's own hash of that block.
-func chunkName(chunk uint64, fromEnd int) uint64 {
-	return (bits.RotateLeft64(chunk, 29) + uint64(fromEnd) + 1) * chunkFactor
-}
-
-// chunkOf is the inverse of chunkName for a chunk's last block.
-func chunkOf(name uint64) uint64 { return bits.RotateLeft64(name*chunkInverse-1, -29) }
-
-// findChunks reports the size of a store's chunks as a trait, and splits those that have one hash into blocks.
-func (sl *Interpreter) findChunks(ev *event.Event, st *translate.Store) {
-	if blocks := chunkBlocks(ev, sl.Source.Group.BlockSize); blocks > 0 {
-		sl.splitChunks(st, blocks)
-		sl.reportTraits(catalog.Traits{Chunk: uint32(blocks)})
-	} else if ev.Keyless && len(ev.Hashes) > 1 { // vLLM's offloading sends one event for each chunk
-		sl.reportTraits(catalog.Traits{Chunk: uint32(len(ev.Hashes)), MinLoad: uint32(len(ev.Hashes))})
-	}
-}
-
-// splitChunks rewrites a store of chunks as a store of blocks.
-func (sl *Interpreter) splitChunks(st *translate.Store, blocks int) {
-	sc := sl.Scratch
-	sc.names = sc.names[:0]
-	for _, chunk := range st.Engines {
-		for i := blocks - 1; i >= 0; i-- {
-			sc.names = append(sc.names, chunkName(chunk, i))
-		}
-	}
-	st.Engines = sc.names
-	st.Parent = chunkName(st.Parent, 0)
-	st.Keyless = true
-}
-
-// isChunk reports whether a hash names a stored chunk.
-func (sl *Interpreter) isChunk(h uint64) bool {
-	return sl.Tr.Lookup(chunkName(h, 0)) != translate.HashUnknown
-}
 
 // removeOffloaded translates and counts a removal from a lower tier, whose hashes may name chunks.
 func (sl *Interpreter) removeOffloaded(ev *event.Event) {
@@ -72,28 +26,6 @@ func (sl *Interpreter) removeLower(tier indexer.Tier, hashes []uint64) translate
 	out := sl.Tr.Remove(tier, hashes)
 	sl.N.UnknownLower += uint64(out.Unknown)
 	return out
-}
-
-// withChunks returns the hashes of a lower-tier removal with each chunk replaced by its blocks.
-func (sl *Interpreter) withChunks(hashes []uint64) []uint64 {
-	sc := sl.Scratch
-	sc.names = sc.names[:0]
-	var seen map[uint64]bool // a repeated chunk must not multiply the work
-	for _, h := range hashes {
-		n := 0
-		for ; n < maxChunk && !seen[h] && sl.Tr.Lookup(chunkName(h, n)) != translate.HashUnknown; n++ {
-			sc.names = append(sc.names, chunkName(h, n))
-		}
-		if n == 0 {
-			sc.names = append(sc.names, h)
-			continue
-		}
-		if seen == nil {
-			seen = map[uint64]bool{}
-		}
-		seen[h] = true
-	}
-	return sc.names
 }
 
 // lastOffloads has, for each tier, the position of a block's last offload in its batch, or 0 if there is none.

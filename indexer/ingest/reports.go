@@ -47,12 +47,6 @@ func (sl *Interpreter) lackingBlock(roots []event.Event, last uint64) (_ groupBl
 	return groupBlock{}, false
 }
 
-// mayBeginReport reports whether an event has the form of a full report's first store.
-func (sl *Interpreter) mayBeginReport(ev *event.Event) bool {
-	rootStore := deviceStore(ev) && !ev.HasParent
-	return rootStore && ev.Group >= 0 && !sl.Reg.NoFullReports
-}
-
 // rootStores examines the root stores at the start of events, at most one per cache group. It returns their
 // number and whether they may be a full report. before is the earlier part of the batch.
 func (sl *Interpreter) rootStores(before, events []event.Event) (n int, report bool) {

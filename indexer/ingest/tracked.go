@@ -1,0 +1,81 @@
+package ingest
+
+import (
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/translate"
+)
+
+// orderRemovals lets another group's removal overtake the indexed group's. They commute, and a block that no group
+// holds is cheaper to remove.
+func (sl *Interpreter) orderRemovals(first, second *event.Event) {
+	if first.Kind != event.Removed || second.Kind != event.Removed || first.Tier != second.Tier {
+		return
+	}
+	if !sl.stateGroup(first) && sl.stateGroup(second) {
+		*first, *second = *second, *first
+	}
+}
+
+// waits reports whether a store of a tracked group waits for the full-attention store after it. Counting mapped
+// hashes is cheaper.
+func (sl *Interpreter) waits(ev *event.Event) bool {
+	groupStore := sl.groups.hybrid && deviceStore(ev) && sl.stateGroup(ev)
+	return groupStore && !sl.WindowOnly()
+}
+
+// applyWaiting applies the stores in Scratch.waiting.
+func (sl *Interpreter) applyWaiting(now time.Time) {
+	sc := sl.Scratch
+	for i, w := range sc.waiting {
+		sl.applyTracked(w.event, w.count, now)
+		sl.Heal.Observe(w.event, EventEffect{}, now)
+		sc.waiting[i].event = nil // it would keep the batch in memory
+	}
+	sc.waiting = sc.waiting[:0]
+}
+
+// applyTracked translates a store or removal of a tracked group besides the indexed one.
+func (sl *Interpreter) applyTracked(ev *event.Event, count translate.Counting, now time.Time) {
+	id := uint16(ev.Group)
+	blockSize := sl.Source.Group.BlockSize
+	if len(sl.groups.drafter.witnesses) > 0 && ev.Tier == indexer.Device {
+		sl.groups.drafter.observe(ev, sl.MissedStores()) // drafter.go
+	}
+	if ev.Kind == event.Removed {
+		sl.countRemoval(ev, sl.Tr.RemoveGroup(id, ev.Tier, ev.Hashes))
+		return
+	}
+	group, _ := sl.Tr.Group(id)
+	if inside(ev, group, blockSize) && !sl.groups.resumesInside(ev.BlockSize) {
+		return
+	}
+	hashes := sl.provedHashes(ev, group, count) // reports.go
+	out := sl.Tr.StoreGroup(id, ev.Tier, hashes, count)
+
+	// Without full attention, these stores and healing must also supply the path.
+	if sl.WindowOnly() && ev.Tier == indexer.Device {
+		sl.Heal.HashAlong(ev) // heal.go
+		if hashesEveryBlock(ev) && ev.BlockSize == blockSize {
+			st := sl.describe(ev, translate.CountNever)
+			if !sl.admitAdapter(ev, &st, now) {
+				sl.count(event.Stored, out)
+				return
+			}
+			out = sl.Tr.Store(st)
+		}
+		sl.Heal.PlaceWindow(ev, now) // heal.go
+	}
+	sl.count(event.Stored, out)
+}
+
+// placePieces places the blocks of groups with a smaller block size, once the batch's events are applied.
+func (sl *Interpreter) placePieces(events []event.Event) {
+	for i := range events {
+		if ev := &events[i]; deviceStore(ev) && ev.BlockSize < sl.Source.Group.BlockSize && sl.stateGroup(ev) {
+			sl.Tr.PlacePieces(uint16(ev.Group), ev.Parent, ev.Hashes)
+		}
+	}
+}
