@@ -9,57 +9,54 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
-// This file names the steps of a batch, a store and a removal in their order. Each step is in another file, and the
-// comment beside its call says which. No step calls back into this file.
+// This file is the path of a batch, from top to bottom. A plain store or removal is one of the device tier, for a
+// model with only full attention and without an adapter. Every other case is a branch, with its condition here and its
+// file beside the call. No branch calls back into this file.
 
-// batchState is the state that the events of one batch share.
-type batchState struct {
-	now      time.Time
-	position int32                   // of the current event
-	report   bool                    // the current event may be part of a full report (reports.go)
-	roots    int                     // the root stores that report still applies to
-	offloads map[uint64]lastOffloads // see findOffloads
-	early    map[uint64]bool         // see claimOffloads
-}
-
-// Apply translates the events of a batch, between the slot's Begin and End.
-// The result is valid until the next call with the same Scratch.
+// Apply translates the events of a batch. The caller calls it between the slot's Begin and End. The result is valid
+// until the next call with the same Scratch.
 func (sl *Interpreter) Apply(events []event.Event, now time.Time) *Findings {
 	sl.Scratch.found = Findings{}
 	b := batchState{now: now}
-	sl.findRoots(events)                 // chunks.go
-	sl.findGroups(events)                // hybrid.go
-	b.offloads = sl.findOffloads(events) // offload.go
+	sl.prepare(events, &b)
 	for i := range events {
-		ev := &events[i]
 		b.position = int32(i)
-		if sl.groups.hybrid && i+1 < len(events) {
-			sl.orderRemovals(ev, &events[i+1]) // hybrid.go
-		}
-		if b.roots == 0 {
-			b.report = false
-			if sl.mayBeginReport(ev) { // reports.go
-				sl.applyWaiting(now)
-				b.roots, b.report = sl.rootStores(events[:i], events[i:])
-			}
-		}
-		b.roots = max(b.roots-1, 0)
-		if sl.waits(ev) { // hybrid.go
-			sl.Scratch.waiting = append(sl.Scratch.waiting, waitingStore{ev, sl.counting(ev, &b)})
+		if sl.groups.hybrid {
+			sl.applyInHybridOrder(events, &b)
 			continue
 		}
-		if !deviceStore(ev) {
-			sl.applyWaiting(now)
-		}
-		sl.applyEvent(ev, &b)
-		sl.applyWaiting(now)
+		sl.findReport(events, &b)
+		sl.applyEvent(&events[i], &b)
 	}
-	sl.applyWaiting(now)
-	if sl.groups.split {
-		sl.placePieces(events) // hybrid.go
+	if sl.groups.hybrid {
+		sl.finishTracked(events, now) // tracked.go
 	}
 	sl.stateDoubts() // doubts.go
 	return &sl.Scratch.found
+}
+
+// prepare reads the whole batch before its first event is applied, because later events can change what an earlier
+// one means.
+func (sl *Interpreter) prepare(events []event.Event, b *batchState) {
+	sl.findRoots(events)
+	otherGroups := false
+	offloads := false
+	for i := range events {
+		switch ev := &events[i]; {
+		case ev.Kind != event.Stored:
+		case ev.Tier != indexer.Device:
+			offloads = true
+		case ev.SpecKind == event.SpecOther, otherSize(ev, sl.Source.Group.BlockSize):
+			otherGroups = true
+		}
+	}
+	hybridSlot, _ := sl.Tr.Hybrid() // true after a failover too, before any batch has shown the groups
+	if otherGroups || hybridSlot || sl.groups.hybrid {
+		sl.findGroups(events) // hybrid.go
+	}
+	if offloads {
+		b.offloads = sl.findOffloads(events) // offload.go
+	}
 }
 
 // findRoots treats a parent hash of 0 as the root, which is how llm-d-inference-sim encodes it. It stops
@@ -74,6 +71,18 @@ func (sl *Interpreter) findRoots(events []event.Event) {
 		}
 		sl.storedZero = ev.Kind == event.Stored && slices.Contains(ev.Hashes, 0)
 	}
+}
+
+// findReport sets b.report for the current event. A full report repeats blocks that the engine holds already, so its
+// stores must not count as further copies. One decision covers all the root stores of a request.
+func (sl *Interpreter) findReport(events []event.Event, b *batchState) {
+	if b.roots == 0 {
+		b.report = false
+		if sl.mayBeginReport(&events[b.position]) {
+			b.roots, b.report = sl.rootStores(events[:b.position], events[b.position:]) // reports.go
+		}
+	}
+	b.roots = max(b.roots-1, 0)
 }
 
 // mayBeginReport reports whether an event has the form of a full report's first store.
@@ -91,8 +100,8 @@ func (sl *Interpreter) applyEvent(ev *event.Event, b *batchState) {
 	switch {
 	case ev.Kind == event.Cleared:
 		sl.clear(ev.Tier)
-	case sl.stateGroup(ev):
-		sl.applyTracked(ev, sl.counting(ev, b), b.now)
+	case sl.groups.hybrid && sl.stateGroup(ev):
+		sl.applyTracked(ev, sl.counting(ev, b), b.now) // tracked.go
 	case ev.Kind == event.Stored:
 		sl.store(ev, b)
 	default:
@@ -106,73 +115,50 @@ func (sl *Interpreter) applyEvent(ev *event.Event, b *batchState) {
 	sl.Heal.Observe(ev, effect, b.now) // heal.go
 }
 
-// store translates a store that belongs to no tracked group besides the indexed one.
+// store translates a store that belongs to no tracked group.
 func (sl *Interpreter) store(ev *event.Event, b *batchState) {
 	sl.Doubts.NoteStore(ev.Tier)
-
-	// Is it to be indexed?
-	chunk := chunkForm(ev)
-	if chunk && !sl.admitChunk(ev) { // chunks.go
+	if ev.Tier != indexer.Device {
+		sl.storeOffloaded(ev, b) // offload.go
 		return
 	}
 	if !sl.admitGroup(ev, b.now) { // groups.go
 		return
 	}
-
-	// Below which parent?
-	placed := named
-	if chunk {
-		placed = sl.placeChunk(ev) // chunks.go
-	}
-	if placed == unplaced {
-		sl.dropChunk(ev, b.now)
-		return
-	}
-
-	// With which content, and in which namespace?
-	st := sl.describe(ev, sl.counting(ev, b)) // describe.go
-	st.Placeholder = st.Placeholder || placed == repeated
-	if !sl.admitAdapter(ev, &st, b.now) { // adapters.go
+	st := sl.describe(ev, sl.counting(ev, b))                  // describe.go
+	if ev.LoraName != "" && !sl.admitAdapter(ev, &st, b.now) { // adapters.go
 		sl.count(event.Stored, translate.Outcome{Uncredited: len(ev.Hashes)})
 		return
 	}
-
-	// Translate it.
-	if sl.copies.unproved && deviceStore(ev) {
+	if sl.copies.unproved {
 		sl.proveRepeats(st) // copies.go
 	}
-	sl.findChunks(ev, &st) // offload.go
 	out := sl.Tr.Store(st)
-
-	// Record the outcome.
-	sl.sparse.observe(ev, out.Stored, b.now)           // sparse.go
-	cause := sl.whyUnusable(ev, len(st.Engines), &out) // outcomes.go
-	if chunk {
-		sl.noteChunk(ev, cause) // chunks.go
+	if sl.sparse.hashOnly {
+		sl.sparse.observe(ev, out.Stored, b.now) // sparse.go
 	}
-	sl.countStore(ev, len(st.Engines) > len(ev.Hashes), cause, &out, b.now) // outcomes.go
+	cause := sl.whyUnusable(ev, len(st.Engines), &out) // outcomes.go
+	sl.countStore(ev, cause, &out, b.now)
 }
 
-// remove translates a removal that belongs to no tracked group besides the indexed one.
+// remove translates a removal that belongs to no tracked group.
 func (sl *Interpreter) remove(ev *event.Event, b *batchState) {
-	sl.sparse.exclude(ev.Hashes) // sparse.go
-	if ev.Tier == indexer.Host {
-		sl.noteHostRemoval() // chunks.go
+	if sl.sparse.hashOnly {
+		sl.sparse.exclude(ev.Hashes) // sparse.go
+	}
+	if ev.Tier != indexer.Device {
+		sl.removeOffloaded(ev) // offload.go
+		return
 	}
 	if !sl.admitRemoval(ev) { // groups.go
 		return
 	}
-	before := sl.N.Dropped
-	if ev.Tier == indexer.Device {
-		if b.offloads != nil {
-			sl.claimOffloads(ev.Hashes, b) // offload.go
-		}
-		out := sl.Tr.Remove(ev.Tier, ev.Hashes)
-		sl.countRemoval(ev, out) // outcomes.go
-	} else {
-		sl.removeOffloaded(ev) // offload.go
+	if b.offloads != nil {
+		sl.claimOffloads(ev.Hashes, b) // offload.go
 	}
-	sl.countEvicted(ev.Tier, sl.N.Dropped-before) // outcomes.go
+	out := sl.Tr.Remove(indexer.Device, ev.Hashes)
+	sl.countRemoval(ev, out) // outcomes.go
+	sl.countEvicted(indexer.Device, uint64(out.Dropped))
 }
 
 func (sl *Interpreter) clear(tier indexer.Tier) {
@@ -181,4 +167,34 @@ func (sl *Interpreter) clear(tier indexer.Tier) {
 	if tier == indexer.AllTiers {
 		sl.Degraded = "" // a full clear also removes the blocks whose removal was lost
 	}
+}
+
+// applyInHybridOrder is the body of Apply's loop for a hybrid model. It changes the order of neighboring events where
+// the result is the same and the translator has less to do; see orderRemovals and waits in tracked.go.
+func (sl *Interpreter) applyInHybridOrder(events []event.Event, b *batchState) {
+	ev := &events[b.position]
+	if next := int(b.position) + 1; next < len(events) {
+		sl.orderRemovals(ev, &events[next])
+	}
+	// A waiting store may be overtaken only by device stores, and the test for a report reads the groups' counts.
+	if !deviceStore(ev) || b.roots == 0 && sl.mayBeginReport(ev) {
+		sl.applyWaiting(b.now)
+	}
+	sl.findReport(events, b)
+	if sl.waits(ev) {
+		sl.Scratch.waiting = append(sl.Scratch.waiting, waitingStore{ev, sl.counting(ev, b)})
+		return
+	}
+	sl.applyEvent(ev, b)
+	sl.applyWaiting(b.now)
+}
+
+// batchState is the state that the events of one batch share.
+type batchState struct {
+	now      time.Time
+	position int32                   // of the current event
+	report   bool                    // the current event may be part of a full report (reports.go)
+	roots    int                     // the root stores that report still applies to
+	offloads map[uint64]lastOffloads // see findOffloads
+	early    map[uint64]bool         // see claimOffloads
 }

@@ -49,9 +49,6 @@ func validRatio(small, large uint32) bool {
 // because their stores may precede those of the full-attention group.
 func (sl *Interpreter) findGroups(events []event.Event) {
 	t := sl.Tr
-	if t == nil {
-		return
-	}
 	further := sl.findSizes(events)
 	full := false
 	other := further

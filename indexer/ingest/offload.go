@@ -8,8 +8,53 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
-// removeOffloaded translates and counts a removal from a lower tier, whose hashes may name chunks.
+// storeOffloaded translates a store of a lower tier that belongs to no tracked group. LMCache's chunks take the steps
+// in chunks.go too.
+func (sl *Interpreter) storeOffloaded(ev *event.Event, b *batchState) {
+	chunk := chunkForm(ev)
+	if chunk && !sl.admitChunk(ev) {
+		return
+	}
+	if !sl.admitGroup(ev, b.now) {
+		return
+	}
+	placed := named
+	if chunk {
+		placed = sl.placeChunk(ev)
+	}
+	if placed == unplaced {
+		sl.dropChunk(ev, b.now)
+		return
+	}
+	st := sl.describe(ev, sl.counting(ev, b))
+	st.Placeholder = st.Placeholder || placed == repeated
+	if !sl.admitAdapter(ev, &st, b.now) {
+		sl.count(event.Stored, translate.Outcome{Uncredited: len(ev.Hashes)})
+		return
+	}
+	sl.findChunks(ev, &st)
+	out := sl.Tr.Store(st)
+	sl.sparse.observe(ev, out.Stored, b.now)
+	cause := sl.whyUnusable(ev, len(st.Engines), &out)
+	if chunk {
+		sl.noteChunk(ev, cause)
+	}
+	split := len(st.Engines) > len(ev.Hashes)
+	if split && out.Orphaned > 0 && !sl.Inheriting() { // healing cannot find the derived hashes of a chunk's blocks
+		cause = DropUnknownParent
+	}
+	sl.countStore(ev, cause, &out, b.now)
+}
+
+// removeOffloaded translates a removal from a lower tier that belongs to no tracked group. Its hashes may name chunks.
 func (sl *Interpreter) removeOffloaded(ev *event.Event) {
+	if ev.Tier == indexer.Host {
+		sl.noteHostRemoval()
+	}
+	if !sl.admitRemoval(ev) {
+		return
+	}
+	before := sl.N.Dropped
 	switch {
 	case !ev.Merged:
 		sl.count(event.Removed, sl.removeLower(ev.Tier, sl.withChunks(ev.Hashes)))
@@ -20,6 +65,7 @@ func (sl *Interpreter) removeOffloaded(ev *event.Event) {
 	default:
 		sl.countRemoval(ev, sl.removeLower(ev.Tier, ev.Hashes))
 	}
+	sl.countEvicted(ev.Tier, sl.N.Dropped-before)
 }
 
 func (sl *Interpreter) removeLower(tier indexer.Tier, hashes []uint64) translate.Outcome {

@@ -11,13 +11,9 @@ import (
 )
 
 // countStore counts the outcome of a store of the indexed group, and puts its tier in doubt if it was unusable.
-// split is true if its chunks were split into blocks.
-func (sl *Interpreter) countStore(ev *event.Event, split bool, cause DropCause, out *translate.Outcome, now time.Time) {
+func (sl *Interpreter) countStore(ev *event.Event, cause DropCause, out *translate.Outcome, now time.Time) {
 	if out.Trimmed > 0 && out.Stored+out.Claimed+out.Orphaned == 0 {
 		sl.N.DuplicateStores++
-	}
-	if split && out.Orphaned > 0 && !sl.Inheriting() { // healing never finds a chunk
-		cause = DropUnknownParent
 	}
 	if cause == Usable {
 		sl.usage.use(ev.Tier, now)

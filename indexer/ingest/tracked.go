@@ -22,8 +22,7 @@ func (sl *Interpreter) orderRemovals(first, second *event.Event) {
 // waits reports whether a store of a tracked group waits for the full-attention store after it. Counting mapped
 // hashes is cheaper.
 func (sl *Interpreter) waits(ev *event.Event) bool {
-	groupStore := sl.groups.hybrid && deviceStore(ev) && sl.stateGroup(ev)
-	return groupStore && !sl.WindowOnly()
+	return deviceStore(ev) && sl.stateGroup(ev) && !sl.WindowOnly()
 }
 
 // applyWaiting applies the stores in Scratch.waiting.
@@ -69,6 +68,14 @@ func (sl *Interpreter) applyTracked(ev *event.Event, count translate.Counting, n
 		sl.Heal.PlaceWindow(ev, now) // heal.go
 	}
 	sl.count(event.Stored, out)
+}
+
+// finishTracked applies what remains of the tracked groups' events at the end of a batch.
+func (sl *Interpreter) finishTracked(events []event.Event, now time.Time) {
+	sl.applyWaiting(now)
+	if sl.groups.split {
+		sl.placePieces(events)
+	}
 }
 
 // placePieces places the blocks of groups with a smaller block size, once the batch's events are applied.
