@@ -100,7 +100,7 @@ func (sl *Interpreter) applyEvent(ev *event.Event, b *batchState) {
 	switch {
 	case ev.Kind == event.Cleared:
 		sl.clear(ev.Tier)
-	case sl.groups.hybrid && sl.stateGroup(ev):
+	case sl.groups.hybrid && sl.inTrackedGroup(ev):
 		sl.applyTracked(ev, sl.counting(ev, b), b.now) // tracked.go
 	case ev.Kind == event.Stored:
 		sl.store(ev, b)

@@ -109,8 +109,8 @@ func (sl *Interpreter) dropIndexedGroup(why string) {
 	sl.noteLoss(why)
 }
 
-// stateGroup reports whether an event belongs to a tracked group besides the indexed one.
-func (sl *Interpreter) stateGroup(ev *event.Event) bool {
+// inTrackedGroup reports whether an event belongs to a tracked group besides the indexed one.
+func (sl *Interpreter) inTrackedGroup(ev *event.Event) bool {
 	if sl.Tr == nil || ev.Group < 0 || ev.Group > math.MaxUint16 {
 		return false
 	}

@@ -87,7 +87,7 @@ func (sl *Interpreter) findOffloads(events []event.Event) (offloads map[uint64]l
 		if !removed || !incompleteOffload(ev) {
 			continue
 		}
-		if !sl.groups.mayIndex(ev) || sl.stateGroup(ev) || chunkBlocks(ev, sl.Source.Group.BlockSize) > 0 {
+		if !sl.groups.mayIndex(ev) || sl.inTrackedGroup(ev) || chunkBlocks(ev, sl.Source.Group.BlockSize) > 0 {
 			continue
 		}
 		if offloads == nil {

@@ -34,7 +34,7 @@ func (sl *Interpreter) lackingBlock(roots []event.Event, last uint64) (_ groupBl
 	}
 	for i := range roots {
 		ev := &roots[i]
-		if !sl.stateGroup(ev) || len(ev.Hashes) == 0 || ev.Hashes[len(ev.Hashes)-1] != last {
+		if !sl.inTrackedGroup(ev) || len(ev.Hashes) == 0 || ev.Hashes[len(ev.Hashes)-1] != last {
 			continue
 		}
 		g, _ := sl.Tr.Group(uint16(ev.Group))
@@ -122,12 +122,12 @@ func (sl *Interpreter) endsLoad(ev *event.Event, roots []event.Event, last uint6
 	if !deviceStore(ev) || !ev.HasParent || ev.Parent == last {
 		return false
 	}
-	return sl.stateGroup(ev) && !slices.ContainsFunc(roots, func(root event.Event) bool { return root.Group == ev.Group })
+	return sl.inTrackedGroup(ev) && !slices.ContainsFunc(roots, func(root event.Event) bool { return root.Group == ev.Group })
 }
 
 // partial reports whether a store ends inside a block of a full-attention group.
 func (sl *Interpreter) partial(ev *event.Event) bool {
-	if !sl.stateGroup(ev) {
+	if !sl.inTrackedGroup(ev) {
 		return sl.groups.partial(ev, sl.Source.Group.BlockSize)
 	}
 	g, _ := sl.Tr.Group(uint16(ev.Group))

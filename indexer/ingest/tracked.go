@@ -14,7 +14,7 @@ func (sl *Interpreter) orderRemovals(first, second *event.Event) {
 	if first.Kind != event.Removed || second.Kind != event.Removed || first.Tier != second.Tier {
 		return
 	}
-	if !sl.stateGroup(first) && sl.stateGroup(second) {
+	if !sl.inTrackedGroup(first) && sl.inTrackedGroup(second) {
 		*first, *second = *second, *first
 	}
 }
@@ -22,7 +22,7 @@ func (sl *Interpreter) orderRemovals(first, second *event.Event) {
 // waits reports whether a store of a tracked group waits for the full-attention store after it. Counting mapped
 // hashes is cheaper.
 func (sl *Interpreter) waits(ev *event.Event) bool {
-	return deviceStore(ev) && sl.stateGroup(ev) && !sl.WindowOnly()
+	return deviceStore(ev) && sl.inTrackedGroup(ev) && !sl.WindowOnly()
 }
 
 // applyWaiting applies the stores in Scratch.waiting.
@@ -81,7 +81,7 @@ func (sl *Interpreter) finishTracked(events []event.Event, now time.Time) {
 // placePieces places the blocks of groups with a smaller block size, once the batch's events are applied.
 func (sl *Interpreter) placePieces(events []event.Event) {
 	for i := range events {
-		if ev := &events[i]; deviceStore(ev) && ev.BlockSize < sl.Source.Group.BlockSize && sl.stateGroup(ev) {
+		if ev := &events[i]; deviceStore(ev) && ev.BlockSize < sl.Source.Group.BlockSize && sl.inTrackedGroup(ev) {
 			sl.Tr.PlacePieces(uint16(ev.Group), ev.Parent, ev.Hashes)
 		}
 	}
