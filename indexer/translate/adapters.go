@@ -8,13 +8,15 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// An engine's hashes cover which weights an adapter's name stands for, but its events have only the name. A second
-// hash for the same first block therefore shows that the name was loaded anew.
+// An engine can load other weights under the name of a LoRA adapter. Its engine hashes then change, but its events
+// carry only the name, so the local hashes stay the same. A second engine hash for the same first block therefore shows
+// that the adapter was reloaded. Package ingest decides what to discard.
 
-// spareRoots is the number of entries beyond twice the live runs at which adapterRoots is swept.
+// Translator.adapterRoots is swept of unmapped blocks once it has more entries than twice the live runs plus
+// spareRoots.
 const spareRoots = 64
 
-// noteAdapterRoot records the engine hash of a first block under an adapter.
+// noteAdapterRoot records the engine hash of a prompt's first block under an adapter, by its local hash.
 func (t *Translator) noteAdapterRoot(local, engine uint64) {
 	if t.adapterRoots == nil {
 		t.adapterRoots = map[uint64]uint64{}
@@ -22,8 +24,9 @@ func (t *Translator) noteAdapterRoot(local, engine uint64) {
 	t.adapterRoots[local] = engine
 }
 
-// Supersedes reports whether a root store of an adapter has a new hash for a first block that is mapped. The caller must
-// pass every such store of the device before it applies it.
+// Supersedes reports whether a root store under an adapter gives a new engine hash to a first block that is still
+// mapped under an older one. It also records the new hash, so the caller must pass every device root store of an
+// adapter before it applies that store.
 func (t *Translator) Supersedes(root Store) bool {
 	if !root.namesPartition() {
 		return false

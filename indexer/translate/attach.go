@@ -5,7 +5,11 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// keepOrphans puts blocks [i, j) of an event into the pool. None of them may be mapped.
+// This file follows an orphan from its store to its end: it waits in the orphanTable until its parent is mapped, the
+// engine stores it again below a mapped parent, the engine removes it, or a limit evicts it.
+
+// keepOrphans makes orphans of blocks [i, j) of a store, whose parent is not mapped. None of the blocks may be mapped.
+// A block that is an orphan already gains the store's tier, or counts as a duplicate.
 func (t *Translator) keepOrphans(s *Store, parent uint64, i, j int, out *Outcome) {
 	refs := 0
 	for _, h := range s.Engines[i:j] {
@@ -33,7 +37,8 @@ func (t *Translator) keepOrphans(s *Store, parent uint64, i, j int, out *Outcome
 	out.OrphansLost += t.shrinkOrphans()
 }
 
-// shrinkOrphans evicts the orphans above the pool's limits, and returns their number.
+// shrinkOrphans evicts the oldest orphans above the limits, and returns their number. The engine still holds those
+// blocks, so they count as lacking.
 func (t *Translator) shrinkOrphans() (lost int) {
 	before := t.orphans.held
 	lost = t.orphans.shrink(&t.copies)
@@ -43,7 +48,8 @@ func (t *Translator) shrinkOrphans() (lost int) {
 	return lost
 }
 
-// attach stores the orphans of the newly mapped blocks in Scratch.fresh, and then their descendants.
+// attach maps the orphans whose parents have just been mapped, and then the descendants of those orphans. Scratch.fresh
+// lists the newly mapped blocks.
 func (t *Translator) attach(out *Outcome) {
 	sc := t.scratch
 	for len(sc.fresh) > 0 && t.orphans.len() > 0 {
@@ -57,8 +63,10 @@ func (t *Translator) attach(out *Outcome) {
 	t.flushRanges()
 }
 
-// attachChain stores orphan h below block id. The same store includes h's first child, and so on, while their
-// lowest tier and namespace match. attach finds the other descendants through Scratch.fresh.
+// attachChain maps orphan h below block id. The same store includes h's first child, that child's first child, and so
+// on, while their lowest tier and namespace match. attach finds the other descendants through Scratch.fresh. An orphan
+// that names another namespace than its parent's is tainted, or only dropped if Config.TrustDevice is set and the
+// device does not hold it.
 func (t *Translator) attachChain(id uint32, h uint64, out *Outcome) {
 	ns := t.runOf(id).ns
 	o, _ := t.orphans.get(h)
@@ -100,8 +108,8 @@ func (t *Translator) attachChain(id uint32, h uint64, out *Outcome) {
 	}
 }
 
-// adoptOrphans counts blocks [i, j) of an event, which have just been stored. It removes those that were
-// orphans from the pool, and claims the other tiers that they had there.
+// adoptOrphans counts blocks [i, j) of a store, which have just been mapped. Some may have been orphans, which this
+// store has now announced with a mapped parent. Those leave the orphanTable, and keep the tiers that they had there.
 func (t *Translator) adoptOrphans(s *Store, i, j int, out *Outcome) {
 	out.Stored += j - i
 	if t.orphans.len() == 0 {

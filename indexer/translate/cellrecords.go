@@ -2,8 +2,10 @@ package translate
 
 import "slices"
 
-// Nearly all ledger records of a hybrid slot repeat the count of a cell. Such a record is attached: the cell has its
-// position, and persistedCounts.records omits it. It is detached before the count changes or the block is unmapped.
+// Nearly every persisted record of a hybrid slot holds the same count as one cell. Listing those records in a Go map
+// would be costly, so such a record is "attached" instead: the cell stores the record's run and position, and
+// persistedCounts.records omits it. A record is detached, and so listed in the map, before its count changes or its
+// block is unmapped.
 
 // maxAttachedRun is the highest run index that fits in cell.record.
 const maxAttachedRun = 1<<32/maxRecordRun - 1
@@ -19,7 +21,8 @@ func (y *hybrid) encode(c *cell) encodedCount {
 	return e
 }
 
-// cellOf returns the cell that a stored record repeats, if its block is mapped and it has no record yet.
+// cellOf returns the cell that has the same count as a stored record, so that the record can be attached. It returns
+// nil if the block is not mapped in the record's partition, or if no such cell is without a record.
 func (t *Translator) cellOf(r *record) *cell {
 	y := t.hybrid
 	if y == nil {
@@ -37,8 +40,8 @@ func (t *Translator) cellOf(r *record) *cell {
 	return nil
 }
 
-// attachRecord attaches the record at a position of a run to its cell, which may be nil. It returns false if that is
-// impossible.
+// attachRecord attaches the record at a position of a run to cell c. It returns false if c is nil or the run's index
+// does not fit in the cell. The caller must then list the record.
 func (t *Translator) attachRecord(run uint32, pos uint16, c *cell) bool {
 	if c == nil {
 		return false
@@ -55,8 +58,9 @@ func (t *Translator) attachRecord(run uint32, pos uint16, c *cell) bool {
 // awaitsRecord is the cell.record of a cell that newCellRecords has listed. It names run 0, which is unused.
 const awaitsRecord = 1
 
-// newCellRecords returns the records that the cells of refreshed nodes lack, in the order of the nodes. writeRecords
-// must have handled persistedCounts.dirty before. It thus costs no lookup to record a block that a group has just stored.
+// newCellRecords returns the records that the cells of the refreshed nodes still lack, in the order of the nodes. The
+// nodes lead directly to their cells, so recording a block that a group has just stored needs no lookup. writeRecords
+// must have run before.
 func (t *Translator) newCellRecords(nodes []node) []newRecord {
 	y := t.hybrid
 	fresh := t.scratch.records[:0]
@@ -82,7 +86,7 @@ func (t *Translator) newCellRecords(nodes []node) []newRecord {
 	return fresh
 }
 
-// lists reports whether a hash has this record, and it is not attached.
+// lists reports whether a hash has a detached record with this count.
 func (l *persistedCounts) lists(h uint64, e encodedCount) bool {
 	return slices.ContainsFunc(l.records[h], func(r record) bool { return r.encodedCount == e })
 }
@@ -99,14 +103,17 @@ func (t *Translator) dropAttached(h uint64, c *cell) {
 	c.record = 0
 }
 
-// droppedRecord has the described hash of a record, and its index in partTable.
+// droppedRecord remembers the hash and partition of a record that dropAttached has dropped in this batch; see
+// recallHomes.
 type droppedRecord struct {
 	hash uint64
 	part uint16
 }
 
-// recallHomes finds the partition of the unmapped hashes that a group holds, and whose records dropAttached has
-// dropped in this batch. Otherwise their counts would be recorded only if the block was removed before its groups.
+// recallHomes finds the partition for the counts of a hash that this batch has unmapped while a group still holds it.
+// Such a hash normally keeps the partition of its detached records. If dropAttached has dropped all its records earlier
+// in the batch, only Scratch.dropped still has that partition. Without this step, whether the counts are recorded would
+// depend on the order of the removals.
 func (t *Translator) recallHomes() {
 	l := t.persisted
 	if !t.recordsDoubts() || !slices.ContainsFunc(t.scratch.visited, t.lacksHome) {
@@ -121,6 +128,7 @@ func (t *Translator) recallHomes() {
 	}
 }
 
+// lacksHome reports whether an unmapped hash has cells, but no partition for their records.
 func (t *Translator) lacksHome(n node) bool {
 	if n.id != 0 || t.hybrid.unplaced[n.hash] == 0 {
 		return false
@@ -129,6 +137,7 @@ func (t *Translator) lacksHome(n node) bool {
 	return !ok
 }
 
+// detachRecord moves a cell's attached record into the map, where the next writeRecords keeps or drops it.
 func (t *Translator) detachRecord(n node, c *cell) {
 	if c.record == 0 {
 		return

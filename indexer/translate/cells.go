@@ -7,17 +7,18 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// state is what one group holds of one hash in one tier.
+// state describes what one cache group holds of one hash in one tier.
 type state struct {
 	count uint8 // copies held
-	// offset is set inside a larger block of the group. It counts the indexed blocks since the previous one ended.
+	// offset is used by a group whose blocks span several indexed blocks. It is the number of indexed blocks since the
+	// end of the group's previous block, and 0 where one of the group's blocks ends.
 	offset uint16
-	// streak is the number of the group's consecutive held blocks that end here, or offset blocks earlier, at
-	// most the window. A streak that reaches back to the root counts as a whole window.
+	// streak is the number of consecutive blocks that the group holds up to this hash, or up to offset blocks earlier.
+	// It is at most the group's window. A streak that reaches back to the root counts as a whole window.
 	streak uint32
 }
 
-// column is an index in hybrid.groups (7) above the device or host tier (1).
+// column identifies a group and a tier in one byte: device or host (1) | index in hybrid.groups (7).
 type column uint8
 
 func columnOf(group int, tier indexer.Tier) column { return column(group)<<1 | column(tier) }
@@ -25,10 +26,11 @@ func columnOf(group int, tier indexer.Tier) column { return column(group)<<1 | c
 func (c column) group() int         { return int(c >> 1) }
 func (c column) tier() indexer.Tier { return indexer.Tier(c & 1) }
 
-// cell stores a state in 16 bytes. Between batches, a hash has cells only for its states that are not zero.
+// cell stores one state in 16 bytes. The cells of a hash form a linked list. Between batches, a hash has cells only for
+// its states that are not zero.
 type cell struct {
 	next   uint32 // the hash's next cell, or the next free one; 0 = none
-	record uint32 // run*maxRecordRun + position of the ledger record with this count; 0 = see persistedCounts.records
+	record uint32 // run*maxRecordRun + position of the attached record (cellrecords.go); 0 = none
 	streak uint32
 	offset uint16
 	count  uint8
@@ -37,7 +39,7 @@ type cell struct {
 
 func (c *cell) state() state { return state{count: c.count, offset: c.offset, streak: c.streak} }
 
-// cellList is the index of a hash's first cell, and the flag queued.
+// cellList is the index of a hash's first cell, or 0. Its top bit is the flag queued.
 type cellList uint32
 
 // queued is set while the hash waits in hybrid.dirty.
@@ -99,6 +101,7 @@ func (t *cellTable) push(l cellList, c cell) cellList {
 	return l&queued | cellList(i)
 }
 
+// grow returns the index of a cell that has never been used, and adds a page if needed.
 func (t *cellTable) grow() uint32 {
 	t.made++
 	if t.made == uint32(queued) {

@@ -7,13 +7,19 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// beginHybridBatch moves the queue into the goroutine's buffer, which is in the CPU cache. endHybridBatch returns it.
+// A checkpoint depends on the streaks of all groups at its block, and a streak depends on the parent's streak. One
+// event can therefore change the checkpoints of many descendants. Events only mark the nodes that they change, and this
+// file recomputes those nodes and their descendants once, at the end of the batch.
+
+// beginHybridBatch moves the queue of marked nodes into the buffer in Scratch, which is in the CPU cache because all
+// slots of the loop use it. endHybridBatch returns the buffer.
 func (t *Translator) beginHybridBatch() {
 	t.hybrid.dirty = append(t.scratch.dirty[:0], t.hybrid.dirty...)
 	t.scratch.dirty = nil
 }
 
-// refreshCheckpoints recomputes the nodes that changed in this batch, and the nodes that depend on them.
+// refreshCheckpoints recomputes the streaks of the marked nodes and of the descendants that depend on them. It then
+// claims and drops the checkpoints that have changed.
 func (t *Translator) refreshCheckpoints() {
 	y := t.hybrid
 	for _, h := range y.postponed {
@@ -55,7 +61,7 @@ func (t *Translator) refreshCheckpoints() {
 	}
 }
 
-// endHybridBatch records the new counts of the refreshed nodes, and releases what the batch has used.
+// endHybridBatch stores the records for the new counts of the refreshed nodes, and releases the batch's buffers.
 func (t *Translator) endHybridBatch() {
 	y := t.hybrid
 	s := t.scratch
@@ -74,8 +80,8 @@ func (t *Translator) endHybridBatch() {
 	y.compactCells()
 }
 
-// refreshPath refreshes a queued node with the queued nodes directly above it and after it in its run. It begins at
-// the top, so that most nodes are computed once.
+// refreshPath refreshes a queued node together with its neighbors: the queued nodes directly above it, and those after
+// it in its run. Working from the top down computes most nodes only once.
 func (t *Translator) refreshPath(n node) {
 	y := t.hybrid
 	s := t.scratch
@@ -102,7 +108,7 @@ func (t *Translator) refreshPath(n node) {
 	}
 }
 
-// takePath unmarks the nodes for refreshPath, and appends them to dst from the top.
+// takePath appends the nodes that refreshPath handles for n to dst, from the top down, and unmarks them.
 func (y *hybrid) takePath(dst []node, n node) []node {
 	first := len(dst)
 	for above, ok := n, true; ok && y.unmark(above); above, ok = y.parent(above) {
@@ -123,8 +129,9 @@ func (y *hybrid) takePath(dst []node, n node) []node {
 	return dst
 }
 
-// refresh recomputes one node, and marks its children if it changed. It frees what the node no longer needs.
-// next is the child that the caller refreshes anyway, or 0. Scratch.above must have the parent's states if n is mapped.
+// refresh recomputes the streaks of one node, and marks its children if a streak has changed. It also unmaps a block
+// that only checkpoints or an unused path keep mapped, and frees the pieces that no group needs. next is the ID of the
+// child that the caller refreshes anyway, or 0. If n is mapped, Scratch.above must have the states of its parent.
 func (t *Translator) refresh(n node, next uint32) {
 	y := t.hybrid
 	if y.pathOnly && !y.heldIn(n, indexer.Device) && y.isLeaf(n) && !t.postpone(n) {
@@ -151,8 +158,8 @@ func (t *Translator) refresh(n node, next uint32) {
 	}
 }
 
-// refreshStreaks computes the states of a node from those of its parent, and reports whether any changed. It copies them
-// to own, frees the cells of those that are zero, and unmarks the node.
+// refreshStreaks computes the states of a node from its parent's states in above, and reports whether any has changed.
+// It copies the new states to own, frees the cells whose state is zero, and unmarks the node.
 func (y *hybrid) refreshStreaks(n node, above, own []state) (changed bool) {
 	for i := range own {
 		own[i] = state{}
@@ -188,7 +195,8 @@ func (y *hybrid) states(buf []state, l cellList) []state {
 	return buf
 }
 
-// statesAbove is states for the parent of a mapped node. The root has a whole window of every group.
+// statesAbove overwrites buf with the states of a mapped node's parent. At the root, every group counts as holding a
+// whole window. Below an inherited parent that cannot be confirmed, no group holds anything.
 func (y *hybrid) statesAbove(buf []state, n node) []state {
 	if parent, ok := y.parent(n); ok {
 		if !y.isTrueParent(parent, n) {
@@ -203,7 +211,9 @@ func (y *hybrid) statesAbove(buf []state, n node) []state {
 	return buf
 }
 
-// nextState computes one state of a mapped node from that of its parent.
+// nextState computes the state of a mapped node for one group and tier. count is the number of copies that the group
+// holds, and above is the parent's state. A held block extends the parent's streak, and a missing block ends it. Inside
+// a larger block of the group, the streak is carried along unchanged.
 func (y *hybrid) nextState(n node, col column, count uint8, above state) state {
 	group := &y.groups[col.group()]
 	s := state{count: count}
@@ -230,6 +240,7 @@ func (y *hybrid) nextState(n node, col column, count uint8, above state) state {
 	return s
 }
 
+// tiersOf returns the tiers that hold a hash, or 0 if the hash is not mapped.
 func (t *Translator) tiersOf(h uint64) indexer.TierMask {
 	if id := t.blocks.find(h); id != 0 {
 		return t.blocks.tiers(id)
@@ -237,7 +248,7 @@ func (t *Translator) tiersOf(h uint64) indexer.TierMask {
 	return 0
 }
 
-// setAllCheckpoints calls setCheckpoints for the units of some nodes.
+// setAllCheckpoints calls setCheckpoints for the mapped nodes, once for consecutive nodes of the same unit.
 func (t *Translator) setAllCheckpoints(nodes []node) {
 	var u, set uint32
 	for _, n := range nodes {
@@ -280,7 +291,8 @@ func (t *Translator) setCheckpoints(u, set uint32) {
 	}
 }
 
-// wholeWindows returns, by tier, those of a unit's positions at which every group holds its whole window.
+// wholeWindows returns the positions of unit u, among those in set, at which every group holds its whole window. The
+// result has one bit set for the device and one for the host.
 func (y *hybrid) wholeWindows(u, set uint32) (complete [2]uint32) {
 	for ; set != 0 && len(y.groups) > 0; set &= set - 1 {
 		var groups [2]int
@@ -298,7 +310,8 @@ func (y *hybrid) wholeWindows(u, set uint32) (complete [2]uint32) {
 	return complete
 }
 
-// claimUnit adds the host tier or a lower one to live positions of a unit that lack it.
+// claimUnit claims a tier other than the device for the positions of unit u in set. They must be live, and lack that
+// tier.
 func (t *Translator) claimUnit(u, set uint32, tier indexer.Tier) {
 	if set == 0 {
 		return
@@ -313,9 +326,10 @@ func (t *Translator) claimUnit(u, set uint32, tier indexer.Tier) {
 	}
 }
 
-// postpone leaves a change of a node to the next batch if its partition has already applied this one (rule T4), and
-// reports that. An heir can disagree with its predecessor about such a node, because it cannot confirm
-// the parent of a loose block.
+// postpone reports whether the node's partition has already applied the current batch (rule T4), and if so queues the
+// node for the next batch. An heir may compute another checkpoint for such a node than its predecessor did, because it
+// cannot confirm the parent of a loose block. The heir must not write that change under a batch that the owners already
+// have.
 func (t *Translator) postpone(n node) bool {
 	y := t.hybrid
 	if t.heir == nil || y.tiers(n)&residentTiers == 0 || !t.blockHasBatch(n.id) {
@@ -327,9 +341,9 @@ func (t *Translator) postpone(n node) bool {
 	return true
 }
 
-// dropCheckpoint drops a checkpoint as soon as its block has left the tier. If that waited for the end of the
-// batch, the checkpoint would keep the name live after dead names. A store in the same batch would then reuse
-// that name, and an heir would find it loose.
+// dropCheckpoint drops a checkpoint as soon as its block has left the tier. If the drop waited for the end of the
+// batch, the checkpoint would keep the block's name live after dead names of its run. A store in the same batch would
+// then reuse that name, and an heir would find the block loose.
 func (t *Translator) dropCheckpoint(n node, tier indexer.Tier) {
 	if tier <= indexer.Host && !t.hybrid.tiers(n).Has(tier) {
 		t.dropTier(n, checkpointOf[tier])

@@ -5,7 +5,8 @@ import "github.com/kvcluster/kvcluster/indexer"
 // A clear of a tier with less than 1/smallClearDivisor of the slot's blocks is sent as drops of ranges.
 const smallClearDivisor = 16
 
-// Clear translates a clear of one tier or of all tiers.
+// Clear translates a clear of one tier or of all tiers. It must be called within a batch. After a clear of the device,
+// the slot again knows everything that the device holds, so earlier losses and uncounted copies are forgotten.
 func (t *Translator) Clear(tier indexer.Tier) Outcome {
 	t.mustBeOpen()
 	var out Outcome
@@ -97,8 +98,9 @@ func (t *Translator) sendClear(tier indexer.Tier) {
 	}
 }
 
-// clearUnapplied applies a clear during the replay: to the orphans, and to the partitions that have not
-// applied the current batch. It returns the number of claims dropped.
+// clearUnapplied applies a clear during the replay after a failover. The partitions that have applied the current batch
+// may hold later blocks, so it clears only the other partitions, and the orphans. It returns the number of claims
+// dropped.
 func (t *Translator) clearUnapplied(tier indexer.Tier) (n int) {
 	t.flushRanges()
 	t.dropRecordsForClear(tier)
@@ -136,7 +138,8 @@ func (t *Translator) clearCopies(tier indexer.Tier) {
 	}
 }
 
-// clearGroups applies a clear to the groups. dropped reports whether the clear removed any mapped blocks.
+// clearGroups applies a clear to the tracked cache groups of a hybrid slot: their counts in the tier become 0, and the
+// tier's checkpoints end. dropped is true if the clear has removed mapped blocks.
 func (t *Translator) clearGroups(tier indexer.Tier, dropped bool) {
 	y := t.hybrid
 	mask := tier.Mask()

@@ -29,6 +29,7 @@ type keyedRoots struct {
 	all    keyKinds            // kinds assumed for every root, after an overflow or a failover
 }
 
+// add records the first block of a device root store that names a salt or adapter.
 func (k *keyedRoots) add(s *Store) {
 	var kinds keyKinds
 	if s.Salt != "" {
@@ -52,7 +53,8 @@ func (k *keyedRoots) add(s *Store) {
 	k.blocks[rootKey(s)] |= kinds
 }
 
-// ambiguous reports whether a Keyless root store may have omitted its namespace.
+// ambiguous reports whether a Keyless root store may have omitted its namespace, because the device has stored the same
+// first block with a salt or adapter that this store lacks.
 func (k *keyedRoots) ambiguous(s *Store) bool {
 	kinds := k.all | k.blocks[rootKey(s)]
 	mayLackSalt := kinds&keyedBySalt != 0 && s.Salt == ""
@@ -60,19 +62,22 @@ func (k *keyedRoots) ambiguous(s *Store) bool {
 	return mayLackSalt || mayLackLora
 }
 
+// rootKey identifies the first block of a root store by its tokens alone, without namespace or multimodal items.
 func rootKey(s *Store) uint64 {
 	c := s.Content
 	c.Multimodal = nil
 	return firstLocal(c, 0, blockhash.Seed)
 }
 
-// mayRelocate reports whether a lower tier may have misplaced blocks of a device store without contradicting it.
+// mayRelocate reports whether a lower tier may have mapped blocks of a device store in the wrong place, although the
+// store does not contradict the map. That happens if the lower tier omitted the multimodal items or the salt.
 func (t *Translator) mayRelocate(s *Store, at place, ids []uint32) bool {
 	return s.Content.Multimodal != nil || t.inOtherPartition(s, at, ids)
 }
 
-// inOtherPartition reports whether some of a store's blocks are mapped outside its partition. That is the only sign
-// that a lower tier's ready-made local hashes lacked a salt. Moving blocks without it would interrupt their claims.
+// inOtherPartition reports whether some blocks of a store are mapped outside the store's partition. It applies to
+// stores that bring their own local hashes, as Dynamo's do: another partition is the only sign that a lower tier
+// computed those hashes without the salt. Moving the blocks without that sign would interrupt their claims for nothing.
 func (t *Translator) inOtherPartition(s *Store, at place, ids []uint32) bool {
 	if s.Content.Locals == nil || s.Count != CountNever || at.kind > atBlock { // a move loses the counts of copies
 		return false
@@ -85,8 +90,8 @@ func (t *Translator) inOtherPartition(s *Store, at place, ids []uint32) bool {
 	return slices.ContainsFunc(ids, func(id uint32) bool { return id != 0 && partitionOf(id) != own })
 }
 
-// yieldToDevice forgets those hashes of a device store that only lower tiers hold, whether mapped or orphans,
-// so that the store determines their position. It returns them with their tiers, for restoreTiers.
+// yieldToDevice unmaps those hashes of a device store that only lower tiers hold, and removes such orphans, so that the
+// store determines their position. It returns the hashes with their tiers, which restoreTiers claims again afterwards.
 func (t *Translator) yieldToDevice(s *Store, ids []uint32) (dropped []looseBlock) {
 	for i, h := range s.Engines {
 		if ids[i] != 0 && !t.blocks.tiers(ids[i]).Has(indexer.Device) {

@@ -2,6 +2,10 @@ package translate
 
 import "fmt"
 
+// An engine hash must stand for one prefix (rule N2). Some engines break that rule, for example by hashing only a
+// block's own tokens. Indexing such a hash could credit a worker with a prompt that it does not hold, so the event is
+// rejected, and its hashes are tainted for the rest of the incarnation.
+
 // contradiction checks a whole event against rule N2 before any of it is applied. It returns the reason for
 // rejecting the event, or "". ids are the blocks of the event's hashes, from lookupAll.
 func (t *Translator) contradiction(s *Store, at place, ids []uint32) string {
@@ -48,19 +52,20 @@ func (t *Translator) contradiction(s *Store, at place, ids []uint32) string {
 	return ""
 }
 
-// eventPath is the path that precedes one block of an event.
+// eventPath describes the prefix before one block of an event, while contradiction walks the event.
 type eventPath struct {
 	known   bool   // ns and tag are valid
 	ns      uint32 // namespace
 	tag     uint16 // path tag
-	id      uint32 // its last block; 0 = not mapped
+	id      uint32 // the prefix's last block; 0 = not mapped
 	hash    uint64 // engine hash of that block
 	hasHash bool   // false at the root
 }
 
 func (p *eventPath) endsIn(h uint64) bool { return p.hasHash && p.hash == h }
 
-// mappedElsewhere returns the reason why block id cannot continue the path, or "".
+// mappedElsewhere checks a mapped block that an event stores again. It returns the reason why the block cannot follow
+// the event's path, or "" if it can.
 func (t *Translator) mappedElsewhere(s *Store, id uint32, path *eventPath) string {
 	rec := t.runOf(id)
 	if !path.known {

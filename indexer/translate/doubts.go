@@ -6,16 +6,18 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// A doubt is a ledger record of format 2. It says that the engine may hold device copies of a hash that no
-// other record counts, so that an heir does not take the hash's absence as proof against a report (reports.go).
-// A hybrid slot records one
+// In this package, a doubt is a record about one hash (persistedformat.go), and not the doubt of a rank that
+// ARCHITECTURE.md defines. The record says that the engine may hold device copies of the hash that no other record
+// counts. Without it, an heir would conclude that the engine lacks the block, and would count a full report as a new
+// copy (reports.go). A hybrid slot keeps a doubt in two cases:
 //
-//   - while a group holds a hash that is no longer mapped, in the partition that had its counts, unless those
-//     stay there, and
-//   - from an uncounted store or the inheritance of a doubt until the device is cleared.
+//   - A cache group holds a hash that is no longer mapped, and the records of its counts are dropped. The doubt
+//     replaces them in their partition.
+//   - A store was not counted, or the doubt was inherited. The doubt then lasts until the device is cleared.
 
-// maxDoubts limits the doubts that uncounted stores add. Beyond it, the slot is not Inheritable. Its cursor says so
-// only later, so as many further stores still get a doubt about their first hash; see StoreMayBeReport.
+// maxDoubts limits the doubts that uncounted stores add. Beyond the limit, the slot is not Inheritable. The owners
+// learn that only with the next cursor, so up to maxDoubts further stores still get a doubt about their first hash; see
+// StoreMayBeReport.
 const maxDoubts = 1 << 12
 
 // doubtRecord is the only value of a doubt.
@@ -28,11 +30,14 @@ type doubts struct {
 	queued  int               // number of these hashes
 }
 
+// recordsDoubts reports whether the slot keeps doubts. Only a hybrid slot with a full-attention group and persisted
+// counts does.
 func (t *Translator) recordsDoubts() bool {
 	return t.persisted != nil && t.hybrid != nil && !t.hybrid.pathOnly
 }
 
-// doubt marks the hashes of an uncounted root store, and prepares their doubts.
+// doubt marks the hashes of an uncounted root store in the filter, and queues their doubts for placeDoubts. The store's
+// partition is not known until its first block is mapped.
 func (t *Translator) doubt(engines []uint64) {
 	if len(engines) == 0 {
 		return
@@ -59,8 +64,8 @@ func (t *Translator) doubt(engines []uint64) {
 	}
 }
 
-// placeDoubts gives the pending doubts the partition of their store. Those of a partition that has already
-// applied the batch stay pending.
+// placeDoubts runs at the end of a batch, and assigns the queued doubts to the partition of their store's first block.
+// If that partition has already applied the batch, the doubts stay queued.
 func (t *Translator) placeDoubts() {
 	d := &t.doubts
 	d.pending = slices.DeleteFunc(d.pending, func(engines []uint64) bool {
@@ -84,6 +89,7 @@ func (t *Translator) placeDoubts() {
 	})
 }
 
+// keepDoubt keeps a doubt about a hash, in a partition, until the device is cleared.
 func (t *Translator) keepDoubt(h uint64, part uint16) {
 	if t.doubts.parts == nil {
 		t.doubts.parts = map[uint64]uint16{}
@@ -102,7 +108,8 @@ func (t *Translator) dropDoubts() {
 	t.copies.unrecorded = t.copies.uncounted != nil
 }
 
-// wantedDoubt appends the doubt that a hash needs, if any. recorded is true if its counts are recorded.
+// wantedDoubt appends the doubt record that a hash needs, if any. recorded is true if the counts of the hash have a
+// partition for their own records.
 func (t *Translator) wantedDoubt(dst []newRecord, h uint64, recorded bool) []newRecord {
 	part, wanted := t.doubts.parts[h]
 	had := t.persisted.records[h]
@@ -117,8 +124,8 @@ func (t *Translator) wantedDoubt(dst []newRecord, h uint64, recorded bool) []new
 	return dst
 }
 
-// noteUnmapped handles a hash that this batch has unmapped, unless it is mapped again. Without an earlier record,
-// its doubt has no partition.
+// noteUnmapped handles a hash that this batch has unmapped while a cache group still holds it on the device. If no
+// record shows the partition that the hash had, its doubt cannot be stored, so the hash is only marked as uncounted.
 func (t *Translator) noteUnmapped(h uint64) {
 	if !t.hybrid.heldIn(node{hash: h}, indexer.Device) || !t.recordsDoubts() {
 		return

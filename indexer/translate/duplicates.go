@@ -20,9 +20,9 @@ const (
 type copyCounts struct {
 	on         bool                               // the store being translated is counted
 	extra      [indexer.NumTiers]map[uint64]uint8 // per tier and hash: copies beyond the first
-	persisted  *persistedCounts                   // notified of every change; nil without Config.PersistCounts
+	persisted  *persistedCounts                   // told of every change; nil without Config.PersistCounts
 	uncounted  *uncountedFilter                   // hashes whose device count may be too low; nil = none
-	unrecorded bool                               // some of those have no doubt in the ledger
+	unrecorded bool                               // some of those hashes have no doubt record (doubts.go)
 }
 
 func (c *copyCounts) len() (n int) {
@@ -32,6 +32,7 @@ func (c *copyCounts) len() (n int) {
 	return n
 }
 
+// set sets the number of copies beyond the first that a tier holds of a hash.
 func (c *copyCounts) set(h uint64, tier indexer.Tier, extra uint8) {
 	c.persisted.touch(h)
 	if extra == 0 {
@@ -63,7 +64,8 @@ func (c *copyCounts) take(h uint64, tier indexer.Tier) bool {
 	return n > 0
 }
 
-// mapped marks the counts of a former orphan for the ledger, which records only mapped hashes.
+// mapped must be called when an orphan is mapped. Only the counts of mapped hashes are persisted, so the orphan's
+// counts now need their records.
 func (c *copyCounts) mapped(h uint64) {
 	for _, extra := range c.extra {
 		if extra[h] > 0 {
@@ -81,16 +83,19 @@ func (c *copyCounts) forget(h uint64) {
 	}
 }
 
-// uncountedFilter is a Bloom filter of the hashes of which the engine may hold more copies than were counted.
-// Such a block can outlive its claim. A false positive only lowers a count.
+// uncountedFilter is a Bloom filter of the hashes of which the engine may hold more device copies than were counted.
+// The engine can still hold such a block after its claim has ended, so the absence of a claim proves nothing. A false
+// positive only lowers a count.
 type uncountedFilter [1 << 10]uint64
 
-// markUncounted marks a hash for which no doubt is recorded.
+// markUncounted adds a hash to the filter without a doubt record. An heir would not learn of the hash, so the slot is
+// no longer Inheritable.
 func (c *copyCounts) markUncounted(h uint64) {
 	c.filter(h)
 	c.unrecorded = true
 }
 
+// filter adds a hash to the filter of uncounted copies.
 func (c *copyCounts) filter(h uint64) {
 	if c.uncounted == nil {
 		c.uncounted = new(uncountedFilter)

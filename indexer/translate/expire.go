@@ -7,9 +7,12 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Expire removes at least n blocks from a tier, or all that it has in the partitions for which in returns true
-// (nil = all). It stands in for removals that an engine never announces, so the blocks do not count as lacking.
-// They go in the order of Shed, but in whole segments, so that no chunk is cut. It must be called within a batch.
+// Expire removes at least n blocks from a tier whose evictions the engine never announces, such as LMCache's host
+// memory. It takes them from the partitions for which in returns true (nil = all), and removes fewer only if those have
+// no more. It must be called within a batch.
+//
+// The blocks go in the order of Shed, but in whole segments, so that no offloaded chunk is cut. The engine has probably
+// evicted them, so they do not count as lacking.
 func (t *Translator) Expire(tier indexer.Tier, n int, in func(indexer.PartitionID) bool) Outcome {
 	m := &t.blocks
 	units := map[uint32][]uint32{} // by run

@@ -8,7 +8,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/cpucache"
 )
 
-// Group is a sliding-window or Mamba cache group, or a further full-attention group.
+// Group is a tracked cache group of a hybrid model: a sliding-window or Mamba group, or a further full-attention group.
+// The engine can resume a prompt at a block only if every group holds its part of that prefix.
 type Group struct {
 	ID uint16
 	// Window is the number of its own consecutive blocks that the group must hold before a position
@@ -32,24 +33,28 @@ const (
 	forkBytes     = 80
 )
 
-// hybrid tracks which blocks the sliding-window and Mamba groups hold. From that it derives the checkpoints,
-// the blocks at which the engine can resume, which queries read (indexer.HybridAnchor). The groups use the
-// same hashes as the full-attention group, whose stores determine the positions.
+// hybrid tracks which blocks each Group holds, and derives the checkpoints from that. A checkpoint is a block at which
+// every group holds its whole window, so that the engine can resume there. Checkpoints are claimed as tiers of their
+// own (checkpointOf), below indexer.HybridAnchor, where queries read them.
+//
+// The groups use the same hashes as the full-attention group, whose stores determine the positions. An event only
+// changes a count in a cell (cells.go) and marks its node (nodes.go). End then recomputes the marked nodes
+// (checkpoints.go).
 type hybrid struct {
 	groups  []Group        // in the order in which they were added
-	records []encodedCount // by column: the ledger record of a cell, without its count
+	records []encodedCount // by column: the encoded record of a cell, without its count
 	spans   bool           // some group has larger blocks, and carries its streak into blocks that it does not hold
 	// pathOnly is set if there is no full-attention group. The device tier then holds a block only while some
 	// group holds that block or one of its descendants.
 	pathOnly bool
-	// inherited is set while the groups come only from ledger records, which omit groups that hold nothing. No
-	// checkpoint is claimed until a batch has named the groups again.
+	// inherited is set while the groups are known only from inherited records, which omit any group that holds nothing.
+	// No new checkpoint is claimed until a batch has named the groups again.
 	inherited bool
 
 	blocks       *blockMap // the translator's; its annexes have the cell lists of mapped hashes
 	forks        forkTable
 	cells        cellTable
-	unplaced     map[uint64]cellList // of the hashes that are not mapped
+	unplaced     map[uint64]cellList // the cell lists of the hashes that are not mapped
 	peakUnplaced int                 // see shrunk
 	held         [2]int              // number of cells and pieces with a non-zero count, for the device and host tiers
 
@@ -90,7 +95,7 @@ func (y *hybrid) reset() {
 	y.unplaced = map[uint64]cellList{}
 	y.held = [2]int{}
 	y.dirty = nil
-	for _, pieces := range y.piecesOf { // they keep their places until the end of the batch
+	for _, pieces := range y.piecesOf { // the pieces keep their places until the end of the batch
 		for _, p := range pieces {
 			p.count = [2]uint8{}
 		}
@@ -148,8 +153,9 @@ func (t *Translator) SetHybrid(pathOnly bool) {
 	t.hybrid.pathOnly = pathOnly
 }
 
-// Untracked reports whether the previous ingest node claimed checkpoints without regard to a group, as an
-// earlier release may have. It must be called before the first AddGroup after Inherit.
+// Untracked reports whether the previous ingest node has claimed checkpoints without regard to the group id, as an
+// earlier release may have done. Those checkpoints may be wrong. Untracked must be called before the first AddGroup
+// after Inherit.
 func (t *Translator) Untracked(id uint16) bool {
 	y := t.hybrid
 	if y == nil || !y.inherited {
@@ -169,6 +175,7 @@ func (t *Translator) AddGroup(g Group) bool {
 	return t.hybrid.add(g)
 }
 
+// add is AddGroup without the end of the inherited state. y may be nil.
 func (y *hybrid) add(g Group) bool {
 	if i := y.group(g.ID); i >= 0 {
 		return y.groups[i] == g
@@ -202,6 +209,9 @@ func (t *Translator) RemoveGroup(id uint16, tier indexer.Tier, engines []uint64)
 	return t.changeGroup(id, tier, engines, func(n uint8) uint8 { return max(n, 1) - 1 })
 }
 
+// changeGroup applies change to the number of copies that a group holds of each hash in a tier. A hash need not be
+// mapped, because a group's store can precede the store of the full-attention group. At most maxUnplaced such hashes
+// are kept.
 func (t *Translator) changeGroup(id uint16, tier indexer.Tier, engines []uint64, change func(uint8) uint8) (out Outcome) {
 	t.mustBeOpen()
 	y := t.hybrid
@@ -263,6 +273,7 @@ func (t *Translator) lookupCells(engines []uint64) (ids []uint32) {
 	return ids
 }
 
+// changePieces applies change to the count of a piece, in every indexed block that the piece is part of.
 func (t *Translator) changePieces(key pieceKey, tier indexer.Tier, change func(uint8) uint8) {
 	for _, p := range t.hybrid.pieces[key] {
 		if !t.stateHasBatch(p.block) {
@@ -288,7 +299,7 @@ func (t *Translator) forgetCounts(n node, tiers indexer.TierMask) {
 	}
 }
 
-// inheritState restores the count of a group from a ledger record.
+// inheritState restores the count of a group from an inherited record. It returns false if the record is invalid.
 func (t *Translator) inheritState(h uint64, c countRecord) bool {
 	y := t.inheritHybrid()
 	otherMode := len(y.groups) > 0 && y.pathOnly != c.pathOnly
@@ -312,6 +323,7 @@ func (t *Translator) inheritState(h uint64, c countRecord) bool {
 	return true
 }
 
+// inheritHybrid makes the slot hybrid because a dump has shown that it is.
 func (t *Translator) inheritHybrid() *hybrid {
 	if t.hybrid == nil {
 		t.hybrid = t.newHybrid()
@@ -325,7 +337,8 @@ func (t *Translator) isCheckpoint(tier indexer.Tier) bool {
 	return t.hybrid != nil && slices.Contains(checkpointOf[:], tier)
 }
 
-// hybridOnDevice reports whether the slot is hybrid, and a removal from the device unmaps any of its blocks.
+// hybridOnDevice reports whether the slot is hybrid and only the device holds its blocks. A removal from the device
+// then always unmaps the block, although checkpoints occupy a lower tier.
 func (t *Translator) hybridOnDevice() bool {
 	held := &t.stats.Held
 	onHost := held[indexer.Host]+held[indexer.HostCheckpoint] > 0

@@ -78,7 +78,8 @@ func (t *Translator) useScratch(s *Scratch) {
 	t.blocks.scratch = s
 }
 
-// sizeFor allocates the table once. Doubling would take longer, and leave it up to twice as large.
+// sizeFor allocates the hash table once for all dumped blocks. Growing it by doubling would take longer, and leave it
+// up to twice as large.
 func (t *Translator) sizeFor(parts []Inherited) {
 	n := 0
 	for _, p := range parts {
@@ -95,6 +96,8 @@ func (t *Translator) sizeFor(parts []Inherited) {
 // recycled only if the highest number is at most four times the number of live runs plus maxRunGap.
 const maxRunGap = 1 << 16
 
+// inheritPart maps the runs of one partition's dump. The run numbers that the dump does not use become available for
+// new runs.
 func (t *Translator) inheritPart(p *Inherited) error {
 	extents := p.Extents
 	if len(extents) == 0 {

@@ -2,6 +2,9 @@ package translate
 
 import "math/bits"
 
+// A kernel processes all hashes of an event in one pass. This file has the portable kernels, and kernels_amd64.go
+// selects between them and the assembly versions.
+
 // probe is the result of scanning a hash's home bucket. The assembly kernels depend on its layout.
 type probe struct {
 	home  uint32 // index of the home bucket

@@ -2,8 +2,8 @@ package translate
 
 import "github.com/kvcluster/kvcluster/indexer"
 
-// lackingCounts estimates, by tier, the blocks that the translator has discarded and the engine still holds. Their
-// hashes are gone, so it takes every removal of an unknown hash for one of them.
+// lackingCounts estimates, by tier, the blocks that the translator has discarded although the engine still holds them.
+// The translator no longer has their hashes, so it assumes that each removal of an unknown hash removes one of them.
 type lackingCounts [indexer.NumTiers]uint64
 
 func (c *lackingCounts) subtract(tier indexer.Tier, n int) { c[tier] -= min(c[tier], uint64(n)) }
@@ -16,7 +16,7 @@ func (c *lackingCounts) clear(tiers indexer.TierMask) {
 	}
 }
 
-// noteShed counts the claims that have ended since Stats.Held was before.
+// noteShed counts the claims that shed has ended as lacking. before is Stats.Held from before the shedding.
 func (t *Translator) noteShed(before [indexer.NumTiers]uint64) {
 	for tier, n := range before {
 		if !t.isCheckpoint(indexer.Tier(tier)) {

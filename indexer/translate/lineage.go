@@ -2,7 +2,10 @@ package translate
 
 import "math/bits"
 
-// link adds newly mapped, consecutive blocks of one run, at the root or below a parent.
+// This file keeps the links between parents and children (links.go) current as the blocks of a hybrid slot are mapped
+// and unmapped.
+
+// link links consecutive blocks of one run that have just been mapped, at the root or below parent.
 func (y *hybrid) link(root bool, parent node, blocks []probe) {
 	first := y.nodeAt(blocks[0].id)
 	if y.blocks.follows(parent.id, first.id) {
@@ -19,8 +22,9 @@ func (y *hybrid) link(root bool, parent node, blocks []probe) {
 	y.touch(y.nodeAt(blocks[len(blocks)-1].id))
 }
 
-// adoptStates moves the cells of newly mapped, consecutive blocks to their annexes, and marks the blocks that have or
-// may get a state.
+// adoptStates handles groups that have stored blocks before the full-attention group did. It moves the cells of the
+// newly mapped, consecutive blocks from hybrid.unplaced to their annexes, and marks the blocks that have a state or may
+// get one.
 func (y *hybrid) adoptStates(blocks []probe) {
 	belowState := true
 	for i := range blocks {
@@ -37,8 +41,9 @@ func (y *hybrid) adoptStates(blocks []probe) {
 	}
 }
 
-// unlink removes the positions of a unit that have just left their last tier. It must not look up hashes, because
-// callers erase the table entries either before or afterwards.
+// unlink removes the links of the positions in the bit set dead of unit u, which have just left their last tier. A
+// child that remains gets a fork, and cells that a group still needs move to hybrid.unplaced. unlink must not look up
+// hashes, because some callers erase the table entries before the call and others after it.
 func (t *Translator) unlink(u, dead uint32) {
 	y := t.hybrid
 	m := &t.blocks
@@ -79,8 +84,8 @@ func (y *hybrid) isBareEnd(u, dead, live uint32) bool {
 	return isEnd && a.cells == [4]cellList{} && !y.pathOnly && y.placed == 0
 }
 
-// forgetLeaf frees the cells of an evicted block that ends its run, if no group holds it and nothing depends on it.
-// That is the usual case, and saves a stay in hybrid.unplaced.
+// forgetLeaf frees the cells of an evicted block that ends its run, and reports whether nothing remains of the block.
+// That is so if no group holds the block and no fork depends on it. This usual case saves an entry in hybrid.unplaced.
 func (y *hybrid) forgetLeaf(n node) bool {
 	if y.pathOnly || y.placed > 0 {
 		return false

@@ -2,11 +2,12 @@ package translate
 
 import "unsafe"
 
-// A hybrid slot needs the parent and the children of each hash. Consecutive live positions of a run are parent and
-// child. Every other mapped block is a root or has a fork, which names its parent by hash. A parent that is removed
-// and stored again therefore finds its children.
+// Streaks pass from parent to child, so a hybrid slot must find the parent and the children of each hash. Consecutive
+// live positions of a run are parent and child, and an annex links them across the boundary of a unit. Every other
+// mapped block is a root or has a fork, which names its parent by hash. A parent that is removed and stored again
+// therefore finds its children.
 
-// annex extends a unit of a hybrid slot. It is zero while the unit is free.
+// annex has what a hybrid slot keeps beside one unit. It is zero while the unit is free.
 type annex struct {
 	prev, next uint32 // the run's adjacent units, while the positions on both sides of the boundary are live
 	cells      [4]cellList
@@ -19,6 +20,7 @@ const annexChunkBytes = uint64(unsafe.Sizeof(annexChunk{}))
 // annex returns the annex of a unit. useAnnexes must have been called.
 func (m *blockMap) annex(u uint32) *annex { return &m.annexes[u/chunkUnits][u%chunkUnits] }
 
+// cells returns the cell list of a mapped block.
 func (m *blockMap) cells(id uint32) *cellList {
 	return &m.annexes[id/chunkIDs][id/4%chunkUnits].cells[id&3]
 }
@@ -54,6 +56,7 @@ func (m *blockMap) dropAnnexes(chunk int) {
 	}
 }
 
+// moveAnnex copies the annex of a unit that compact moves, and updates the links of its neighbors.
 func (m *blockMap) moveAnnex(from, to uint32) {
 	if !m.annexed {
 		return
@@ -85,7 +88,8 @@ func (m *blockMap) separate(prev, id uint32) {
 	}
 }
 
-// before returns the previous position of a block's run, or 0 if it is dead. live has the positions of the block's unit.
+// before returns the block at the previous position of block id's run, or 0 if that position is dead. live is the set
+// of live positions of id's unit.
 func (m *blockMap) before(id, live uint32) uint32 {
 	if id&3 == 0 {
 		if u := m.annex(id >> 2).prev; u != 0 {
@@ -108,10 +112,11 @@ func (m *blockMap) after(id, live uint32) uint32 {
 	return 0
 }
 
-// fork has the parent of a hash, and its neighbors in the ring of that parent's forks.
+// fork links a block to a parent that is not the previous position of its run. The forks of one parent form a ring,
+// through the hashes prev and next.
 type fork struct {
 	parent, prev, next uint64
-	inherited          bool // a dump has named the parent, which may be another hash at its position
+	inherited          bool // a dump has named the parent, and may have named another hash at that position
 }
 
 // forkTable holds the forks of a slot: about one for each run.

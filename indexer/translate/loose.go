@@ -51,8 +51,8 @@ func (t *Translator) dropLoose(h uint64, id uint32) looseBlock {
 	return dropped
 }
 
-// restoreTiers restores the tiers of blocks that dropLooseBlocks or yieldToDevice dropped. Call it after the
-// store has mapped them or made them orphans.
+// restoreTiers claims the earlier tiers of the blocks that dropLooseBlocks or yieldToDevice has dropped. The caller
+// calls it after the store has mapped those blocks again, or has made them orphans.
 func (t *Translator) restoreTiers(dropped []looseBlock, out *Outcome) {
 	for _, w := range dropped {
 		if id := t.blocks.find(w.hash); id != 0 {

@@ -7,7 +7,11 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// place describes the parent of the next block of an event.
+// This file has the steps that the fast path (store.go) and the slow path (validate.go) of a store share, in their
+// order: find the parent, choose a run, map the hashes to its positions, and write the frame.
+
+// place says where the next block of a store belongs: at the root, or below a parent that is mapped, unknown or
+// tainted.
 type place struct {
 	kind placeKind
 	id   uint32 // the parent block if it is mapped, otherwise 0
@@ -24,8 +28,9 @@ const (
 	atTainted           // below a tainted hash
 )
 
-// startPlace resolves the parent and the namespace of an event. parent is the parent's block, or 0. why is not
-// empty if the event contradicts the parent's namespace.
+// startPlace returns the place of a store's first block. parent is the ID of the parent's block, or 0 if the parent is
+// not mapped. A root store selects its namespace, and any other store takes its parent's. why is not empty if the event
+// names an adapter or salt that differs from the parent's.
 func (t *Translator) startPlace(s *Store, parent uint32) (at place, why string) {
 	if !s.HasParent {
 		if s.Lora == "" && s.Salt == "" {
@@ -55,7 +60,7 @@ func (t *Translator) startPlace(s *Store, parent uint32) (at place, why string) 
 	return at, why
 }
 
-// tagAt returns the tag of the path that ends at the place, or 0 if the path is unknown.
+// tagAt returns the path tag of the prefix that ends at a place, or 0 if that prefix is unknown.
 func (t *Translator) tagAt(at place) uint16 {
 	switch {
 	case at.kind == atRoot:
@@ -66,12 +71,12 @@ func (t *Translator) tagAt(at place) uint16 {
 	return 0
 }
 
-// storeExtent maps hashes below at, adds the stores to the frame, and returns the place after the last hash.
-// It extends the predecessor's run if possible. first is the index of the first block in c.
+// storeExtent maps consecutive hashes below the place at, adds their stores to the frame, and returns the place after
+// the last hash. It extends the parent's run if possible. first is the index in c of the first hash's content.
 //
-// whole selects the fast path. The hashes must then be located and fit in one run. If one is already mapped or
-// occurs twice, nothing changes and ok is false. Without whole, the caller must have checked that the hashes
-// are new.
+// whole selects the fast path. The caller must then have called locate for the hashes, and they must fit in one run. If
+// a hash is already mapped or occurs twice, nothing changes and ok is false. Without whole, the caller must have
+// checked that the hashes are new.
 func (t *Translator) storeExtent(at place, tier indexer.Tier, engines []uint64, c blockhash.Content, first int, whole bool) (after place, ok bool) {
 	seed := t.namespaces.seed(at.ns)
 	for done := 0; done < len(engines); {
@@ -108,9 +113,11 @@ func (t *Translator) storeExtent(at place, tier indexer.Tier, engines []uint64, 
 	return at, true
 }
 
-// openRun returns the run for the blocks after at, and the position of the first. It extends the predecessor's
-// run if the predecessor is its last position and need more blocks fit (rule N3). Otherwise it opens a new run
-// below parent.
+// openRun returns the run for the blocks below the place at, and the position of the first block in that run. If the
+// parent is the last position of its run, and need more blocks fit, the blocks extend that run (rule N3). Otherwise
+// they begin a new run, and the result parent tells the owners where it branches off.
+//
+// A root's partition follows from the local hash of block first of c. Every other run is in its parent's partition.
 func (t *Translator) openRun(at place, c blockhash.Content, first int, seed uint64, need int) (run uint32, start int, parent indexer.Parent) {
 	if at.kind == atRoot {
 		part := t.parts.index(t.cfg.Partition(firstLocal(c, first, seed)))
@@ -131,9 +138,9 @@ func (t *Translator) openRun(at place, c blockhash.Content, first int, seed uint
 	return run, 0, parent
 }
 
-// mapRun maps hashes to the positions of a run from start on, and returns the last block. The caller must have
-// called locate for the hashes on the scratch probes. If a hash is already mapped or occurs twice, mapRun
-// undoes everything, including the opening of the run, and returns false.
+// mapRun writes hashes to the positions of a run from start on, enters them into the hash table, and returns the ID of
+// the last block. The caller must have called locate for the hashes on the scratch probes. If a hash is already mapped
+// or occurs twice, mapRun undoes everything, including the opening of the run, and returns false.
 func (t *Translator) mapRun(at place, run uint32, rec *runRecord, start int, tier indexer.Tier, engines []uint64) (last uint32, ok bool) {
 	m := &t.blocks
 	blocks := t.scratch.probes(len(engines))
@@ -172,6 +179,7 @@ func (t *Translator) mapRun(at place, run uint32, rec *runRecord, start int, tie
 		t.unmapRun(rec, run, start, blocks)
 		return 0, false
 	}
+	// An orphan may be waiting for one of these blocks, so attach must check them.
 	if t.orphans.len() > 0 {
 		for i := range blocks {
 			t.scratch.fresh = append(t.scratch.fresh, blocks[i].id)
@@ -183,8 +191,9 @@ func (t *Translator) mapRun(at place, run uint32, rec *runRecord, start int, tie
 	return blocks[len(blocks)-1].id, true
 }
 
-// fillUnits puts keys, whose number is a multiple of four, into new units, and sets the IDs of their blocks. word has
-// the run and position of the first key, and tag is the path tag before it. It returns the tag after the last.
+// fillUnits is mapRun's loop for whole units. It copies keys, whose number is a multiple of four, into new units, and
+// writes their block IDs to blocks. word has the run and position of the first key, and tag is the path tag before that
+// key. The result is the path tag after the last key.
 func (m *blockMap) fillUnits(word uint64, tag uint16, tier indexer.Tier, keys []uint64, blocks []probe) uint16 {
 	if tier == indexer.Device {
 		word |= maskBits
@@ -236,7 +245,8 @@ func (t *Translator) unmapRun(rec *runRecord, run uint32, start int, blocks []pr
 	}
 }
 
-// claim adds a tier to a mapped block. If the tier already holds the block, it counts a duplicate.
+// claim handles the store of a block that is mapped already. If the tier is new for the block, the owners get a claim
+// instead of the content (rule N1). Otherwise the store is a duplicate, which only changes the count of copies.
 func (t *Translator) claim(id uint32, h uint64, tier indexer.Tier, out *Outcome) {
 	t.runs.touch(t.runOf(id))
 	if t.blocks.tiers(id).Has(tier) {
@@ -249,6 +259,7 @@ func (t *Translator) claim(id uint32, h uint64, tier indexer.Tier, out *Outcome)
 	t.hybrid.touch(node{h, id})
 }
 
+// addTier marks a mapped block as held in a further tier, and queues the claim for the frame.
 func (t *Translator) addTier(id uint32, tier indexer.Tier) {
 	t.blocks.setTier(id, tier)
 	t.stats.Held[tier]++
@@ -270,6 +281,7 @@ func appendLocals(dst []uint64, c blockhash.Content, i, j int, seed uint64) []ui
 	return subContent(c, i, j).AppendLocals(dst, seed)
 }
 
+// firstLocal returns the local hash of block i. For the first block of a prompt, that hash selects the partition.
 func firstLocal(c blockhash.Content, i int, seed uint64) uint64 {
 	var one [1]uint64
 	return appendLocals(one[:0], c, i, i+1, seed)[0]

@@ -20,7 +20,8 @@ func release[T any](m *Memory, s []T) {
 	}
 }
 
-// shrunk returns a copy of a map that has become much smaller than its peak, because a Go map keeps its memory.
+// shrunk returns m, or a copy of m if it has become much smaller than its peak size. A Go map never releases the memory
+// of deleted entries.
 func shrunk[V any](m map[uint64]V, peak *int) map[uint64]V {
 	if *peak < 4*len(m)+256 {
 		return m
@@ -29,7 +30,8 @@ func shrunk[V any](m map[uint64]V, peak *int) map[uint64]V {
 	return maps.Collect(maps.All(m))
 }
 
-// reuseShared is reuse for a buffer of Scratch. There are few of those, so it may keep the size of a long prompt.
+// reuseShared is reuse for a buffer of Scratch. A node has only one Scratch for each loop, so the buffer may keep the
+// size that a long prompt needs.
 func reuseShared[T any](s []T) []T {
 	if cap(s) > 1<<15 {
 		return nil

@@ -52,6 +52,7 @@ func (s *namespaceTable) internKey(k namespaceKey) uint32 {
 
 func (s *namespaceTable) seed(ns uint32) uint64 { return s.list[ns].seed }
 
+// note returns the namespace as a run's indexer.Mark stores it, so that an heir can restore it.
 func (s *namespaceTable) note(ns uint32) [2]uint64 {
 	k := s.list[ns].namespaceKey
 	return [2]uint64{k.lora, k.salt}
@@ -62,6 +63,7 @@ func (s *namespaceTable) tag(ns uint32) uint16 {
 	return uint16(s.list[ns].seed * 0xff51afd7ed558ccd >> 48)
 }
 
+// hold takes a reference to a namespace, and returns its number.
 func (s *namespaceTable) hold(ns uint32) uint32 {
 	s.list[ns].runs++
 	return ns

@@ -9,7 +9,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// node refers to one engine hash of a hybrid slot. It is valid until the hash is mapped or unmapped, or units move.
+// node refers to one engine hash of a hybrid slot, whether or not the hash is mapped. A node is valid until its hash is
+// mapped or unmapped, or until compact moves units.
 type node struct {
 	hash uint64
 	id   uint32 // the block; 0 = not mapped
@@ -68,6 +69,7 @@ func (y *hybrid) tiers(n node) indexer.TierMask {
 	return y.blocks.tiers(n.id)
 }
 
+// list returns the cells of a node, which are in its annex if it is mapped, and otherwise in hybrid.unplaced.
 func (y *hybrid) list(n node) cellList {
 	if n.id == 0 {
 		return y.unplaced[n.hash]
@@ -92,7 +94,8 @@ func (y *hybrid) setUnplaced(h uint64, l cellList) {
 	y.peakUnplaced = max(y.peakUnplaced, len(y.unplaced))
 }
 
-// hasState is false for the many blocks that only the full-attention group knows. They need no refresh.
+// hasState reports whether a node has cells, a checkpoint or pieces, or is queued. Most blocks have none of those,
+// because only the full-attention group holds them, and so need no refresh.
 func (y *hybrid) hasState(n node) bool {
 	if y.list(n) != 0 || y.tiers(n)&^residentTiers != 0 {
 		return true
@@ -103,6 +106,7 @@ func (y *hybrid) hasState(n node) bool {
 // knows reports whether a node is mapped, has a state or has children.
 func (y *hybrid) knows(n node) bool { return n.id != 0 || y.hasState(n) || !y.isLeaf(n) }
 
+// count returns the number of copies that one group holds of a node in one tier.
 func (y *hybrid) count(n node, col column) uint8 {
 	if c := y.cells.find(y.list(n), col); c != nil {
 		return c.count
@@ -110,7 +114,7 @@ func (y *hybrid) count(n node, col column) uint8 {
 	return 0
 }
 
-// edit returns a cell for writing, and adds it if needed.
+// edit returns the node's cell of a column for writing, and adds that cell if needed.
 func (y *hybrid) edit(n node, col column) *cell {
 	list := y.list(n)
 	if c := y.cells.find(list, col); c != nil {
@@ -125,6 +129,7 @@ func (t *Translator) setCount(n node, col column, count uint8) {
 	t.setCellCount(n, t.hybrid.edit(n, col), count)
 }
 
+// setCellCount sets the number of copies in a node's cell, and queues the node for the refresh.
 func (t *Translator) setCellCount(n node, c *cell, count uint8) {
 	y := t.hybrid
 	if c.count != count {
@@ -155,8 +160,9 @@ func (y *hybrid) mark(n node) {
 	}
 }
 
-// requeued returns the node that an entry of hybrid.dirty now stands for. ok is false if there is none. A node that is
-// unmapped while it is queued gets a further entry, so a mapped entry needs no lookup unless units have moved.
+// requeued returns the current node for an entry of hybrid.dirty, whose block ID may be outdated. ok is false if the
+// entry needs no refresh any more. A node that is unmapped while it is queued gets a further entry, so an entry with an
+// ID needs no lookup unless units have moved.
 func (y *hybrid) requeued(entry node) (_ node, ok bool) {
 	m := y.blocks
 	switch {
@@ -178,7 +184,8 @@ func (y *hybrid) unmark(n node) bool {
 	return true
 }
 
-// touch marks a mapped node after its tiers have changed, if that can have an effect.
+// touch marks a mapped node whose tiers have changed, if the change can affect a checkpoint or release a path. y may be
+// nil.
 func (y *hybrid) touch(n node) {
 	if y == nil {
 		return
@@ -188,8 +195,9 @@ func (y *hybrid) touch(n node) {
 	}
 }
 
-// markAll marks every node with a state, and those at which a state or the release of a path can begin. Frames
-// must not depend on map order, so it sorts the keys.
+// markAll queues the whole slot after a change that affects every block, such as a new group. It marks each node with a
+// state, the first block of each run, and the leaves of a pathOnly slot. Frames must not depend on map order, so the
+// unmapped hashes are sorted.
 func (y *hybrid) markAll() {
 	y.eachMapped(func(n node) {
 		if y.blocks.pos(n.id) == 0 {

@@ -9,9 +9,10 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// orphanTable holds the blocks whose parent is not mapped. It keeps their tokens, because their local hashes
-// depend on the parent's namespace. The pool is limited in blocks and in bytes, and evicts the oldest blocks
-// first. Consecutive orphans of one event share an orphanGroup, which is freed with the last of them.
+// orphanTable holds the stored blocks whose parent is not mapped, usually because the parent's store was missed or its
+// block was dropped. The table keeps their tokens, because their local hashes depend on the parent's namespace. It is
+// limited in blocks and in bytes, and evicts the oldest blocks first. Consecutive orphans of one event share an
+// orphanGroup, which is freed with the last of them.
 type orphanTable struct {
 	blocks   map[uint64]orphan     // by engine hash
 	children map[uint64]uint64     // first orphan of each parent hash
@@ -26,7 +27,7 @@ type orphanTable struct {
 	budget   *Headroom             // Config.OrphanHeadroom
 }
 
-// orphan is one block in the pool. The orphans of one parent form a doubly linked list.
+// orphan is one block in the orphanTable. The orphans of one parent form a doubly linked list.
 type orphan struct {
 	parent uint64           // engine hash of the parent
 	next   uint64           // next sibling; valid only if more is set
@@ -61,10 +62,10 @@ func newOrphanTable(max int, budget *Headroom) orphanTable {
 
 func (p *orphanTable) len() int { return len(p.blocks) }
 
-// bytes returns an estimate of the pool's memory that tends to be too high.
+// bytes returns an estimate of the table's memory that tends to be too high.
 func (p *orphanTable) bytes() int64 { return int64(p.peak)*orphanBytes + p.content }
 
-// charge updates the budget to the pool's current size.
+// charge updates the budget to the table's current size.
 func (p *orphanTable) charge() {
 	if n := p.bytes(); n != p.charged {
 		p.budget.add(n - p.charged)
@@ -96,6 +97,7 @@ func (p *orphanTable) firstChild(parent uint64) (uint64, bool) {
 	return c, ok
 }
 
+// addTier adds a tier to an orphan. It returns false if the hash is no orphan.
 func (p *orphanTable) addTier(h uint64, tier indexer.Tier) bool {
 	o, ok := p.blocks[h]
 	if ok && !o.tiers.Has(tier) {
@@ -113,6 +115,8 @@ func (p *orphanTable) newGroup(s *Store, i, j, refs int) *orphanGroup {
 	return g
 }
 
+// insert adds a hash as the first orphan of its parent. Its content is block index of group, and batch is the sequence
+// of the batch that stored it.
 func (p *orphanTable) insert(h, parent uint64, group *orphanGroup, index uint32, tier indexer.Tier, batch uint64) {
 	p.stamp++
 	first, more := p.children[parent]
@@ -136,7 +140,7 @@ func (p *orphanTable) insert(h, parent uint64, group *orphanGroup, index uint32,
 	p.peak = max(p.peak, len(p.blocks))
 }
 
-// remove removes an orphan, if it is in the pool.
+// remove removes an orphan from all tiers. It ignores any other hash.
 func (p *orphanTable) remove(h uint64) {
 	o, ok := p.get(h)
 	if !ok {
@@ -205,7 +209,7 @@ func (p *orphanTable) oldest() (batch uint64, ok bool) {
 	return 0, false
 }
 
-// shrink evicts the oldest orphans until the pool is within its limits, and returns their number.
+// shrink evicts the oldest orphans until the table is within its limits, and returns their number.
 func (p *orphanTable) shrink(copies *copyCounts) (lost int) {
 	p.charge()
 	for len(p.blocks) > p.max || len(p.blocks) > 0 && p.budget.full() {

@@ -38,6 +38,7 @@ func (p *partTable) index(id indexer.PartitionID) uint32 {
 	return i
 }
 
+// closeBatch forgets the frames of the batch that has ended.
 func (p *partTable) closeBatch() {
 	for _, a := range p.active {
 		p.list[a].frame = 0

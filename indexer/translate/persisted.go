@@ -2,14 +2,17 @@ package translate
 
 import "github.com/kvcluster/kvcluster/indexer"
 
-// persistedCounts persists the counts that a dump of blocks does not contain, so that they survive failover, resync and
-// snapshots. These are the counts of duplicate copies and of cache groups. Each count is one record, which is
-// stored in the index as a block below indexer.LedgerAnchor. It uses the partition and frame of the block that
-// it describes. persistedformat.go has the encoding, persistedwrite.go updates the records at the end of a batch, and
+// persistedCounts stores the counts that a dump of blocks would not contain, so that they survive failover, resync and
+// snapshots. These are the counts of duplicate copies and of cache groups. Each count is one record, which the owners
+// store like a block, below indexer.LedgerAnchor. A record uses the partition and frame of the block that it describes,
+// so both change atomically.
+//
+// persistedformat.go has the encoding, persistedwrite.go updates the records at the end of a batch, and
 // persistedinherit.go reads them after a failover.
 //
-// A group may hold a hash after its block is gone. Its records then stay in their partition. Other counts of unmapped
-// hashes have no partition and are not recorded. Losing them only lowers scores.
+// A cache group may hold a hash after its block is unmapped. The records of that hash then stay in their partition,
+// which is its "home". Other counts of unmapped hashes have no partition and are not recorded. Losing them only lowers
+// scores.
 type persistedCounts struct {
 	records  map[uint64][]record // the stored records that are not attached (cellrecords.go), by described hash
 	peak     int                 // of len(records); see shrunk
@@ -17,7 +20,8 @@ type persistedCounts struct {
 	attached int                 // number of those that are attached
 	dirty    []uint64            // hashes whose records may have to change in this batch; but see newCellRecords
 
-	// tails has the run that the next records extend, by index in partTable, or 0. Its last record is stored (rule N3).
+	// tails has, by index in partTable, the run that the next records extend, or 0. A run is a tail only while its last
+	// record is stored, because a run can be extended only at a live name (rule N3).
 	tails []uint32
 
 	recalled map[uint64]uint16 // the result of recallHomes, until the batch has ended
@@ -34,8 +38,9 @@ type record struct {
 const (
 	// maxRecordRun limits the blocks of one run, because a run's storage is freed only with its last record.
 	maxRecordRun = 64
-	// maxRecordTail limits a run that later batches extend. Their records may be dropped at very different times, so the
-	// storage that one of them keeps should not exceed by much what a run of its own takes.
+	// maxRecordTail limits a run that later batches extend. The records of different batches may be dropped at very
+	// different times, and the last one keeps the whole run's storage. That should not be much more than a run of its
+	// own would take.
 	maxRecordTail = 16
 	// hashBytes and recordBytes estimate the memory for a described hash, and for each of its records.
 	hashBytes   = 64
@@ -46,18 +51,21 @@ func newPersistedCounts() *persistedCounts {
 	return &persistedCounts{records: map[uint64][]record{}}
 }
 
+// touch queues a hash whose counts have changed for writeRecords. l is nil without Config.PersistCounts.
 func (l *persistedCounts) touch(h uint64) {
 	if l != nil {
 		l.dirty = append(l.dirty, h)
 	}
 }
 
+// list adds a stored record that is not attached to a cell.
 func (l *persistedCounts) list(r record) {
 	l.records[r.hash] = append(l.records[r.hash], r)
 	l.peak = max(l.peak, len(l.records))
 }
 
-// home returns the partition of a hash's counts, unless they are all attached. It is an index in partTable.
+// home returns the partition that has the records of a hash's counts, as an index in partTable. ok is false if the hash
+// has no count, or only attached records.
 func (l *persistedCounts) home(h uint64) (part uint16, ok bool) {
 	for _, r := range l.records[h] {
 		if r.encodedCount != doubtRecord {
@@ -89,7 +97,8 @@ func (l *persistedCounts) bytes() uint64 {
 	return uint64(len(l.records)*hashBytes + (l.count-l.attached)*recordBytes)
 }
 
-// addRecord registers a stored record. c is the cell that it repeats, or nil if that is unknown.
+// addRecord registers a record that the owners store. c is the cell with the same count, or nil if the caller does not
+// know it.
 func (t *Translator) addRecord(r *record, c *cell) {
 	if c == nil {
 		c = t.cellOf(r)

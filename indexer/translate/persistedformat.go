@@ -2,7 +2,8 @@ package translate
 
 import "github.com/kvcluster/kvcluster/indexer"
 
-// A ledger record begins with one block:
+// A record is stored as one or two blocks below indexer.LedgerAnchor. Snapshots contain records, so every format must
+// stay readable. A record begins with one block:
 //
 //	engine hash   the engine hash of the described block
 //	local hash    (engine hash * tagMul) XOR the word:
@@ -15,7 +16,7 @@ import "github.com/kvcluster/kvcluster/indexer"
 //
 // Format 2 is a doubt (doubts.go): one block with count 1 and no other field.
 //
-// Window 0 marks the extra copies of the block itself.
+// A record with window 0 belongs to no cache group. It counts the extra copies of the block itself.
 
 const (
 	resizedFormat = 1 // for a Group with Split or Span

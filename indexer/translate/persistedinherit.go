@@ -7,7 +7,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// inheritPersisted restores the records once all blocks are mapped, so that they can be attached at once.
+// inheritPersisted restores the persisted counts from the dumps. It runs after all blocks are mapped, so that each
+// record can be attached to its cell at once.
 func (t *Translator) inheritPersisted(parts []Inherited) error {
 	for _, p := range parts {
 		for run := range byRun(p.Extents) {
@@ -48,7 +49,8 @@ func (t *Translator) inheritRecords(part uint32, of []indexer.Extent) error {
 	return nil
 }
 
-// recordBlocks returns each block of a run of records as if it began a record.
+// recordBlocks decodes each block of a dumped run of records as if the block began a record. firstRecord then joins the
+// two blocks of a record in format 1.
 func recordBlocks(run uint32, part uint16, of []indexer.Extent) (blocks []record, err error) {
 	end := 0
 	for _, st := range of {

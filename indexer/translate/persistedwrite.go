@@ -11,10 +11,11 @@ import (
 // newRecord is a record that is about to be stored.
 type newRecord struct {
 	record
-	cell *cell // the one that it repeats, if that is known
+	cell *cell // the cell with the same count, if that is known
 }
 
-// writeRecords adds operations to the batch's frames that drop the outdated records and store the new ones.
+// writeRecords updates the records of the hashes whose counts have changed in this batch. For each hash it compares the
+// wanted records with the stored ones, and adds the drops and stores of the difference to the batch's frames.
 func (t *Translator) writeRecords() {
 	l := t.persisted
 	slices.Sort(l.dirty)
@@ -79,7 +80,8 @@ func (t *Translator) wantedRecords(dst []newRecord, h uint64) []newRecord {
 	return dst
 }
 
-// partOfCounts returns the partition in which the counts of a hash are recorded, if there is one.
+// partOfCounts returns the partition in which the counts of a hash are recorded: that of its block, or its home if it
+// is not mapped. ok is false if the counts are not to be recorded.
 func (t *Translator) partOfCounts(n node) (part uint16, ok bool) {
 	if n.id != 0 {
 		return t.runOf(n.id).part, true
@@ -116,8 +118,8 @@ func (t *Translator) dropRecords(records []record) {
 	t.flushRanges()
 }
 
-// storeFresh stores records in as few runs as possible. Those of one cache group keep their order and stay
-// together, so that an eviction drops them as one range.
+// storeFresh stores new records in as few runs as possible. The records of one cache group keep the order of their
+// blocks and stay together, so that an eviction drops them as one range.
 func (t *Translator) storeFresh(fresh []newRecord) {
 	for i := 1; i < len(fresh); i++ {
 		if fresh[i].compare(&fresh[i-1].record) < 0 {
@@ -146,7 +148,8 @@ func (r *record) compare(o *record) int {
 	return cmp.Compare(r.word>>8, o.word>>8)
 }
 
-// runFor returns the run for that many further blocks of records: the partition's tail if they fit, or else a new one.
+// runFor returns the run for new records that take the given number of blocks: the partition's tail if they fit, or
+// else a new run.
 func (t *Translator) runFor(part uint16, blocks int) uint32 {
 	l := t.persisted
 	if run := l.tail(part); run != 0 && t.runs.at(run).length()+blocks <= maxRecordTail {
@@ -186,8 +189,9 @@ func (t *Translator) storeRecords(records []newRecord, blocks int) {
 	}
 }
 
-// dropRecordsForClear drops all records before a clear of the device tier, which would also remove them at the
-// owners. End stores those again that are still valid.
+// dropRecordsForClear drops all records before a clear of the device tier is sent. The owners keep records in that
+// tier, so the clear would remove them without the translator's knowledge. End stores the records that are still valid
+// again.
 func (t *Translator) dropRecordsForClear(tier indexer.Tier) {
 	l := t.persisted
 	if l == nil || l.count == 0 || !tier.Mask().Has(indexer.Device) {

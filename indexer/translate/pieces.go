@@ -6,16 +6,18 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// vLLM names a block of any size by the hash of the prefix that it ends. If a group has smaller blocks than the
-// indexed ones, the last in each indexed block therefore shares that block's hash. The others are its pieces:
-// their hashes occur in no store of the full-attention group, so they are not mapped.
+// A cache group can have smaller blocks than the indexed group. vLLM names a block of any size by the hash of the
+// prefix that the block ends, so the group's last block inside an indexed block has the hash of that indexed block. The
+// group's other blocks inside it are the "pieces". Their hashes occur in no store of the full-attention group, so they
+// are never mapped.
 
 const (
 	// pieceBytes estimates the memory of a piece.
 	pieceBytes = 112
 	// maxUnfinished limits hybrid.unfinished, whose entries normally last for one engine step.
 	maxUnfinished = 256
-	// keptSharers limits the blocks that only record a shared piece, because each of its events updates them all.
+	// keptSharers limits the blocks that keep a shared piece only for its persisted count, because each event of the
+	// piece updates all those blocks.
 	keptSharers = 4
 )
 
@@ -24,12 +26,12 @@ type pieceKey struct {
 	group int // index in hybrid.groups
 }
 
-// piece is a group's smaller block as a part of one indexed block. Indexed blocks that begin alike share
-// pieces. Each has its own counts, because their partitions may have applied different batches at a failover.
-// No count exceeds the engine's.
+// piece is one smaller block of a group, as a part of one indexed block. Indexed blocks that begin with the same tokens
+// contain the same piece. Each such block has its own entry and counts, because their partitions may have applied
+// different batches at a failover. No count exceeds the engine's.
 type piece struct {
 	pieceKey
-	block  uint64   // its hash
+	block  uint64   // the hash of the indexed block
 	offset uint16   // number of the group's blocks that follow it in the indexed block
 	count  [2]uint8 // copies held, in the device and host tiers
 }
@@ -81,7 +83,8 @@ func (t *Translator) PlacePieces(id uint16, parent uint64, engines []uint64) {
 	}
 }
 
-// knownCopies returns the best count of a piece. Its cell counts all events, but does not survive a failover.
+// knownCopies returns the highest count that the slot has for a piece. The cell of the piece's own hash counts all its
+// events, but does not survive a failover. The entries in indexed blocks do.
 func (t *Translator) knownCopies(key pieceKey, tier indexer.Tier) (count uint8) {
 	count = t.hybrid.count(t.hybrid.node(key.hash), columnOf(key.group, tier))
 	for _, p := range t.hybrid.pieces[key] {
@@ -152,7 +155,8 @@ func (y *hybrid) dropPiece(p *piece) {
 	}
 }
 
-// heldPieces returns how many of a group's consecutive blocks end with a block that it holds, and lie inside it.
+// heldPieces returns the number of consecutive blocks that group g holds at the end of an indexed block. The caller has
+// checked that the group holds the last one, which has the indexed block's hash, so the result is at least 1.
 func (y *hybrid) heldPieces(block uint64, g int, tier indexer.Tier) uint32 {
 	pieces := y.piecesOf[block]
 	if len(pieces) == 0 {

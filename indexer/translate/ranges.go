@@ -6,8 +6,12 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// dropUnit drops a unit's positions in the bit set dead from one tier. send is false if the frame clears the tier.
-// The caller must erase the table entries of the positions that no tier holds any more.
+// A frame names claimed and dropped blocks as ranges of a run's positions. This file ends the claims of a unit's
+// positions, and merges adjacent positions into ranges before they are written.
+
+// dropUnit drops the positions in the bit set dead of unit u from one tier, and frees the unit if no position remains.
+// send is false if the frame clears the whole tier, so that the owners need no ranges. The caller must erase the table
+// entries of the positions that no tier holds any more.
 func (t *Translator) dropUnit(u, dead uint32, tier indexer.Tier, send bool) {
 	if dead == 0 {
 		return
@@ -71,9 +75,11 @@ type pendingRange struct {
 	to   int32          // exclusive; 0 = no range is pending
 }
 
-// addRange claims or drops n positions of a run. It merges them into the tier's pending range if they are
-// adjacent. The caller must call flushDrops before the event ends. Claims may wait for later events, because
-// connectors store block by block, but they precede every later drop and clear.
+// addRange claims or drops n positions of a run, starting at from. The positions join the tier's pending range if they
+// are adjacent to it. Otherwise that range is written to its frame, and a new one begins.
+//
+// The caller must call flushDrops before the event ends. Claims may wait for later events, because connectors store
+// block by block, but claims are written before any later drop or clear.
 func (t *Translator) addRange(kind indexer.OpKind, tier indexer.Tier, run uint32, rec *runRecord, from, n int) {
 	p := &t.pending[tier]
 	if p.run == run && p.to != 0 && p.kind == kind {
@@ -93,13 +99,14 @@ func (t *Translator) addRange(kind indexer.OpKind, tier indexer.Tier, run uint32
 	*p = pendingRange{run: run, wire: rec.name(), part: rec.part, kind: kind, from: int32(from), to: int32(from + n)}
 }
 
+// flushRange writes the pending range of a tier to the frame of its partition.
 func (t *Translator) flushRange(tier indexer.Tier) {
 	p := &t.pending[tier]
 	if p.to == 0 {
 		return
 	}
 	if t.hybrid != nil && tier <= indexer.Host && p.kind == indexer.OpDrop {
-		// Without their checkpoints, an owner holds these blocks as one piece, and drops them in one step.
+		// Drop the checkpoints first. An owner then holds these blocks as one piece, and drops them in one step.
 		if checkpoint := checkpointOf[tier]; t.pending[checkpoint].run == p.run {
 			t.flushRange(checkpoint)
 		}
@@ -123,6 +130,7 @@ func (t *Translator) flushKind(kind indexer.OpKind) {
 	}
 }
 
+// flushRanges writes the pending ranges of all tiers.
 func (t *Translator) flushRanges() {
 	for tier := range t.pending {
 		if t.pending[tier].to != 0 {

@@ -19,7 +19,8 @@ func (t *Translator) NoteUse(engine uint64) {
 	}
 }
 
-// OrderOfUse lists the most recently used runs for an heir, the oldest first.
+// OrderOfUse lists the most recently used runs, the oldest first. Dumps do not record use, so a handover passes this
+// list to the heir, which would otherwise shed blocks in arbitrary order.
 func (t *Translator) OrderOfUse() []uint64 {
 	var runs []*runRecord
 	t.runs.each(func(_ uint32, rec *runRecord) {
@@ -47,7 +48,8 @@ func (t *Translator) InheritOrderOfUse(order []uint64) {
 	t.runs.each(func(_ uint32, rec *runRecord) { rec.used = used[t.lastingName(rec)] })
 }
 
-// lastingName identifies a run as its owners do: by partition and run number.
+// lastingName identifies a run by partition and run number. Unlike the index in runTable, those stay the same in an
+// heir.
 func (t *Translator) lastingName(rec *runRecord) uint64 {
 	return uint64(t.parts.list[rec.part].id)<<32 | uint64(rec.wire)
 }

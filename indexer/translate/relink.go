@@ -2,17 +2,18 @@ package translate
 
 import "github.com/kvcluster/kvcluster/indexer"
 
-// taggedPosition identifies a block among the engine hashes that share its position.
+// taggedPosition identifies one engine hash among several that have the same depth and local hash.
 type taggedPosition struct {
 	depth int
 	local uint64
 	tag   uint16
 }
 
-// linkInherited rebuilds the tree of a hybrid slot once all its blocks are mapped.
+// linkInherited rebuilds the links between the parents and children of a hybrid slot, once Inherit has mapped all its
+// blocks.
 //
-// If several engine hashes share a position (rule N6), a dump may name any of them as a run's parent.
-// Checkpoints depend on what the groups hold of the true parent, so the path tag in the run's mark selects it.
+// If several engine hashes share a position (rule N6), a dump may name any of them as a run's parent. Checkpoints
+// depend on what the groups hold of the true parent, so the path tag in the run's mark selects that parent.
 func (t *Translator) linkInherited(parts []Inherited) {
 	var last node // the end of the previous extent
 	for _, p := range parts {
@@ -39,7 +40,8 @@ func (t *Translator) linkInherited(parts []Inherited) {
 	}
 }
 
-// linkExtent links an extent below last if it continues that run, and otherwise below parent. It returns its end.
+// linkExtent links the blocks of one dumped extent. The extent goes below last, the end of the previous extent, if it
+// continues that run, and otherwise below parent. The result is the extent's last block.
 func (t *Translator) linkExtent(st *indexer.Extent, parent uint64, last node) node {
 	y := t.inheritHybrid()
 	blocks := t.scratch.probes(len(st.Engines))
@@ -77,6 +79,7 @@ func (t *Translator) parentIsAmbiguous(st *indexer.Extent) bool {
 	return id == 0 || t.blocks.tag(id) != st.Mark.Tag
 }
 
+// taggedPositions indexes the hashes of a partition's dump by position and path tag. It omits loose blocks.
 func (t *Translator) taggedPositions(extents []indexer.Extent) map[taggedPosition]uint64 {
 	out := map[taggedPosition]uint64{}
 	for _, st := range extents {

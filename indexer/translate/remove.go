@@ -7,6 +7,10 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
+// A plain removal is one from the device tier of a slot that has no lower tiers, duplicates or cache groups. It runs
+// through Remove, remove and dropTaken, which queue ranges of positions for the frame (ranges.go). The functions after
+// dropWholeUnits are the branches for the other cases.
+
 // removeBatch limits the hashes that are probed at once, so that their buckets stay in the CPU cache until used.
 const removeBatch = 512
 
@@ -21,7 +25,7 @@ func (t *Translator) Remove(tier indexer.Tier, engines []uint64) Outcome {
 		t.count(&out)
 		return out
 	}
-	if t.heir != nil { // omit the partitions that have already applied the batch
+	if t.heir != nil { // after a failover, skip the partitions that have this batch already
 		t.scratch.engines = slices.DeleteFunc(append(t.scratch.engines[:0], engines...), t.hashHasBatch)
 		out.Settled = len(engines) - len(t.scratch.engines)
 		engines = t.scratch.engines
@@ -46,7 +50,8 @@ func (t *Translator) Remove(tier indexer.Tier, engines []uint64) Outcome {
 	return out
 }
 
-// remove applies a removal of at most removeBatch hashes. It has a fast path for slots without lower tiers.
+// remove applies a removal of at most removeBatch hashes. If the device is the only tier that holds blocks, every
+// removed block is also unmapped, so take can erase all the table entries in one pass.
 func (t *Translator) remove(tier indexer.Tier, engines []uint64, out *Outcome) {
 	m := &t.blocks
 	if m.count == 0 {
@@ -75,8 +80,8 @@ func (t *Translator) remove(tier indexer.Tier, engines []uint64, out *Outcome) {
 	}
 }
 
-// dropTaken completes the fast path of remove. It drops the blocks whose entries take has removed, and frees
-// empty units.
+// dropTaken ends the claims of the blocks whose table entries take has erased. It queues their positions for the frame,
+// and frees the units and runs that become empty. blocks[i].id is 0 if engines[i] was not mapped.
 func (t *Translator) dropTaken(engines []uint64, blocks []probe, out *Outcome) {
 	m := &t.blocks
 	var run uint32
@@ -118,8 +123,8 @@ func (t *Translator) dropTaken(engines []uint64, blocks []probe, out *Outcome) {
 	out.Dropped += gone
 }
 
-// dropWholeUnits drops the leading blocks that fill adjacent units of one run, and returns their number. Most of an
-// eviction has that form, in either direction.
+// dropWholeUnits drops the leading blocks if they fill adjacent units of one run, and returns their number. An engine
+// evicts long stretches of a prompt at once, forwards or backwards, so most blocks of a removal take this shortcut.
 func (t *Translator) dropWholeUnits(blocks []probe) (n int) {
 	const step = 1 << baseShift
 	m := &t.blocks
@@ -127,7 +132,7 @@ func (t *Translator) dropWholeUnits(blocks []probe) (n int) {
 	for ; len(blocks) >= 4; blocks = blocks[4:] {
 		id := blocks[0].id
 		if id == 0 || (id^blocks[1].id)|(id^blocks[2].id)|(id^blocks[3].id) > 3 {
-			break // take reports a block only once, so four of one unit are all of it
+			break // take returns each block once, so four blocks of one unit are the whole unit
 		}
 		unit := m.unit(id >> 2)
 		at := unit[0] & (1<<maskShift - 1)
@@ -151,7 +156,9 @@ func (t *Translator) dropWholeUnits(blocks []probe) (n int) {
 	return n
 }
 
-// removeWithRepeats is remove for the device. It stops before each repeated block, whose hash may occur twice.
+// removeWithRepeats is remove for the device tier while the slot has repeated blocks (repeats.go). It applies the
+// removal in parts that end before each repeated block. The engine may remove both copies of such a block in one event,
+// and noteRemovedRepeat must see the effect of the first.
 func (t *Translator) removeWithRepeats(engines []uint64, out *Outcome) {
 	r := t.repeats
 	r.peak = max(r.peak, t.stats.Held[indexer.Device])
@@ -178,7 +185,9 @@ func (t *Translator) removeDuplicates(engines []uint64, out *Outcome) []uint64 {
 	return t.scratch.keys
 }
 
-// removeFromTier is the general path of remove.
+// removeFromTier is the branch of remove for a lower tier, and for the device while lower tiers hold blocks. Another
+// tier may still hold a removed block, so each hash is looked up first, and is unmapped only when it leaves its last
+// tier.
 func (t *Translator) removeFromTier(tier indexer.Tier, engines []uint64, out *Outcome) {
 	m := &t.blocks
 	probes := t.scratch.probes(len(engines))
@@ -230,7 +239,8 @@ func (t *Translator) removeFromTier(tier indexer.Tier, engines []uint64, out *Ou
 	t.dropRemoved(cur, dead, tier)
 }
 
-// dropTakenHybrid is dropTaken for a slot that also has checkpoints and links to drop.
+// dropTakenHybrid is dropTaken for a hybrid slot, where a removed block also loses its checkpoint and its links to its
+// parent and children.
 func (t *Translator) dropTakenHybrid(engines []uint64, blocks []probe, out *Outcome) {
 	t.blocks.prefetchAnnexes(blocks)
 	var cur, dead uint32 // the current unit, and its positions to drop
@@ -251,7 +261,8 @@ func (t *Translator) dropTakenHybrid(engines []uint64, blocks []probe, out *Outc
 	t.dropRemoved(cur, dead, indexer.Device)
 }
 
-// dropRemoved is dropUnit for a removal. It also drops the tier's checkpoints.
+// dropRemoved drops the positions in the bit set dead of unit u from a tier. In a hybrid slot, their checkpoints in
+// that tier go first.
 func (t *Translator) dropRemoved(u, dead uint32, tier indexer.Tier) {
 	if dead != 0 && t.hybrid != nil && tier <= indexer.Host {
 		t.dropCheckpoints(u, dead, tier)

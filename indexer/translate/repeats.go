@@ -8,16 +8,20 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
-// A root store of blocks that the device holds is a full report or a second copy (reports.go). It is not counted, so
-// the first removal ends the claims although a copy may remain. The translator keeps the content of such repeated
-// blocks. A later device store below one proves that copy, and brings the claims back without any hash scheme.
+// A root store of blocks that the device already holds is either a full report or a second physical copy (reports.go).
+// Such a store is not counted, so the first removal ends the claims, although a copy may remain. The block is then
+// "lost": the engine may hold it, and the index does not.
+//
+// The translator therefore keeps the content of these repeated blocks. If the engine later stores a block below a lost
+// one, the copy did remain, and ProveRepeats maps the lost blocks again. Unlike healing, that needs no knowledge of the
+// engine's hash function.
 
 const (
 	// maxRepeats limits the repeated blocks of a slot.
 	maxRepeats = 1 << 12
-	// repeatBytes estimates the memory of one.
+	// repeatBytes estimates the memory of one repeated block.
 	repeatBytes = 96
-	// maxRunsAbove limits the search for a repeated ancestor.
+	// maxRunsAbove limits the runs that repeatedAncestor climbs.
 	maxRunsAbove = 1 << 10
 )
 
@@ -44,20 +48,21 @@ type placedHash struct {
 // repeats holds a slot's repeated blocks. A nil pointer has none.
 type repeats struct {
 	blocks  map[uint64]*repeat    // by engine hash
-	lost    map[uint64]struct{}   // those whose claims have ended while a copy may remain
+	lost    map[uint64]struct{}   // the blocks whose claims have ended while a copy may remain
 	deepest map[uint32]placedHash // by run: the last of its positions whose block was lost
-	filter  uncountedFilter       // of the blocks with copies; it spares most removals the map
+	filter  uncountedFilter       // the blocks with copies; saves most removals a lookup in the map
 	open    uint64                // the number of those blocks, or more until the next sweep
 	losses  uint64                // the number of additions to lost
-	removed uint64                // the device's removals
+	removed uint64                // hashes removed from the device so far; the clock of this file
 	swept   uint64                // removed at the latest sweep
 	peak    uint64                // the most blocks that the device has held
 }
 
-// NoteRepeat must precede a root store that is not counted, and may be a second copy. It reports whether the store
-// repeats any block, and whether its content is kept.
+// NoteRepeat must be called before a root store that is not counted, and may be a second copy. repeated is true if the
+// device holds any of the store's blocks. kept is false if maxRepeats has prevented keeping their content.
 //
-// A replayed store finds its own blocks on the device. Only the previous ingest node could tell whether it repeats any.
+// A store that its partition has already applied finds its own blocks on the device. Only the previous ingest node
+// could tell whether that store repeated any, so it is ignored here.
 func (t *Translator) NoteRepeat(root Store) (repeated, kept bool) {
 	held := len(root.Engines) // up to the last block that the device holds
 	for held > 0 && !t.onDevice(root.Engines[held-1]) {
@@ -109,7 +114,9 @@ func (t *Translator) placeRepeat(h uint64) {
 	}
 }
 
-// noteRemovedRepeat must precede the removal of a block that may have uncounted copies.
+// noteRemovedRepeat must be called before the removal of a block that may have uncounted copies. If the removal ends
+// the claim, the block is lost. If the claim has ended before, this further removal proves that an uncounted copy
+// existed.
 func (t *Translator) noteRemovedRepeat(h uint64, out *Outcome) {
 	r := t.repeats
 	b := r.blocks[h]
@@ -131,8 +138,9 @@ func (t *Translator) noteRemovedRepeat(h uint64, out *Outcome) {
 	}
 }
 
-// sweepRepeats forgets the blocks whose second copies would have been evicted. It keeps those that the device holds
-// after a loss, because their descendants are in a run that no longer has them. It also keeps all ancestors.
+// sweepRepeats forgets the repeated blocks whose second copies the engine must have evicted by now; see
+// RepeatTurnovers. A block that was lost and is on the device again stays, because its descendants are in a run that no
+// longer contains it. The ancestors of every kept block stay too, so that its chain is known up to the root.
 func (t *Translator) sweepRepeats() {
 	r := t.repeats
 	r.swept = r.removed
@@ -192,7 +200,8 @@ func (r *repeats) addTo(s *Stats) {
 	}
 }
 
-// ProveRepeats restores the lost repeated blocks above a device store of a full-attention group. It must precede that store.
+// ProveRepeats must be called before a device store of a full-attention group. Such a store proves that the engine
+// holds all ancestors of its blocks, so the lost blocks among those ancestors are mapped again.
 func (t *Translator) ProveRepeats(s Store) (out Outcome) {
 	r := t.repeats
 	if r == nil || len(r.lost) == 0 {
@@ -225,7 +234,8 @@ func (t *Translator) ProveRepeats(s Store) (out Outcome) {
 	return out
 }
 
-// repeatedAncestor returns a repeated block on the path that ends in a hash, below which that path has no lost one.
+// repeatedAncestor climbs from hash h towards the root, and returns the first repeated block that it finds. The path
+// between that block and h has no lost block.
 func (t *Translator) repeatedAncestor(h uint64) (last uint64, ok bool) {
 	r := t.repeats
 	for range maxRunsAbove {

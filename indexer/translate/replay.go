@@ -6,12 +6,18 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// heir is the replay state of a translator after Inherit. It exists until the replay passes the highest cursor.
+// After a failover, the partitions of a slot may have applied different numbers of batches. The engine replays from the
+// lowest position, and an heir must skip each batch for the partitions that have it already (rule T4). The predicates
+// in this file tell whether a partition, block or store "has" the current batch.
+
+// heir is the state of a translator between Inherit and the end of the replay, which is the first batch that no
+// partition has applied.
 type heir struct {
 	cursors map[indexer.PartitionID]uint64 // applied position of each inherited partition
 	last    uint64                         // the highest cursor
 }
 
+// cursor returns the applied position of a partition. One without a dump counts as having the highest.
 func (h *heir) cursor(p indexer.PartitionID) uint64 {
 	if c, ok := h.cursors[p]; ok {
 		return c
@@ -47,7 +53,8 @@ func (t *Translator) hashHasBatch(h uint64) bool {
 	return id != 0 && t.blockHasBatch(id)
 }
 
-// stateHasBatch is hashHasBatch for the counts of cache groups, which a partition can also have for an unmapped hash.
+// stateHasBatch is hashHasBatch for the counts of cache groups. A group can hold a hash that is no longer mapped, and
+// the partition with the records of those counts then decides.
 func (t *Translator) stateHasBatch(h uint64) bool {
 	if t.heir == nil || t.persisted == nil {
 		return t.hashHasBatch(h)
@@ -56,7 +63,8 @@ func (t *Translator) stateHasBatch(h uint64) bool {
 	return ok && t.hasBatch(t.parts.list[part].id) || t.hashHasBatch(h)
 }
 
-// storeIsApplied reports whether a store belongs to a partition that has already applied the current batch.
+// storeIsApplied reports whether a store belongs to a partition that has already applied the current batch. If the
+// parent is not mapped, the store's first mapped block shows the partition. ids has the block of each hash, or 0.
 func (t *Translator) storeIsApplied(s *Store, at place, ids []uint32) bool {
 	switch at.kind {
 	case atRoot:

@@ -6,6 +6,10 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
+// vLLM can announce the blocks that a request reuses. Such a full report looks like a root store, but no removal of its
+// own follows, so counting it as a further copy would keep the claim after the block is evicted. This file answers
+// whether the engine provably lacked one of the blocks, which rules out a report. ingest/reports.go decides.
+
 // losses returns a counter that grows whenever the translator discards a block that the engine may hold.
 func (t *Translator) losses() uint64 {
 	return t.stats.Uncredited + t.stats.OrphansLost + t.stats.Shed + t.stats.Rejected
@@ -19,8 +23,8 @@ func (t *Translator) MayBeReport(engines []uint64, missed bool) bool {
 	return t.mayBeReport(engines, missed || t.heir != nil)
 }
 
-// StoreMayBeReport is MayBeReport for a root store with its content, which names its partition. It can therefore
-// rule out a report during a replay too, unless that partition has already applied the batch.
+// StoreMayBeReport is MayBeReport for a root store with its content. The content shows the store's partition, so a
+// report can be ruled out even during the replay after a failover, unless that partition has already applied the batch.
 func (t *Translator) StoreMayBeReport(root Store, missed bool) bool {
 	if t.heir == nil || !root.namesPartition() {
 		return t.MayBeReport(root.Engines, missed)
@@ -35,7 +39,8 @@ func (t *Translator) StoreMayBeReport(root Store, missed bool) bool {
 	return t.mayBeReport(root.Engines, missed || applied)
 }
 
-// rootIsApplied reports whether the previous ingest node has applied a store that names its partition.
+// rootIsApplied reports whether the previous ingest node has already applied a root store. The store must satisfy
+// namesPartition.
 func (t *Translator) rootIsApplied(root Store) bool {
 	if t.heir == nil {
 		return false
@@ -45,11 +50,14 @@ func (t *Translator) rootIsApplied(root Store) bool {
 	return t.storeIsApplied(&root, at, nil)
 }
 
-// namesPartition reports whether a store has a first block of a chain, whose content selects the partition.
+// namesPartition reports whether a store begins at the root and has content. Its first block then selects the
+// partition.
 func (s *Store) namesPartition() bool {
 	return !s.HasParent && s.Content.Len() != 0 && len(s.Engines) > 0
 }
 
+// mayBeReport returns false if a block that a hit needs is provably absent from the device. Otherwise it marks the
+// hashes as uncounted. missed is true if the slot may lack stores, so that absence proves nothing.
 func (t *Translator) mayBeReport(engines []uint64, missed bool) bool {
 	_, pathOnly := t.Hybrid()
 	absent := func(h uint64) bool {
@@ -69,9 +77,9 @@ func (t *Translator) mayBeReport(engines []uint64, missed bool) bool {
 	return true
 }
 
-// Lacks reports whether a group provably lacks one of the hashes in the device tier. If a hit needs them all,
-// a root store that lists them is a recomputation and no report. No events of the stream may have been missed.
-// Only mapped hashes are evidence, because the counts of others may not survive a failover.
+// Lacks reports whether the cache group id provably lacks one of the hashes in the device tier. If a hit needs all
+// those hashes, a root store that lists them is a recomputation and not a report. The caller must have missed no events
+// of the stream. Only mapped hashes are evidence, because the counts of other hashes may not survive a failover.
 func (t *Translator) Lacks(id uint16, engines []uint64) bool {
 	g := t.hybrid.group(id)
 	if g < 0 || t.hybrid.pathOnly || t.losses() != t.lossesAtClear {

@@ -21,7 +21,7 @@ const (
 	burstChecks = 32
 )
 
-// expect makes the next fit leave space for a store of n blocks.
+// expect records the size of a store or removal, so that the next fit leaves space for a store of that size.
 func (m *blockMap) expect(n int) {
 	m.burst = max(m.burst, n)
 	if m.keep > 0 && n > m.burst/2 {
@@ -132,6 +132,8 @@ func (m *blockMap) rebuild(need int, load float64) {
 	m.retable(buckets, max(bits.Len64(ids), m.scratch.minIDBits))
 }
 
+// retable replaces the table by one with the given number of buckets and width of IDs, and enters all live blocks
+// again.
 func (m *blockMap) retable(buckets uint64, idBits int) {
 	if idBits > maxIDBits {
 		panic("translate: block ids exhausted") // unreachable, because MaxBlocks <= maxHeld

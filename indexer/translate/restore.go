@@ -22,7 +22,7 @@ func (t *Translator) Restore(c Chain, proved func(hash uint64) indexer.TierMask)
 	}
 	space := namespaceKey{c.Lora, c.Salt}
 	asked := make([]indexer.TierMask, 0, len(c.Engines))
-	provedAt := func(i int) indexer.TierMask { // it calls proved once for each block, in order
+	provedAt := func(i int) indexer.TierMask { // calls proved once for each block, in order
 		if i == len(asked) {
 			asked = append(asked, proved(c.Engines[i]))
 		}
@@ -64,8 +64,9 @@ func (t *Translator) Restore(c Chain, proved func(hash uint64) indexer.TierMask)
 	return out
 }
 
-// restoreBlocks maps block i, whose parent is mapped, and if possible those up to end. An owner needs several times
-// the memory for a chain that grows by single blocks.
+// restoreBlocks maps blocks [i, end) of a chain in one store, or only block i if that fails. The parent of block i must
+// be mapped. One store is preferred because an owner needs several times the memory for a chain that grows by single
+// blocks.
 func (t *Translator) restoreBlocks(c *Chain, i, end int, tier indexer.Tier, out *Outcome) {
 	at := place{kind: atRoot, ns: t.namespaces.hold(t.namespaces.internKey(namespaceKey{c.Lora, c.Salt}))}
 	defer t.namespaces.release(at.ns)

@@ -6,8 +6,10 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// BeginRetain begins to compare the slot with its engine's whole cache, whose remaining blocks the caller stores
-// afterwards. Like a clear, it forgets the orphans and all earlier losses. It returns the argument for Retain.
+// BeginRetain begins to compare the slot with the whole cache of its engine or pool, as a dump or a listing has
+// delivered it. Retain then drops the blocks that the cache lacks, and the caller stores the blocks that the slot
+// lacks. Like a clear, BeginRetain forgets the orphans and all earlier losses. It returns the argument left for the
+// first call of Retain.
 func (t *Translator) BeginRetain() (left int) {
 	t.mustBeOpen()
 	t.heir = nil
@@ -19,12 +21,12 @@ func (t *Translator) BeginRetain() (left int) {
 	return len(t.blocks.free)
 }
 
-// Retain visits about limit blocks, and drops each from the tiers that keep does not return. It drops loose blocks
-// without asking, unless Config.RetainLoose is set. It returns the argument for the next call, which is 0 at the end,
-// and the number of blocks visited.
+// Retain visits about limit blocks, and drops each from the tiers that keep does not return. A loose block is dropped
+// without asking keep, so that the caller stores it again with a known path, unless Config.RetainLoose is set. Retain
+// returns the argument left for the next call, which is 0 at the end, and the number of blocks visited.
 //
-// Blocks may be dropped between two calls, but not stored. The scan runs downward, as compact moves units, so
-// it misses none.
+// Blocks may be dropped between two calls, but not stored. The scan runs from the highest chunk down, and compact moves
+// units only to lower chunks, so the scan misses no block.
 func (t *Translator) Retain(left, limit int, keep func(engine uint64, held indexer.TierMask) indexer.TierMask) (_, visited int, out Outcome) {
 	t.mustBeOpen()
 	m := &t.blocks

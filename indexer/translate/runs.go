@@ -9,7 +9,7 @@ type runRecord struct {
 	wire      uint32 // the run's number in frames (indexer.Run)
 	part      uint16 // index in partTable
 	hasParent bool   // the run does not begin at the root
-	records   uint8  // the ledger records that the run still holds
+	records   uint8  // the persisted counts that the run still holds; 0 for a run of blocks
 	ns        uint32 // index in namespaceTable; in a free record, the next free record
 	extent    uint32 // length (17) | units in use (15); 0 = not live
 	parent    uint64 // engine hash of the block before the run
@@ -118,6 +118,7 @@ func (t *Translator) releaseUnit(run uint32, rec *runRecord) {
 	}
 }
 
+// recycle puts an empty run on the free list of its partition.
 func (r *runTable) recycle(parts *partTable, run uint32) {
 	rec := r.at(run)
 	p := &parts.list[rec.part]
@@ -144,6 +145,7 @@ func (r *runTable) endBatch(parts *partTable, seq uint64, wait bool) {
 // abandonBatch discards the runs that this batch emptied, so their numbers are never reused.
 func (r *runTable) abandonBatch() { r.retired = r.retired[:r.batch] }
 
+// acknowledge makes the runs reusable that the batches up to seq have emptied.
 func (r *runTable) acknowledge(parts *partTable, seq uint64) {
 	n := 0
 	for n < r.batch && r.retired[n].seq <= seq {

@@ -6,8 +6,9 @@ import (
 	"slices"
 )
 
-// A prefix that many conversations have shared is dropped last, because the engine never announces it again, and
-// some cannot be healed. Each round of dropping counts the runs that fork from a block, so stores cost nothing more.
+// A prefix that many conversations share, such as a system prompt, is shed last. The engine keeps that prefix cached
+// and never announces it again, and healing cannot always restore it. A shared prefix is recognized by the number of
+// runs that fork from its last block. Each round of shedding counts those forks, so stores pay nothing for them.
 
 const (
 	// minForks is the number of runs that make their parent the end of a shared prefix.
@@ -18,7 +19,8 @@ const (
 	sharedDivisor = 4
 )
 
-// sharedPrefixes updates t.shared with the forks of the runs, and returns its hashes, the most shared first.
+// sharedPrefixes counts the forks among the given runs, merges the counts into t.shared, and returns the last hash of
+// each shared prefix, the most shared first.
 func (t *Translator) sharedPrefixes(runs []uint32) []uint64 {
 	parents := make([]uint64, 0, len(runs))
 	for _, run := range runs {

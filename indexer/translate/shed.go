@@ -31,7 +31,8 @@ func (t *Translator) Shed(share float64, in func(indexer.PartitionID) bool) Outc
 	return out
 }
 
-// enforceMaxBlocks sheds the blocks above Config.MaxBlocks, and a few more, so that not every store scans the map.
+// enforceMaxBlocks sheds the blocks above Config.MaxBlocks. It sheds a further 1/1024 of the limit, because each round
+// scans the whole map and the next store should not need another.
 func (t *Translator) enforceMaxBlocks(out *Outcome) {
 	if over := t.blocks.len() - t.cfg.MaxBlocks; over > 0 {
 		t.shed(over+t.cfg.MaxBlocks>>10, nil, out)
@@ -63,7 +64,7 @@ func (t *Translator) Economize() Outcome {
 	return out
 }
 
-// selectParts returns in for each index of partTable, or nil if it selects all.
+// selectParts evaluates in for each partition of the slot, by index in partTable. It returns nil if all are selected.
 func (t *Translator) selectParts(in func(indexer.PartitionID) bool) (wanted []bool) {
 	for i := 0; in != nil && i < len(t.parts.list); i++ {
 		wanted = append(wanted, in(t.parts.list[i].id))
@@ -77,8 +78,9 @@ func (t *Translator) selectParts(in func(indexer.PartitionID) bool) (wanted []bo
 // segment is a range of a run's positions that were last used at the same time.
 type segment struct{ run, from, to uint32 }
 
-// byRecency divides the runs of the wanted partitions into segments: shared prefixes, and then the most recently
-// used first. Using a block uses all its ancestors, so every segment follows theirs, and the last ends in a leaf.
+// byRecency divides the runs of the wanted partitions into segments, in the order in which they are worth keeping:
+// shared prefixes first, and then the most recently used. Using a block also uses its ancestors, so every segment comes
+// after the segments of its ancestors. Dropping from the end of the list therefore always drops leaves.
 func (t *Translator) byRecency(wanted []bool) []segment {
 	runs := make([]uint32, 0, t.runs.live)
 	t.runs.each(func(run uint32, rec *runRecord) {
@@ -98,10 +100,11 @@ func (t *Translator) byRecency(wanted []bool) []segment {
 // dropOrder lists segments, of which the last is dropped first.
 type dropOrder struct {
 	segments []segment
-	listed   []uint32 // by run: the leading positions that segments has
+	listed   []uint32 // by run: the number of its leading positions that are in segments
 }
 
-// listShared begins an order with the shared prefixes of the wanted partitions, whose runs are given.
+// listShared begins a dropOrder with the shared prefixes of the wanted partitions, whose runs are given. It skips a
+// prefix that would take the shared ones above 1/sharedDivisor of the blocks.
 func (t *Translator) listShared(o *dropOrder, runs []uint32, wanted []bool) {
 	left := 0
 	for _, run := range runs {
@@ -126,7 +129,8 @@ func (t *Translator) listShared(o *dropOrder, runs []uint32, wanted []bool) {
 	}
 }
 
-// listPath appends and returns the unlisted part of the path that ends before position to of a run.
+// listPath appends the path that ends before position to of a run, from the top down, and returns the new segments. It
+// omits the leading part of the path that the order has already.
 func (t *Translator) listPath(o *dropOrder, run, to uint32) []segment {
 	first := len(o.segments)
 	for ; o.listed[run] < to; run, to = t.fork(run) {
@@ -163,7 +167,8 @@ func (t *Translator) fork(run uint32) (above, to uint32) {
 func (t *Translator) shed(n int, wanted []bool, out *Outcome) {
 	defer t.noteShed(t.stats.Held)
 	for order := t.byRecency(wanted); n > 0 && len(order) > 0; {
-		// Only a scan finds a run's units. One scan suffices unless they have fewer than three blocks each.
+		// A run does not list its units, so finding them takes a scan of the map. Choose enough segments for n blocks,
+		// assuming three blocks in each unit. If the units are emptier, the loop scans again.
 		first := len(order)
 		for expected := 0; expected < n && first > 0; {
 			first--

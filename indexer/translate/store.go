@@ -6,7 +6,9 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Store translates one store event.
+// Store translates one store event. It must be called within a batch. The blocks that are new to the slot are mapped
+// and added to the frame of their partition. A block that is mapped already only gains the event's tier, or counts as a
+// duplicate.
 func (t *Translator) Store(s Store) Outcome {
 	t.mustBeOpen()
 	var out Outcome
@@ -33,19 +35,23 @@ func (t *Translator) Store(s Store) Outcome {
 	return out
 }
 
-// storeBlocks translates a store with content. It tries the fast path first, and otherwise validates the whole
-// event.
+// storeBlocks translates a store that has the content of its blocks. The plain case is a store of new hashes, at the
+// root or below a mapped parent: startPlace finds the parent, and storeExtent maps the hashes and writes the frame
+// (both in maprun.go). Every other case goes to validate.go, which checks the whole event before it changes anything.
 func (t *Translator) storeBlocks(s *Store, out *Outcome) {
 	n := len(s.Engines)
+	// Make space first, because growing the table would move the buckets that locate computes for storeExtent. approach
+	// and locate also prefetch those buckets, so that the cache misses overlap with the search for the parent.
 	t.blocks.reserve(n)
 	t.blocks.reserveUnits(n/4 + 2)
 	t.blocks.approach(s.HasParent, s.Parent, n)
-	t.blocks.locate(s.Engines, t.scratch.probes(n)) // for storeExtent
+	t.blocks.locate(s.Engines, t.scratch.probes(n))
 	parent := uint32(0)
 	if s.HasParent {
 		parent = t.blocks.find(s.Parent)
 	}
 	at, why := t.startPlace(s, parent)
+	// startPlace may have added the namespace. Releasing this reference frees it again unless a run now uses it.
 	if at.kind == atRoot && at.ns != 0 {
 		t.namespaces.hold(at.ns)
 		defer t.namespaces.release(at.ns)
@@ -72,8 +78,9 @@ func (t *Translator) storeBlocks(s *Store, out *Outcome) {
 	t.storeValidated(s, at, why, out)
 }
 
-// fastPathAllowed reports whether the translator has no replay, loose blocks, tainted hashes or orphans to
-// consider.
+// fastPathAllowed reports whether a store of new hashes can be mapped without validating it first. That is not so
+// during the replay after a failover, or while the slot has loose blocks, tainted hashes or orphans, because the
+// event's hashes would have to be looked up among those too.
 func (t *Translator) fastPathAllowed() bool {
 	inherited := t.heir != nil || len(t.loose) > 0
 	return !inherited && len(t.taint) == 0 && t.orphans.len() == 0

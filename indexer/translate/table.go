@@ -94,6 +94,7 @@ func (m *blockMap) reset() {
 	*m = blockMap{mem: m.mem, scratch: m.scratch, mul: m.mul, annexed: m.annexed}
 }
 
+// hash returns the home bucket of an engine hash, and its tag in the position that it has in an entry.
 func (m *blockMap) hash(k uint64) (home uint64, tag uint32) {
 	hi, lo := bits.Mul64((k^k>>32)*m.mul, m.buckets)
 	return hi, uint32(lo>>32) & m.tagMask
@@ -233,8 +234,8 @@ func (m *blockMap) enter(keys []uint64, blocks []probe) bool {
 
 // enterLocated is enter for keys on which locate has been called since the last resize.
 //
-// The kernel inserts every key whose probe sequence has no entry with the same tag. It defers the others,
-// about one in a thousand, and search compares their full keys.
+// The kernel inserts every key whose probe sequence has no entry with the same tag. It defers the other keys, about one
+// in a thousand, to the loop here, which compares the full keys.
 func (m *blockMap) enterLocated(keys []uint64, blocks []probe) bool {
 	deferred := m.scratch.indexLists(len(keys))
 	left := m.enterBatch(keys, blocks, deferred)

@@ -28,9 +28,9 @@ type Translator struct {
 	taint     map[uint64]struct{}            // tainted hashes (rule N2)
 	copies    copyCounts                     // the engine's duplicate copies of blocks
 	persisted *persistedCounts               // nil without Config.PersistCounts
-	doubts    doubts
-	hybrid    *hybrid // nil for full-attention models
-	stats     Stats   // counters and Held; Stats computes the other gauges
+	doubts    doubts                         // tell an heir which hashes may have uncounted copies
+	hybrid    *hybrid                        // nil for full-attention models
+	stats     Stats                          // counters and Held; Stats computes the other gauges
 
 	runs       runTable       // run numbers and lengths
 	parts      partTable      // partitions and their open frames
@@ -42,9 +42,9 @@ type Translator struct {
 	loose map[uint64]struct{} // inherited hashes with an unknown path tag
 	keyed keyedRoots          // roots that were stored with a salt or LoRA name
 
-	shared        map[uint64]int    // the ends of shared prefixes, with the most forks that each has had
+	shared        map[uint64]int    // the last hashes of shared prefixes, with the most forks that each has had
 	adapterRoots  map[uint64]uint64 // by local hash: the first blocks of adapters, of which some are no longer mapped
-	repeats       *repeats          // nil while there are none
+	repeats       *repeats          // blocks that were stored twice without being counted; nil = none
 	lacking       lackingCounts
 	lossesAtClear uint64 // losses() when the device tier was last cleared
 }
@@ -83,8 +83,8 @@ func (t *Translator) Close() {
 	t.orphans.clear(indexer.AllTiers)
 }
 
-// Begin opens a batch. Changes that no engine batch caused also need one; see indexer.Sequence for their
-// sequence.
+// Begin opens a batch, which the caller closes with End. sequence is the applied position that the batch's frames will
+// carry. Changes that no engine batch caused also need a batch; see indexer.Sequence for their position.
 func (t *Translator) Begin(sequence uint64) {
 	if t.open {
 		panic("translate: Begin inside a batch")

@@ -27,7 +27,8 @@ type Config struct {
 	// TrustDevice lets device stores determine the position of a hash when lower-tier stores disagree.
 	// Otherwise any disagreement taints the hashes (rule N2).
 	TrustDevice bool
-	// RetainLoose makes Retain treat loose blocks like others. It is for a list of hashes, which cannot store them again.
+	// RetainLoose makes Retain treat loose blocks like other blocks. It is for a pool, whose list of hashes lacks the
+	// content that would be needed to store them again.
 	RetainLoose bool
 	// MaxOrphanBlocks limits the number of blocks that wait for an unknown parent. The default is 65,536.
 	MaxOrphanBlocks int
@@ -74,12 +75,12 @@ type Outcome struct {
 	Claimed     int   // mapped blocks that gained a tier
 	Trimmed     int   // stores of held blocks and removals of extra copies; no claim changed
 	Attached    int   // orphans that this event caused to be mapped
-	Orphaned    int   // blocks that entered the orphan pool or gained a tier there
+	Orphaned    int   // blocks that became orphans, or orphans that gained a tier
 	Forgotten   int   // removals of orphans
 	Dropped     int   // claims ended (one block in one tier)
 	Unknown     int   // removed hashes that the tier does not hold; unknown placeholder hashes
 	Uncredited  int   // blocks that were not indexed, for example because of a tainted hash
-	OrphansLost int   // orphans evicted from the full pool
+	OrphansLost int   // orphans evicted because of their limits
 	Settled     int   // replayed blocks that their partition has already applied (see Translator.Inherit)
 	Shed        int   // blocks dropped from all tiers to meet a memory limit
 	Uncertain   int   // ended claims of which an uncounted copy may remain; see Translator.NoteRepeat

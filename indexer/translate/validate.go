@@ -1,14 +1,21 @@
 package translate
 
-// storeValidated is the slow path of storeBlocks. at and why are the results of startPlace.
+// This file is the slow path of a store. It handles stores that repeat mapped hashes, lack their parent, come from a
+// lower tier, or arrive during the replay after a failover. Each is checked whole (contradiction.go) before apply
+// changes anything.
+
+// storeValidated checks a store against the map, and then applies or rejects it. at and why are the results of
+// startPlace.
 func (t *Translator) storeValidated(s *Store, at place, why string, out *Outcome) {
 	ids := t.lookupAll(s.Engines)
+	// After a failover, the store's partition may have this batch already.
 	mayBeApplied := t.heir != nil && (why == "" || t.isLoose(s.Parent))
 	if mayBeApplied && t.storeIsApplied(s, at, ids) {
 		t.replayAppliedStore(s, at, ids, out)
 		return
 	}
 	var dropped []looseBlock
+	// A loose block cannot be checked, so it is dropped and treated as new; see loose.go.
 	if len(t.loose) > 0 {
 		if at.id != 0 && t.isLoose(s.Parent) {
 			t.dropLoose(s.Parent, at.id)
@@ -23,6 +30,7 @@ func (t *Translator) storeValidated(s *Store, at place, why string, out *Outcome
 	if why == "" {
 		why = t.contradiction(s, at, ids)
 	}
+	// A lower tier may have put the hashes in the wrong place. The device then overrules it; see connector.go.
 	if t.cfg.TrustDevice && (why != "" || t.mayRelocate(s, at, ids)) {
 		dropped = append(dropped, t.yieldToDevice(s, ids)...)
 		if why != "" && t.yieldParent(s) {
@@ -39,9 +47,10 @@ func (t *Translator) storeValidated(s *Store, at place, why string, out *Outcome
 	t.apply(s, at, ids, dropped, out)
 }
 
-// storeLower translates a lower-tier store under Config.TrustDevice. Mapped hashes keep their position, and a
-// root store takes its namespace from the first of them. If the event still contradicts the map, it is treated
-// as a placeholder, which only claims the tier for known hashes.
+// storeLower translates a lower-tier store under Config.TrustDevice. Such a store may lack the salt or adapter that its
+// hashes cover (connector.go), so it never moves or taints a hash. Mapped hashes keep their position, and a root store
+// takes its namespace from the first of them. If the event still contradicts the map, it is treated as a placeholder,
+// which only adds the tier to the known hashes.
 func (t *Translator) storeLower(s *Store, at place, out *Outcome) {
 	ids := t.lookupAll(s.Engines)
 	known := false
@@ -72,7 +81,10 @@ func (t *Translator) storeLower(s *Store, at place, out *Outcome) {
 	}
 }
 
-// apply applies a store that has passed the check for contradictions. See restoreTiers for dropped.
+// apply applies a store that has passed the check for contradictions. It walks the event's blocks in order: a mapped
+// block gains the tier, and consecutive new blocks are mapped, or become orphans if their parent is unknown. All blocks
+// below a tainted hash are tainted too. ids has the block of each hash, or 0. dropped has the blocks that the caller
+// has unmapped so that this store can place them; see restoreTiers.
 func (t *Translator) apply(s *Store, at place, ids []uint32, dropped []looseBlock, out *Outcome) {
 	t.scratch.fresh = t.scratch.fresh[:0]
 	n := len(s.Engines)
@@ -114,7 +126,8 @@ func (t *Translator) apply(s *Store, at place, ids []uint32, dropped []looseBloc
 	t.enforceMaxBlocks(out)
 }
 
-// placeholder adds the store's tier to those of its hashes that are mapped or orphans. It ignores the content.
+// placeholder translates a store without usable content, such as an offload that names only hashes. It adds the store's
+// tier to the hashes that are mapped or orphans. Other hashes cannot be placed, and are counted as unknown.
 func (t *Translator) placeholder(s *Store, out *Outcome) {
 	for _, h := range s.Engines {
 		switch id := t.blocks.find(h); {
@@ -132,13 +145,12 @@ func (t *Translator) placeholder(s *Store, out *Outcome) {
 	}
 }
 
-// replayAppliedStore handles a store that its partition has already applied. It emits nothing, but recovers
-// orphans.
+// replayAppliedStore handles a store that its partition has already applied. It writes nothing to the frame, but
+// recovers the orphans, which no dump contains.
 //
-// A block of the store that is missing from the dump was either removed later or is still an orphan, so it is
-// put in the pool. If it was removed, the replay of that removal takes it out again. Otherwise it attaches
-// when its parent is mapped, which only a batch that is new to the partition can do. A store at the root has
-// no orphans.
+// A block of the store that the dump lacks was either removed later or is still an orphan, so it becomes an orphan
+// here. If it was removed, the replay of that removal takes it out again. Otherwise it attaches when its parent is
+// mapped, which only a batch that is new to the partition can do. A store at the root has no orphans.
 func (t *Translator) replayAppliedStore(s *Store, at place, ids []uint32, out *Outcome) {
 	out.Settled = len(ids)
 	if at.kind == atRoot || at.kind == atTainted {
