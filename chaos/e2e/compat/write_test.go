@@ -117,7 +117,7 @@ func (c *cluster) requireFormats() {
 		return all
 	}
 	for format := range uint64(2) {
-		// See translate's ledgerformat.go. The group's ID is its span, and its window counts its own blocks.
+		// See translate's persistedformat.go. The group's ID is its span, and its window counts its own blocks.
 		word := 1 | format<<12 | (format+1)<<16 | (2-format)<<32
 		record := engineHash(0, unmappedBlocks-1)*0x9e3779b97f4a7c15 ^ word
 		if !bytes.Contains(read("*/copies.snap"), binary.LittleEndian.AppendUint64(nil, record)) {
