@@ -1432,6 +1432,7 @@ components:
         listeners: {type: object, additionalProperties: {$ref: "#/components/schemas/Listener"}}
         draining: {type: boolean, description: Routers should send the worker no new requests. Its blocks and streams are kept.}
         drained_by: {type: array, items: {$ref: "#/components/schemas/Drainer"}}
+        metrics_id: {type: string, description: "Replaces an instance_id that names an address in the metrics of a caller without a token"}
         prefix_step:
           type: integer
           description: >-

@@ -119,6 +119,9 @@ func (c *workersCmd) printWorkers(a *app, ws []api.Worker, routed routedWorkers)
 			if l.Replay == "" && !w.IsPool() && !w.IsStandIn() { // a pool's reload takes the place of a replay
 				remarks = append(remarks, "no replay endpoint")
 			}
+			if w.MetricsID != "" {
+				remarks = append(remarks, w.MetricsID+" in public metrics")
+			}
 			fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%d\t%s\t%s\n", client.Printable(string(w.Instance)), rank, live.StreamState(l),
 				client.Printable(w.Model), client.Printable(w.Group), w.BlockSize, client.Printable(l.Endpoint), client.Printable(strings.Join(remarks, "; ")))
 		}

@@ -49,6 +49,8 @@ type Worker struct {
 	// PrefixStep bounds the tokens by which the scores and Prefixes of a prompt's beginning fall short of it, if the
 	// worker holds the prompt. It is 0 if they may show nothing. Only RoutingView has it, since version 1.2.
 	PrefixStep uint32 `json:"prefix_step,omitempty"`
+	// MetricsID replaces an Instance that names an address in the metrics of a caller without a token.
+	MetricsID string `json:"metrics_id,omitempty"`
 }
 
 // Registration holds the per-rank settings, as sent to /register and shown by /workers.

@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"net"
 	"net/http"
 	"net/netip"
 	"net/url"
@@ -33,6 +34,20 @@ func Remote(r *http.Request) string {
 	}
 	if !namesThisMachine(r.Host) {
 		return "the request's Host is not localhost, an IP address or this machine's name"
+	}
+	return ""
+}
+
+// Unprivileged returns why a request lacks the rights of this process's own user, or "" if it has them: it is local, and
+// comes from root or that user. Any other user of the machine could otherwise register an engine, and get prompts.
+func Unprivileged(r *http.Request) string {
+	if why := Remote(r); why != "" {
+		return why
+	}
+	local, _ := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
+	remote, _ := netip.ParseAddrPort(r.RemoteAddr) // no socket has an invalid address
+	if err := CheckPeerUser(local.AddrPort(), remote); err != nil {
+		return err.Error()
 	}
 	return ""
 }

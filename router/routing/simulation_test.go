@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/auth/authtest"
 	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/upstream"
 )
@@ -72,6 +73,7 @@ type simRequest struct {
 // simulation is a core with an index and engines in memory. It runs in a synctest bubble.
 type simulation struct {
 	*testing.T
+	own     net.Conn // a connection of the router's user; nil until it is needed
 	core    *Core
 	began   time.Time
 	mu      sync.Mutex // guards the engines and their ranks
@@ -289,8 +291,10 @@ func (s *simulation) get(path string) string {
 	defer cancel()
 	w := httptest.NewRecorder()
 	local := httptest.NewRequestWithContext(ctx, "GET", "http://localhost"+path, nil)
-	local.RemoteAddr = "127.0.0.1:1"
-	s.core.PrivateMonitoring().ServeHTTP(w, local)
+	if s.own == nil {
+		s.own = authtest.Own(s.T)
+	}
+	s.core.PrivateMonitoring().ServeHTTP(w, authtest.ArrivedOn(s.own, local))
 	return w.Body.String()
 }
 

@@ -63,7 +63,16 @@ func (a *Access) admitsWhenClosed(r *http.Request, who caller, d demand) bool {
 	case a.protects(d.role):
 		return false
 	}
-	return d.scrape || d.anonymous && a.AnonymousAPIs || auth.Remote(r) == ""
+	return d.scrape || d.anonymous && a.AnonymousAPIs || whyTokenIsNeeded(r, d.role) == ""
+}
+
+// whyTokenIsNeeded returns "" if a caller has a role by its origin: any local one may query, and only root and the
+// node's own user may do more.
+func whyTokenIsNeeded(r *http.Request, role auth.Role) string {
+	if role <= auth.Query {
+		return auth.Remote(r)
+	}
+	return auth.Unprivileged(r)
 }
 
 // admitsWhenOpen reports whether the token files alone meet a demand. Without a file for the role route, it is
@@ -113,7 +122,7 @@ func (a *Access) refusal(r *http.Request, who caller, d demand) *apiError {
 	case who.sentToken:
 		return &apiError{status: http.StatusUnauthorized, text: fmt.Sprintf("unknown bearer token, and %s; %s", needs, remedy)}
 	case !a.protects(d.role):
-		needs += ", because " + auth.Remote(r)
+		needs += ", because " + whyTokenIsNeeded(r, d.role)
 	}
 	text := fmt.Sprintf("%s; %s. Send it as `Authorization: Bearer TOKEN`, or with --token-file", needs, remedy)
 	return &apiError{status: http.StatusUnauthorized, text: text}
@@ -246,10 +255,22 @@ func (s *TokenSet) contains(d *tokenDigest) bool {
 }
 
 // DerivedTokens are the tokens that a list of keys yields. The zero value has none.
-type DerivedTokens struct{ byRole [auth.Admin + 1]TokenSet }
+type DerivedTokens struct {
+	byRole [auth.Admin + 1]TokenSet
+	first  atomic.Value // a string: the query token of the first key
+}
+
+// digestKey returns a secret that all nodes with the same first key have, also after a restart.
+func (d *DerivedTokens) digestKey() string {
+	key, _ := d.first.Load().(string)
+	return key
+}
 
 // Replace makes the tokens of these keys the only valid ones.
 func (d *DerivedTokens) Replace(keys [][]byte) {
+	if len(keys) > 0 {
+		d.first.Store(auth.Token(keys[0], auth.Query))
+	}
 	for role := auth.Query; role <= auth.Admin; role++ {
 		var tokens []string
 		for _, key := range keys {

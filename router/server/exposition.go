@@ -97,15 +97,15 @@ func appendLabel(b []byte, name, value string) []byte {
 	return append(append(append(append(b, name...), `="`...), value...), '"')
 }
 
-// ServeHTTP responds to a scrape. A collector that fails does not hide the others.
-func (m *nodeMetrics) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+// scrape responds to a scrape. A collector that fails does not hide the others.
+func (m *nodeMetrics) scrape(w http.ResponseWriter, r *http.Request, anonymous bool) {
 	families, _ := m.registry.Gather()
 	x := expositions.Get().(exposition)
 	for def, b := range x {
 		x[def] = b[:0]
 	}
 	defer expositions.Put(x)
-	m.collect(emitter{text: x})
+	m.collect(emitter{text: x, anonymous: anonymous})
 
 	w.Header().Set("Content-Type", string(expfmt.NewFormat(expfmt.TypeTextPlain)))
 	var out io.Writer = w
@@ -139,7 +139,10 @@ func acceptsGzip(header string) bool {
 }
 
 // emitter receives the samples of one scrape.
-type emitter struct{ text exposition }
+type emitter struct {
+	text      exposition
+	anonymous bool // the caller may not query, and so must learn no engine's address
+}
 
 // Gauge emits a gauge. labels are the values of those that d names.
 func (e emitter) Gauge(d *metricFamily, v float64, labels ...string) {

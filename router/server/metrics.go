@@ -155,7 +155,7 @@ func (m *nodeMetrics) Latency(paths ...string) api.Latency {
 // serveMetrics serves GET /metrics.
 func (c *call) serveMetrics() error {
 	c.code = http.StatusOK
-	c.router.metrics.ServeHTTP(c.w, c.r)
+	c.router.metrics.scrape(c.w, c.r, !c.mayQuery())
 	return nil
 }
 

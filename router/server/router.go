@@ -2,6 +2,7 @@ package server
 
 import (
 	"cmp"
+	cryptorand "crypto/rand"
 	"log/slog"
 	"math/rand/v2"
 	"net/http"
@@ -51,6 +52,7 @@ type Router struct {
 	matches      matchCounter
 	misses       *misses.Meter
 	process      uint64 // random; tells this node's matches from those of the others
+	ownDigestKey string // random; for metricsID on a node without a key
 }
 
 // route holds the handlers of one path; a nil handler means that the method is not allowed. It is immutable.
@@ -94,6 +96,7 @@ func New(cfg Config, cluster Cluster, logger *slog.Logger) *Router {
 	r.misses = misses.New(cluster, r.cacheFills, r.reports.ByModel)
 	r.access = accesslog.New(cfg.AccessLog)
 	r.metrics = newNodeMetrics(r.collect)
+	r.ownDigestKey = cryptorand.Text()
 	r.guard = &guard{access: cfg.Access, log: logger}
 	r.RegisterMetrics(metric.Collector(r.guard, &r.memory, gateMetrics{r.gate}, r.misses))
 	for _, p := range cfg.Peers {

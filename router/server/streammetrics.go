@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -49,6 +50,10 @@ func (r *Router) collectStreams(e emitter, self string) {
 	warned := map[string]float64{}
 	degraded := 0.0
 	for _, w := range survey.view.Workers() {
+		hiddenAs := ""
+		if e.anonymous {
+			hiddenAs = r.metricsID(w)
+		}
 		for _, rank := range w.Ranks {
 			states[streams.state(w.Name, rank.Rank)]++
 			s := streams.of(w.Name, rank.Rank)
@@ -60,7 +65,7 @@ func (r *Router) collectStreams(e emitter, self string) {
 				warned[x.kind]++
 			}
 			if !r.cfg.NoStreamMetrics && (s.IngestNode == "" || s.IngestNode == self) {
-				collectStream(e, w, rank, s)
+				collectStream(e, cmp.Or(hiddenAs, w.Name), w, rank, s)
 			}
 		}
 	}
@@ -73,8 +78,8 @@ func (r *Router) collectStreams(e emitter, self string) {
 	e.Gauge(descDegraded, degraded)
 }
 
-func collectStream(e emitter, w catalog.Worker, rank catalog.Rank, s *StreamStatus) {
-	id := []string{w.Name, rankKey(rank.Rank), w.Group.Key.Model, w.Group.Key.RoutingGroup}
+func collectStream(e emitter, instance string, w catalog.Worker, rank catalog.Rank, s *StreamStatus) {
+	id := []string{instance, rankKey(rank.Rank), w.Group.Key.Model, w.Group.Key.RoutingGroup}
 	id = slices.Grow(id, 1)
 	with := func(more string) []string { return append(id, more) } // valid until the next call
 	age := s.LastEvent

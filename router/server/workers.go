@@ -46,7 +46,7 @@ func (c *call) workers() error {
 		return err
 	}
 	filtered := params.Has("model_name") || params.Has("routing_group") || params.Has("instance_id")
-	if filtered || !c.seesSalts() {
+	if filtered || !c.mayQuery() {
 		return c.respondWorkers(c.router.describeWorkers(survey.view, survey.streams, params))
 	}
 	body, err := survey.listing()
@@ -56,14 +56,14 @@ func (c *call) workers() error {
 	return err
 }
 
-// seesSalts reports whether an admitted caller is more than a client of the anonymous APIs.
-func (c *call) seesSalts() bool {
+// mayQuery reports whether an admitted caller has the role query, unlike a scraper or a client of the anonymous APIs.
+func (c *call) mayQuery() bool {
 	a := &c.router.guard.access
 	return !a.Closure.IsClosed() || a.admitsWhenClosed(c.r, c.caller, demand{role: auth.Query})
 }
 
 func (c *call) respondWorkers(workers []api.Worker) error {
-	if !c.seesSalts() {
+	if !c.mayQuery() {
 		for _, w := range workers {
 			for rank, l := range w.Listeners {
 				l.Salt = ""
@@ -94,7 +94,7 @@ func wantsStreams(params url.Values) (bool, error) {
 func (r *Router) describeWorkers(view *catalog.View, streams rankStreams, params url.Values) []api.Worker {
 	workers := []api.Worker{}
 	for w := range selectedWorkers(view, params) {
-		workers = append(workers, r.describeWorker(w, streams))
+		workers = append(workers, r.listWorker(w, streams))
 	}
 	return workers
 }
@@ -112,9 +112,19 @@ func (r *Router) describeCatalog(view *catalog.View, streams rankStreams) []api.
 	workers := view.Workers()
 	out := make([]api.Worker, len(workers))
 	for i, w := range workers {
-		out[i] = r.describeWorker(w, streams)
+		out[i] = r.listWorker(w, streams)
 	}
 	return out
+}
+
+// listWorker adds to describeWorker what routers do not need. A node without a key serves only loopback, where
+// scrapers see the IDs themselves.
+func (r *Router) listWorker(w catalog.Worker, streams rankStreams) api.Worker {
+	worker := r.describeWorker(w, streams)
+	if r.cfg.Access.Derived != nil {
+		worker.MetricsID = r.metricsID(w)
+	}
+	return worker
 }
 
 func (r *Router) describeWorker(w catalog.Worker, streams rankStreams) api.Worker {

@@ -4,6 +4,8 @@ import (
 	"net/http/httptest"
 	"net/netip"
 	"testing"
+
+	"github.com/kvcluster/kvcluster/router/auth/authtest"
 )
 
 func TestWhoMayReadTheStream(t *testing.T) {
@@ -20,7 +22,6 @@ func TestWhoMayReadTheStream(t *testing.T) {
 		own, readers, from string
 		want               bool
 	}{
-		{"", "", "127.0.0.1:1", true},
 		{"a", "b", "192.0.2.7:1", true},
 		{"a", "a", sidecar, true},
 		{"a", "b", sidecar, false},
@@ -32,6 +33,18 @@ func TestWhoMayReadTheStream(t *testing.T) {
 		r.Header.Set(proofHeader, withToken(c.readers).proof())
 		if got := withToken(c.own).admits(r); got != c.want {
 			t.Errorf("%+v: admitted %v", c, got)
+		}
+	}
+}
+
+func TestOnlyTheRoutersOwnUserReadsTheStreamWithoutAToken(t *testing.T) {
+	r := httptest.NewRequest("GET", "http://localhost"+Path, nil)
+	if !newSet().admits(authtest.ArrivedOn(authtest.Own(t), r)) {
+		t.Error("the router's user is refused")
+	}
+	for caller, conn := range authtest.Foreign(t) {
+		if newSet().admits(authtest.ArrivedOn(conn, r)) {
+			t.Errorf("%s is admitted", caller)
 		}
 	}
 }

@@ -202,7 +202,7 @@ func (s *Set) Count() int {
 // ServeHTTP streams this replica's work until the connection ends.
 func (s *Set) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if !s.admits(r) {
-		http.Error(w, "this stream has the conversations' hashes, and is only for routers with this one's token or an address of its --load-peers", http.StatusForbidden)
+		http.Error(w, "this stream has the conversations' hashes, and is only for routers with this one's token, its user on this machine, or an address of its --load-peers", http.StatusForbidden)
 		return
 	}
 	sub := s.subscribe()
@@ -289,7 +289,7 @@ func (s *Set) proof() string {
 func (s *Set) admits(r *http.Request) bool {
 	proof := s.proof()
 	proved := proof != "" && subtle.ConstantTimeCompare([]byte(proof), []byte(r.Header.Get(proofHeader))) == 1
-	return proved || auth.Remote(r) == "" || s.isPeer(auth.Address(r))
+	return proved || auth.Unprivileged(r) == "" || s.isPeer(auth.Address(r))
 }
 
 // isPeer refuses loopback, because such a caller has already failed the rules for local ones.

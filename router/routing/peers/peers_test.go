@@ -15,6 +15,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/kvcluster/kvcluster/router/auth/authtest"
 	"github.com/kvcluster/kvcluster/router/routing/policy"
 )
 
@@ -84,9 +85,9 @@ func piped(t *testing.T, h http.Handler) http.RoundTripper {
 	client, server := net.Pipe()
 	l := &oneConnection{conns: make(chan net.Conn, 1)}
 	l.conns <- server
+	own := authtest.Own(t)
 	s := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		r.RemoteAddr = "127.0.0.1:2"
-		h.ServeHTTP(w, r)
+		h.ServeHTTP(w, authtest.ArrivedOn(own, r))
 	})}
 	go func() { _ = s.Serve(l) }()
 	t.Cleanup(func() { s.Close(); time.Sleep(time.Minute) })
