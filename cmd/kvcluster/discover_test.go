@@ -325,7 +325,7 @@ func TestDiscoverRegistersWhileTheIndexCannotDrain(t *testing.T) {
 	}))
 	t.Cleanup(old.Close)
 	kube.apply("ADDED", fakePod{namespace: "a", name: "e", uid: "1", ip: "127.0.0.11", unready: true})
-	awaitLog(t, kube.discover(t, old.URL, append(staticEngines, "--resync", "1h")...), "requires version 1.1")
+	awaitLog(t, kube.discover(t, old.URL, append(staticEngines, "--resync", "1h")...), "requires version 1.2")
 	kube.apply("ADDED", fakePod{namespace: "a", name: "e", uid: "2", ip: "127.0.0.12"})
 	awaitDrains(t, node, "k8s/a/e/1: k8s/a/e/2:")
 	upgraded.Store(true)

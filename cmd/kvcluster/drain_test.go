@@ -59,7 +59,7 @@ func TestDrain(t *testing.T) {
 	}
 	old := httptest.NewServer(http.NotFoundHandler())
 	defer old.Close()
-	if code, _, errs := kvcluster(t, "drain", "7", "-s", old.URL); code != exitFailed || !strings.Contains(errs, "requires version 1.1") {
+	if code, _, errs := kvcluster(t, "drain", "7", "-s", old.URL); code != exitFailed || !strings.Contains(errs, "requires version 1.2") {
 		t.Errorf("a node without the route: exit code %d: %s", code, errs)
 	}
 	for body, want := range map[string]int{`{}`: 422, `{"instance_id":7,"by":"me"}`: 400, `{"instance_id":8,"by":null}`: 200} {

@@ -92,16 +92,15 @@ func importRanks(interrupt context.Context, cl *client.Client, ranks, others []w
 		r := &outcomes[i]
 		byWorker[r.Instance] = append(byWorker[r.Instance], r)
 	}
-	supported := func(yield func([]*rankImport) bool) {
+	workers := func(yield func([]*rankImport) bool) {
 		for i := range outcomes {
 			own := byWorker[outcomes[i].Instance]
-			// Features are checked here, so that only one request waits for a node's status.
-			if own[0] == &outcomes[i] && (requireFeatures(ctx, cl, own) != nil || !yield(own)) {
+			if own[0] == &outcomes[i] && !yield(own) {
 				return
 			}
 		}
 	}
-	_ = workerfile.ChangeAll(supported, func(own []*rankImport) error { // the outcomes have all errors
+	_ = workerfile.ChangeAll(workers, func(own []*rankImport) error { // the outcomes have all errors
 		for _, r := range own {
 			if err := interrupt.Err(); err != nil {
 				return err
@@ -129,19 +128,6 @@ func compareRanks(ranks, others []workerfile.Entry) []rankImport {
 		outcomes[i] = rankImport{Entry: r, registered: registered, differs: registered && have != r}
 	}
 	return outcomes
-}
-
-func requireFeatures(ctx context.Context, cl *client.Client, ranks []*rankImport) error {
-	for _, r := range ranks {
-		if r.registered {
-			continue
-		}
-		if err := cl.RequireFeaturesOf(ctx, r.Registration.Registration); err != nil {
-			r.failure = err
-			return err
-		}
-	}
-	return nil
 }
 
 func (r *rankImport) apply(ctx context.Context, cl *client.Client) {

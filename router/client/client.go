@@ -18,7 +18,7 @@
 // Get, Post and Delete reach every other route.
 // NewWithOptions adds a bearer token and TLS settings.
 //
-// The nodes must run version 1.1 or later.
+// The nodes must run version 1.2 or later.
 package client
 
 import (

@@ -14,7 +14,7 @@ import (
 var ErrUnsupported = errors.New("not supported by the cluster")
 
 // oldestVersion is the oldest release of the nodes that the client supports.
-const oldestVersion = "1.1"
+const oldestVersion = "1.2"
 
 // missingRoute returns the error for status 404 from a route that every supported node has.
 func (c *Client) missingRoute(path string, kind error) error {
@@ -36,14 +36,7 @@ func (c *Client) RequireFeature(ctx context.Context, feature string) error {
 		return err
 	}
 	if !slices.Contains(status.Features, feature) {
-		since := oldestVersion
-		switch feature {
-		case api.FeaturePools:
-			feature = "a registration with pool, pool_url, pool_model or pool_parts"
-		case api.FeaturePoolStandbys, api.FeatureModelPath:
-			since = "1.2"
-		}
-		return fmt.Errorf("%s is %w: it requires version %s or later on all nodes; upgrade them or omit it", feature, ErrUnsupported, since)
+		return fmt.Errorf("%s is %w: it requires version %s or later on all nodes; upgrade them or omit it", feature, ErrUnsupported, oldestVersion)
 	}
 	c.features.Store(feature, true)
 	return nil

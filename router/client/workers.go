@@ -128,7 +128,6 @@ type Registration struct {
 // Register adds one rank. It is idempotent: created is false if an identical registration
 // exists. With api.FeatureModelPath, new values of ModelPath and of the fields of pools change it in place.
 // Any other different registration of the same rank is an *Error with status 409.
-// With a field that needs a feature, an older cluster gives ErrUnsupported and registers nothing.
 func (c *Client) Register(ctx context.Context, r Registration) (created bool, err error) {
 	return c.register(ctx, r, "")
 }
@@ -139,9 +138,6 @@ func (c *Client) RegisterPool(ctx context.Context, r Registration) (created bool
 }
 
 func (c *Client) register(ctx context.Context, r Registration, engineType string) (created bool, err error) {
-	if err := c.RequireFeaturesOf(ctx, r.Registration); err != nil {
-		return false, err
-	}
 	body := struct {
 		Registration
 		Type string `json:"type,omitempty"`

@@ -25,7 +25,6 @@ type addition struct {
 	server
 	role                   string
 	registered, hasStandIn bool
-	storesReason           bool   // the cluster stores the reason of a stand-in
 	storedReason           string // that of the present stand-in
 }
 
@@ -42,34 +41,9 @@ func (d *Discoverer) reconcile(ctx context.Context) error {
 }
 
 func (d *Discoverer) updateRegistrations(ctx context.Context, workers []api.Worker) error {
-	withReports := storesReports(ctx, d.index)
-	// Such a cluster would let a changed worker be unregistered, and then refuse its new settings.
-	if !withReports && errors.Is(d.index.RequireFeature(ctx, api.FeaturePools), client.ErrUnsupported) {
-		return errors.New("discovery requires version 1.1 or later on all nodes; upgrade them")
-	}
-	removals, additions := d.plan(workers, withReports)
+	removals, additions := d.plan(workers)
 	err := d.applyPlan(ctx, removals, additions)
-	if !withReports { // the cluster would drop a notice's reason
-		return err
-	}
 	return errors.Join(err, d.addNotices(ctx, workers))
-}
-
-// storesReports returns false for a cluster of release 1.1, which ignores the fields of api.Registration.WithReportOf.
-// A round after its upgrade adds them in place.
-func storesReports(ctx context.Context, index *client.Client) bool {
-	return !errors.Is(index.RequireFeature(ctx, api.FeatureModelPath), client.ErrUnsupported)
-}
-
-// wanted returns the ranks to register, with or without what their engine reports.
-func (s server) wanted(withReports bool) []client.Registration {
-	ranks := slices.Clone(s.ranks)
-	if !withReports {
-		for i := range ranks {
-			ranks[i].Registration = ranks[i].WithReportOf(api.Registration{})
-		}
-	}
-	return ranks
 }
 
 func (d *Discoverer) applyPlan(ctx context.Context, removals []removal, additions []addition) error {
@@ -157,7 +131,7 @@ func (d *Discoverer) register(ctx context.Context, r client.Registration, role s
 	return nil
 }
 
-func (d *Discoverer) plan(workers []api.Worker, withReports bool) (removals []removal, additions []addition) {
+func (d *Discoverer) plan(workers []api.Worker) (removals []removal, additions []addition) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	type group struct{ model, name string }
@@ -167,7 +141,7 @@ func (d *Discoverer) plan(workers []api.Worker, withReports bool) (removals []re
 			if w.IsStandIn() != standIns {
 				continue
 			}
-			if reason := d.obsoleteLocked(w, kept, withReports); reason != "" {
+			if reason := d.obsoleteLocked(w, kept); reason != "" {
 				removals = append(removals, removal{w, reason})
 			} else {
 				kept[w.Instance], blockSizes[group{w.Model, w.Group}] = w, w.BlockSize
@@ -178,7 +152,7 @@ func (d *Discoverer) plan(workers []api.Worker, withReports bool) (removals []re
 		for _, s := range d.engines[id].servers {
 			w, registered := kept[s.base.Instance]
 			standIn, hasStandIn := kept[s.base.Instance+standInSuffix]
-			s.ranks = missing(w, s.wanted(withReports))
+			s.ranks = missing(w, s.ranks)
 			g := group{s.base.Model, s.base.Group}
 			switch size := cmp.Or(blockSizes[g], s.base.BlockSize); {
 			case registered && len(s.ranks) == 0:
@@ -195,7 +169,6 @@ func (d *Discoverer) plan(workers []api.Worker, withReports bool) (removals []re
 				role:         d.engines[id].role,
 				registered:   registered,
 				hasStandIn:   hasStandIn,
-				storesReason: withReports,
 				storedReason: standIn.Listeners["0"].UnindexedReason,
 			})
 		}
@@ -204,7 +177,7 @@ func (d *Discoverer) plan(workers []api.Worker, withReports bool) (removals []re
 }
 
 // obsoleteLocked returns the reason to unregister a worker, or "" to keep it.
-func (d *Discoverer) obsoleteLocked(w api.Worker, kept map[api.ID]api.Worker, withReports bool) string {
+func (d *Discoverer) obsoleteLocked(w api.Worker, kept map[api.ID]api.Worker) string {
 	namespace, owned := d.namespaceOf(w.Instance)
 	if d.cfg.Namespaces[0] == AllNamespaces {
 		namespace = AllNamespaces
@@ -227,7 +200,7 @@ func (d *Discoverer) obsoleteLocked(w api.Worker, kept map[api.ID]api.Worker, wi
 		return "its pod has a new IP"
 	case w.IsStandIn():
 		return e.obsoleteStandIn(w, kept)
-	case e.servers != nil && !slices.ContainsFunc(e.servers, func(s server) bool { return s.keeps(w, withReports) }):
+	case e.servers != nil && !slices.ContainsFunc(e.servers, func(s server) bool { return s.keeps(w) }):
 		return "its settings changed"
 	case e.servers != nil && e.prefill() != (w.Role() == api.RolePrefill): // a decode label is not worth the worker's blocks
 		return "its role changed"
@@ -236,11 +209,11 @@ func (d *Discoverer) obsoleteLocked(w api.Worker, kept map[api.ID]api.Worker, wi
 }
 
 // keeps reports whether w is the server's worker. Events that seem unusable may be a failed request.
-func (s server) keeps(w api.Worker, withReports bool) bool {
+func (s server) keeps(w api.Worker) bool {
 	if s.unindexable != "" {
 		return w.Instance == s.base.Instance && w.Model == s.base.Model && w.Group == s.base.Group
 	}
-	return matches(w, s.wanted(withReports))
+	return matches(w, s.ranks)
 }
 
 func registeredAt(w api.Worker, ip string) bool {

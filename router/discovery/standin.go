@@ -44,10 +44,8 @@ func (e *engine) obsoleteStandIn(w api.Worker, kept map[api.ID]api.Worker) strin
 // addStandIn registers the stand-in of a, or changes its reason in place. It does nothing if a cannot be served.
 func (d *Discoverer) addStandIn(ctx context.Context, a addition, why string) error {
 	standIn := standInFor(a.base)
-	if a.storesReason {
-		standIn.UnindexedReason = storedReason(why)
-	}
-	upToDate := a.hasStandIn && (!a.storesReason || standIn.UnindexedReason == a.storedReason)
+	standIn.UnindexedReason = storedReason(why)
+	upToDate := a.hasStandIn && standIn.UnindexedReason == a.storedReason
 	if upToDate || a.base.ServingURL == "" {
 		return nil
 	}

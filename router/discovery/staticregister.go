@@ -153,7 +153,6 @@ func (s *Static) reconcile(ctx context.Context, list *client.WorkerList, reports
 	for _, w := range list.Workers {
 		byID[w.Instance], byURL[firstRank(w).ServingURL] = w, w
 	}
-	withReports := storesReports(ctx, s.index)
 	for i, e := range s.engines {
 		r := reports[i]
 		if r == nil || r.down {
@@ -167,7 +166,6 @@ func (s *Static) reconcile(ctx context.Context, list *client.WorkerList, reports
 		}
 		e.remember(w)
 		ranks, noEvents := s.wanted(e, r, w)
-		ranks = server{ranks: ranks}.wanted(withReports)
 		switch {
 		case own && matches(w, ranks) && len(missing(w, ranks)) == 0 && !e.drained:
 			e.applied, e.refusal = r, ""

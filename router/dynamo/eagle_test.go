@@ -17,16 +17,15 @@ import (
 
 // oneRankIndex is an index that holds one registration.
 type oneRankIndex struct {
-	mu       sync.Mutex
-	features []string
-	workers  []api.Worker
-	changes  []string
+	mu      sync.Mutex
+	workers []api.Worker
+	changes []string
 }
 
 func (x *oneRankIndex) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	var response any = map[string]any{"features": x.features}
+	var response any = struct{}{}
 	switch {
 	case r.URL.Path == "/workers":
 		response = x.workers
@@ -40,8 +39,8 @@ func (x *oneRankIndex) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_ = json.NewEncoder(w).Encode(response)
 }
 
-func TestEagleWorkerGetsItsDoubtInPlaceAfterAnUpgrade(t *testing.T) {
-	index := &oneRankIndex{features: []string{api.FeatureDynamo}, workers: []api.Worker{}}
+func TestEagleWorkerGetsItsDoubtInPlace(t *testing.T) {
+	index := &oneRankIndex{workers: []api.Worker{}}
 	server := httptest.NewServer(index)
 	defer server.Close()
 	control, err := client.NewWithOptions(server.URL, client.Options{Timeout: time.Minute})
@@ -69,9 +68,9 @@ func TestEagleWorkerGetsItsDoubtInPlaceAfterAnUpgrade(t *testing.T) {
 		}
 	}
 
-	wantChanges("/register false")
-	index.mu.Lock()
-	index.features = append(index.features, api.FeatureModelPath)
-	index.mu.Unlock()
-	wantChanges("/register false", "/register true")
+	// An earlier release has stored the rank without the field.
+	stored := api.Listener{Registration: rank.Registration}
+	stored.UntrackedGroups = false
+	index.workers = []api.Worker{{Instance: "1", Model: "m", Group: "ns/a", BlockSize: 16, Listeners: map[string]api.Listener{"0": stored}}}
+	wantChanges("/register true")
 }

@@ -46,8 +46,6 @@ type registrar struct {
 	noticed   map[uint64]time.Time   // when each other registered publisher was first found
 	relisted  time.Time              // when a list was last requested
 	measured  time.Time              // when the loads were last measured
-	// takesDoubts is set once a worker needs untracked_groups, and all nodes know that field.
-	takesDoubts bool
 }
 
 // registered is a rank as the nodes list it.
@@ -146,13 +144,6 @@ func (f *fleet) arrivalsSince(old *fleet) (arrivals rankSet, only bool) {
 
 // reconcile reports whether a difference was found, which the next round must confirm as gone.
 func (r *registrar) reconcile(ctx context.Context, fleet *fleet, listed time.Time) (pending bool, err error) {
-	if err := r.cfg.Control.RequireFeature(ctx, api.FeatureDynamo); err != nil {
-		return true, err
-	}
-	if !r.takesDoubts && fleet.inexact != "" && r.cfg.Control.RequireFeature(ctx, api.FeatureModelPath) == nil {
-		r.takesDoubts = true
-		r.list = nil // nodes of release 1.1 have dropped the field
-	}
 	if err := r.refresh(ctx); err != nil {
 		return true, err
 	}
@@ -163,7 +154,7 @@ func (r *registrar) reconcile(ctx context.Context, fleet *fleet, listed time.Tim
 	changed, missing := rankSet{}, rankSet{}
 	for key, rank := range fleet.allRanks {
 		have, taken := r.have[key]
-		lacksDoubt := r.takesDoubts && rank.UntrackedGroups && !have.UntrackedGroups // registering adds it in place
+		lacksDoubt := rank.UntrackedGroups && !have.UntrackedGroups // registering adds it in place
 		switch _, freed := outdated[key]; {
 		case !taken:
 			missing[key] = rank
@@ -306,7 +297,6 @@ func (r *registrar) outdated(fleet *fleet, listed time.Time) rankSet {
 }
 
 func (r *registrar) registerRank(ctx context.Context, rank client.Registration) error {
-	rank.UntrackedGroups = rank.UntrackedGroups && r.takesDoubts
 	if err := r.cfg.Control.Post(ctx, "/register", rank, nil); err != nil {
 		return fmt.Errorf("worker %s rank %d: %w", rank.Instance, rank.Rank, err)
 	}

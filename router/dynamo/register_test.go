@@ -31,8 +31,6 @@ func TestRestartedRankKeepsItsPlaceInAFullCluster(t *testing.T) {
 	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var response any = struct{}{}
 		switch r.URL.Path {
-		case "/status":
-			response = api.Status{Features: []string{api.FeatureDynamo}}
 		case "/workers":
 			listeners := map[string]api.Listener{"0": {Registration: old.Registration}}
 			response = []api.Worker{{Instance: old.Instance, Model: old.Model, Group: old.Group, BlockSize: old.BlockSize, Listeners: listeners}}

@@ -157,7 +157,7 @@ func TestFailingReportsLogOnceAndLeaveRoutingAlone(t *testing.T) {
 		status, maxReports int
 		line               string
 	}{
-		{http.StatusNotFound, 15, "requires version 1.1"},
+		{http.StatusNotFound, 15, "requires version 1.2"},
 		{http.StatusForbidden, 15, "token with the report role"},
 		{http.StatusServiceUnavailable, 301, "cannot report"},
 		{0, 301, "cannot report"},

@@ -75,23 +75,13 @@ func (t *traffic) openDynamoWorker(w check.Worker) (err error) {
 	return err
 }
 
-// readsDynamo reports whether a node's release can read Dynamo's workers. An older one may be run for comparison.
-func (t *traffic) readsDynamo(ctx context.Context, node trafficNode) bool {
-	c, err := client.NewWithOptions(node.URL, client.Options{Timeout: clientTimeout, TLS: t.cfg.TLS, Token: func() string { return t.cfg.Token }})
-	if err != nil {
-		return false
-	}
-	defer c.Close()
-	return !errors.Is(c.RequireFeature(ctx, api.FeatureDynamo), client.ErrUnsupported)
-}
-
-func (t *traffic) openEngines(withDynamo bool) (err error) {
+func (t *traffic) openEngines() (err error) {
 	for i, e := range fleet {
 		w := check.Worker{
 			Name: strconv.Itoa(i + 1), Format: string(e.format), Capacity: capacity, Buffer: e.buffer,
 			Duplicates: e.format == mockengine.VLLMMap || e.format == mockengine.VLLMArray,
 		}
-		if i == converted && withDynamo {
+		if i == converted {
 			if err := t.openDynamoWorker(w); err != nil {
 				return err
 			}

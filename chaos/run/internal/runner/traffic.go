@@ -90,7 +90,7 @@ func startTraffic(ctx context.Context, cfg trafficConfig, nodes []trafficNode) (
 func (t *traffic) start(nodes []trafficNode) error {
 	ctx, cancel := context.WithTimeout(t.ctx, startTimeout)
 	defer cancel()
-	if err := t.openEngines(len(nodes) > 0 && t.readsDynamo(ctx, nodes[0])); err != nil {
+	if err := t.openEngines(); err != nil {
 		return err
 	}
 	t.truth = check.NewTruth(t.h)

@@ -18,7 +18,7 @@ func engines(t *testing.T) *traffic {
 		t.Fatal(err)
 	}
 	tr := &traffic{began: time.Now(), cancel: func() {}, network: network, prompts: newPrompts(), h: &check.History{}}
-	if err := tr.openEngines(true); err != nil {
+	if err := tr.openEngines(); err != nil {
 		t.Fatal(err)
 	}
 	return tr
