@@ -56,8 +56,9 @@ func (sl *slot) followConnection() {
 	if sl.inspection.connection == s.n.Connects {
 		return
 	}
+	server := s.loop.engineServer(sl.Reg.ServingURL, s.spec.Endpoint)
 	// The subscription must be in effect first, or a prompt could fall between the response and the first batch.
-	sl.inspection = inspection{connection: s.n.Connects, server: sl.ownServer(), retryAt: s.lastConn.Add(s.loop.cfg.Tick)}
+	sl.inspection = inspection{connection: s.n.Connects, server: server, retryAt: s.lastConn.Add(s.loop.cfg.Tick)}
 	sl.Facts = ingest.EngineFacts{}
 }
 
@@ -88,17 +89,17 @@ func (sl *slot) onInspection(facts EngineFacts, err error) {
 	s.markDirty()
 }
 
-// ownServer returns the engine's HTTP server, or nil. One on another host than the publisher may be a gateway, which
-// speaks for other engines too.
-func (sl *slot) ownServer() *url.URL {
-	if sl.Reg.ServingURL == "" || sl.src.loop.cfg.Inspector == nil {
+// engineServer returns the HTTP server to ask about an engine, or nil. A server on another host than the engine's event
+// endpoint is not asked, because it may be a gateway that responds for other engines too.
+func (l *loop) engineServer(servingURL, endpoint string) *url.URL {
+	if servingURL == "" || l.cfg.Inspector == nil {
 		return nil
 	}
-	server, err := url.Parse(sl.Reg.ServingURL)
+	server, err := url.Parse(servingURL)
 	if err != nil {
 		return nil
 	}
-	publisher, err := url.Parse(sl.src.spec.Endpoint)
+	publisher, err := url.Parse(endpoint)
 	if err != nil || publisher.Hostname() != server.Hostname() {
 		return nil
 	}

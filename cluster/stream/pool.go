@@ -37,7 +37,8 @@ type poolState struct {
 	scheduled  bool                 // workOnPool will run
 	watching   bool                 // the timer of watchRecentBlocks is set
 	withheld   bool                 // the status has an earlier batch than the acknowledged one
-	reload     *reload              // nil without an address to try
+	ranks      rankPoll
+	reload     *reload // nil without an address to try
 }
 
 func (m *Manager) poolLimit() int64 {
@@ -49,7 +50,7 @@ func (m *Manager) poolLimit() int64 {
 
 // openPool makes the slot a pool's.
 func (sl *slot) openPool() {
-	sl.pool = &poolState{inv: pool.NewInventory(&sl.src.loop.m.pools)}
+	sl.pool = &poolState{inv: pool.NewInventory(&sl.src.loop.m.pools), ranks: rankPoll{loop: sl.src.loop}}
 	sl.followMasters()
 	sl.followFleet()
 	sl.restartPool()
@@ -84,6 +85,7 @@ func (sl *slot) followFleet() {
 		return
 	}
 	p.view = view
+	p.ranks.follow(view, sl.Reg.Registration)
 	lacked := p.inv.Lacks()
 	p.inv.Follow(fleetOf(view, sl.Reg.Registration))
 	if p.reload != nil && p.inv.Lacks() && !lacked {
@@ -258,6 +260,8 @@ func (sl *slot) tickPool(now time.Time) {
 	p := sl.pool
 	sl.followMasters()
 	sl.followFleet()
+	p.ranks.tick(now)
+	p.inv.SetRanks(p.ranks.fewest())
 	p.inv.Tick(now)
 	if p.inv.Disputed() {
 		sl.heal.WantSurvey()
@@ -289,6 +293,9 @@ func (sl *slot) reviewPoolDoubts(now time.Time) {
 		doubts |= catalog.DoubtPoolUnresolved
 	} else if !sl.awaitsList() { // the inventory keeps the dropped blocks, and all are claimed again
 		sl.Doubts.Set(catalog.DoubtMemoryLimit, false)
+	}
+	if p.inv.Families()&pool.SGLang != 0 && p.ranks.awaitsFirstResponse() {
+		doubts |= catalog.DoubtPoolAmbiguous
 	}
 	if r == nil || r.unwatched() {
 		doubts |= catalog.DoubtPoolUnlisted

@@ -375,7 +375,8 @@ func TestPoolIsInDoubtAfterARankHasVanished(t *testing.T) {
 		w.wantPooled("stored", "abcd", 4)
 		w.wantSettled("stored", 0)
 		w.master.Unmount("second")
-		w.wantSettled("vanished", catalog.DoubtPoolAmbiguous)
+		w.wantSettled("vanished", catalog.DoubtPoolAmbiguous|catalog.DoubtPoolKeys)
+		w.wantPooled("vanished", "abcd", 0)
 		w.put(writer, "abcd")
 		w.wantSettled("stored again", 0)
 		w.wantPooled("stored again", "abcd", 4)
@@ -532,6 +533,19 @@ type poolPresent struct {
 	objects      map[string]bool
 }
 
+// lacksRank reports whether a running engine has stored objects of its second rank, and none of them is left.
+func (p *poolPresent) lacksRank() bool {
+	for _, d := range p.engines {
+		left := slices.ContainsFunc(historyPrompts, func(path string) bool {
+			return slices.ContainsFunc(d.writer.Blocks(tokens(path)), func(keys []string) bool { return p.objects[keys[len(keys)-1]] })
+		})
+		if d.writer.Ranks == 2 && len(d.held) > 0 && !left {
+			return true
+		}
+	}
+	return false
+}
+
 func (d *deployment) publish(e *mockEngine, path string) {
 	ev := deviceStore(path)
 	if d.writer.SGLang {
@@ -659,7 +673,8 @@ func TestPoolScoresDependOnlyOnThePresent(t *testing.T) {
 		runPool(t, func(w *poolWorld) {
 			w.restore(present)
 			want, wantDoubts := w.settledScores(present)
-			if lacksTenant && doubts&catalog.DoubtPoolKeys != 0 { // no list has the skipped objects, so scores may be lower
+			// Scores may be lower if no list has the skipped objects, or if the fresh node cannot know of a rank.
+			if (lacksTenant || present.lacksRank()) && doubts&catalog.DoubtPoolKeys != 0 {
 				for i := range want {
 					want[i] = min(got[i], want[i])
 				}

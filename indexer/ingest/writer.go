@@ -54,6 +54,8 @@ type EngineFacts struct {
 	// UntrackedGroups and Capacity are as in catalog.Registration.
 	UntrackedGroups bool
 	Capacity        uint32
+	// TensorRanks and Stages say among how many processes an SGLang divides each block; see pool.Ranks. 0 = unknown.
+	TensorRanks, Stages uint16
 }
 
 // Incarnation is the part of a SlotWriter that is replaced when it begins or inherits an incarnation.

@@ -2,8 +2,8 @@ package pool
 
 import "slices"
 
-// The choice is a function of the catalog, the objects that exist, and samples of the blocks that the engines hold.
-// It is made for each kind of key, because vLLM and SGLang can both serve a model:
+// The choice is a function of the catalog, the objects that exist, the ranks of the engines that run (ranks.go), and
+// samples of the blocks that those hold. It is made for each kind of key, because vLLM and SGLang can both serve a model:
 //
 //  1. The candidates are the fitting layouts of the default tenant, or else of the only tenant that has any.
 //  2. Those that have most of the engines' blocks lead.
@@ -45,6 +45,7 @@ func (inv *Inventory) Follow(f Fleet) {
 		l.fit = f.fitOf(l.name)
 	}
 	clear(inv.stems)
+	inv.forgetDepartedWriters()
 	inv.samples = slices.DeleteFunc(inv.samples, func(s sample) bool { return !slices.Contains(f.Engines, s.engine) })
 	inv.undecided = true
 }
@@ -218,9 +219,14 @@ func (inv *Inventory) required(l *layout) []*part {
 		return nil
 	case registered > 0:
 		parts = parts[:registered]
+	case inv.lacksRank(l):
+		return nil
 	case slices.ContainsFunc(parts, func(p *part) bool { return p.count() != parts[0].count() }):
 		inv.choice.contested = true
-		parts = inv.commonestShape(parts)
+		if shape := inv.commonestShape(parts); !inv.ranks.describes(l) || inv.ranks.haveObjects(shape) {
+			parts = shape
+		}
+		inv.forgetUnneeded(l, parts)
 	}
 	if impliesMore(parts) || registered == 0 && len(parts) == 1 && parts[0].split {
 		return nil

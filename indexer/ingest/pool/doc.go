@@ -7,6 +7,7 @@
 //	names.go      which names fit this model
 //	layouts.go    the names that exist, and which of their objects are tracked
 //	parts.go      which parts belong together
+//	ranks.go      the ranks that an engine has, even while the pool lacks their objects
 //	choice.go     the rule that says which layout and parts count
 //	table.go      a row of bits for each hash
 //	inventory.go  the master's events

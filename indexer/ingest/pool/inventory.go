@@ -19,6 +19,7 @@ type Inventory struct {
 	Unlisted bool
 
 	fleet   Fleet
+	ranks   Ranks    // see SetRanks
 	samples []sample // oldest first
 	table   *table
 	digests *table // of the blocks with unlisted objects; it has the same seed
@@ -165,6 +166,9 @@ func (inv *Inventory) track(o Object, tier indexer.Tier) (Change, bool) {
 		p.of.vanished = max(0, p.of.vanished-1)
 	}
 	p.add(r, tier)
+	if !inv.listing.open() { // a list also has the objects of former engines
+		inv.remember(p)
+	}
 	if p.of.unlisted() {
 		inv.keepKey(p, o)
 		p.setSuspect(r, false)

@@ -165,18 +165,19 @@ func (inv *Inventory) admit(s *parsedStem) *part {
 	return s.part
 }
 
-// forgetEmpty drops the parts and layouts without objects. No listing may be open, because it has bits of theirs.
+// forgetEmpty drops the parts and layouts without objects, except remembered ones. No listing may be open, because
+// it has bits of theirs.
 func (inv *Inventory) forgetEmpty() {
 	before := len(inv.parts) + len(inv.layouts)
 	inv.parts = slices.DeleteFunc(inv.parts, func(p *part) bool {
-		if p.count() > 0 {
+		if p.count() > 0 || p.remembered && p.of.fit == fitting {
 			return false
 		}
 		inv.columns.release(p)
-		p.of.parts = p.of.existing()
+		p.of.parts = filter(p.of.parts, func(other *part) bool { return other != p })
 		return true
 	})
-	inv.layouts = slices.DeleteFunc(inv.layouts, func(l *layout) bool { return l.objects() == 0 })
+	inv.layouts = slices.DeleteFunc(inv.layouts, func(l *layout) bool { return l.objects() == 0 && len(l.parts) == 0 })
 	if len(inv.parts)+len(inv.layouts) < before {
 		clear(inv.stems)
 		inv.undecided = true

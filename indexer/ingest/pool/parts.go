@@ -20,6 +20,11 @@ type part struct {
 	columns   [indexer.NumTiers]int // each says that the tier has the object
 	objects   [indexer.NumTiers]int // rows with that bit
 
+	// remembered means that the engines need the part even while it has no object; see ranks.go. writers has the
+	// incarnations of the engines that ran when it was stored.
+	remembered bool
+	writers    []uint64
+
 	// Only an unlisted part has these.
 	suspect                   int    // the column that says that the object is hidden, or may have left with a client
 	suspects                  int    // rows with that bit

@@ -18,6 +18,28 @@ type Facts struct {
 	// UntrackedGroups and Capacity are as in api.Registration.
 	UntrackedGroups bool
 	Capacity        uint32
+	// TensorRanks share the attention heads of one data-parallel rank, and Stages its layers. Each stores its own part
+	// of a block in a pool. Both are 0 unless the engine states them, which vLLM does not.
+	TensorRanks, Stages uint16
+}
+
+// sglangParallelism is what SGLang's /server_info says about its processes.
+type sglangParallelism struct {
+	Tensor           uint16 `json:"tp_size"`
+	Stages           uint16 `json:"pp_size"`
+	AttentionData    uint16 `json:"attn_dp_size"`
+	AttentionContext uint16 `json:"attn_cp_size"`
+	DataAttention    bool   `json:"enable_dp_attention"` // older releases set this, and dp_size, in place of attn_dp_size
+}
+
+// attentionRanks returns the tensor ranks that share one cache. Ordinary data parallelism repeats all tp_size ranks,
+// whereas the data and context parallelism of attention divide them into groups.
+func (p sglangParallelism) attentionRanks(dataRanks uint32) uint16 {
+	groups := uint32(max(p.AttentionData, 1))
+	if p.DataAttention {
+		groups = max(groups, dataRanks)
+	}
+	return uint16(uint32(p.Tensor) / groups / uint32(max(p.AttentionContext, 1)))
 }
 
 // usageMetrics show every use of a vLLM. A prompt queries the cache only unless it asks for logprobs, and its tokens
@@ -41,11 +63,16 @@ func (e Engine) Inspect(ctx context.Context, rank uint32) (Facts, error) {
 	var info struct {
 		sglangArguments
 		sglangCache
+		sglangParallelism
 	}
 	if err := e.call(ctx, "/server_info", nil, &info); passing(err) {
 		return Facts{}, err
 	}
-	return Facts{UntrackedGroups: info.hybrid(), Capacity: info.capacity(info.PageSize)}, nil
+	facts := Facts{UntrackedGroups: info.hybrid(), Capacity: info.capacity(info.PageSize)}
+	if facts.TensorRanks = info.attentionRanks(info.Ranks); facts.TensorRanks > 0 {
+		facts.Stages = max(info.Stages, 1)
+	}
+	return facts, nil
 }
 
 // covers reports whether the metrics include a rank. With external or hybrid load balancing, each of vLLM's servers

@@ -35,8 +35,13 @@ vllm:cache_config_info{block_size="16",engine="0",num_gpu_blocks="90"} 1.0
 		"no counters": {"/metrics", `vllm:cache_config_info{block_size="16"} 1`, 404, Facts{}, false},
 		"SGLang's hybrid": {"/server_info", `{"uses_mamba_radix_cache":true,"max_total_num_tokens":1600,"page_size":16}`, 404,
 			Facts{UntrackedGroups: true, Capacity: 100}, false},
-		"an API key": {"", "", 401, Facts{}, false},
-		"loading":    {"", "", 503, Facts{}, true},
+		"SGLang's ranks":       {"/server_info", `{"tp_size":4,"pp_size":2,"dp_size":1}`, 404, Facts{TensorRanks: 4, Stages: 2}, false},
+		"SGLang's replicas":    {"/server_info", `{"tp_size":4,"dp_size":2,"enable_dp_attention":false}`, 404, Facts{TensorRanks: 4, Stages: 1}, false},
+		"attention by data":    {"/server_info", `{"tp_size":8,"dp_size":1,"attn_dp_size":4}`, 404, Facts{TensorRanks: 2, Stages: 1}, false},
+		"its older spelling":   {"/server_info", `{"tp_size":8,"dp_size":4,"enable_dp_attention":true}`, 404, Facts{TensorRanks: 2, Stages: 1}, false},
+		"attention by context": {"/server_info", `{"tp_size":8,"attn_dp_size":2,"attn_cp_size":2}`, 404, Facts{TensorRanks: 2, Stages: 1}, false},
+		"an API key":           {"", "", 401, Facts{}, false},
+		"loading":              {"", "", 503, Facts{}, true},
 	} {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path != c.path {
