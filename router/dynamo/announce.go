@@ -90,7 +90,7 @@ func (a *announcer) situation(fleet *fleet, group string) situation {
 // observe updates the state of each group.
 func (a *announcer) observe(fleet *fleet, now time.Time) {
 	for group := range fleet.groups {
-		a.groups[group] = cmp.Or(a.groups[group], &groupState{reach: registry.Unconfirmed, evictions: map[process]*registry.Record{}})
+		a.groups[group] = cmp.Or(a.groups[group], &groupState{reach: registry.Unconfirmed, recordFacts: recordFacts{evictions: map[process]*registry.Record{}}})
 		a.groups[group].seen = now
 	}
 	for group, s := range a.groups {

@@ -18,34 +18,60 @@ const (
 	retryEvery = 15 * time.Minute
 )
 
-// groupState is this query server's part in one routing group.
+// groupState is this query server's part in one routing group. Its phases are the fields state and reach. The embedded
+// facts are observed or derived anew in each step of the announcer, and the phases follow from them.
 type groupState struct {
-	seen         time.Time // when the group last had workers
-	conflict     string
-	conflictSeen time.Time
-	state        registry.State // Stopping if it must hold no record
-	shadow       bool           // it waits for a switch, or did until it began to stop
-	announced    bool           // it holds a record, or has asked for one where records do not move
-	loaded       bool           // the nodes have had the group's caches
-	choice       registry.Side  // the last that was stored, which is kept if discovery loses its data
-	switchedAt   time.Time      // when it saw the choice change
-	switching    bool           // see situation
-	recalled     bool           // a switch to Dynamo's indexer has found it announced, and it still is
-	succeeded    bool           // the presence records of its predecessors are removed
-	elected      bool           // its last plan has left it its records
-	electedAt    time.Time      // the last step that has found elected set
-	finishing    bool           // it is loading, and keeps its records for a moment although it is not elected
-	heldSince    time.Time      // zero while discovery shows no record of it
+	state   registry.State // Stopping if it must hold no record
+	reach   registry.Reach // whether frontends' queries have reached it since it was announced
+	lockOut lockOut
 
-	served     uint64 // the frontends' queries until the current step
+	groupFacts
+	switchFacts
+	recordFacts
+	electionFacts
+	queryFacts
+}
+
+// groupFacts is what discovery and the nodes have shown of a group.
+type groupFacts struct {
+	seen         time.Time // when the group last had workers
+	conflict     string    // why no query server can serve the group
+	conflictSeen time.Time
+	loaded       bool // the nodes have had the group's caches
+}
+
+// switchFacts follow from the operator's last kvcluster switch.
+type switchFacts struct {
+	choice     registry.Side // the last that was stored, which is kept if discovery loses its data
+	switchedAt time.Time     // when this server saw the choice change
+	switching  bool          // see situation
+	shadow     bool          // this server waits for a switch, or did until it began to stop
+	recalled   bool          // a switch to Dynamo's indexer has found this server announced, and it still is
+}
+
+// recordFacts describe this server's records in discovery.
+type recordFacts struct {
+	announced bool                         // it holds a record, or has asked for one where records do not move
+	heldSince time.Time                    // zero while discovery shows no record of it
+	succeeded bool                         // the presence records of its predecessors are removed
+	evictions map[process]*registry.Record // the last record that it took from each indexer that has not responded since
+}
+
+// electionFacts are the results of this server's last plan.
+type electionFacts struct {
+	elected   bool      // the plan has left it its records
+	electedAt time.Time // the last step that has found elected set
+	finishing bool      // it is loading, and keeps its records for a moment although it is not elected
+	claiming  bool      // the plan would have taken a record, if frontends had queried this server
+	undecided bool      // it is claiming, or another query server is unconfirmed although it has or should get a record
+}
+
+// queryFacts count the frontends' queries.
+type queryFacts struct {
+	served     uint64 // until the current step
 	lastServed time.Time
-	queried    bool // some have come since the step before
-	reach      registry.Reach
-	undecided  bool // it wants to take a record, or another query server is unconfirmed although it has or should get one
-	claiming   bool // its last plan would have taken a record, if it had been queried
-	lockOut    lockOut
-	droughts   map[process]drought          // of the query servers that have records; the zero key is this one
-	evictions  map[process]*registry.Record // the last record that it took from each indexer that has not responded since
+	queried    bool                // some have come since the step before
+	droughts   map[process]drought // of the query servers that have records; the zero key is this one
 }
 
 // lockOut keeps a query server without records. The zero value does not.
