@@ -8,9 +8,10 @@ test-dynamo: build dynamo-stack ## kvcluster dynamo with Dynamo's own frontend, 
 dynamo-record: build dynamo-stack ## record the bytes of Dynamo that make test checks again
 	@$(DYNAMO_TEST) -test.run Recording -record $(abspath transport/dynamo/testdata/recording.json)
 
-# ai-dynamo is installed without its dependencies, one of which downloads from another index. These are what it imports.
+# ai-dynamo, the Python package, has no release for the latest runtime.
+# It is installed without its dependencies, one of which downloads from another index. These are what it imports.
 dynamo-stack:
 	@deploy/setup.sh namespaces
-	@deploy/venv.sh bin/.dynamo --no-warn-conflicts ai-dynamo-runtime==1.6.1 && deploy/venv.sh bin/.dynamo --no-deps ai-dynamo==1.6.1
+	@deploy/venv.sh bin/.dynamo --no-warn-conflicts ai-dynamo-runtime==1.8.0 && deploy/venv.sh bin/.dynamo --no-deps ai-dynamo==1.6.1
 	@deploy/venv.sh bin/.dynamo --no-warn-conflicts aiohttp certifi 'kubernetes<33' msgspec prometheus-client pyzmq 'redis<9' tqdm transformers \
 		typing-extensions zstandard uvloop

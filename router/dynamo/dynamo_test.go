@@ -1,6 +1,7 @@
 package dynamo
 
 import (
+	"encoding/json"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -81,6 +82,14 @@ func TestSurvey(t *testing.T) {
 	moved.Card.Runtime.EventScope = &registry.EndpointID{Namespace: "ns", Component: "state", Name: "generate"}
 	eagle := card("a", 1)
 	eagle.Card.Runtime.Data.Speculation = "eagle3"
+	declaring := func(runtime string) *registry.Record {
+		r := card("a", 1)
+		r.Card.Runtime.Data.Speculation = "eagle3"
+		if err := json.Unmarshal([]byte(`{"runtime_config":`+runtime+`}`), &r.Card); err != nil {
+			t.Fatal(err)
+		}
+		return r
+	}
 	decode.Card.WorkerType, nats[1].Transport.Kind = "decode", "Nats"
 	for name, c := range map[string]struct {
 		records      records
@@ -93,6 +102,8 @@ func TestSurvey(t *testing.T) {
 		"two runs of a rank":            {slices.Concat(records{card("a", 1)}, rank("a", 1, 2, 10), rank("a", 1, 2, 11)), "[]", "two event sources"},
 		"a release before 1.4":          {records{card("a", 1), rank("a", 1, 2, 10)[1]}, "[]", "1.4 or later"},
 		"EAGLE":                         {append(rank("a", 1, 2, 10), eagle), "[1:2:10]", "one block too high"},
+		"a look-ahead of one token":     {append(rank("a", 1, 2, 10), declaring(`{"enable_eagle":true}`)), "[1:2:10]", ""},
+		"a look-ahead of three":         {append(rank("a", 1, 2, 10), declaring(`{"enable_eagle":false,"kv_hash_lookahead_tokens":3}`)), "[1:2:10]", ""},
 		"NATS":                          {append(nats, card("a", 1)), "[]", "DYN_EVENT_PLANE=zmq"},
 		"an indexer without events":     {records{decode, {Type: registry.Endpoint, Endpoint: recordEndpoint}}, "[]", "--no-router-kv-events"},
 	} {

@@ -244,10 +244,11 @@ func (f *fleet) addWorker(card *registry.Record, sources int) {
 }
 
 // recomputesLastBlock reports whether a hit also needs the state of vLLM's drafter, which its last block lacks.
-// SGLang instead declares EAGLE, and frontends then hash for it.
+// That is not so if the card declares a look-ahead, as SGLang's and, from Dynamo 1.8, vLLM's do. The hashes of events
+// and queries then cover the drafter's tokens.
 func recomputesLastBlock(card *registry.Record) bool {
 	runtime := card.Card.Runtime
-	return !runtime.Eagle && strings.HasPrefix(string(runtime.Data.Speculation), "eagle")
+	return !runtime.Eagle && runtime.Lookahead == 0 && strings.HasPrefix(string(runtime.Data.Speculation), "eagle")
 }
 
 func (f *fleet) addRanks(instance api.ID, card *registry.Record, sources []*registry.Record, channelOf func(uint64) *registry.Record) {

@@ -1,5 +1,5 @@
 // Package dynamo speaks the event plane and the TCP request plane of NVIDIA Dynamo 1.4 and later. Dynamo does
-// not specify either; testdata has a recording of release 1.6.1.
+// not specify either; testdata has a recording of release 1.8.0.
 //
 // # Event plane
 //

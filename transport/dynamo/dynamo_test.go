@@ -23,7 +23,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/event"
 )
 
-// recording has the bytes of Dynamo 1.6.1. `make dynamo-record` writes it.
+// recording has the bytes of Dynamo 1.8.0. `make dynamo-record` writes it.
 type recording struct {
 	Tokens               []uint32
 	Messages             [][][]byte

@@ -64,8 +64,9 @@ type Card struct {
 		FirstRank  uint32      `json:"data_parallel_start_rank"`
 		Ranks      uint32      `json:"data_parallel_size"`
 		Publishes  *bool       `json:"kv_event_publishing_enabled"`
-		EventScope *EndpointID `json:"kv_state_endpoint"` // nil = the card's own endpoint
-		Eagle      bool        `json:"enable_eagle"`
+		EventScope *EndpointID `json:"kv_state_endpoint"`        // nil = the card's own endpoint
+		Eagle      bool        `json:"enable_eagle"`             // the hashes cover one token after each block
+		Lookahead  uint32      `json:"kv_hash_lookahead_tokens"` // the tokens that they cover, if those are several
 		Data       struct {
 			Speculation Speculation `json:"spec_decode"`
 		} `json:"runtime_data"`
