@@ -21,7 +21,6 @@
 //	-soak=5m                        check promise 2 and repeat the faults of TestClusterSurvives this long (make soak)
 //	-survive.nodes=5                kill nodes of a larger cluster (make survive)
 //	KVCLUSTER_TEST_NODES=3          use a cluster wherever a test starts one in-process node
-//	KVCLUSTER_TEST_INDEX=reference  run in-process nodes on the reference index
 //	KVCLUSTER_TEST_TRACES=DIR       play the public conversation trace instead of a generated one
 //	KVCLUSTER_TEST_DEBUG=1          show the debug log of in-process nodes
 package e2e

@@ -140,9 +140,6 @@ func unbalanced(t testing.TB, url string, members, replicas int) string {
 func startOne(t testing.TB, edit func(*node.Config)) string {
 	t.Helper()
 	cfg := node.Defaults()
-	if kind := os.Getenv("KVCLUSTER_TEST_INDEX"); kind != "" {
-		cfg.Index.Kind = kind
-	}
 	addr := make(chan net.Addr, 1)
 	cfg.Router.Address = "127.0.0.1:0"
 	cfg.Router.OnListen = func(a net.Addr) { addr <- a }

@@ -195,9 +195,8 @@ func (c *ClusterConfig) validate() error {
 	return errors.Join(errs...)
 }
 
-// IndexConfig selects the index implementation and its CPU and memory resources.
+// IndexConfig sets the index's CPU and memory resources.
 type IndexConfig struct {
-	Kind        string // "tree", or "reference": the simple model that tests use as an oracle
 	Lanes       int    // 0 = chosen automatically
 	CPUs        string // cores for lanes as in taskset ("2-5,8"); "" = not pinned
 	NUMANode    int    // lanes are pinned to its cores, and Config.Place binds the process to it; -1 = none
@@ -206,7 +205,7 @@ type IndexConfig struct {
 
 // Defaults returns the default configuration of a standalone node.
 func Defaults() Config {
-	return Config{Name: "node", Partitions: shard.DefaultPartitions, Index: IndexConfig{Kind: "tree", NUMANode: -1}}
+	return Config{Name: "node", Partitions: shard.DefaultPartitions, Index: IndexConfig{NUMANode: -1}}
 }
 
 // The smallest accepted memory limit and budget, in bytes. An empty node needs about half of that budget.

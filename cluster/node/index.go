@@ -9,11 +9,10 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/node/resources"
 	"github.com/kvcluster/kvcluster/indexer"
-	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/indexer/tree"
 )
 
-// openIndex opens the configured kind of index. onRejected, if not nil, is called for every frame that the
+// openIndex opens the index. onRejected, if not nil, is called for every frame that the
 // index rejects.
 func openIndex(c Config, logger *slog.Logger, onRejected indexer.FaultHandler) (indexer.Index, error) {
 	idx, err := newIndex(c.Index, func(h indexer.Header, err error) {
@@ -29,20 +28,14 @@ func openIndex(c Config, logger *slog.Logger, onRejected indexer.FaultHandler) (
 }
 
 func newIndex(cfg IndexConfig, onFault indexer.FaultHandler) (indexer.Index, error) {
-	switch cfg.Kind {
-	case "reference":
-		return reference.New(reference.Config{OnFault: onFault}), nil
-	case "tree":
-		cpus, err := parseCPUs(cfg.CPUs)
-		if err != nil {
-			return nil, err
-		}
-		return tree.Open(tree.Config{
-			Lanes: cfg.Lanes, CPUs: cpus, Pin: cfg.NUMANode >= 0 || cfg.CPUs == autoCPUs, NUMANode: cfg.NUMANode,
-			MemoryLimit: cfg.MemoryLimit, ExpectedBytes: cmp.Or(cfg.MemoryLimit, resources.Budget()), OnFault: onFault,
-		})
+	cpus, err := parseCPUs(cfg.CPUs)
+	if err != nil {
+		return nil, err
 	}
-	return nil, fmt.Errorf("unknown kind of index %q: tree or reference", cfg.Kind)
+	return tree.Open(tree.Config{
+		Lanes: cfg.Lanes, CPUs: cpus, Pin: cfg.NUMANode >= 0 || cfg.CPUs == autoCPUs, NUMANode: cfg.NUMANode,
+		MemoryLimit: cfg.MemoryLimit, ExpectedBytes: cmp.Or(cfg.MemoryLimit, resources.Budget()), OnFault: onFault,
+	})
 }
 
 // autoCPUs lets the index choose among the cores of the affinity mask, which a pod cannot know beforehand.

@@ -58,7 +58,7 @@ type serveCmd struct {
 	HashSeed      string        `help:"PYTHONHASHSEED of the vLLM engines, for recomputing missed blocks. vLLM's default seed and small numbers are found without it." name:"engine-hash-seed" default:"0" group:"ingest"`
 	SilentAfter   time.Duration `help:"Warn about a worker that sends no events for this long." default:"60s" group:"ingest"`
 
-	Index    string `help:"Index implementation: tree, or reference (the slow test oracle)." enum:"tree,reference" default:"tree" group:"index"`
+	Index    string `help:"Index implementation; tree is the only one." enum:"tree" default:"tree" group:"index"`
 	Lanes    int    `help:"Index writer threads (lanes); 0 = automatic." default:"0" group:"index"`
 	CPUs     string `help:"Pin the lanes to these cores, as in taskset: 2-5,8. auto chooses among the cores that the process may use." name:"cpus" default:"" group:"index"`
 	NUMANode int    `help:"Bind the threads, memory and memory budget of the process to this NUMA node (socket), and pin the lanes there; -1 = none. Use only with dedicated cores." name:"numa-node" default:"-1" group:"index"`
@@ -192,7 +192,7 @@ func (c *serveCmd) config(join string) (node.Config, error) {
 	if err != nil {
 		return cfg, fmt.Errorf("--memory-limit: %w", err)
 	}
-	cfg.Index = node.IndexConfig{Kind: c.Index, Lanes: c.Lanes, CPUs: c.CPUs, NUMANode: c.NUMANode, MemoryLimit: limit}
+	cfg.Index = node.IndexConfig{Lanes: c.Lanes, CPUs: c.CPUs, NUMANode: c.NUMANode, MemoryLimit: limit}
 	for _, w := range c.Workers {
 		r, err := c.worker("--workers", w)
 		if err != nil {

@@ -1,5 +1,5 @@
 // Command overload checks and measures clusters whose nodes have limited network cards or CPU.
-// make overload and make bench-scale-out build and start it (CONTRIBUTING.md).
+// make overload and make bench NAME=scale-out build and start it (CONTRIBUTING.md).
 //
 // Nodes have default settings, a tmpfs and GOMAXPROCS=2. A card is a tc tbf with a 50 ms queue, and a CPU share stops
 // the process whenever it has used its time. Forty queries per second ask the ready nodes for one worker's latest,
