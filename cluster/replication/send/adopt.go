@@ -94,7 +94,7 @@ func (f *Fanout) Adopt(l wire.SlotIncarnation, epoch uint64, have map[string][]w
 // may still serve reads from them. The caller holds s.mu.
 func (f *Fanout) closeUnadopted(t *table, s *slot, fenced map[string][]wire.AppliedPosition) {
 	released := s.released(t)
-	for _, pe := range f.peers.all() {
+	for _, pe := range f.peers.everSeen() { // a removed member may still linger
 		unadopted := t.routed(s, pe).clone()
 		if unadopted.empty() {
 			continue

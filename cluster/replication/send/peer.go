@@ -8,11 +8,13 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/watch"
 	"github.com/kvcluster/kvcluster/cluster/replication/wire"
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// peer is a node that receives frames. Peers are never removed.
+// peer is a node that receives frames. The record of a removed member stays, because slots and tables refer to its
+// index, and totals include its counters. Only peers.all omits it.
 type peer struct {
 	name  string                  // immutable
 	index int                     // immutable and never reused; indexes slot.replicas; 0 = this node
@@ -78,12 +80,14 @@ func (s *session) sent(n uint64) {
 // peers is the registry of peers and their sessions. Its slices are replaced under mu and read without it.
 type peers struct {
 	byIndex atomic.Pointer[[]*peer] // indexed by peer.index
+	present atomic.Pointer[[]*peer] // see all
 	// counted lists the sessions that acknowledgements may have to wait for: current sessions, and ended ones
 	// that have not lapsed, whose receivers may still serve reads.
 	counted atomic.Pointer[[]*session]
 	mu      struct {
 		sync.Mutex
 		byName map[string]*peer
+		view   *state.View // the latest one in which the members or owners have changed; nil = none
 	}
 }
 
@@ -112,12 +116,43 @@ func (ps *peers) getLocked(name string) *peer {
 		all = append(slices.Clip(all), p)
 		ps.mu.byName[name] = p
 		ps.byIndex.Store(&all)
+		ps.updatePresentLocked()
 	}
 	return p
 }
 
-func (ps *peers) all() []*peer { return *ps.byIndex.Load() }
-func (ps *peers) self() *peer  { return (*ps.byIndex.Load())[0] }
+// all returns the peers that can have open replicas or should have some, ordered by index: this node, the members,
+// and former members whose sessions still count.
+func (ps *peers) all() []*peer { return *ps.present.Load() }
+
+// everSeen returns all peers, including removed members, ordered by index.
+func (ps *peers) everSeen() []*peer { return *ps.byIndex.Load() }
+
+func (ps *peers) self() *peer { return ps.everSeen()[0] }
+
+// follow applies a view in which the members may have changed.
+func (ps *peers) follow(v *state.View) {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	ps.mu.view = v
+	ps.updatePresentLocked()
+}
+
+// updatePresentLocked recomputes the result of all.
+func (ps *peers) updatePresentLocked() {
+	hasSession := map[*peer]bool{}
+	for _, s := range *ps.counted.Load() {
+		hasSession[s.peer] = true
+	}
+	present := slices.DeleteFunc(slices.Clone(ps.everSeen()), func(p *peer) bool {
+		if p.self() || hasSession[p] || ps.mu.view == nil {
+			return false
+		}
+		_, isMember := ps.mu.view.Member(p.name)
+		return !isMember
+	})
+	ps.present.Store(&present)
+}
 
 func (ps *peers) findLocked(id link.Session) *session {
 	for _, s := range *ps.counted.Load() {
@@ -131,6 +166,7 @@ func (ps *peers) findLocked(id link.Session) *session {
 func (ps *peers) forgetLocked(s *session) {
 	rest := slices.DeleteFunc(slices.Clone(*ps.counted.Load()), func(o *session) bool { return o == s })
 	ps.counted.Store(&rest)
+	ps.updatePresentLocked()
 }
 
 // OnPeer implements link.Handler. It records that an outgoing session has started or ended.
@@ -143,6 +179,7 @@ func (f *Fanout) OnPeer(id link.Session, up bool) {
 		s.packer = wire.NewPacker(windowBytes / f.otherMembers())
 		all := append(slices.Clip(*ps.counted.Load()), s)
 		ps.counted.Store(&all)
+		ps.updatePresentLocked() // before a writer can open replicas in the session
 		p.cur.Store(s)
 		p.count.session.Add(1)
 	} else if s := ps.findLocked(id); s != nil {

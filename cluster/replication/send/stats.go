@@ -51,7 +51,7 @@ func (f *Fanout) Stats() Stats {
 	f.writers.mu.Lock()
 	writers := f.writers.all
 	f.writers.mu.Unlock()
-	for _, p := range f.peers.all() {
+	for _, p := range f.peers.everSeen() {
 		c := &p.count
 		ps := PeerStats{
 			Up: p.up(), Sessions: c.session.Load(), Frames: c.sent.frames.Load(), Blocks: c.sent.blocks.Load(), Known: c.sent.known.Load(), Bytes: c.sent.bytes.Load(),

@@ -81,6 +81,7 @@ func (f *Fanout) SetView(v *state.View) {
 	}
 	t, sameLayout := new(*old), old.view != nil && equalLayouts(old.view, v)
 	if t.view = v; !sameLayout {
+		f.peers.follow(v)
 		t = &table{view: v, partitions: len(v.Owners), none: newSet(len(v.Owners)), receivers: f.receiversIn(v)}
 		f.linger(old, t, time.Now())
 		f.route(t)
