@@ -149,7 +149,7 @@ func (c Config) Validate() error {
 		bad("Timeout %v must be at least twice Idle, which is %v", d.Timeout, d.Idle)
 	}
 	if d.CoalesceDelay < d.FlushDelay {
-		bad("GatherDelay %v is less than FlushDelay %v", d.CoalesceDelay, d.FlushDelay)
+		bad("CoalesceDelay %v is less than FlushDelay %v", d.CoalesceDelay, d.FlushDelay)
 	}
 	if int64(d.MaxPayload)+retainedOverhead > d.Retention {
 		bad("MaxPayload %d does not fit into Retention %d", d.MaxPayload, d.Retention)
