@@ -200,8 +200,8 @@ func TestFailoverSendsNothingToTheDead(t *testing.T) {
 		if got := slices.ContainsFunc(needs, func(n resyncNeed) bool { return n.to.name == "b" }); got != want {
 			t.Errorf("resync to b after %v: %v, want %v", after, got, want)
 		}
-		if deferred := p.fan.gate.causes[waitDeferred].count; (deferred == 0) != want {
-			t.Errorf("after %v, the gate knows of %d deferred resyncs", after, deferred)
+		if deferred := p.fan.waits.causes[waitDeferred].count; (deferred == 0) != want {
+			t.Errorf("after %v, the meter knows of %d deferred resyncs", after, deferred)
 		}
 	}
 }

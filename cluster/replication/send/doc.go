@@ -70,7 +70,7 @@
 // are applied. Both cases first wait without the lock. After maxUnlockedAttempts they wait with the lock held,
 // which pauses the stream.
 //
-// resync_wait.go has all waits of these steps. They go through the gate, which exports their time by cause.
+// resync_wait.go has all waits of these steps. They go through a waitMeter, which exports their time by cause.
 //
 // A resync fails if the session is lost, the source is out of sync or dead, the buffer overflows, or the target
 // acknowledges nothing for ackTimeout. The replicas then stay closed, and the retry starts with a new fence.

@@ -22,7 +22,7 @@ import (
 //	packing.mu          held while the link numbers a frame
 //
 // checkpoints.mu is taken before holds. The following are leaves: peers.mu, holds, resyncRequests.mu,
-// writers.mu, localResyncs.mu, suspects.mu, pacer.mu and gate.mu.
+// writers.mu, localResyncs.mu, suspects.mu, pacer.mu and waits.mu.
 type Fanout struct {
 	cfg        Config                // immutable
 	index      indexer.Index         // immutable
@@ -35,7 +35,7 @@ type Fanout struct {
 	workerIdle chan struct{}         // signals Run that a worker has finished a task; capacity 1
 	token      atomic.Uint64         // the latest fence token
 	pacer      pacer                 // enforces Config.Throttle; has its own lock
-	gate       gate                  // counts the waits of resyncs; has its own lock
+	waits      waitMeter             // counts the waits of resyncs; has its own lock
 	began      time.Time             // origin of clock; immutable
 
 	bufferedBytes atomic.Int64 // size of all frame queues together

@@ -27,9 +27,9 @@ const (
 
 var waitCauseNames = [numWaitCauses]string{"deferred", "retry", "memory", "source", "index", "copy_rate", "cpu", "network"}
 
-// gate is where a node's resyncs wait. It measures, by cause, the time during which at least one of them did.
+// waitMeter measures, by cause, the time during which at least one of a node's resyncs has waited.
 // The zero value is ready, and safe for concurrent use.
-type gate struct {
+type waitMeter struct {
 	mu     sync.Mutex
 	causes [numWaitCauses]waiters
 }
@@ -41,23 +41,23 @@ type waiters struct {
 }
 
 // wait calls block, and counts its duration. A running resync blocks nowhere else.
-func (g *gate) wait(cause waitCause, block func() error) error {
-	g.add(cause, 1)
-	defer g.add(cause, -1)
+func (m *waitMeter) wait(cause waitCause, block func() error) error {
+	m.add(cause, 1)
+	defer m.add(cause, -1)
 	return block()
 }
 
 // hold sets the number of resyncs that a scan has not started, for a cause that wait is never given.
-func (g *gate) hold(cause waitCause, resyncs int) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.causes[cause].set(resyncs)
+func (m *waitMeter) hold(cause waitCause, resyncs int) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.causes[cause].set(resyncs)
 }
 
-func (g *gate) add(cause waitCause, resyncs int) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	w := &g.causes[cause]
+func (m *waitMeter) add(cause waitCause, resyncs int) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	w := &m.causes[cause]
 	w.set(w.count + resyncs)
 }
 
@@ -74,10 +74,10 @@ func (w *waiters) set(count int) {
 // ResyncWaits returns, by cause, for how long at least one resync of this node has waited since New. It includes
 // the waits in progress.
 func (f *Fanout) ResyncWaits() map[string]time.Duration {
-	f.gate.mu.Lock()
-	defer f.gate.mu.Unlock()
+	f.waits.mu.Lock()
+	defer f.waits.mu.Unlock()
 	waits := make(map[string]time.Duration, numWaitCauses)
-	for cause, w := range f.gate.causes {
+	for cause, w := range f.waits.causes {
 		if w.count > 0 {
 			w.total += time.Since(w.since)
 		}
@@ -93,7 +93,7 @@ func (rs *resync) awaitSource() wire.Caller {
 	return func(ctx context.Context, method string, req []byte) (response []byte, err error) {
 		ctx, cancel := context.WithTimeout(ctx, rs.f.cfg.CallTimeout)
 		defer cancel()
-		err = rs.f.gate.wait(waitSource, func() error {
+		err = rs.f.waits.wait(waitSource, func() error {
 			response, err = rs.f.links.Call(ctx, rs.at.name, method, req)
 			return err
 		})
@@ -103,7 +103,7 @@ func (rs *resync) awaitSource() wire.Caller {
 
 // awaitMemory reserves the memory for a dump of the given size.
 func (rs *resync) awaitMemory(ctx context.Context, blocks int) error {
-	return rs.f.gate.wait(waitMemory, func() error { return rs.memory.Grow(ctx, blocks*buffers.Rebuilding) })
+	return rs.f.waits.wait(waitMemory, func() error { return rs.memory.Grow(ctx, blocks*buffers.Rebuilding) })
 }
 
 // indexPollInterval is how often a resync checks whether the lanes have passed a mark.
@@ -111,7 +111,7 @@ const indexPollInterval = 100 * time.Microsecond
 
 // awaitMark blocks until the index has applied an ingest loop's frames up to a mark. w may be nil.
 func (rs *resync) awaitMark(ctx context.Context, w *writer, mark []uint64) error {
-	return rs.f.gate.wait(waitIndex, func() error {
+	return rs.f.waits.wait(waitIndex, func() error {
 		for w != nil && !w.closed.Load() && !w.local.Passed(mark) {
 			if err := transport.Sleep(ctx, indexPollInterval); err != nil {
 				return err
@@ -122,7 +122,7 @@ func (rs *resync) awaitMark(ctx context.Context, w *writer, mark []uint64) error
 }
 
 // awaitIndex makes a call that blocks while this node's lanes are busy.
-func (rs *resync) awaitIndex(call func() error) error { return rs.f.gate.wait(waitIndex, call) }
+func (rs *resync) awaitIndex(call func() error) error { return rs.f.waits.wait(waitIndex, call) }
 
 // awaitApplied blocks until the index has applied the frames that the worker has written.
 func (rs *resync) awaitApplied(ctx context.Context, w *workerState) error {
@@ -136,7 +136,7 @@ func (rs *resync) awaitPace(ctx context.Context, bytes int) error {
 	if delay <= 0 {
 		return ctx.Err()
 	}
-	return f.gate.wait(waitResyncRate, func() error { return transport.Sleep(ctx, delay) })
+	return f.waits.wait(waitResyncRate, func() error { return transport.Sleep(ctx, delay) })
 }
 
 // ackTimeout is how long a resync with a full window waits for an acknowledgement before it fails.
@@ -149,7 +149,7 @@ func (rs *resync) awaitWindow(ctx context.Context, most int64) error {
 		if rs.f.windowOpen(rs.sess, most) {
 			return nil
 		}
-		if err := rs.f.gate.wait(waitNetwork, func() error { return rs.awaitAck(ctx, changed) }); err != nil {
+		if err := rs.f.waits.wait(waitNetwork, func() error { return rs.awaitAck(ctx, changed) }); err != nil {
 			return err
 		}
 	}

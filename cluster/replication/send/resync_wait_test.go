@@ -27,13 +27,13 @@ func TestGateCountsOverlappingWaitsOnce(t *testing.T) {
 		var resyncs sync.WaitGroup
 		for _, d := range []time.Duration{2 * time.Second, 3 * time.Second} {
 			resyncs.Go(func() {
-				_ = f.gate.wait(waitNetwork, func() error { time.Sleep(d); return nil })
+				_ = f.waits.wait(waitNetwork, func() error { time.Sleep(d); return nil })
 			})
 		}
-		f.gate.hold(waitRetry, 7)
+		f.waits.hold(waitRetry, 7)
 		time.Sleep(time.Second)
 		requireWaits(t, &f, map[string]time.Duration{"network": time.Second, "retry": time.Second})
-		f.gate.hold(waitRetry, 0)
+		f.waits.hold(waitRetry, 0)
 		resyncs.Wait()
 		time.Sleep(time.Hour)
 		requireWaits(t, &f, map[string]time.Duration{"network": 3 * time.Second, "retry": time.Second})

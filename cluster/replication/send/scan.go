@@ -255,7 +255,7 @@ func (f *Fanout) scanSlots(t *table, slots iter.Seq[*slot], now time.Time, needs
 		}
 		s.mu.Unlock()
 	}
-	f.gate.hold(waitDeferred, deferred)
-	f.gate.hold(waitRetry, retrying)
+	f.waits.hold(waitDeferred, deferred)
+	f.waits.hold(waitRetry, retrying)
 	return needs, idle
 }
