@@ -10,7 +10,7 @@ import (
 // --numa-node and --cpus reach the lanes; without them no core is chosen.
 func TestLanesArePinnedOnlyWhenConfigured(t *testing.T) {
 	lane := func(cfg IndexConfig) indexer.LaneStats {
-		cfg.Kind, cfg.Lanes = "tree", 1
+		cfg.Lanes = 1
 		x, err := newIndex(cfg, nil)
 		if err != nil {
 			t.Fatalf("%+v: %v", cfg, err)
