@@ -1,4 +1,4 @@
-package kvcluster_test
+package deploy
 
 import (
 	"os"
@@ -12,7 +12,7 @@ import (
 )
 
 func TestAnyFailedStageFailsTheRun(t *testing.T) {
-	script, err := filepath.Abs("deploy/stages.sh")
+	script, err := filepath.Abs("stages.sh")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,7 +35,7 @@ func TestAnyFailedStageFailsTheRun(t *testing.T) {
 
 func TestStagesReportTheirOwnCPUTime(t *testing.T) {
 	testtier.System.Require(t)
-	script, err := filepath.Abs("deploy/stages.sh")
+	script, err := filepath.Abs("stages.sh")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -54,11 +54,11 @@ func TestStagesReportTheirOwnCPUTime(t *testing.T) {
 }
 
 func TestHelpListsEveryDescribedTarget(t *testing.T) {
-	makefile, err := os.ReadFile("Makefile")
+	makefile, err := os.ReadFile("../Makefile")
 	if err != nil {
 		t.Fatal(err)
 	}
-	help, err := exec.Command("make", "help-all").Output()
+	help, err := exec.Command("make", "-C", "..", "--no-print-directory", "help-all").Output()
 	targets := regexp.MustCompile(`(?m)^(\S+):.*## `).FindAllStringSubmatch(string(makefile), -1)
 	if err != nil || len(targets) == 0 {
 		t.Fatalf("%d targets: %v", len(targets), err)
@@ -68,7 +68,7 @@ func TestHelpListsEveryDescribedTarget(t *testing.T) {
 			t.Errorf("make help-all lists %s %d times", m[1], n)
 		}
 	}
-	help, err = exec.Command("make", "help").Output()
+	help, err = exec.Command("make", "-C", "..", "--no-print-directory", "help").Output()
 	if n := strings.Count(string(help), "  make "); err != nil || n > 16 || !strings.Contains(string(help), "make help-all") {
 		t.Errorf("make help lists %d targets: %v", n, err)
 	}
