@@ -80,7 +80,7 @@ func (c *Control) transferLeadership(ctx context.Context, peers map[string]gossi
 		}
 	}
 	if c.isOnlyBehind(why) {
-		servers = slices.DeleteFunc(servers, func(s server) bool { return s.resigned })
+		servers = slices.DeleteFunc(servers, func(s server) bool { return s.reported.Resigned })
 	}
 
 	to := successor(servers, acceptLowSpace)
@@ -103,8 +103,7 @@ func (c *Control) transferLeadership(ctx context.Context, peers map[string]gossi
 // silentSuccessor returns a voter whose response this congested node may have lost, and that kept up before, or nil.
 func (c *Control) silentSuccessor(servers []server) *server {
 	return pick(servers, func(s server) bool {
-		mayLead := s.voter && !s.abstains
-		return mayLead && s.silent && c.roster.KeptUp(s.name)
+		return s.voter && !s.abstains() && s.poll == pollSilent && c.roster.KeptUp(s.name)
 	}, byName)
 }
 

@@ -156,7 +156,7 @@ func (c *Control) mayRemove(m state.Member) error {
 		return err
 	}
 	for _, s := range servers {
-		liveVoter := s.voter && s.alive
+		liveVoter := s.voter && s.alive()
 		if s.id == m.ServerID && liveVoter && !hasQuorumWithout(servers, s.id) {
 			return fmt.Errorf("%w: bring dead members back first, or remove them", ErrMajority)
 		}

@@ -46,24 +46,31 @@ func (c *Control) listServers(peers map[string]gossip.Peer) (servers []server, s
 		m, isMember := byID[id]
 		rights := c.rightsOf(m)
 		self := id == c.cfg.Self.ServerID
-		alive := self || peers[id].Alive
 		servers = append(servers, server{
-			id:       id,
-			name:     cmp.Or(m.Name, peers[id].Name, id),
-			zone:     zones[m.Name],
-			machine:  machines[m.Name],
-			entry:    entry,
-			voter:    entry.Voter,
-			self:     self,
-			alive:    alive,
-			removed:  !isMember,
-			stays:    isMember && m.Phase == state.Active,
-			fit:      rights.Vote,
-			ready:    alive && rights.Vote,
-			abstains: !rights.Lead,
+			id:         id,
+			name:       cmp.Or(m.Name, peers[id].Name, id),
+			zone:       zones[m.Name],
+			machine:    machines[m.Name],
+			entry:      entry,
+			voter:      entry.Voter,
+			self:       self,
+			membership: membershipOf(m, isMember),
+			heard:      self || peers[id].Alive,
+			fit:        rights.Vote,
+			mayLead:    rights.Lead,
 		})
 	}
 	return servers, staying, nil
+}
+
+func membershipOf(m state.Member, isMember bool) membership {
+	switch {
+	case !isMember:
+		return memberRemoved
+	case m.Phase != state.Active:
+		return memberLeaves
+	}
+	return memberStays
 }
 
 // reconcileServers removes orphaned Raft servers, and promotes or demotes at most one server.
@@ -91,7 +98,7 @@ func (c *Control) reconcileServers(ctx context.Context, peers map[string]gossip.
 		c.wakeRun()
 		return err
 	case demote != nil:
-		c.log.Info("demoting a member to non-voter", "member", demote.name, "alive", demote.alive)
+		c.log.Info("demoting a member to non-voter", "member", demote.name, "alive", demote.alive())
 		c.wakeRun()
 		return c.deps.Log.Demote(raft.ServerID(demote.id))
 	}
@@ -109,19 +116,20 @@ func (c *Control) checkCaughtUp(ctx context.Context, servers []server) {
 	var wg sync.WaitGroup
 	for i := range servers {
 		s := &servers[i]
-		matters := s.voter || s.ready
-		if s.self || !s.alive || !matters {
+		matters := s.voter || s.ready()
+		if s.self || !s.alive() || !matters {
 			continue
 		}
 		wg.Go(func() {
 			st, caughtUp := c.awaitStatus(ctx, s, func(st *status) bool { return st.Committed >= lastIndex })
-			s.lowSpace = st.LowSpace
-			s.abstains = s.abstains || st.Abstains
-			s.silent = st.ServerID == ""
-			s.ready = s.ready && caughtUp
-			s.resigned = st.Resigned
-			if s.voter && !caughtUp {
-				s.alive = false
+			s.reported = st
+			switch {
+			case caughtUp:
+				s.poll = pollCaughtUp
+			case st.ServerID == "":
+				s.poll = pollSilent
+			default:
+				s.poll = pollLagging
 			}
 		})
 	}
@@ -157,7 +165,7 @@ func (c *Control) removeOrphans(ctx context.Context, servers []server, peers map
 	for _, s := range servers {
 		id := raft.ServerID(s.id)
 		isMember := slices.ContainsFunc(view.Members, func(m state.Member) bool { return m.ServerID == s.id })
-		liveVoter := s.voter && s.alive
+		liveVoter := s.voter && s.alive()
 		if s.self || liveVoter || isMember {
 			continue
 		}

@@ -85,7 +85,7 @@ func (c *Control) requestElection(ctx context.Context, peers map[string]gossip.P
 		return
 	}
 	voters := count(servers, func(s server) bool { return s.voter })
-	liveVoters := slices.DeleteFunc(servers, func(s server) bool { return !s.voter || !s.alive })
+	liveVoters := slices.DeleteFunc(servers, func(s server) bool { return !s.voter || !s.alive() })
 	if len(liveVoters) <= voters/2 {
 		return // no quorum
 	}

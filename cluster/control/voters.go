@@ -8,25 +8,55 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// server is a Raft server with the facts that voter selection needs.
+// server is a Raft server with what the choice of voters and of a successor needs. The fields before poll are facts
+// from the Raft configuration, the view and gossip.
 type server struct {
-	entry    raftlog.Server // in the Raft configuration
-	id       string
-	name     string
-	zone     string
-	machine  string // see state.View.Machines
-	voter    bool
-	self     bool // this node
-	alive    bool // alive in gossip; checkCaughtUp clears it for a lagging voter
-	removed  bool // not a member; its process is exiting or has exited
-	stays    bool // a member that is not leaving
-	fit      bool // see roster.Rights.Vote
-	ready    bool // alive, fit and caught up, so it may be promoted
-	lowSpace bool // its disk is nearly full; set by checkCaughtUp
-	silent   bool // it did not respond; set by checkCaughtUp
-	abstains bool // it lacks roster.Rights.Lead, or checkCaughtUp found that it does not stand for election
-	resigned bool // see status.Resigned
+	entry      raftlog.Server // in the Raft configuration
+	id         string
+	name       string
+	zone       string
+	machine    string // see state.View.Machines
+	self       bool   // this node
+	voter      bool
+	membership membership
+	heard      bool // alive in gossip
+	fit        bool // see roster.Rights.Vote
+	mayLead    bool // see roster.Rights.Lead
+
+	// checkCaughtUp sets these. reported is the server's latest response, or the zero value.
+	poll     pollResult
+	reported status
 }
+
+// membership is how far a Raft server is on its way out of the cluster.
+type membership uint8
+
+const (
+	memberStays   membership = iota
+	memberLeaves             // a member that gives up its partitions and streams
+	memberRemoved            // not a member; its process is exiting or has exited
+)
+
+// pollResult is what checkCaughtUp has found out about a server's log.
+type pollResult uint8
+
+const (
+	notPolled    pollResult = iota // the server is assumed to have caught up
+	pollCaughtUp                   // it has committed this leader's whole log
+	pollLagging                    // it responded, but lacks part of the log
+	pollSilent                     // it did not respond
+)
+
+func (s server) lags() bool { return s.poll == pollLagging || s.poll == pollSilent }
+
+// alive reports whether the server counts towards a quorum. A lagging voter does not; see checkCaughtUp.
+func (s server) alive() bool { return s.heard && !(s.voter && s.lags()) }
+
+// ready reports whether the server may be promoted.
+func (s server) ready() bool { return s.heard && s.fit && !s.lags() }
+
+// abstains reports whether the server lacks the right to lead, or has said that it does not stand for election.
+func (s server) abstains() bool { return !s.mayLead || s.reported.Abstains }
 
 // wantedVoters returns the largest odd number that exceeds neither members nor raftlog.MaxVoters, at least 1.
 func wantedVoters(members int) int {
@@ -106,9 +136,9 @@ func nextVoter(servers []server, staying int) (promote, demote *server) {
 			voters++
 			if !s.fit && !s.self { // a leaving leader transfers leadership first
 				unfit = append(unfit, s)
-				leaving = leaving || !s.stays
+				leaving = leaving || s.membership != memberStays
 			}
-		case s.ready:
+		case s.ready():
 			ready++
 		}
 	}
@@ -140,7 +170,7 @@ func nextVoter(servers []server, staying int) (promote, demote *server) {
 // canSpread reports whether moving a vote would even out the zones or machines. A move passes through an even
 // number of voters, so it begins only while all of them are healthy.
 func canSpread(servers []server) bool {
-	if slices.ContainsFunc(servers, func(s server) bool { return s.voter && !(s.alive && s.fit) }) {
+	if slices.ContainsFunc(servers, func(s server) bool { return s.voter && !(s.alive() && s.fit) }) {
 		return false
 	}
 	// The choice of the second step depends on the first.
@@ -153,7 +183,7 @@ func canSpread(servers []server) bool {
 	for _, step := range steps {
 		s := step(servers)
 		switch {
-		case s == nil, !s.voter && s.abstains:
+		case s == nil, !s.voter && s.abstains():
 			return false
 		case s.voter:
 			left = votersNearby(servers, *s)
@@ -175,7 +205,7 @@ func votersNearby(servers []server, of server) []int {
 
 // bestCandidate returns a ready non-voter from the zone and machine with the fewest voters.
 func bestCandidate(servers []server) *server {
-	return pick(servers, func(s server) bool { return !s.voter && s.ready }, func(a, b server) int {
+	return pick(servers, func(s server) bool { return !s.voter && s.ready() }, func(a, b server) int {
 		return cmp.Or(slices.Compare(votersNearby(servers, a), votersNearby(servers, b)), cmp.Compare(a.name, b.name))
 	})
 }
@@ -187,7 +217,7 @@ func hasQuorumWithout(servers []server, without string) bool {
 	for _, s := range servers {
 		if s.voter && s.id != without {
 			voters++
-			if s.alive {
+			if s.alive() {
 				alive++
 			}
 		}
@@ -201,13 +231,13 @@ func hasQuorumWithout(servers []server, without string) bool {
 func worstVoter(servers []server) *server {
 	rank := func(s server) int {
 		switch {
-		case !s.fit && !s.alive:
+		case !s.fit && !s.alive():
 			return 0
-		case s.removed:
+		case s.membership == memberRemoved:
 			return 1
 		case !s.fit:
 			return 2
-		case !s.alive:
+		case !s.alive():
 			return 3
 		}
 		return 4
@@ -225,12 +255,12 @@ func worstVoter(servers []server) *server {
 // successor returns a live, fit voter with free disk space to take over leadership, or nil. If acceptLowSpace is
 // set, it falls back to a voter whose disk is nearly full.
 func successor(servers []server, acceptLowSpace bool) *server {
-	mayLead := func(s server) bool {
-		return s.isFitVoter() && s.alive && !s.abstains
+	electable := func(s server) bool {
+		return s.isFitVoter() && s.alive() && !s.abstains()
 	}
-	best := pick(servers, func(s server) bool { return !s.self && mayLead(s) && !s.lowSpace }, byName)
+	best := pick(servers, func(s server) bool { return !s.self && electable(s) && !s.reported.LowSpace }, byName)
 	if best == nil && acceptLowSpace {
-		best = pick(servers, func(s server) bool { return !s.self && mayLead(s) }, byName)
+		best = pick(servers, func(s server) bool { return !s.self && electable(s) }, byName)
 	}
 	return best
 }

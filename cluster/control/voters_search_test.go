@@ -21,7 +21,7 @@ func words(alphabet string, length int) []string {
 
 // tolerated returns how many more voters may fail.
 func tolerated(servers []server) int {
-	return count(servers, func(s server) bool { return s.voter && s.alive }) - count(servers, func(s server) bool { return s.voter })/2 - 1
+	return count(servers, func(s server) bool { return s.voter && s.alive() }) - count(servers, func(s server) bool { return s.voter })/2 - 1
 }
 
 // changeVoters applies nextVoter to the end, and calls each after every step.
@@ -77,7 +77,7 @@ func TestQuorumSurvivesAnyOfThreeMachines(t *testing.T) {
 			changeVoters(t, servers, func() {})
 			for _, dead := range "abc" {
 				for i := range servers {
-					servers[i].alive = servers[i].machine != string(dead)
+					servers[i].heard = servers[i].machine != string(dead)
 				}
 				if tolerated(servers) < 0 {
 					t.Fatalf("%s in the zones %q: machine %c holds the quorum: %+v", layout, zones, dead, servers)

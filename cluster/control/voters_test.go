@@ -26,7 +26,7 @@ func TestWantedVoters(t *testing.T) {
 // V and v are healthy, D and d dead, G and g dead beyond the grace period, W leaving, and R removed.
 func seatsOf(spec string) (out []server) {
 	for i, r := range spec {
-		s := server{id: fmt.Sprint(i), name: fmt.Sprint("n", i), alive: true, stays: true, fit: true}
+		s := server{id: fmt.Sprint(i), name: fmt.Sprint("n", i), heard: true, fit: true, mayLead: true}
 		switch r {
 		case 'L':
 			s.voter = true
@@ -34,24 +34,25 @@ func seatsOf(spec string) (out []server) {
 		case 'X': // a leaving leader
 			s.voter = true
 			s.self = true
-			s.stays = false
+			s.membership = memberLeaves
 			s.fit = false
 		case 'V':
 			s.voter = true
 		case 'D', 'd':
 			s.voter = r == 'D'
-			s.alive = false
+			s.heard = false
 		case 'G', 'g':
 			s.voter = r == 'G'
-			s.alive = false
+			s.heard = false
 			s.fit = false
 		case 'W', 'R': // a leaving or removed voter
 			s.voter = true
-			s.stays = false
+			s.membership = memberLeaves
 			s.fit = false
-			s.removed = r == 'R'
+			if r == 'R' {
+				s.membership = memberRemoved
+			}
 		}
-		s.ready = s.alive && s.fit
 		out = append(out, s)
 	}
 	return out
@@ -59,7 +60,7 @@ func seatsOf(spec string) (out []server) {
 
 func staying(servers []server) (n int) {
 	for _, s := range servers {
-		if s.stays {
+		if s.membership == memberStays {
 			n++
 		}
 	}
@@ -178,7 +179,7 @@ func followVoterSteps(t interface{ Fatalf(string, ...any) }, spec string, zones 
 		had := hasQuorumWithout(servers, "")
 		p, d := nextVoter(servers, staying(servers))
 		switch {
-		case p != nil && (p.voter || !p.ready), d != nil && (!d.voter || d.self):
+		case p != nil && (p.voter || !p.ready()), d != nil && (!d.voter || d.self):
 			t.Fatalf("%s: promote %+v, demote %+v", spec, p, d)
 		case p != nil:
 			p.voter = true
@@ -216,7 +217,7 @@ func TestVotersEndSpread(t *testing.T) {
 		servers := followVoterSteps(t, "LVVVV"[:voters]+strings.Repeat("v", n-voters), zones...)
 		for _, zone := range zones {
 			for i := range servers {
-				servers[i].alive = servers[i].zone != zone
+				servers[i].heard = servers[i].zone != zone
 			}
 			if !hasQuorumWithout(servers, "") {
 				t.Fatalf("seed %d: no quorum without zone %s: %+v", seed, zone, servers)
