@@ -1,7 +1,6 @@
 package search
 
 import (
-	"context"
 	"fmt"
 	"maps"
 	"strings"
@@ -90,8 +89,7 @@ func TestMalformedMessages(t *testing.T) {
 		}
 		r.check("after that", 1, r.query("c", 1))
 		// A malformed response counts as a failure of that owner.
-		r.nodes["a"].hub.HandleQuickly(Method, func(string, []byte) ([]byte, bool) { return nil, false })
-		r.nodes["a"].hub.Handle(Method, func(context.Context, string, []byte) ([]byte, error) { return []byte("nonsense"), nil })
+		r.nodes["a"].hub.HandleQuickly(Method, func(string, []byte) ([]byte, bool) { return []byte("nonsense"), true })
 		for range 4 {
 			r.check("a talks nonsense", 1, r.query("c", 1))
 		}

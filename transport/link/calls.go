@@ -112,10 +112,14 @@ func newCalls(h *Hub) *calls {
 	return c
 }
 
-// Handle registers the handler for a method, replacing any earlier one.
+// Handle registers the handler for a method. All components of a node share one table, so two that chose the same
+// name would get each other's requests. Handle therefore panics if the method has a handler, as http.ServeMux does.
 func (h *Hub) Handle(method string, fn CallHandler) {
 	h.calls.mu.Lock()
 	defer h.calls.mu.Unlock()
+	if _, taken := h.calls.mu.methods[method]; taken {
+		panic(fmt.Sprintf("link: the RPC method %q is registered twice", method))
+	}
 	h.calls.mu.methods[method] = fn
 }
 
