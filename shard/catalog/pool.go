@@ -1,7 +1,6 @@
 package catalog
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -58,60 +57,6 @@ func (r Registration) WithoutProtocol15() Registration {
 	r.UnindexedReason = ""
 	r.Maintainers = ""
 	return r
-}
-
-// Amend changes a registered rank in place, if r differs from it only in its maintainers, the fields of pools and those
-// that engines report. The rank keeps its incarnation, and the fields that r leaves empty, except those in Unset.
-// Amend returns false if r is no such change, and then does nothing.
-func (c *Catalog) Amend(index uint64, r Registration) (amended bool, err error) {
-	w := c.workers[r.Worker]
-	if w == nil || w.ranks[r.Rank] == nil || w.ranks[r.Rank].Discovered {
-		return false, nil
-	}
-	old := w.ranks[r.Rank].Registration
-	if r, err = r.Over(old); err != nil {
-		return false, err
-	}
-	if r == old || r.WithoutPoolFields().WithoutProtocol15() != old.WithoutPoolFields().WithoutProtocol15() {
-		return false, nil
-	}
-	if err := r.checkPool(); err != nil {
-		return false, err
-	}
-	c.changedWorker(index, r.Worker)
-	for _, other := range w.ranks {
-		if r.Pool != "" && other.Pool != "" { // all ranks of a worker use one pool
-			other.Pool = r.Pool
-		}
-		if other.Discovered {
-			other.ModelPath = r.ModelPath
-			other.UntrackedGroups = r.UntrackedGroups
-			other.Capacity = r.Capacity
-			other.Maintainers = r.Maintainers
-		}
-	}
-	w.ranks[r.Rank].Registration = r
-	return true, nil
-}
-
-// Over returns r with the fields of a registered rank that Amend keeps.
-func (r Registration) Over(old Registration) (Registration, error) {
-	kept, err := old.without(r.Unset)
-	if err != nil {
-		return r, err
-	}
-	r.Unset = ""
-	r.Pool = cmp.Or(r.Pool, kept.Pool)
-	r.PoolURL = cmp.Or(r.PoolURL, old.PoolURL)
-	r.PoolModel = cmp.Or(r.PoolModel, kept.PoolModel)
-	r.PoolParts = cmp.Or(r.PoolParts, kept.PoolParts)
-	r.PoolStandbys = cmp.Or(r.PoolStandbys, kept.PoolStandbys)
-	r.ModelPath = cmp.Or(r.ModelPath, old.ModelPath)
-	r.Capacity = cmp.Or(r.Capacity, old.Capacity)
-	r.UnindexedReason = cmp.Or(r.UnindexedReason, old.UnindexedReason)
-	r.Maintainers = cmp.Or(r.Maintainers, old.Maintainers)
-	r.UntrackedGroups = r.UntrackedGroups || old.UntrackedGroups && r.ModelPath == old.ModelPath
-	return r, nil
 }
 
 // without resets the fields that unset names.
