@@ -236,6 +236,45 @@ func TestRequestJoinsOneInFlightThatWasRoutedByItsHead(t *testing.T) {
 	})
 }
 
+// Claude Code changes its billing block in each request, and vLLM drops it.
+func TestRequestJoinsOneInFlightThatIsSpelledDifferently(t *testing.T) {
+	spellings := []string{
+		`{"role":"user","content":"%s"}`,
+		`{"content":[{"type":"text","text":"%s","cache_control":{"type":"ephemeral"}}],"role":"user"}`,
+		`{ "r\u006fle": "user", "content": "%s" }`,
+	}
+	ask := func(id, turn int) string {
+		const format = `{"model":"m","system":[{"type":"text","text":"x-anthropic-billing-header: cch=%d;"}],"messages":[%s]}`
+		return fmt.Sprintf(format, turn, fmt.Sprintf(spellings[turn], repeated(id, documentTokens)+fmt.Sprint("w", turn)))
+	}
+	runChats(t, func(s *chatSite) {
+		s.start(1)
+		send := func(body string) { // the test ends before most responses
+			_, _, _ = routingtest.Send(s.Context(), s.url, "POST "+request.MessagesPath, body)
+		}
+		send(ask(999, 0)) // its head is checked
+		arrived := make(chan int)
+		finish := make(chan struct{})
+		defer close(finish)
+		for i, e := range s.engines {
+			e.Handle(request.MessagesPath, func(http.ResponseWriter, *http.Request) {
+				arrived <- i
+				<-finish
+			})
+		}
+		for id := range 2 {
+			var engines []int
+			for turn := range spellings {
+				go send(ask(id, turn))
+				engines = append(engines, <-arrived)
+			}
+			if len(slices.Compact(slices.Clone(engines))) != 1 {
+				s.Errorf("document %d went to %v", id, engines)
+			}
+		}
+	})
+}
+
 func TestPromptThatWasRoutedByItsHeadCountsOnceAndWhole(t *testing.T) {
 	runChats(t, func(s *chatSite) {
 		const shared = 320

@@ -7,7 +7,6 @@ import (
 	"unicode/utf8"
 
 	"github.com/tidwall/gjson"
-	"github.com/zeebo/xxh3"
 )
 
 // A head is a request whose long texts are shortened from some position on. It keeps every message and field, because
@@ -22,8 +21,6 @@ const (
 	edgeBytes = 16
 	// minOmitted bytes are worth a marker.
 	minOmitted = 128
-	// PartBytes is the step in which the texts of requests are compared.
-	PartBytes = 4 << 10
 )
 
 // textField returns the field with the messages or the text of a request, or "" if it brings its tokens.
@@ -39,27 +36,6 @@ func (f Fields) textField(path string) string {
 		return "text"
 	}
 	return "messages"
-}
-
-// TextParts returns a hash for each multiple of PartBytes of the messages or the text, as they are written. It covers
-// all else that shapes their tokens. All routers compute the same ones.
-func (f Fields) TextParts(path string, seed uint64) (parts []uint64) {
-	name := f.textField(path)
-	text := f[name].Raw
-	if name == "" || len(text) < PartBytes {
-		return nil
-	}
-	for _, shaping := range shapingFields {
-		if shaping != name {
-			seed = xxh3.HashStringSeed(f[shaping].Raw, seed)
-		}
-	}
-	parts = make([]uint64, len(text)/PartBytes)
-	for i := range parts {
-		seed = xxh3.HashStringSeed(text[i*PartBytes:][:PartBytes], seed)
-		parts[i] = seed
-	}
-	return parts
 }
 
 // Head returns the request with at least keep bytes of its messages or its text unchanged, and the bytes that it

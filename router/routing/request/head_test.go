@@ -7,8 +7,6 @@ import (
 	"strings"
 	"testing"
 	"unicode/utf8"
-
-	"github.com/tidwall/gjson"
 )
 
 func headOf(t *testing.T, path, body string, keep int) (f, head Fields) {
@@ -93,16 +91,5 @@ func TestMarkerIsFoundInAnyVocabulary(t *testing.T) {
 	}
 	if got := BeforeMarker(tokens); !slices.Equal(got, before) {
 		t.Errorf("found after %v", got)
-	}
-}
-
-func TestTextPartsAgreeAsFarAsThePrompts(t *testing.T) {
-	parts := func(tools, end string) []uint64 {
-		text := `"` + strings.Repeat("x", 2*PartBytes) + strings.Repeat(end, PartBytes) + `"`
-		return Fields{"tools": gjson.Parse(tools), "messages": gjson.Parse(text)}.TextParts(ChatPath, 1)
-	}
-	first, edited, otherTools := parts("[]", "y"), parts("[]", "z"), parts("[1]", "y")
-	if len(first) != 3 || first[1] != edited[1] || first[2] == edited[2] || first[0] == otherTools[0] {
-		t.Errorf("%x\n%x\n%x", first, edited, otherTools)
 	}
 }
