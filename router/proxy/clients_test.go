@@ -88,7 +88,8 @@ func TestUnusedToolsFollowTheEnginesSetting(t *testing.T) {
 		for range 2 {
 			r.do("POST", chatPath, `{"model":"alias","messages":[],"tools":[1],"tool_choice":"none"}`)
 		}
-		if body, _ := r.b.Last("/tokenize"); strings.Contains(body, `"tools"`) != want || r.b.Count("/v1/messages/count_tokens") != 2 {
+		counts := map[bool]int{false: 2, true: 4}[want] // if the tools remain, two more compare the choice with "auto"
+		if body, _ := r.b.Last("/tokenize"); strings.Contains(body, `"tools"`) != want || r.b.Count("/v1/messages/count_tokens") != counts {
 			t.Errorf("%d tokens with tools: tokenized %s after %d counts", withTools, body, r.b.Count("/v1/messages/count_tokens"))
 		}
 	}

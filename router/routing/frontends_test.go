@@ -98,6 +98,7 @@ func headerMessage(h http.Header, end bool, pseudo ...string) *extprocv3.HttpHea
 
 func (g smallGateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	stream := checked(g.picker.Process(r.Context()))
+	body := checked(io.ReadAll(r.Body))
 	var replacement []byte // of the response body
 	// ask applies the picker's changes to h. It reports false if the exchange is over.
 	ask := func(m *extprocv3.ProcessingRequest, h http.Header) bool {
@@ -113,10 +114,15 @@ func (g smallGateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			for _, set := range c.GetHeaderMutation().GetSetHeaders() {
 				h.Set(set.Header.Key, string(set.Header.RawValue))
 			}
+			for _, name := range c.GetHeaderMutation().GetRemoveHeaders() {
+				h.Del(name)
+			}
+		}
+		if changed := reply.GetRequestBody().GetResponse().GetBodyMutation().GetBody(); changed != nil {
+			body = changed
 		}
 		return err == nil
 	}
-	body := checked(io.ReadAll(r.Body))
 	if !ask(&extprocv3.ProcessingRequest{
 		Request:        &extprocv3.ProcessingRequest_RequestHeaders{RequestHeaders: headerMessage(r.Header, len(body) == 0, ":method", r.Method, ":path", r.RequestURI)},
 		ProtocolConfig: &extprocv3.ProtocolConfiguration{RequestBodyMode: filterv3.ProcessingMode_BUFFERED, ResponseBodyMode: filterv3.ProcessingMode_STREAMED},

@@ -145,35 +145,70 @@ func readThroughBracket(r *bufio.Reader, reserve func(int) bool) (segment []byte
 	}
 }
 
-// ExcludesUnusedTools reports whether vLLM leaves the tools out of a prompt with tool_choice
-// "none" (--exclude-tools-when-tool-choice-none). Its /tokenize ignores that setting, but its
-// token counter does not.
-func (e Engine) ExcludesUnusedTools(ctx context.Context, model string) (bool, error) {
-	type object = map[string]any
-	body := object{"model": model, "messages": []object{{"role": "user", "content": "a"}}}
-	var plain, withTools struct {
-		Tokens int `json:"input_tokens"`
+// RendersAsAuto reports whether vLLM renders a chat with a choice as its /tokenize does, which ignores the choice.
+// The engine's token counter applies it.
+func (e Engine) RendersAsAuto(ctx context.Context, model string, choice request.ToolChoice) (bool, error) {
+	auto, err := e.countTokens(ctx, model, &request.AutoToolChoice)
+	if StatusOf(err) == http.StatusBadRequest { // the engine lacks --enable-auto-tool-choice
+		var tokens Tokens
+		tokens, err = e.Tokenize(ctx, []string{`{"model":`, string(gjson.AppendJSONString(nil, model)), ",", chatWithTools, "}"})
+		auto = len(tokens.IDs)
 	}
-	const path = "/v1/messages/count_tokens"
-	if err := e.call(ctx, path, body, &plain); err != nil {
+	if err != nil {
 		return false, err
 	}
-	body["tools"], body["tool_choice"] = []object{{"name": "a", "input_schema": object{"type": "object"}}}, object{"type": "none"}
-	err := e.call(ctx, path, body, &withTools)
-	return err == nil && plain == withTools, err
+	chosen, err := e.countTokens(ctx, model, &choice)
+	return err == nil && chosen == auto, err
 }
 
-// FillsContext reports whether a vLLM that cuts a prompt to fit leaves room for only one token, as it does from 0.32.
-func (e Engine) FillsContext(ctx context.Context) (bool, error) {
+// ExcludesUnusedTools reports whether vLLM leaves the tools out of a prompt with tool_choice
+// "none" (--exclude-tools-when-tool-choice-none).
+func (e Engine) ExcludesUnusedTools(ctx context.Context, model string) (bool, error) {
+	plain, err := e.countTokens(ctx, model, nil)
+	if err != nil {
+		return false, err
+	}
+	unused, err := e.countTokens(ctx, model, &request.ToolChoice{Type: "none"})
+	return err == nil && unused == plain, err
+}
+
+// chatWithTools is the chat of countTokens, as members of a request to /tokenize.
+const chatWithTools = `"messages":[{"role":"user","content":"a"}],"tools":[` +
+	`{"type":"function","function":{"name":"a","parameters":{"type":"object"}}},` +
+	`{"type":"function","function":{"name":"b","parameters":{"type":"object"}}}]`
+
+// countTokens returns the length of a short chat, which has no tools if choice is nil. It has two otherwise, because
+// a model may print only the chosen one.
+func (e Engine) countTokens(ctx context.Context, model string, choice *request.ToolChoice) (int, error) {
+	type object = map[string]any
+	body := object{"model": model, "messages": []object{{"role": "user", "content": "a"}}}
+	if choice != nil {
+		schema := object{"type": "object"}
+		body["tools"] = []object{{"name": "a", "input_schema": schema}, {"name": "b", "input_schema": schema}}
+		named := *choice
+		if named.Type == "tool" {
+			named.Name = "a"
+		}
+		body["tool_choice"] = named
+	}
+	var count struct {
+		Tokens int `json:"input_tokens"`
+	}
+	err := e.call(ctx, "/v1/messages/count_tokens", body, &count)
+	return count.Tokens, err
+}
+
+// IsFromRelease reports whether a vLLM has at least the version 0.minor.
+func (e Engine) IsFromRelease(ctx context.Context, minor int) (bool, error) {
 	var response struct {
 		Version string `json:"version"`
 	}
 	if err := e.call(ctx, "/version", nil, &response); err != nil {
 		return false, err
 	}
-	var major, minor int
-	if _, err := fmt.Sscanf(response.Version, "%d.%d", &major, &minor); err != nil {
+	var ownMajor, ownMinor int
+	if _, err := fmt.Sscanf(response.Version, "%d.%d", &ownMajor, &ownMinor); err != nil {
 		return false, fmt.Errorf("%s reports the version %.40q: expected MAJOR.MINOR", e.URL, response.Version)
 	}
-	return major > 0 || minor >= 32, nil
+	return ownMajor > 0 || ownMinor >= minor, nil
 }

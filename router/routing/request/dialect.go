@@ -16,7 +16,7 @@ const (
 	Truncates                                  // it applies truncate_prompt_tokens
 	TemplateOptions                            // a chat request may bring its own template and tokenizer options
 	RenamesReasoning                           // its chat route reads reasoning_content, but its /tokenize does not
-	MayDropTools                               // a setting removes the tools from a prompt with tool_choice "none"
+	TokenizeOmitsOptions                       // its /tokenize ignores tool_choice and parallel_tool_calls, and in older versions further options
 	StartsAfterPrefill                         // the event message_start follows the prefill
 	SlowHealth                                 // its /health waits for a generated token, and passes while generation is paused
 	FailsWithoutGeneration                     // a server that does not generate responds to a completion with 500
@@ -31,7 +31,7 @@ const (
 
 // The dialects. An unknown engine is read as vLLM, but may still refuse after message_start.
 const (
-	UnknownDialect = ScoresMedia | Truncates | TemplateOptions | RenamesReasoning | MayDropTools | PromptLogprobs | AdapterMetric
+	UnknownDialect = ScoresMedia | Truncates | TemplateOptions | RenamesReasoning | TokenizeOmitsOptions | PromptLogprobs | AdapterMetric
 	VLLM           = UnknownDialect | StartsAfterPrefill | MaySleep
 	SGLang         = ColonAdapters | SlowHealth | FailsWithoutGeneration | EventsMayOmitAdapters | GenerateIgnoresRank | ReportsRole
 )
@@ -71,10 +71,11 @@ func (d Dialect) ChatFields() []string {
 		return []string{
 			"messages", "tools", "tool_choice", "documents", "response_format", "reasoning_effort", "chat_template", "chat_template_kwargs",
 			"add_generation_prompt", "continue_final_message", "add_special_tokens", "mm_processor_kwargs", "media_io_kwargs",
+			"parallel_tool_calls",
 		}
 	}
 	return []string{
 		"messages", "tools", "tool_choice", "response_format", "reasoning_effort", "chat_template_kwargs",
-		"continue_final_message", "thinking", "reasoning", "task",
+		"continue_final_message", "thinking", "reasoning", "task", "parallel_tool_calls",
 	}
 }

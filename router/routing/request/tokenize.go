@@ -1,7 +1,9 @@
 package request
 
 import (
+	"maps"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/tidwall/gjson"
 )
@@ -50,6 +52,118 @@ func (f Fields) TokenizeBody(path, model string, d Dialect, withoutTools bool) [
 		}
 	}
 	return o.end()
+}
+
+// An inference route gives its renderer more than /tokenize does. These fields of vLLM 0.36 and SGLang 1.0 can
+// therefore make the engine's tokens differ from those of /tokenize:
+//
+//	field                                        effect                               see
+//	prompt_embeds, input_embeds                  replaces the prompt                  ReplacesPrompt
+//	kv_transfer_params.prompt_token_ids          the same, if the engine allows it    ReplacesPrompt
+//	session_params, in /generate                 continues the session's tokens       ReplacesPrompt
+//	suffix                                       puts a token before the prompt       HasSuffix
+//	tool_choice, parallel_tool_calls (vLLM)      some models print or apply them      ToolChoice
+//	reasoning_effort, documents (before 0.35)    options of the template              TokenizeRelease
+//	response_format (before 0.34)                some models print it                 TokenizeRelease
+//	reasoning_content (vLLM)                     is renamed                           withReasoning
+//	the IDs of tool calls (vLLM)                 are shortened for Mistral's models   WithShortCallIDs
+//	truncate_prompt_tokens (vLLM)                cuts the prompt                      Truncate
+
+// ReplacesPrompt reports whether the engine may compute other input than the request's text or token IDs.
+func (f Fields) ReplacesPrompt(path string) bool {
+	switch {
+	case f["kv_transfer_params"].Get("prompt_token_ids").Type != gjson.Null:
+		return true
+	case path == CompletionsPath:
+		return f.HasAny("prompt_embeds")
+	case path == GeneratePath:
+		return f.HasAny("input_embeds", "session_params")
+	}
+	return false
+}
+
+// HasSuffix reports whether a completion fills in the middle of a text. vLLM does so even before an empty suffix.
+func (f Fields) HasSuffix(path string, d Dialect) bool {
+	return path == CompletionsPath && f.HasAny("suffix") && (f["suffix"].Str != "" || d.Has(TokenizeOmitsOptions))
+}
+
+// TokenizeRelease returns the minor version of the first vLLM whose /tokenize reads the chat's options, or 0 for any.
+func (f Fields) TokenizeRelease() int {
+	switch {
+	case f.HasAny("reasoning_effort", "documents"):
+		return 35
+	case f.HasAny("response_format"):
+		return 34
+	}
+	return 0
+}
+
+// ToolChoice is how a chat lets the model use its tools, as the Messages API writes that.
+type ToolChoice struct {
+	Type    string `json:"type"` // auto, none, any or tool
+	OneCall bool   `json:"disable_parallel_tool_use,omitempty"`
+	Name    string `json:"name,omitempty"` // of the tool, for the type tool
+}
+
+// AutoToolChoice is the default, which /tokenize assumes.
+var AutoToolChoice = ToolChoice{Type: "auto"}
+
+// ToolChoice returns the chat's choice, without the name of a tool.
+func (f Fields) ToolChoice() ToolChoice {
+	choice := AutoToolChoice
+	if !f["tools"].Get("0").Exists() {
+		return choice
+	}
+	switch asked := f["tool_choice"]; {
+	case asked.Str == "none":
+		choice.Type = "none"
+	case asked.Str == "required":
+		choice.Type = "any"
+	case asked.IsObject():
+		choice.Type = "tool"
+	}
+	choice.OneCall = f["parallel_tool_calls"].Type == gjson.False
+	return choice
+}
+
+// callIDLength is the number of characters that Mistral's tokenizers demand of a tool call's ID.
+const callIDLength = 9
+
+// WithShortCallIDs returns the chat with only the last characters of each tool call's ID, as vLLM's chat route keeps
+// them for Mistral's tokenizers. It returns nil unless an ID is longer, and reserve grants the memory.
+func (f Fields) WithShortCallIDs(reserve func(bytes int) bool) Fields {
+	messages := f["messages"]
+	if !messages.IsArray() || !strings.Contains(messages.Raw, `"tool_call`) || !reserve(len(messages.Raw)) {
+		return nil
+	}
+	var short strings.Builder
+	done := 0 // bytes of messages.Raw in short
+	shorten := func(id gjson.Result) {
+		characters := []rune(id.Str[max(len(id.Str)-utf8.UTFMax*(callIDLength+1), 0):])
+		if len(characters) > callIDLength {
+			short.WriteString(messages.Raw[done:id.Index])
+			short.WriteString(quote(string(characters[len(characters)-callIDLength:])))
+			done = id.Index + len(id.Raw)
+		}
+	}
+	gjson.Parse(messages.Raw).ForEach(func(_, message gjson.Result) bool {
+		if message.Get("role").Str != "assistant" {
+			shorten(message.Get("tool_call_id"))
+		} else if calls := message.Get("tool_calls"); calls.IsArray() {
+			calls.ForEach(func(_, call gjson.Result) bool {
+				shorten(call.Get("id"))
+				return true
+			})
+		}
+		return true
+	})
+	if done == 0 {
+		return nil
+	}
+	short.WriteString(messages.Raw[done:])
+	f = maps.Clone(f)
+	f["messages"] = gjson.Parse(short.String())
+	return f
 }
 
 // maxRewrittenMessages bounds the parts of a rewritten history.

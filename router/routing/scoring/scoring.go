@@ -162,7 +162,9 @@ func (s *Scorer) newPass(in Input, q *scheduler.Request, out *Result) *pass {
 }
 
 // scorable reports whether the index can know the prompt.
-func (p *pass) scorable() bool { return p.out.Basis != NoEvents && p.Model.Base != "" }
+func (p *pass) scorable() bool {
+	return p.out.Basis != NoEvents && p.Model.Base != "" && !p.Fields.ReplacesPrompt(p.Path)
+}
 
 // contextNeeded returns the tokens that a rank's context must hold.
 func (p *pass) contextNeeded() int {

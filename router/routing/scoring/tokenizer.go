@@ -76,7 +76,7 @@ type tokenizerState struct {
 	slowUntil atomic.Int64 // Tokenizers.now
 	running   atomic.Int32
 	timeouts  atomic.Int32 // in a row
-	facts     sync.Map     // a render path, excludesTools or fillsContext to a fact
+	facts     sync.Map     // by a render path, excludesTools, a request.ToolChoice or a release
 }
 
 func (p *Tokenizers) serverLocked(e *upstream.Engine) *tokenizerState {
@@ -96,12 +96,15 @@ type fact struct {
 	expires time.Time
 }
 
-const (
-	excludesTools = "excludes tools"
-	fillsContext  = "fills its context"
-)
+const excludesTools = "excludes tools"
 
-func (e *tokenizerState) get(name string) (value, known bool) {
+// release is a minor version of vLLM.
+type release int
+
+// fillsContext is the first release that leaves room for only one token when it cuts a prompt to fit.
+const fillsContext release = 32
+
+func (e *tokenizerState) get(name any) (value, known bool) {
 	f, ok := e.facts.Load(name)
 	if !ok || time.Now().After(f.(fact).expires) {
 		return false, false
@@ -109,8 +112,35 @@ func (e *tokenizerState) get(name string) (value, known bool) {
 	return f.(fact).value, true
 }
 
-func (e *tokenizerState) set(name string, value bool) {
+func (e *tokenizerState) set(name any, value bool) {
 	e.facts.Store(name, fact{value, time.Now().Add(traitsFor)})
+}
+
+// probe returns a fact, and asks the engine unless it is known. An engine that refuses the question has answered no.
+// A refused key or a passing failure says nothing about the engine, and is an error.
+func (e *tokenizerState) probe(name any, ask func() (bool, error)) (bool, error) {
+	value, known := e.get(name)
+	if known {
+		return value, nil
+	}
+	value, err := ask()
+	if upstream.Unhealthy(err) || engineapi.StatusOf(err) == http.StatusUnauthorized {
+		return false, err
+	}
+	e.set(name, value)
+	return value, nil
+}
+
+func (e *tokenizerState) isFrom(ctx context.Context, job Job, r release) (bool, error) {
+	value, known := e.get(r)
+	if known {
+		return value, nil
+	}
+	value, err := e.API(job.Authorization).IsFromRelease(ctx, int(r))
+	if err == nil {
+		e.set(r, value)
+	}
+	return value, err
 }
 
 // Job is one request to tokenize.
@@ -334,15 +364,20 @@ func (e *tokenizerState) tokenize(ctx context.Context, job Job) (engineapi.Token
 			return tokens, err
 		}
 	}
-	if job.Path == request.ResponsesPath || job.Path == request.MessagesPath {
-		return engineapi.Tokens{}, request.ErrNoPrompt
+	withoutTools, err := e.planTokenize(ctx, job, name)
+	if err != nil {
+		return engineapi.Tokens{}, err
 	}
-	toolsUnused := f["tool_choice"].Str == "none" && f.HasAny("tools")
-	withoutTools := toolsUnused && e.Dialect().Has(request.MayDropTools) && excludesUnusedTools(ctx, e, server, name)
 	tokenize := func(f request.Fields) (engineapi.Tokens, error) {
 		return server.Tokenize(ctx, f.TokenizeBody(job.Path, name, e.Dialect(), withoutTools))
 	}
 	tokens, err := tokenize(f)
+	if engineapi.StatusOf(err) == http.StatusBadRequest && job.Path == request.ChatPath {
+		if short := f.WithShortCallIDs(job.Reserve); short != nil {
+			f = short
+			tokens, err = tokenize(f)
+		}
+	}
 	if err == nil && job.mayCutToFit(len(tokens.IDs)) {
 		job.Fields = e.fit(ctx, job)
 	}
@@ -355,6 +390,40 @@ func (e *tokenizerState) tokenize(ctx context.Context, job Job) (engineapi.Token
 		return engineapi.Tokens{}, err
 	}
 	return truncated(job, tokens, added)
+}
+
+// planTokenize returns request.ErrNoPrompt unless /tokenize can give the tokens that the engine computes for the job.
+// It reports whether the request to /tokenize must leave out the tools for that.
+func (e *tokenizerState) planTokenize(ctx context.Context, job Job, model string) (withoutTools bool, err error) {
+	d := e.Dialect()
+	switch {
+	case job.Path == request.ResponsesPath || job.Path == request.MessagesPath || job.Fields.HasSuffix(job.Path, d):
+		return false, request.ErrNoPrompt
+	case job.Path != request.ChatPath || !d.Has(request.TokenizeOmitsOptions):
+		return false, nil
+	}
+	if needed := release(job.Fields.TokenizeRelease()); needed > 0 {
+		// A server that states no version is not one of those older releases.
+		if recent, err := e.isFrom(ctx, job, needed); err == nil && !recent {
+			return false, request.ErrNoPrompt
+		}
+	}
+	choice := job.Fields.ToolChoice()
+	if choice == request.AutoToolChoice {
+		return false, nil
+	}
+	server := e.API(job.Authorization)
+	if choice.Type == "none" {
+		withoutTools, err = e.probe(excludesTools, func() (bool, error) { return server.ExcludesUnusedTools(ctx, model) })
+		if withoutTools || err != nil {
+			return withoutTools, err
+		}
+	}
+	asAuto, err := e.probe(choice, func() (bool, error) { return server.RendersAsAuto(ctx, model, choice) })
+	if err == nil && !asAuto {
+		return false, request.ErrNoPrompt
+	}
+	return false, err
 }
 
 // addedTokens finds the special tokens of a prompt by tokenizing it without them.
@@ -400,25 +469,9 @@ func (p *Tokenizers) fit(ctx context.Context, job Job) request.Fields {
 
 // fit returns the job's fields with the length that the server's version cuts the prompt to, if it tells its version.
 func (e *tokenizerState) fit(ctx context.Context, job Job) request.Fields {
-	fills, known := e.get(fillsContext)
-	if !known {
-		var err error
-		if fills, err = e.API(job.Authorization).FillsContext(ctx); err != nil {
-			return job.Fields
-		}
-		e.set(fillsContext, fills)
+	fills, err := e.isFrom(ctx, job, fillsContext)
+	if err != nil {
+		return job.Fields
 	}
 	return job.Fields.FittedTo(job.Model.Context, fills)
-}
-
-func excludesUnusedTools(ctx context.Context, e *tokenizerState, server engineapi.Engine, model string) bool {
-	excludes, known := e.get(excludesTools)
-	if !known {
-		var err error
-		excludes, err = server.ExcludesUnusedTools(ctx, model)
-		if status := engineapi.StatusOf(err); err == nil || status != 0 && status != http.StatusUnauthorized {
-			e.set(excludesTools, excludes)
-		}
-	}
-	return excludes
 }
