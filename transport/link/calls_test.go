@@ -288,7 +288,7 @@ func TestCallsUnderNetworkFaults(t *testing.T) {
 func TestMethodIsRegisteredOnlyOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := callFleet(t)
-		defer f.close()
+		defer f.stopAll()
 		defer func() {
 			if got := fmt.Sprint(recover()); got != `link: the RPC method "echo" is registered twice` {
 				t.Errorf("a second handler: %s", got)
