@@ -11,51 +11,57 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// An engine that loads an adapter's name from another path keeps the old blocks, but no request can reuse them. It
-// publishes no path, so there are two signs:
+// An engine can load other weights under the name of a LoRA adapter. It keeps the old blocks, but no request can reuse
+// them, so the index must stop counting them. The events do not name the weights. A reload has two signs:
 //
-//   - A new hash for a first block that is indexed proves other weights. It does not tell when they were loaded, so
-//     some of the indexed blocks may be theirs.
-//   - A higher lora_id shows that vLLM has unloaded and loaded the name, so all indexed blocks are older. They stay
-//     valid if the path is the same, which a store that continues one of them proves.
+//   - A first block that is indexed gets a new engine hash. That proves other weights. It does not tell when they were
+//     loaded, so some of the indexed blocks may already belong to the new weights.
+//   - The lora_id rises. vLLM has then unloaded and loaded the name, so all indexed blocks are older. They stay valid
+//     if the weights are the same, which a store that continues one of those blocks proves.
 //
-// The first sign discards the adapter's blocks, and the worker is in doubt unless the second has told which are older.
-// After the second alone they still count, under a doubt: routine unloading would otherwise cost the adapter its whole
-// cache, and the first request that a wrong score attracts brings the first sign.
+// A new hash discards the adapter's blocks. The rank is then in doubt, unless a higher lora_id has shown which blocks
+// are the older ones.
 //
-// SGLang sends no lora_id, and a second extra_key gives the first sign too. But it ends an adapter's requests before it
-// unloads it, so each later store of the device is valid, and heals its prefix.
+// After a higher lora_id alone, the blocks still count, under a doubt. vLLM unloads adapters routinely, and discarding
+// would cost an adapter its whole cache each time. If the weights did change, the first request that the wrong score
+// attracts brings a new hash.
+//
+// SGLang sends no lora_id, and a second extra_key changes the hashes just as a reload does. But SGLang ends an
+// adapter's requests before it unloads the adapter, so each later device store is valid, and heals its prefix.
 
 const (
 	// maxAdapters limits the names that a slot remembers.
 	maxAdapters = 1 << 12
-	// oldRequestsFor is how long requests that began before a reload are expected to store blocks. Their orphans
-	// must be refused for as long as healing could bring their discarded prefixes back.
+	// oldRequestsFor is how long requests that began before a reload are expected to store blocks. Their stores must be
+	// refused for as long as healing could otherwise bring their discarded prefixes back.
 	oldRequestsFor = HealFor
-	// salvageGap limits the dumps for an adapter whose first sign recurs with every new extra_key.
+	// salvageGap is the least time between two dumps for one adapter. Under SGLang, every new extra_key looks like a
+	// reload.
 	salvageGap = 2 * SalvageTimeout
 )
 
-// adapter is what the stores have shown of one name.
+// adapter has what the engine's stores have shown about one adapter name.
 type adapter struct {
 	id         int64           // the highest lora_id; 0 = the engine sends none
-	oldID      int64           // the highest one whose blocks were discarded
+	oldID      int64           // the highest lora_id whose blocks were discarded
 	oldRoots   map[uint64]bool // the first blocks that were discarded without a new lora_id
-	signAt     time.Time       // of the latest sign
-	salvagedAt time.Time       // of the latest salvage without a lora_id
-	// The blocks from before the highest lora_id, and the first blocks among them, until a store shows whether they are valid.
+	signAt     time.Time       // when blocks were last discarded
+	salvagedAt time.Time       // when the chains were last salvaged for an engine without lora_ids
+	// earlier has the blocks from before the highest lora_id, until a store shows whether they are valid. earlierRoots
+	// has those of them that begin a prompt.
 	earlier      map[uint64]bool
 	earlierRoots []uint64
 }
 
-// admitAdapter looks for a reload in a store, and returns false if the store belongs to weights that were replaced.
+// admitAdapter checks a store under an adapter for the signs of a reload. It returns false if the store belongs to
+// weights that were replaced, and so must not be indexed.
 func (sl *Interpreter) admitAdapter(ev *event.Event, st *translate.Store, now time.Time) bool {
 	if ev.LoraName == "" || len(ev.Tokens) == 0 || len(ev.Hashes) == 0 || st.Placeholder {
 		return true
 	}
 	a := sl.adapterOf(ev)
 	newRequest := ev.Tier == indexer.Device && !ev.HasParent && now.Sub(a.signAt) >= oldRequestsFor
-	if newRequest && ev.LoraID > 0 && ev.LoraID <= a.oldID { // another front end uses that number
+	if newRequest && ev.LoraID > 0 && ev.LoraID <= a.oldID { // another front end of the engine numbers its adapters differently
 		a.oldID = 0
 		sl.Doubts.Raise(catalog.DoubtAdapterReloaded, indexer.AllTiers.Mask())
 	}
@@ -74,10 +80,12 @@ func (sl *Interpreter) admitAdapter(ev *event.Event, st *translate.Store, now ti
 	return true
 }
 
-// mayHashPath is false for a vLLM that names no cache groups. It reuses an adapter's blocks after any reload, and may
-// omit salts and images, which also change hashes.
+// mayHashPath reports whether the engine's hashes may cover the path of an adapter's weights, so that a new hash shows
+// a reload. That is false for an old vLLM, which sends a lora_id but names no cache group. It reuses an adapter's
+// blocks after any reload, and may omit salts and images, which also change hashes.
 func mayHashPath(ev *event.Event) bool { return ev.LoraID == 0 || ev.Group >= 0 }
 
+// adapterOf returns the state of the event's adapter. At maxAdapters names, all earlier ones are forgotten.
 func (sl *Interpreter) adapterOf(ev *event.Event) *adapter {
 	a := sl.adapters[ev.LoraName]
 	if a == nil {
@@ -90,8 +98,9 @@ func (sl *Interpreter) adapterOf(ev *event.Event) *adapter {
 	return a
 }
 
-// continuesOldRequest reports whether a store may have the weights from before a reload that kept the lora_id. Later
-// on, the same store of the device more likely means that the name is back at its old path.
+// continuesOldRequest reports whether a store may still have the old weights, after a reload that did not change the
+// lora_id. That is so if its parent is unknown, or if it stores a discarded first block again. After oldRequestsFor,
+// such a device store more likely means that the old weights were loaded again.
 func (sl *Interpreter) continuesOldRequest(a *adapter, ev *event.Event, now time.Time) bool {
 	if ev.LoraID == 0 && ev.Tier == indexer.Device {
 		return false
@@ -103,7 +112,8 @@ func (sl *Interpreter) continuesOldRequest(a *adapter, ev *event.Event, now time
 	return a.oldRoots[ev.Hashes[0]] && (recent || ev.Tier != indexer.Device)
 }
 
-// findReload looks for the signs of a reload in a device store.
+// findReload looks for the two signs of a reload in a device store, and discards or doubts the adapter's blocks
+// accordingly. A store under the highest lora_id that reuses an earlier block proves that the weights are the same.
 func (sl *Interpreter) findReload(a *adapter, ev *event.Event, st *translate.Store, now time.Time) {
 	newHash := !ev.HasParent && sl.Tr.Supersedes(*st)
 	newID := a.id > 0 && ev.LoraID > a.id
@@ -128,8 +138,9 @@ func (sl *Interpreter) findReload(a *adapter, ev *event.Event, st *translate.Sto
 	}
 }
 
-// keepEarlier puts the adapter's indexed blocks in doubt. A proof for some of them counts for all, so those of a still
-// earlier load, which had no proof during a whole later one, are discarded.
+// keepEarlier handles a higher lora_id without a new hash: the adapter's indexed blocks keep counting, under a doubt. A
+// proof for one of those blocks will count for all. The blocks of a still earlier load, which got no proof during the
+// whole load after it, must not share in that proof, and are discarded.
 func (sl *Interpreter) keepEarlier(a *adapter, lora string) {
 	if a.earlier != nil {
 		sl.Heal.Discard(slices.Sorted(maps.Keys(a.earlier)))
@@ -152,7 +163,7 @@ func (sl *Interpreter) keepEarlier(a *adapter, lora string) {
 	sl.stateUnproved()
 }
 
-// stateUnproved keeps the worker in doubt while blocks count that may belong to replaced weights.
+// stateUnproved keeps the rank in doubt for as long as blocks that may belong to replaced weights still count.
 func (sl *Interpreter) stateUnproved() {
 	if len(sl.unproved) > 0 || sl.Heal.Discarding() {
 		sl.Doubts.Set(catalog.DoubtAdapterUnproved, true)
@@ -161,7 +172,8 @@ func (sl *Interpreter) stateUnproved() {
 	}
 }
 
-// addEarlier adds the blocks of a request that began before the reload.
+// addEarlier adds a store's blocks to adapter.earlier. The store has a lower lora_id, so its request began before the
+// reload.
 func (sl *Interpreter) addEarlier(a *adapter, ev *event.Event) {
 	if uint64(len(a.earlier)) > 2*sl.Tr.Size(nil) {
 		maps.DeleteFunc(a.earlier, func(h uint64, _ bool) bool { return sl.gone(h) })
@@ -177,7 +189,8 @@ func (sl *Interpreter) addEarlier(a *adapter, ev *event.Event) {
 
 func (sl *Interpreter) gone(h uint64) bool { return sl.Tr.Lookup(h) != translate.HashHeld }
 
-// reviewAdapters ends the doubt about earlier blocks that no prompt can reach any more.
+// reviewAdapters ends the doubt about an adapter's earlier blocks once all their first blocks are evicted, because no
+// prompt can then reach the others.
 func (sl *Interpreter) reviewAdapters() {
 	for lora, a := range sl.unproved {
 		for len(a.earlierRoots) > 0 && sl.gone(a.earlierRoots[0]) {
@@ -190,7 +203,7 @@ func (sl *Interpreter) reviewAdapters() {
 	sl.stateUnproved()
 }
 
-// settleAdapter forgets an adapter's earlier blocks, which are valid or gone.
+// settleAdapter ends the doubt about an adapter's earlier blocks, which have proved to be valid or are gone.
 func (sl *Interpreter) settleAdapter(lora string) {
 	if a := sl.unproved[lora]; a != nil {
 		a.earlier = nil
@@ -200,14 +213,15 @@ func (sl *Interpreter) settleAdapter(lora string) {
 	sl.stateUnproved()
 }
 
-// discardEarlier drops the blocks of the lower lora_ids, whose weights have proved to be others.
+// discardEarlier drops the blocks of the lower lora_ids, after a new hash has proved that the weights changed.
 func (sl *Interpreter) discardEarlier(a *adapter, lora string, blocks []uint64, now time.Time) {
 	sl.settleAdapter(lora)
 	*a = adapter{id: a.id, oldID: a.id - 1, signAt: now}
 	sl.Heal.Discard(blocks)
 }
 
-// discardAdapter drops all blocks of an adapter, because no lora_id tells which are older than its weights.
+// discardAdapter drops all blocks of an adapter after a new hash, because no lora_id tells which blocks are older than
+// the new weights. Under SGLang many of them may be valid, so their chains are first salvaged for healing.
 func (sl *Interpreter) discardAdapter(a *adapter, ev *event.Event, now time.Time) {
 	blocks, roots := sl.Tr.AdapterBlocks(ev.LoraName)
 	a.oldRoots = make(map[uint64]bool, len(roots))

@@ -10,15 +10,19 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// LMCache in an engine's process announces each chunk in an event of its own, and never a removal. A prompt's first
-// chunk has no parent. The first chunk of a call that continues a prompt has the parent 0. Its hash covers the hash
-// of the true parent, so a candidate is accepted only if it reproduces that hash (parents.go).
+// A chunk is a sequence of blocks that a connector offloads under one hash. The index needs a hash for each block, so
+// ingest derives those from the chunk's hash (chunkName).
+//
+// LMCache in an engine's process announces each chunk in an event of its own, and never announces a removal. A prompt's
+// first chunk has no parent. When a later call of LMCache continues a prompt, the first chunk of that call has the
+// parent 0 instead of its true parent. The chunk's hash covers the hash of the true parent, so a candidate is accepted
+// only if it reproduces the chunk's hash (parents.go).
 
-// chunkState is what a slot knows about its engine's chunks.
+// chunkState has what a slot has learned about its engine's chunks.
 type chunkState struct {
-	size    uint32    // tokens of a whole chunk: the largest one since the latest that was continued
-	cause   DropCause // why the chunk with the hash dropped was not indexed, while its call continues
-	dropped uint64
+	size    uint32        // tokens of a whole chunk: the largest size since the latest chunk that was continued
+	cause   DropCause     // why the chunk in dropped was not indexed; Usable if it was, or if its call has ended
+	dropped uint64        // the hash of the latest chunk that its call continues
 	search  *parentSearch // nil until a chunk has lacked its parent
 
 	inProcess bool // a chunk has had a token too many or an unnamed parent, which no other publisher sends
@@ -39,8 +43,9 @@ func (sl *Interpreter) unnamedParent(ev *event.Event) bool {
 	return ev.HasParent && ev.Parent == 0 && !sl.storedZero
 }
 
-// admitChunk records whether a store of chunkForm shows LMCache in the engine's process. It returns false for the end
-// of a prompt, which LMCache keeps with save_unfull_chunk. Only an equal prompt can load that, so it is not indexed.
+// admitChunk reports whether a store of chunkForm is to be indexed, and records whether it shows LMCache in the
+// engine's process. With save_unfull_chunk, LMCache also stores the incomplete chunk at the end of a prompt. Only an
+// equal prompt can load that chunk, so it is not indexed.
 func (sl *Interpreter) admitChunk(ev *event.Event) bool {
 	c := &sl.chunks
 	c.inProcess = c.inProcess || ev.Continued || sl.unnamedParent(ev)
@@ -53,13 +58,14 @@ func (sl *Interpreter) admitChunk(ev *event.Event) bool {
 	return true
 }
 
-// noteHostRemoval records that the engine announces its evictions from host memory.
+// noteHostRemoval records that the engine announces its evictions from host memory, so that its chunks need not expire.
 func (sl *Interpreter) noteHostRemoval() {
 	sl.chunks.removes = true
 	sl.Expires = false
 }
 
-// placeChunk gives a store of chunkForm its true parent.
+// placeChunk replaces the unnamed parent of a store of chunkForm by the true parent, if the search finds it. A chunk
+// that follows a dropped chunk of the same call cannot be placed either.
 func (sl *Interpreter) placeChunk(ev *event.Event) placement {
 	c := &sl.chunks
 	follows := c.cause != Usable && ev.HasParent && ev.Parent == c.dropped
@@ -84,7 +90,7 @@ func (sl *Interpreter) placeChunk(ev *event.Event) placement {
 		return named
 	case known(ev.Hashes[0]):
 		return repeated
-	case follows: // as an orphan it would wait for ever
+	case follows: // its parent was dropped, so as an orphan it would wait for ever
 		return unplaced
 	}
 	if c.search == nil {
@@ -99,8 +105,8 @@ func (sl *Interpreter) placeChunk(ev *event.Event) placement {
 	return named
 }
 
-// heldChunks returns the hashes of the slot's latest chunks, the most recently used last. split is false if a
-// chunk is one block.
+// heldChunks returns the hashes of at most limit chunks that the slot holds, the most recently used last. They are the
+// candidates for an unnamed parent. split is false if a chunk is one block.
 func (sl *Interpreter) heldChunks(split bool, limit int) []uint64 {
 	hashes := sl.Tr.RecentlyUsed(indexer.Host, limit, func(name uint64) bool {
 		next := name - chunkFactor // the name of the next block, if the chunk has one
@@ -122,7 +128,8 @@ func (sl *Interpreter) dropChunk(ev *event.Event, now time.Time) {
 	sl.noteChunk(ev, cause)
 }
 
-// noteChunk records what became of a store of chunkForm, for the chunks that may follow it.
+// noteChunk records whether a store of chunkForm was indexed, because the next chunk of the same call depends on it.
+// The chunk also becomes a candidate for later searches of a parent.
 func (sl *Interpreter) noteChunk(ev *event.Event, cause DropCause) {
 	c := &sl.chunks
 	c.cause = Usable
@@ -136,7 +143,7 @@ func (sl *Interpreter) noteChunk(ev *event.Event, cause DropCause) {
 	}
 }
 
-// The product of these is 1, modulo 2^64.
+// chunkFactor and chunkInverse have the product 1, modulo 2^64, so that chunkOf can invert chunkName.
 const (
 	chunkFactor  = 0xd6e8feb86659fd93
 	chunkInverse = 0xcfee444d8b59a89b
@@ -151,7 +158,8 @@ func chunkName(chunk uint64, fromEnd int) uint64 {
 // chunkOf is the inverse of chunkName for a chunk's last block.
 func chunkOf(name uint64) uint64 { return bits.RotateLeft64(name*chunkInverse-1, -29) }
 
-// findChunks reports the size of a store's chunks as a trait, and splits those that have one hash into blocks.
+// findChunks reports the size of a lower tier's chunks as a trait of the model. If the store has only one hash for each
+// chunk, it also rewrites st with a hash for each block.
 func (sl *Interpreter) findChunks(ev *event.Event, st *translate.Store) {
 	if blocks := chunkBlocks(ev, sl.Source.Group.BlockSize); blocks > 0 {
 		sl.splitChunks(st, blocks)
@@ -161,7 +169,7 @@ func (sl *Interpreter) findChunks(ev *event.Event, st *translate.Store) {
 	}
 }
 
-// splitChunks rewrites a store of chunks as a store of blocks.
+// splitChunks rewrites a store of chunks, each of the given number of blocks, as a store of those blocks.
 func (sl *Interpreter) splitChunks(st *translate.Store, blocks int) {
 	sc := sl.Scratch
 	sc.names = sc.names[:0]

@@ -6,20 +6,24 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// copyState follows the root stores that were not counted, and may have been second copies.
+// copyState decides whether uncounted root stores put the rank in doubt. Such a store is either a full report or a
+// second physical copy (reports.go). If it was a copy, the first removal ends a claim on a block that the engine still
+// holds, and the score is too low.
 //
-// No event tells such a store from a report, but other stores show which of the two an engine's clients cause. With
-// reports alone, every prompt that adds no block would renew the doubt for ever. Each sign counts until the engine has
-// evicted what it held at the time.
+// No event tells the two apart, but other stores show which of them an engine's clients cause. If the engine has lately
+// shown only reports, no doubt is raised. Otherwise each reported prompt that adds no block would renew the doubt for
+// ever. A sign of either kind counts until the engine has replaced its cache translate.RepeatTurnovers times.
 type copyState struct {
-	unproved bool // blocks have lost their claims while such a copy may remain
-	unkept   bool // the translator did not keep one of the stores, so it cannot tell when that ends
+	unproved bool // blocks have lost their claims while an uncounted copy may remain
+	unkept   bool // the translator has not kept some repeated store, so it cannot tell when the doubt ends
 
 	evicted, peak uint64 // device blocks: all that were evicted, and the most that were held
-	// evicted+1 when a request last continued its report, and when a second copy was last proved; 0 = never.
+	// reportAt is evicted+1 at the time when a store last continued a report, and copyAt at the time when a second copy
+	// was last proved. 0 = never.
 	reportAt, copyAt uint64
 }
 
+// recent reports whether a sign, which is reportAt or copyAt, still counts.
 func (c *copyState) recent(at uint64) bool {
 	return at > 0 && c.evicted < at+translate.RepeatTurnovers*c.peak
 }
@@ -27,6 +31,8 @@ func (c *copyState) recent(at uint64) bool {
 // onlyReports reports whether the engine has lately sent full reports, and has shown no second copy.
 func (c *copyState) onlyReports() bool { return c.recent(c.reportAt) && !c.recent(c.copyAt) }
 
+// noteRepeat has the translator keep a root store that is not counted, so that its blocks can be restored if they prove
+// to be second copies.
 func (sl *Interpreter) noteRepeat(root translate.Store) {
 	repeated, kept := sl.Tr.NoteRepeat(root)
 	if sl.copies.onlyReports() {
@@ -39,7 +45,9 @@ func (sl *Interpreter) noteRepeat(root translate.Store) {
 	}
 }
 
-// InheritCopies follows a failover. The predecessor kept the repeated stores, so no later one ends an inherited doubt.
+// InheritCopies must be called after a failover. repeats is true if the owners' cursors say that the previous ingest
+// node had repeated stores. Only that node had their content, so this one cannot restore their blocks, and no later
+// store ends the doubt early.
 func (sl *Interpreter) InheritCopies(repeats bool) {
 	if repeats {
 		sl.Doubts.Raise(catalog.DoubtUncertainCopies, indexer.Device.Mask())
@@ -47,7 +55,8 @@ func (sl *Interpreter) InheritCopies(repeats bool) {
 	sl.copies.unkept = sl.Doubts.Has(catalog.DoubtUncertainCopies)
 }
 
-// noteCopies follows an event that has ended uncertain claims, or has proved second copies.
+// noteCopies handles an event that has ended the claims of repeated blocks, or has proved that second copies exist. It
+// raises the doubt about uncertain copies if the lost blocks may be such copies.
 func (sl *Interpreter) noteCopies(out *translate.Outcome) {
 	c := &sl.copies
 	c.unproved = c.unproved || out.Uncertain > 0
@@ -61,7 +70,8 @@ func (sl *Interpreter) noteCopies(out *translate.Outcome) {
 	}
 }
 
-// proveRepeats restores the repeated blocks above a device store.
+// proveRepeats must be called before a device store. The store proves that the engine holds its ancestors, so the
+// translator restores those of them that have lost their claims.
 func (sl *Interpreter) proveRepeats(st translate.Store) {
 	st.HasParent = st.HasParent && !sl.Disordered // the store then proves only its own blocks
 	out := sl.Tr.ProveRepeats(st)
@@ -71,8 +81,8 @@ func (sl *Interpreter) proveRepeats(st translate.Store) {
 	sl.noteCopies(&out)
 }
 
-// reviewCopies ends the doubt early once every lost block is proved or gone. No store proves a window's copies, so
-// a hybrid model waits until its cache is replaced.
+// reviewCopies ends the doubt about uncertain copies once every lost block is restored or certainly evicted. No store
+// proves the copies of a sliding window, so a hybrid model keeps the doubt until its cache is replaced.
 func (sl *Interpreter) reviewCopies(stats *translate.Stats) {
 	sl.copies.peak = max(sl.copies.peak, stats.Held[indexer.Device])
 	sl.Repeats = stats.Repeated > 0 && !sl.copies.onlyReports()

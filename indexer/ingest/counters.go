@@ -4,7 +4,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/event"
 )
 
-// The outcomes of an event. stream.Result describes them.
+// The results of an event, which index RankCounters.Events. stream.Result describes each.
 const (
 	ResultApplied = iota
 	ResultOrphaned

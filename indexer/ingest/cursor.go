@@ -8,15 +8,17 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// Cursor is the progress of a slot's stream: the frames written before it contain every batch up to Sequence.
+// Cursor tells the owners how far a slot's stream has come: the frames written before the cursor contain every batch up
+// to Sequence. After a failover, the successor resumes the stream at the lowest cursor that the owners have.
 type Cursor struct {
 	Group                        indexer.GroupID
 	Slot                         indexer.Slot
 	Incarnation, AssignmentEpoch uint64
 	Sequence                     uint64 // encoded by indexer.Sequence
-	// The upper 48 bits of Digest come from the digest of the batch. The low 16 bits are the note: slot state as of that
-	// batch that a dump does not contain. The note is noteUnsound, noteGapped, or the indexed cache group's number
-	// plus 1, with the other constants as flags.
+	// The upper 48 bits of Digest come from the digest of the batch, with which a successor proves that the engine has
+	// not restarted. The low 16 bits are the "note": the slot's state as of that batch, as far as a dump does not
+	// contain it. The note is noteUnsound, noteGapped, or the number of the indexed cache group plus 1, with the other
+	// constants as flags.
 	Digest uint64
 }
 
@@ -38,24 +40,26 @@ func (c Cursor) Unsound() bool { return uint16(c.Digest) == noteUnsound }
 // Gapped reports whether the slot has kept its blocks across missing batches.
 func (c Cursor) Gapped() bool { return uint16(c.Digest) == noteGapped }
 
-// Missed reports whether the slot was not Complete. If its engine can dump, it reports Incarnation.Lacks.
+// Missed reports whether a successor lacks blocks that the engine holds. For an engine that can dump its cache, it
+// reports Incarnation.Lacks.
 func (c Cursor) Missed() bool { return c.Digest&noteMissed != 0 }
 
-// MissedUnreported reports whether the slot was not Complete, and the catalog may lack the doubt that says so.
+// MissedUnreported reports whether Missed is true, and the catalog may lack the doubt that says so.
 func (c Cursor) MissedUnreported() bool {
 	return c.Missed() && (c.Gapped() || c.Digest&noteReported == 0)
 }
 
-// Disordered reports whether the engine was seen to break the prefix order.
+// Disordered reports whether the engine was seen to store a block below one that it had evicted.
 func (c Cursor) Disordered() bool { return !c.Gapped() && c.Digest&noteDisordered != 0 }
 
 // Repeats reports whether the engine may hold second copies that were not counted.
 func (c Cursor) Repeats() bool { return !c.Gapped() && c.Digest&noteRepeats != 0 }
 
-// Doubted reports whether the frames after the cursor may lack blocks for a reason that the catalog did not have yet.
+// Doubted reports whether the frames after the cursor may lack blocks, under a doubt that Raft had not committed yet.
 func (c Cursor) Doubted() bool { return !c.Gapped() && c.Digest&noteDoubted != 0 }
 
-// AdapterUnproved reports whether a batch after the cursor has reloaded an adapter, and the catalog did not have that doubt yet.
+// AdapterUnproved reports whether a batch after the cursor has reloaded an adapter, and Raft had not committed that
+// doubt yet.
 func (c Cursor) AdapterUnproved() bool { return !c.Gapped() && c.Digest&noteUnproved != 0 }
 
 // CacheGroup returns the indexed cache group, or -1 if none was chosen.
@@ -66,12 +70,13 @@ func (c Cursor) CacheGroup() int64 {
 	return int64(uint16(c.Digest)&^(noteMissed|noteDisordered|noteRepeats|noteDoubted|noteReported|noteUnproved)) - 1
 }
 
-// note returns the note for the slot's current state. Here and below, group is as in Cursor.CacheGroup.
+// note returns the note for the slot's current state. Here and below, group is the indexed cache group, or -1. sound is
+// false if the caller knows a reason why no successor may continue the incarnation.
 func (s *SlotWriter) note(group int64, sound bool) uint16 {
 	switch {
 	case !sound || s.sent.voided || s.Degraded != "":
 		return noteUnsound
-	case group >= noteUnproved-3: // it does not fit into the note
+	case group >= noteUnproved-3: // the number does not fit into the note
 		return noteUnsound
 	case s.loaded != nil:
 		return noteUnsound
@@ -106,8 +111,8 @@ func (s *SlotWriter) active() bool { return s.Tr != nil && s.Phase == SlotActive
 
 func (s *SlotWriter) gapped() bool { return s.Stream != nil && s.Stream.Gapped }
 
-// Continuable reports whether a successor can rebuild the slot's state from its replicas, and continue its stream
-// without marks. A renumbered slot fails over instead.
+// Continuable reports whether a handover can pass the slot on: a successor can rebuild its state from the replicas, and
+// continue its stream without marking responses. A slot that numbers its own batches (numbering.go) fails over instead.
 func (s *SlotWriter) Continuable(group int64) bool {
 	return s.Tr != nil && !s.numbering.own && s.note(group, s.Tr.Sound()) != noteUnsound
 }
@@ -115,8 +120,8 @@ func (s *SlotWriter) Continuable(group int64) bool {
 // sentCursor records which Cursor of an incarnation was last sent to the owners.
 type sentCursor struct {
 	next    uint64    // batch number of the latest Cursor plus 1; 0 = none
-	note    uint16    // of that Cursor
-	last    Cursor    // the latest one of any kind, or the inherited one
+	note    uint16    // the note of that Cursor
+	last    Cursor    // the latest Cursor of any kind, or the inherited one
 	voided  bool      // an unsound Cursor was sent, so no other node may continue the incarnation
 	at, due time.Time // when sendCursor last sent a Cursor, and when TickCursor next calls it
 }
@@ -130,8 +135,9 @@ func (s *SlotWriter) CursorSent() bool {
 	return s.Stream.Cursor.Set && s.sent.next == s.Stream.Cursor.Seq+1
 }
 
-// TickCursor sends the slot's cursor to the owners if it has changed or is due to be resent. It waits until the
-// catalog has the slot's doubts, so that a successor replays the batches that have caused them.
+// TickCursor sends the slot's cursor to the owners if it has changed or is due to be resent. The cursor does not
+// advance while the catalog lacks one of the slot's doubts. A successor then replays the batch that caused the doubt,
+// and raises the doubt itself.
 func (s *SlotWriter) TickCursor(now time.Time, group int64) {
 	if !now.Before(s.sent.due) && s.uncommitted(s.Doubts.All()) == 0 {
 		s.sent.due = s.Out.NextCursors
@@ -139,7 +145,8 @@ func (s *SlotWriter) TickCursor(now time.Time, group int64) {
 	}
 }
 
-// uncommitted returns those of some doubts that a successor would not inherit yet. That of a pool reloads it.
+// uncommitted returns those of the doubts d that the catalog lacks, and that a successor would therefore not inherit. A
+// pool has none, because its successor reloads the pool.
 func (s *SlotWriter) uncommitted(d catalog.Doubts) catalog.Doubts {
 	d &^= s.Reg.Reported | catalog.DoubtJoining
 	if s.Reg.Reported&catalog.DoubtEventsLost != 0 {
@@ -151,12 +158,13 @@ func (s *SlotWriter) uncommitted(d catalog.Doubts) catalog.Doubts {
 	return d
 }
 
-// InheritCursor records the cursor that the owners have after an adoption. flagDoubts repeats it until the slot has its own.
+// InheritCursor records the cursor that the owners have after an adoption. flagDoubts repeats that cursor until the
+// slot has sent its own.
 func (s *SlotWriter) InheritCursor(c Cursor) { s.sent.last = c }
 
-// flagDoubts repeats the latest cursor with flags for the doubts that the catalog lacks, and that a replay would not
-// show. A successor does not see the blocks that were dropped, an adapter's earlier lora_id, or whether the device held
-// a stored block before. The flags must precede the batch's frames.
+// flagDoubts sends the latest cursor again, with flags for the doubts that the catalog lacks and that a replay would
+// not raise again. A successor cannot see which blocks were dropped, an adapter's earlier lora_id, or whether the
+// device already held a stored block. The owners must get the flags before the batch's frames.
 func (s *SlotWriter) flagDoubts() {
 	var flags uint16
 	if s.uncommitted(s.Doubts.Losses()) != 0 {
@@ -178,8 +186,8 @@ func (s *SlotWriter) flagDoubts() {
 	s.send(last.Sequence, last.Digest, note|flags)
 }
 
-// FinalCursor sends the cursor at which a handover has stopped the stream. It is exact unless the successor is to
-// replay orphans.
+// FinalCursor sends the cursor at which a handover has stopped the stream. If replaysOrphans is true, the cursor may be
+// an earlier one, so that the successor replays the batches that stored the orphans; see sendCursor.
 func (s *SlotWriter) FinalCursor(now time.Time, group int64, replaysOrphans bool) {
 	s.sent.next = 0
 	if c := s.Stream.Cursor; replaysOrphans {
@@ -189,9 +197,11 @@ func (s *SlotWriter) FinalCursor(now time.Time, group int64, replaysOrphans bool
 	}
 }
 
-// sendCursor keeps the cursor before the batch that brought the oldest orphan, as long as Seen has that earlier
-// batch, because dumps do not contain orphans. A successor that replays from there receives them again (rule N9).
-// Partitions that are further ahead skip those batches (rule T4).
+// sendCursor sends the slot's cursor if it has changed or is due to be resent.
+//
+// Dumps do not contain orphans, so the cursor stays before the batch that stored the oldest orphan, for as long as Seen
+// has the digest of that earlier batch. A successor that replays from there receives the orphans again (rule N9), and
+// the partitions that are further ahead skip those batches (rule T4).
 func (s *SlotWriter) sendCursor(now time.Time, group int64) {
 	st := s.Stream
 	if s.Out.Cursor == nil || !s.active() || s.Inheriting() {
@@ -234,6 +244,7 @@ func (s *SlotWriter) void(at uint64) {
 	s.send(at, 0, noteUnsound)
 }
 
+// send sends a cursor with the applied position at, a batch's digest and a note.
 func (s *SlotWriter) send(at, digest uint64, note uint16) {
 	if s.Out.Cursor != nil {
 		s.sent.last = Cursor{
@@ -259,11 +270,13 @@ type Acknowledged struct {
 	next, mark uint64
 }
 
-// TickAcknowledged completes the pending acknowledgement if possible, and reports that. It then waits for the
-// latest batch.
+// TickAcknowledged checks whether all owners have applied the batch that the slot waits for, and reports whether Acked
+// has advanced. The slot then begins to wait for its latest batch.
 func (s *SlotWriter) TickAcknowledged(w sink.Writer) (advanced bool) {
 	a := &s.Acked
-	// An inherited batch has no frame of this node, so its mark may have passed before the adoption.
+	// This node has written no frame for an inherited batch, so the mark of that batch may have been reached before the
+	// adoption. The first acknowledgement therefore also waits until no owner may read replicas that the previous
+	// ingest node wrote.
 	advanced = a.Waits && w.Applied() >= a.mark && (a.Has || !w.Holding())
 	if advanced {
 		a.Has = true

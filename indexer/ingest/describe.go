@@ -10,21 +10,26 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// counting decides whether the blocks of a store count as separate physical copies, each with its own
-// removal. An event that names a cache group comes from vLLM, which reports every device copy.
+// This file describes an event: first as the translate.Store that the translator takes, and then by the predicates with
+// which the interpreter's steps tell the forms of events apart.
+
+// counting decides whether the blocks of a store count as further physical copies, each of which the engine will remove
+// separately. A device store that names a cache group comes from vLLM, which announces every copy. A possible full
+// report is never counted, and neither is an offload that claimOffloads has applied early.
 func (sl *Interpreter) counting(ev *event.Event, b *batchState) translate.Counting {
 	switch {
 	case b.report || ev.Tier != indexer.Device && slices.ContainsFunc(ev.Hashes, func(h uint64) bool { return b.early[h] }):
 		return translate.CountNever
 	case ev.Tier == indexer.Device && ev.Group >= 0, ev.Owned:
 		return translate.CountAlways
-	case ev.Keyless && len(ev.Hashes) > 1: // chunks that diverge share their first blocks
+	case ev.Keyless && len(ev.Hashes) > 1: // offloaded chunks that diverge each hold a copy of their common first blocks
 		return translate.CountAlways
 	}
 	return translate.CountDefault
 }
 
-// describe converts a store event to the translator's form, with the registered block size.
+// describe converts a store event to the translator's form, with the registered block size. If the engine hashes each
+// block together with following tokens (EAGLE's look-ahead), describe adds that to the Findings.
 func (sl *Interpreter) describe(ev *event.Event, count translate.Counting) translate.Store {
 	st := translate.Store{
 		Tier:        ev.Tier,
@@ -103,14 +108,17 @@ func deviceStore(ev *event.Event) bool {
 	return ev.Kind == event.Stored && ev.Tier == indexer.Device
 }
 
+// fullStore reports whether an event is a device store of a cache group that the engine names as full attention.
 func fullStore(ev *event.Event) bool {
 	full, _ := ev.SpecKind.PrefixIndexable()
 	return full && deviceStore(ev) && ev.Group >= 0
 }
 
+// hashesEveryBlock reports whether a store has tokens, and a hash for each block of those tokens.
 func hashesEveryBlock(ev *event.Event) bool { return len(ev.Tokens) > 0 && !ev.Sparse }
 
-// otherSize reports whether a store proves that its full-attention group lacks the registered block size.
+// otherSize reports whether a store proves that its full-attention group has another block size than the registered
+// one. A single smaller block proves nothing, because it may be a partial block at the end of a prompt.
 func otherSize(ev *event.Event, blockSize uint32) bool {
 	if !fullStore(ev) {
 		return false
@@ -118,12 +126,13 @@ func otherSize(ev *event.Event, blockSize uint32) bool {
 	return ev.BlockSize > blockSize || ev.BlockSize < blockSize && len(ev.Hashes) > 1
 }
 
-// inside reports whether an event is a partial store of a further full-attention group.
+// inside reports whether a store of g, a further full-attention group, ends inside one of that group's blocks.
 func inside(ev *event.Event, g translate.Group, blockSize uint32) bool {
 	return fullStore(ev) && ev.BlockSize < blockSize*uint32(max(g.Span, 1))/uint32(max(g.Split, 1))
 }
 
-// chunkForm reports whether an event has the form of LMCache's stores. Other connectors can use it too.
+// chunkForm reports whether an event has the form of LMCache's stores: one hash for all its tokens, in host memory and
+// without a cache group. Other connectors can use that form too.
 func chunkForm(ev *event.Event) bool {
 	if ev.Tier != indexer.Host || ev.Kind != event.Stored || ev.Group >= 0 {
 		return false
@@ -153,7 +162,8 @@ func incompleteOffload(ev *event.Event) bool {
 	return lowerStore && (ev.Placeholder || ev.Keyless)
 }
 
-// sentEvents returns the number of the engine's events that a decoded one stands for.
+// sentEvents returns the number of events that the engine has sent for a decoded event. The decoder merges vLLM's
+// removals of single blocks into one event.
 func sentEvents(ev *event.Event) uint64 {
 	if ev.Merged {
 		return uint64(len(ev.Hashes))

@@ -8,7 +8,8 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// ReviewDoubts states the doubts that follow from the engine's events so far, and ends those whose blocks are gone.
+// ReviewDoubts updates the doubts that follow from the engine's events so far, and ends those whose blocks the engine
+// has replaced. The slot calls it on each tick, with the translator's current statistics.
 func (sl *Interpreter) ReviewDoubts(stats *translate.Stats) {
 	sl.reviewHoles(stats)
 	sl.reviewCopies(stats)
@@ -18,23 +19,24 @@ func (sl *Interpreter) ReviewDoubts(stats *translate.Stats) {
 		sl.Doubts.Set(catalog.DoubtUnusableStores, true)
 	}
 	held := stats.Held
-	if hybrid, _ := sl.Tr.Hybrid(); hybrid { // the other tiers hold its checkpoints
+	if hybrid, _ := sl.Tr.Hybrid(); hybrid { // the slower tiers represent checkpoints there
 		clear(held[indexer.Host+1:])
 	}
 	sl.Doubts.Review(held)
 }
 
-// stateDoubts follows every batch, so it reads only flags unless the worker counts copies by registration.
+// stateDoubts updates the doubts that a single batch can cause. It runs after every batch, so it reads only flags,
+// unless the worker's registration changes how copies are counted.
 func (sl *Interpreter) stateDoubts() {
 	sl.reviewModel()
 	sl.reviewTiers()
-	if sl.Reg.CountCopies || sl.Reg.NoFullReports { // only a wrong one of these lets the index outgrow the cache
+	if sl.Reg.CountCopies || sl.Reg.NoFullReports { // if either is wrong, the index can outgrow the cache
 		sl.reviewCapacity()
 	}
 }
 
-// reviewHoles covers the loose blocks of a successor, which lack checkpoints and can take no children. A pool's chains
-// come from healing, which maps such blocks again.
+// reviewHoles puts the rank in doubt while it has loose blocks from a failover, which lack checkpoints and cannot be
+// parents. A pool is exempt, because its chains come from healing, which maps loose blocks again.
 func (sl *Interpreter) reviewHoles(stats *translate.Stats) {
 	if sl.Reg.IsPool() {
 		return
@@ -46,8 +48,9 @@ func (sl *Interpreter) reviewHoles(stats *translate.Stats) {
 	}
 }
 
-// reviewModel covers the cache groups whose hits the events do not show exactly. A successor keeps the doubts that it
-// has inherited until a batch has shown the groups.
+// reviewModel puts the rank in doubt if the model has cache groups whose hits the events do not show exactly. Most of
+// these doubts are set only on evidence, and are not ended for the lack of it, so that a successor keeps the inherited
+// ones.
 func (sl *Interpreter) reviewModel() {
 	g := &sl.groups
 	sl.Doubts.Set(catalog.DoubtNoFullAttention, sl.WindowOnly())
@@ -65,6 +68,7 @@ func (sl *Interpreter) reviewModel() {
 	}
 }
 
+// reviewTiers puts the rank in doubt if a lower tier announces no removals, or names only the last block of each chunk.
 func (sl *Interpreter) reviewTiers() {
 	if sl.Expires || sl.chunks.removes {
 		sl.Doubts.Set(catalog.DoubtNoRemovals, sl.Expires)
@@ -74,6 +78,8 @@ func (sl *Interpreter) reviewTiers() {
 	}
 }
 
+// reviewCapacity raises a doubt if the index holds more device blocks than the engine's cache can. Some claims must
+// then have outlived their blocks.
 func (sl *Interpreter) reviewCapacity() {
 	limit := uint64(cmp.Or(sl.Facts.Capacity, sl.Reg.Capacity))
 	// Without full attention, the index also holds the ancestors of the engine's blocks.
@@ -83,7 +89,8 @@ func (sl *Interpreter) reviewCapacity() {
 }
 
 // noteClear ends the doubts about the cleared tiers. vLLM's clear names no tier, although a reset of its prefix cache
-// spares the offloaded blocks. A pool, or a worker that can dump its cache, has the last word on its lower tiers.
+// keeps the offloaded blocks. The index then lacks those blocks, which raises a new doubt. That does not apply to a
+// pool, or to a worker that can dump its cache, whose lower tiers are known directly.
 func (sl *Interpreter) noteClear(tier indexer.Tier) {
 	if !sl.Inheriting() { // the inherited doubts may be younger than a replayed clear
 		sl.Doubts.NoteClear(tier.Mask())

@@ -2,10 +2,13 @@ package ingest
 
 import "github.com/kvcluster/kvcluster/indexer/event"
 
-// A root store whose window was gone, followed by its continuation, has two explanations. Either the engine has
-// loaded or recomputed the prefix, and a request has then hit it. Or the window is a DFlash drafter's, which a long
-// continuation does not need, and the store is a full report. Ingest assumes the second, which can only lower scores.
-// Only the first leaves a copy for the engine to evict, so that eviction ends the assumption.
+// Suppose that a root store is followed by its continuation, although a sliding-window group lacked the window at the
+// store's end. That has two explanations. Either the engine has loaded or recomputed the prefix, and a request has then
+// hit it. Or the window belongs to a DFlash drafter, which a long continuation does not need, and the store is a full
+// report.
+//
+// Ingest assumes the drafter, because that mistake can only lower scores. Only the first explanation leaves a copy for
+// the engine to evict, so the eviction of that copy ends the assumption.
 
 // maxWitnesses limits drafterSigns.witnesses. With more signs than that, the assumption lasts for the incarnation.
 const maxWitnesses = 256
@@ -18,16 +21,17 @@ type groupBlock struct {
 
 // drafterSigns holds the root stores that suggest a drafter, and that no eviction has explained.
 type drafterSigns struct {
-	// witnesses has one block that was lacking for each of them. The value is the number of stores that have listed
-	// it since, less its removals. It reaches 0 only if none of them was a report.
+	// witnesses has, for each such store, one block that the window lacked. The value is the number of stores that have
+	// listed the block since, less its removals. It returns to 0 only if none of those stores was a report.
 	witnesses map[groupBlock]int
-	lasting   bool
+	// lasting is set once no eviction can end the assumption: there were too many signs, or stores were missed.
+	lasting bool
 }
 
 // windowOptional reports whether the engine may hit, and report, a prefix without its window.
 func (d *drafterSigns) windowOptional() bool { return d.lasting || len(d.witnesses) > 0 }
 
-// add notes a sign, before its store is applied.
+// add records a root store that suggests a drafter, by a block that its window lacks. It must precede that store.
 func (d *drafterSigns) add(lacking groupBlock) {
 	if d.lasting || len(d.witnesses) == maxWitnesses {
 		*d = drafterSigns{lasting: true}
@@ -41,8 +45,8 @@ func (d *drafterSigns) add(lacking groupBlock) {
 	}
 }
 
-// observe follows a device store or removal of a group besides the indexed one. missed is true if stores may
-// have been missed, so that a removal proves nothing.
+// observe counts a tracked group's device store or removal against the witnesses. missed is true if the slot may have
+// missed stores, so that a removal proves nothing.
 func (d *drafterSigns) observe(ev *event.Event, missed bool) {
 	if missed {
 		*d = drafterSigns{lasting: true}

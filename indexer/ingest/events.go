@@ -59,8 +59,9 @@ func (sl *Interpreter) prepare(events []event.Event, b *batchState) {
 	}
 }
 
-// findRoots treats a parent hash of 0 as the root, which is how llm-d-inference-sim encodes it. It stops
-// doing so once the stream has stored a block with that hash. LMCache means an unnamed parent; see placeChunk.
+// findRoots treats a parent hash of 0 as the root, which is how llm-d-inference-sim encodes the root. It stops doing so
+// once the stream has stored a block with the hash 0. In LMCache's stores, 0 means an unnamed parent instead (see
+// placeChunk), unless the device's stores use it for the root too.
 func (sl *Interpreter) findRoots(events []event.Event) {
 	for i := 0; i < len(events) && !sl.storedZero; i++ {
 		ev := &events[i]
@@ -85,13 +86,15 @@ func (sl *Interpreter) findReport(events []event.Event, b *batchState) {
 	b.roots = max(b.roots-1, 0)
 }
 
-// mayBeginReport reports whether an event has the form of a full report's first store.
+// mayBeginReport reports whether an event has the form of a full report's first store: a root store of vLLM's device
+// tier.
 func (sl *Interpreter) mayBeginReport(ev *event.Event) bool {
 	rootStore := deviceStore(ev) && !ev.HasParent
 	return rootStore && ev.Group >= 0 && !sl.Reg.NoFullReports
 }
 
-// applyEvent translates one event, and shows healing its effect.
+// applyEvent translates one event, and then passes it to healing together with its effect. A store that has become
+// orphans, for example, shows that the slot has missed the store of its parent.
 func (sl *Interpreter) applyEvent(ev *event.Event, b *batchState) {
 	n := &sl.N
 	stored := n.Stored + n.Claimed + n.Orphaned
@@ -161,6 +164,7 @@ func (sl *Interpreter) remove(ev *event.Event, b *batchState) {
 	sl.countEvicted(indexer.Device, uint64(out.Dropped))
 }
 
+// clear translates a clear of one tier or of all tiers.
 func (sl *Interpreter) clear(tier indexer.Tier) {
 	sl.noteClear(tier) // doubts.go
 	sl.count(event.Cleared, sl.Tr.Clear(tier))
@@ -192,9 +196,9 @@ func (sl *Interpreter) applyInHybridOrder(events []event.Event, b *batchState) {
 // batchState is the state that the events of one batch share.
 type batchState struct {
 	now      time.Time
-	position int32                   // of the current event
+	position int32                   // the index of the current event
 	report   bool                    // the current event may be part of a full report (reports.go)
-	roots    int                     // the root stores that report still applies to
+	roots    int                     // the number of further events to which report applies
 	offloads map[uint64]lastOffloads // see findOffloads
 	early    map[uint64]bool         // see claimOffloads
 }

@@ -14,22 +14,25 @@ import (
 // maxCacheGroups limits the entries of groupFilter.kinds.
 const maxCacheGroups = 256
 
-// groupFilter decides which KV cache group of an engine is indexed. One hash can occur in several groups, which
-// evict it independently, so exactly one group is indexed: the first prefix-indexable one with the registered
-// block size. Events without a group also belong to it, because some offload connectors name none.
-// hybrid.go finds the groups that are tracked beside it.
+// groupFilter decides which KV cache group of an engine is indexed. One hash can occur in several groups, which evict
+// it independently, so exactly one group is indexed: the first prefix-indexable one with the registered block size.
+// Events without a group also belong to the indexed group, because some offload connectors name none.
+//
+// The other groups of a hybrid model are "tracked": the translator counts their blocks to find the checkpoints.
+// hybrid.go finds those groups, and keeps what it learns in this struct too.
 type groupFilter struct {
 	kinds  map[int64]bool // by group: whether it is prefix-indexable, as learned from stores
 	chosen int64          // the indexed group
 	has    bool           // chosen is set
 
-	traits          catalog.Traits // the traits that this slot has reported or found in the catalog
-	untracked       string         // the warning about a group that is not tracked
-	matchUnit       uint32         // the size of the stores of partial blocks; 0 = none seen
-	hybrid, chunked bool           // the model is hybrid; a possible report of chunked local attention was ignored
-	localChunks     bool           // the model has chunked local attention
-	named           bool           // a batch has had stores of a full-attention group and of another kind
-	split           bool           // some group has smaller blocks than the registered ones
+	traits      catalog.Traits // the traits that this slot has reported or found in the catalog
+	untracked   string         // the warning about a group that is not tracked
+	matchUnit   uint32         // the size of the stores of partial blocks; 0 = none seen
+	hybrid      bool           // the model has tracked groups
+	chunked     bool           // a store of chunked local attention was ignored as a possible report
+	localChunks bool           // the model has chunked local attention
+	named       bool           // a batch has had stores of a full-attention group and of another kind
+	split       bool           // some group has smaller blocks than the registered ones
 
 	otherSizes            []int64 // the full-attention groups without the registered block size
 	unindexed             uint32  // the size of one of them, if they are several and none is indexed
@@ -48,8 +51,9 @@ func (sl *Interpreter) IndexedGroup() int64 {
 	return sl.groups.chosen
 }
 
-// Condition returns the condition of a current stream, which says whether its cache groups make scores wrong.
-// A successor keeps the catalog's until a batch has shown the groups.
+// Condition returns the rank's condition while its stream is current. The condition is Unindexed or Untracked if the
+// engine's cache groups make the scores wrong. After a failover, the catalog's condition stays until a batch has shown
+// the groups.
 func (sl *Interpreter) Condition() catalog.Condition {
 	switch g := &sl.groups; {
 	case g.unindexed > 0, sl.Reg.Condition == catalog.Unindexed && !g.has:
@@ -71,7 +75,8 @@ const (
 	disproved                   // the indexed group has turned out not to be prefix-indexable
 )
 
-// admitGroup reports whether a store belongs to the indexed group and has its block size. It counts all others.
+// admitGroup reports whether a store belongs to the indexed group and has the registered block size. A store that does
+// not is counted, and the caller ignores it.
 func (sl *Interpreter) admitGroup(ev *event.Event, now time.Time) bool {
 	switch sl.groups.classify(ev, sl.Source.Group.BlockSize) {
 	case admit:
@@ -92,7 +97,8 @@ func (sl *Interpreter) admitGroup(ev *event.Event, now time.Time) bool {
 	return false
 }
 
-// admitRemoval reports whether a removal belongs to the indexed group. It counts all others.
+// admitRemoval reports whether a removal belongs to the indexed group. A removal that does not is counted, and the
+// caller ignores it.
 func (sl *Interpreter) admitRemoval(ev *event.Event) bool {
 	if sl.groups.mayIndex(ev) {
 		return true
@@ -102,14 +108,15 @@ func (sl *Interpreter) admitRemoval(ev *event.Event) bool {
 	return false
 }
 
-// dropIndexedGroup clears the blocks of a group that should not have been chosen.
+// dropIndexedGroup clears the slot's blocks because later events have shown that the wrong cache group was indexed. The
+// next suitable store chooses a group again.
 func (sl *Interpreter) dropIndexedGroup(why string) {
 	sl.groups.has = false
 	sl.N.Dropped += uint64(sl.Tr.Clear(indexer.AllTiers).Dropped)
 	sl.noteLoss(why)
 }
 
-// inTrackedGroup reports whether an event belongs to a tracked group besides the indexed one.
+// inTrackedGroup reports whether an event belongs to a tracked cache group of a hybrid model.
 func (sl *Interpreter) inTrackedGroup(ev *event.Event) bool {
 	if sl.Tr == nil || ev.Group < 0 || ev.Group > math.MaxUint16 {
 		return false
@@ -118,7 +125,8 @@ func (sl *Interpreter) inTrackedGroup(ev *event.Event) bool {
 	return ok
 }
 
-// classify decides on a store event and records its group's kind, which removals do not carry.
+// classify decides whether a store is indexed. The first store that qualifies chooses the indexed group. classify also
+// remembers the kind of the store's group, because some later events omit the kind.
 func (g *groupFilter) classify(ev *event.Event, blockSize uint32) verdict {
 	ok, known := ev.SpecKind.PrefixIndexable()
 	if ev.Group < 0 {
@@ -163,8 +171,9 @@ func (g *groupFilter) classify(ev *event.Event, blockSize uint32) verdict {
 	return v
 }
 
-// partial reports whether a store announces the end of a prompt inside a full-attention block. vLLM does so if
-// it hashes smaller blocks, but resumes there only with a Mamba group; see resumesInside.
+// partial reports whether a store announces the end of a prompt inside a full-attention block. vLLM sends such a
+// partial store if it hashes smaller blocks than it allocates, but resumes there only with a Mamba group; see
+// resumesInside.
 func (g *groupFilter) partial(ev *event.Event, blockSize uint32) bool {
 	if !g.hybrid || !deviceStore(ev) || ev.SpecKind == event.SpecOther {
 		return false
@@ -173,12 +182,14 @@ func (g *groupFilter) partial(ev *event.Event, blockSize uint32) bool {
 	return len(ev.Hashes) == 1 && smaller && blockSize%ev.BlockSize == 0
 }
 
-// resumesInside reports whether the engine uses partial blocks of a size. vLLM does if a Mamba group has larger
-// blocks, and no window has.
+// resumesInside reports whether the engine resumes prompts at partial blocks of the given size, which the index does
+// not score. vLLM does so if a Mamba group has larger blocks, and no sliding-window group has.
 func (g *groupFilter) resumesInside(size uint32) bool {
 	return g.stateSize > size && g.windowSize <= size
 }
 
+// checkBlockSize admits a store if it has the registered block size, consists of chunks of whole blocks, or has no
+// content.
 func checkBlockSize(ev *event.Event, blockSize uint32) verdict {
 	hasContent := !ev.Placeholder && len(ev.Hashes) > 0
 	if hasContent && ev.BlockSize != blockSize && chunkBlocks(ev, blockSize) == 0 {

@@ -16,15 +16,15 @@ import (
 const (
 	// HealFor is how long a slot heals after the latest sign of missed blocks.
 	HealFor = 5 * time.Minute
-	// maxProofs limits the unresolved proofs of a slot, and maxRemovals the hashes removed since the oldest
-	// of them. At either limit the oldest proofs are dropped; a later store brings a new proof.
+	// maxProofs limits the unresolved proofs of a slot, and maxRemovals the hashes removed since the oldest of those
+	// proofs. At either limit the oldest proofs are dropped; a later store brings a new proof.
 	maxProofs   = 256
 	maxRemovals = 1 << 13
 	// fullFor is how long a slot counts as full after a memory limit has dropped its blocks.
 	fullFor = time.Minute
 )
 
-// HealLoop is what the slots of one loop share.
+// HealLoop has the healer and the buffers that the slots of one loop share.
 type HealLoop struct {
 	Healer *Healer
 	Seed   string         // the first guess at the PYTHONHASHSEED of workers that are registered without one
@@ -32,17 +32,23 @@ type HealLoop struct {
 	hash   [1]uint64      // buffer for a pooled block
 }
 
-// Healing recovers the blocks of one incarnation whose store events the slot has missed. An engine announces a hot
-// block only once, so the slot would otherwise never index it. However, a device store in a full-attention group
-// proves that all ancestors of its blocks are resident. A slot that has missed batches and sees an orphan therefore
-// starts healing. It looks up each store's parent in the ancestry.Directory, which the node's Healer populates, and
-// claims the missing ancestors. Mooncake's pools and window-only models are indexed in the same way.
+// Healing recovers the blocks of one incarnation whose store events the slot has missed. An engine announces a block
+// only once, however long it keeps the block, so the slot would never index a system prompt whose store it has missed.
+//
+// A device store in a full-attention group proves that the engine holds all ancestors of its blocks. A slot that has
+// missed batches and sees an orphan therefore starts healing. It looks up the parent of each store in the
+// ancestry.Directory, which gives the chain from the root to that parent, and claims the missing blocks. The node's
+// Healer fills the directory from queried prompts and from the dumps of other slots.
+//
+// Mooncake's pools (healpool.go) and models without full attention (healwindow.go) get their chains in the same way.
 type Healing struct {
 	*SlotWriter
 	Loop *HealLoop
-	// The engine has announced EAGLE pages, and a cache group with Mamba state. Both affect its hashes.
+	// Bigram is set once the engine has hashed blocks with look-ahead (EAGLE), and Recurrent once it has shown a Mamba
+	// group. Both affect how a prompt is hashed.
 	Bigram, Recurrent bool
-	// Demand has the orphans since the latest dump, if the engine can dump and the slot lacks dropped blocks.
+	// Demand has the orphans since the latest dump. It is used if the engine can dump its cache and the slot lacks
+	// blocks.
 	Demand dump.Demand
 
 	until    time.Time        // when healing ends; zero = not healing
@@ -64,7 +70,8 @@ type Healing struct {
 	pending   map[string]*pendingDiscard // by adapter
 }
 
-// Active reports whether the slot is healing, and so needs every Tick. A pool always is.
+// Active reports whether the slot is healing, in which case the caller must call Tick regularly. A pool is always
+// healing.
 func (sl *Healing) Active() bool { return !sl.until.IsZero() || sl.pool.Inventory != nil }
 
 // Restored reports whether healing may have claimed blocks since the previous call.
@@ -74,7 +81,8 @@ func (sl *Healing) Restored() bool {
 	return restored
 }
 
-// DropProofs must be called if removals may have been lost.
+// DropProofs forgets the waiting proofs. The caller must call it if removals may have been lost, because a proof could
+// then restore blocks that the engine has evicted.
 func (sl *Healing) DropProofs() { sl.proofs = nil }
 
 // proof is evidence that the chain ending in parent was on the device. Healing.removals[since:] lists the
@@ -85,7 +93,7 @@ type proof struct {
 	since      int
 }
 
-// Start starts or prolongs healing.
+// Start starts healing, or prolongs it, until HealFor after now.
 func (sl *Healing) Start(now time.Time) {
 	began := !sl.Active()
 	sl.until = now.Add(HealFor)
@@ -95,11 +103,15 @@ func (sl *Healing) Start(now time.Time) {
 	}
 }
 
-// EventEffect says what the translator did with an event's blocks: it stored, claimed or orphaned some, it orphaned
-// some, and it did not know some.
+// EventEffect says what the translator did with an event's blocks. Stored is set if any block was mapped, gained a tier
+// or became an orphan. Orphaned is set if any became an orphan, and Unknown if the slot did not hold some block that
+// the event refers to.
 type EventEffect struct{ Stored, Orphaned, Unknown bool }
 
-// Observe updates healing after an event was translated.
+// Observe must be called after each translated event. An orphan, or the removal of an unknown block, starts healing if
+// the slot may have missed stores. While the slot is healing, each device store is a proof of its ancestors, and each
+// device removal limits the waiting proofs. For a slot that is not healing, an event without orphans has no further
+// effect.
 func (sl *Healing) Observe(ev *event.Event, effect EventEffect, now time.Time) {
 	if effect.Stored && ev.Kind == event.Stored {
 		sl.debt -= min(sl.debt, uint64(len(ev.Hashes)))
@@ -116,7 +128,7 @@ func (sl *Healing) Observe(ev *event.Event, effect EventEffect, now time.Time) {
 		sl.removals = nil
 		sl.discardPending()
 		sl.Emptied = true
-		sl.Disordered = false // the slot is complete again, and will see it anew
+		sl.Disordered = false // the slot is complete again, so it will notice another store below an evicted block
 	case !sl.Active() && !effect.Orphaned:
 	case ev.Tier != indexer.Device || sl.WindowOnly(): // a window-only chain does not prove residency; see PlaceWindow
 	case sl.lacksNothing() && !sl.mayConcernDiscarded(ev):
@@ -130,14 +142,15 @@ func (sl *Healing) Observe(ev *event.Event, effect EventEffect, now time.Time) {
 		for hashes := range slices.Chunk(ev.Hashes, maxRemovals/2) {
 			sl.noteRemoval(hashes)
 		}
-	case !effect.Orphaned && sl.full(now): // dropping leaves no holes above a mapped block
+	case !effect.Orphaned && sl.full(now): // shedding drops only leaves, so a mapped block has all its ancestors
 	case effect.Stored && provesAncestors(ev):
 		sl.healStore(ev, effect.Orphaned, now)
 	}
 }
 
-// lacksNothing reports whether the slot has seen every store, so that the parent of an orphan was evicted. A successor
-// otherwise heals to be safe, because a loss may be newer than its cursor.
+// lacksNothing reports whether the slot has seen every store, so that an orphan means that the engine has evicted the
+// parent. A successor heals to be safe even if it has inherited a complete slot, because a loss may be newer than the
+// inherited cursor. That exception ends if the engine is Disordered.
 func (sl *Healing) lacksNothing() bool {
 	return sl.Complete() && (!sl.MissedBatches() || sl.Disordered)
 }
@@ -188,7 +201,7 @@ func (sl *Healing) healStore(ev *event.Event, orphaned bool, now time.Time) {
 	}
 }
 
-// noteRemoval records device removals, so that saved proofs do not restore the removed blocks. It takes at most
+// noteRemoval records device removals, so that the waiting proofs do not restore the removed blocks. It takes at most
 // maxRemovals/2 hashes.
 func (sl *Healing) noteRemoval(hashes []uint64) {
 	if len(sl.proofs) == 0 {
@@ -208,6 +221,7 @@ func (sl *Healing) noteRemoval(hashes []uint64) {
 	}
 }
 
+// scope returns the scope of the slot's engine hashes under an adapter, which is given by its hash.
 func (sl *Healing) scope(lora uint64) ancestry.Scope {
 	_, salt := blockhash.Namespace("", sl.Reg.Salt)
 	return ancestry.NewScope(sl.group(), lora, salt)
@@ -216,6 +230,8 @@ func (sl *Healing) scope(lora uint64) ancestry.Scope {
 // unprovable reports whether the engine's stores do not prove which ancestors it holds.
 func (sl *Healing) unprovable() bool { return sl.noPrefix || sl.Disordered }
 
+// mayRestore reports whether healing may claim blocks now. It may not during the replay after a failover, in which the
+// slot's changes have no valid applied position.
 func (sl *Healing) mayRestore(now time.Time) bool {
 	if sl.Tr == nil || sl.unprovable() {
 		return false
@@ -223,10 +239,11 @@ func (sl *Healing) mayRestore(now time.Time) bool {
 	return !sl.Inheriting() && sl.Phase == SlotActive && !sl.throttled(now)
 }
 
+// full reports whether a memory limit has dropped blocks of the slot within fullFor.
 func (sl *Healing) full(now time.Time) bool { return now.Sub(sl.ShedAt) <= fullFor }
 
-// throttled prevents a cycle of dropping and restoring. Beyond half of its size, a full slot restores no more blocks
-// than its engine stores.
+// throttled reports whether healing must pause, so that a full slot does not drop and restore the same blocks in a
+// cycle. Such a slot may restore as many blocks as its engine stores, plus half of its own size.
 func (sl *Healing) throttled(now time.Time) bool {
 	if sl.debt == 0 || !sl.full(now) {
 		return false
@@ -273,7 +290,8 @@ func (sl *Healing) restoreChain(lora uint64, proved func(uint64) indexer.TierMas
 	sl.restored = true
 }
 
-// Tick applies proofs whose chains have become known.
+// Tick applies the waiting proofs whose chains the healer has found, and renews the request for the others. It ends
+// healing once HealFor has passed without a new sign of missed blocks.
 func (sl *Healing) Tick(now time.Time) {
 	l := sl.Loop
 	if !sl.Active() {
@@ -305,7 +323,8 @@ func (sl *Healing) Tick(now time.Time) {
 	}
 }
 
-// requestChains requests the chains that the slot lacks from the healer. A request expires unless repeated.
+// requestChains tells the healer which chains the slot lacks, and how to hash prompts for its engine. A request expires
+// after requestLifetime, so Tick repeats it.
 func (sl *Healing) requestChains(now time.Time) {
 	if sl.unprovable() || sl.throttled(now) {
 		return

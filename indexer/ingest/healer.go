@@ -41,15 +41,16 @@ type Prompt struct {
 	Salt   string          `msgpack:"Salt"`
 }
 
-// HealDeps are the sources of a Healer: queried prompts, dumps of slots, and the node's latest view.
+// HealDeps are the functions through which a Healer reads queried prompts, dumps of slots, and the node's latest view.
 type HealDeps struct {
 	Prompts  func(context.Context, []indexer.GroupID) []Prompt
 	DumpSlot func(context.Context, indexer.GroupID, indexer.Slot, uint64, func(indexer.Extent) error) error
 	View     func() *catalog.View
 }
 
-// Healer populates the directory of chains for healing slots. It runs in the five goroutines of
-// Run, outside the loops. mu guards the fields inside it; the others are safe for concurrent use.
+// Healer fills the directory of chains for all healing slots of a node. It runs in the five goroutines of Run, outside
+// the loops, so that hashing and dumping never delay events. mu guards the fields inside it, and the other fields are
+// safe for concurrent use.
 type Healer struct {
 	chains  ancestry.Directory // written by the healer, read by the loops
 	running atomic.Bool        // Run is running
@@ -97,6 +98,7 @@ func NewHealer() *Healer {
 	return h
 }
 
+// request replaces a slot's request, and wakes the healer's goroutines.
 func (h *Healer) request(sl *SlotWriter, r chainRequest) {
 	if !h.running.Load() {
 		return
@@ -112,7 +114,7 @@ func (h *Healer) request(sl *SlotWriter, r chainRequest) {
 	}
 }
 
-// Follow fits the directory to the node's memory.
+// Follow sets the directory's memory limit from the node's memory usage.
 func (h *Healer) Follow(u budget.Usage) { h.chains.Limit(u.ForCache(ancestry.MaxBytes)) }
 
 // Economize frees the directory unless a slot is using it.
@@ -130,8 +132,8 @@ func (h *Healer) promptsOf(g indexer.GroupID) uint64 {
 	return h.mu.prompts[g]
 }
 
-// next waits for the next round that has valid requests and returns them. It frees the directory after
-// For without requests. It returns nil when ctx is done.
+// next waits for the next round that has valid requests, and returns those requests. It frees the directory after
+// HealFor without requests. It returns nil when ctx is done.
 func (h *Healer) next(ctx context.Context, wake <-chan struct{}) []chainRequest {
 	for delay := healEvery; ; delay = HealFor {
 		var woken <-chan struct{}
@@ -159,7 +161,7 @@ func (h *Healer) next(ctx context.Context, wake <-chan struct{}) []chainRequest 
 	}
 }
 
-// Run serves the slots until ctx is done.
+// Run serves the slots' requests until ctx is done. Its own goroutine reads the dumps that Salvage requests.
 func (h *Healer) Run(ctx context.Context, deps HealDeps) {
 	h.running.Store(true)
 	defer h.running.Store(false)
@@ -181,6 +183,8 @@ func (h *Healer) Run(ctx context.Context, deps HealDeps) {
 	}
 }
 
+// readDump reads the blocks of one slot, from the owners or from the request. If the deadline passes, it returns the
+// blocks read so far.
 func (h *Healer) readDump(ctx context.Context, deps HealDeps, r dumpRequest) *ancestry.Dump {
 	ctx, cancel := context.WithDeadline(ctx, r.deadline)
 	defer cancel()
@@ -192,7 +196,7 @@ func (h *Healer) readDump(ctx context.Context, deps HealDeps, r dumpRequest) *an
 	}
 	for _, part := range r.inherited {
 		for _, extent := range part.Extents {
-			_ = dump.Visit(extent) // it only fails when it has enough
+			_ = dump.Visit(extent) // Visit fails only when the dump is full
 		}
 	}
 	return dump
@@ -234,7 +238,7 @@ type backoff struct {
 	delay time.Duration
 }
 
-// wait schedules the next attempt.
+// wait schedules the next attempt. The delay doubles after a failure, and starts over after a success.
 func (b *backoff) wait(succeeded bool) {
 	b.delay = min(max(2*b.delay, minDumpDelay), MaxDumpDelay)
 	if succeeded {
@@ -243,7 +247,8 @@ func (b *backoff) wait(succeeded bool) {
 	b.at = time.Now().Add(b.delay)
 }
 
-// dumpPeers searches the other slots of a group for the wanted hashes, by dumping one slot at a time.
+// dumpPeers searches the other slots of an index group for the wanted hashes, because workers that serve the same
+// prompts usually have the same hashes. It dumps one slot at a time.
 func (h *Healer) dumpPeers(ctx context.Context, deps HealDeps) {
 	schedules := map[uint64]backoff{}
 	turns := map[indexer.GroupID]int{}
@@ -279,6 +284,7 @@ func (h *Healer) dumpPeers(ctx context.Context, deps HealDeps) {
 	}
 }
 
+// unknown returns the number of keys that the directory lacks.
 func (h *Healer) unknown(keys []ancestry.Key) (n int) {
 	for _, k := range keys {
 		if !h.chains.Has(k) {
@@ -300,8 +306,8 @@ func peersOf(view *catalog.View, g indexer.GroupID, except uint32) (peers []cata
 	return peers
 }
 
-// Salvage makes the healer read the chains of an ended incarnation into the directory, because the engine may
-// still hold most of them. inherited is the slot's content if an adoption has dumped it, or else nil. If Salvage
+// Salvage makes the healer read the slot's chains into the directory before its blocks are dropped, because the engine
+// may still hold most of them. inherited is the slot's content if an adoption has dumped it, or else nil. If Salvage
 // returns true, the healer's goroutine calls done when the dump has ended.
 func (sl *Healing) Salvage(inherited []translate.Inherited, done func()) bool {
 	h := sl.Loop.Healer

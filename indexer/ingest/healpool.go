@@ -11,40 +11,46 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
-// A Mooncake master announces hashes without tokens or parents. The pool.Inventory knows which of them are loadable.
-// The slot claims such a block once its chain is known, from a prompt or from a survey. A score ends at the first
-// ancestor that is not loadable. The claim lasts until the block leaves the pool, whether or not an engine still holds it.
+// A Mooncake master announces hashes without tokens or parents, so its events cannot be translated directly. The
+// pool.Inventory knows which of the hashes are loadable, which means that the pool has all parts of the block. The slot
+// claims a loadable block once its chain is known, from a queried prompt or from a survey of the engines
+// (healsurvey.go).
+//
+// A score ends at the first ancestor that is not loadable. A claim lasts until the block leaves the pool, whether or
+// not an engine still holds the block.
 
 const (
 	// maxPoolCandidates bounds the hashes that wait for ClaimPooled. Beyond it, a review of the inventory finds them.
 	maxPoolCandidates = 1 << 16
 	// maxTips bounds pooled.tips.
 	maxTips = 1 << 14
-	// resolveWithin is how long a new block may wait for its chain before it counts as Overdue. No query contains an
-	// answer's blocks, so each answer waits for a survey. With the commit of the doubt, it is the bound on staleness.
+	// resolveWithin is how long a new block may wait for its chain before it counts as Overdue. The blocks of a
+	// generated answer are in no query yet, so they always wait for a survey. This time, plus the time to commit the
+	// doubt, bounds how long a pool's score can be too low without a doubt.
 	resolveWithin = 200 * time.Millisecond
 )
 
-// pooled is the pool state of one incarnation.
+// pooled is the state of healing for a pool's incarnation.
 type pooled struct {
 	*pool.Inventory                    // nil unless the slot is a pool
 	candidates      []uint64           // loadable hashes that are not claimed, newest last
 	tips            []uint64           // the last hashes of prompts, newest last
 	tipCursor       uint64             // for Directory.Tips
-	proposed        arrival            // of the oldest candidate
+	proposed        arrival            // when the oldest candidate became loadable
 	awaited         map[uint64]arrival // recent candidates whose chains were not known
 	survey          *survey
-	dump            *ancestry.Dump // of the survey; nil = none
-	leaves          []ancestry.Key // of dump, which have yet to be claimed
+	dump            *ancestry.Dump // the survey's dump that is being claimed; nil = none
+	leaves          []ancestry.Key // the leaves of dump whose chains have yet to be claimed
 }
 
 // arrival says when a block became loadable.
 type arrival struct {
 	at    time.Time
-	after uint64 // the slot's batch before it
+	after uint64 // the slot's last batch before that
 }
 
-// SetPool makes the incarnation a pool's. wake may be called from any goroutine, when ClaimPooled has work.
+// SetPool makes the slot index the blocks of an inventory. Any goroutine may call wake, which it does when ClaimPooled
+// has work.
 func (sl *Healing) SetPool(inv *pool.Inventory, wake func()) {
 	scope, _ := sl.poolScope()
 	sl.pool = pooled{Inventory: inv, survey: &survey{wake: wake, scope: scope}, awaited: map[uint64]arrival{}}
@@ -55,7 +61,8 @@ func (sl *Healing) poolScope() (scope ancestry.Scope, lora uint64) {
 	return sl.scope(lora), lora
 }
 
-// poolSchemes returns the schemes that may have made the hashes in the pool's keys.
+// poolSchemes returns the hash schemes that may have produced the hashes in the pool's keys. The form of the keys shows
+// the family of engines. Once a scheme of a family has resolved a chain, that family's other schemes are omitted.
 func (sl *Healing) poolSchemes() (schemes ancestry.Schemes) {
 	families := sl.pool.Families()
 	for family, possible := range map[pool.Family]ancestry.Schemes{
@@ -77,8 +84,9 @@ func (sl *Healing) poolSchemes() (schemes ancestry.Schemes) {
 	return schemes
 }
 
-// SyncPooled gives a block the tiers from which it is loadable. It drops only those in mayLack, because the inventory
-// need not know an inherited block. The caller must have begun a translator batch.
+// SyncPooled updates the claims of one block to tiers, the tiers from which it is loadable now. A block that is not
+// mapped becomes a candidate for ClaimPooled. Only the tiers in mayLack are dropped, because the inventory may not know
+// that an inherited block is in the others. The caller must have begun a translator batch.
 func (sl *Healing) SyncPooled(hash uint64, tiers, mayLack indexer.TierMask, now time.Time) {
 	p := &sl.pool
 	if sl.Tr.Lookup(hash) == translate.HashUnknown {
@@ -93,6 +101,7 @@ func (sl *Healing) SyncPooled(hash uint64, tiers, mayLack indexer.TierMask, now 
 	sl.retier(hash, tiers, mayLack)
 }
 
+// propose queues a hash for ClaimPooled. If the queue is full, a review of the whole inventory will find the hash.
 func (p *pooled) propose(hash uint64) {
 	if len(p.candidates) < maxPoolCandidates {
 		p.candidates = append(p.candidates, hash)
@@ -101,7 +110,8 @@ func (p *pooled) propose(hash uint64) {
 	}
 }
 
-// retier adds tiers before it drops others, so that the block stays mapped.
+// retier claims tiers for a mapped block, and drops the other tiers in mayLack. It claims first, so that the block
+// stays mapped in between.
 func (sl *Healing) retier(hash uint64, tiers, mayLack indexer.TierMask) {
 	one := sl.Loop.hash[:]
 	one[0] = hash
@@ -118,7 +128,9 @@ func (sl *Healing) retier(hash uint64, tiers, mayLack indexer.TierMask) {
 	}
 }
 
-// ReviewPooled compares about limit blocks of the inventory with the claims. The caller must have begun a translator batch.
+// ReviewPooled compares the next limit blocks of the inventory with the slot's claims. It corrects the tiers of mapped
+// blocks, and queues the other loadable blocks if the directory knows them. The caller must have begun a translator
+// batch.
 func (sl *Healing) ReviewPooled(limit int) {
 	p := &sl.pool
 	scope, _ := sl.poolScope()
@@ -140,11 +152,13 @@ func (sl *Healing) ReviewPooled(limit int) {
 	sl.restored = true
 }
 
-// MayClaimPooled reports whether ClaimPooled can add blocks now. A pool's hashes are no sign of use, so a full node adds none.
+// MayClaimPooled reports whether ClaimPooled may add blocks now. A block's presence in a pool does not show that it is
+// in use, so a slot that a memory limit has made full adds none.
 func (sl *Healing) MayClaimPooled(now time.Time) bool { return sl.mayRestore(now) && !sl.full(now) }
 
-// ClaimPooled claims loadable blocks whose chains are known, and visits about limit blocks. It reports whether it has
-// more to do. Unless claim is true, it only passes a survey's sample to the inventory.
+// ClaimPooled claims the loadable blocks whose chains are known: newly announced blocks, then those of queried prompts,
+// then those of a survey. It visits about limit blocks, and reports whether it has more to do. If claim is false, it
+// only passes a survey's sample to the inventory.
 func (sl *Healing) ClaimPooled(limit int, claim bool) (more bool) {
 	p := &sl.pool
 	c := poolClaim{Healing: sl, steps: limit}
@@ -167,7 +181,7 @@ type poolClaim struct {
 	*Healing
 	scope ancestry.Scope
 	lora  uint64
-	steps int  // that are left
+	steps int  // the number of blocks that may still be visited
 	open  bool // a translator batch has begun
 }
 
@@ -177,7 +191,7 @@ func pop[T any](list *[]T) T {
 	return last
 }
 
-// resolve puts the chain that ends in a hash into Loop.chain.
+// resolve puts the chain that ends in a hash into Loop.chain, and reports whether the directory knows that chain.
 func (c *poolClaim) resolve(hash uint64) bool {
 	l := c.Loop
 	known := l.Healer.chains.Resolve(ancestry.Key{Scope: c.scope, Hash: hash}, &l.chain)
@@ -185,7 +199,8 @@ func (c *poolClaim) resolve(hash uint64) bool {
 	return known
 }
 
-// claimAnnounced begins with the newest hashes, whose chains have the others.
+// claimAnnounced claims the chains of the candidates. It begins with the newest, whose chains usually contain the older
+// ones. A candidate with an unknown chain waits for a survey.
 func (c *poolClaim) claimAnnounced() {
 	p := &c.pool
 	for len(p.candidates) > 0 && c.steps > 0 {
@@ -210,6 +225,7 @@ func (sl *Healing) lacks(hash uint64) bool {
 	return sl.Tr.Lookup(hash) != translate.HashHeld && sl.pool.Tiers(hash) != 0
 }
 
+// claimPrompts claims the loadable blocks of the prompts that the healer has hashed.
 func (c *poolClaim) claimPrompts() {
 	for p := &c.pool; len(p.tips) > 0 && c.steps > 0; {
 		if c.resolve(pop(&p.tips)) {
@@ -218,6 +234,8 @@ func (c *poolClaim) claimPrompts() {
 	}
 }
 
+// claimSurveyed takes the survey's next dump, passes its sample to the inventory, and claims the chain of each of its
+// leaves. A large dump takes several calls.
 func (c *poolClaim) claimSurveyed(claim bool) {
 	p := &c.pool
 	if p.dump == nil {
@@ -254,14 +272,15 @@ func (c *poolClaim) claimSurveyed(claim bool) {
 	}
 }
 
-// claimChain claims the loadable blocks of Loop.chain. The translator maps a block only below a mapped one, so the
-// ancestors that the pool lacks are claimed too, in the slowest tier, and dropped in the same batch. That leaves the
-// state that their eviction would, and the blocks below count as soon as they are stored again.
+// claimChain claims the loadable blocks of Loop.chain. The translator maps a block only below a mapped parent, so the
+// ancestors that the pool lacks are claimed too, in the slowest tier, and are dropped again in the same batch. The
+// result is the same as if the pool had evicted those ancestors: the blocks below them count as soon as the ancestors
+// are stored again.
 func (c *poolClaim) claimChain() {
 	p := &c.pool
 	chain := &c.Loop.chain
 	left := c.unclaimed(chain.Engines)
-	if len(left) < len(chain.Engines) { // a survey has claimed them, and does not show the scheme
+	if len(left) < len(chain.Engines) { // a survey may have claimed these blocks, and a dump does not show the scheme
 		c.scheme |= chain.Scheme
 	}
 	p.Vouch(left)
@@ -294,7 +313,7 @@ func (c *poolClaim) claimChain() {
 	}
 }
 
-// unclaimed returns a chain from its first block that is not claimed.
+// unclaimed returns the part of a chain that begins with its first unclaimed block.
 func (c *poolClaim) unclaimed(chain []uint64) []uint64 {
 	for len(chain) > 0 && c.Tr.Lookup(chain[0]) == translate.HashHeld {
 		chain = chain[1:]
@@ -311,7 +330,8 @@ func (sl *Healing) Unresolved() uint64 {
 	return loadable - min(loadable, sl.Tr.Stats().Mapped)
 }
 
-// Overdue reports whether some Unresolved block is not merely recent.
+// Overdue reports whether some Unresolved block has waited for its chain for longer than resolveWithin, or is not
+// awaited at all. The pool's scores may then be too low.
 func (sl *Healing) Overdue(now time.Time) bool {
 	p := &sl.pool
 	maps.DeleteFunc(p.awaited, func(hash uint64, a arrival) bool {
@@ -334,7 +354,7 @@ func (sl *Healing) NextOverdue() (next time.Time) {
 // HasCandidates reports whether ClaimPooled has new blocks to try.
 func (sl *Healing) HasCandidates() bool { return len(sl.pool.candidates) > 0 }
 
-// Resolved lowers a batch of the slot to one whose blocks, and all earlier ones, are claimed or Overdue.
+// Resolved returns the latest batch, at most seq, up to which every loadable block is either claimed or Overdue.
 func (sl *Healing) Resolved(seq uint64, now time.Time) uint64 {
 	p := &sl.pool
 	if len(p.candidates) > 0 && now.Sub(p.proposed.at) < resolveWithin {
@@ -346,7 +366,7 @@ func (sl *Healing) Resolved(seq uint64, now time.Time) uint64 {
 	return seq
 }
 
-// BeginSurvey has the healer read all engines of the group without its usual delays.
+// BeginSurvey has the healer dump all engines of the index group in one round, without its usual delays.
 func (sl *Healing) BeginSurvey(now time.Time) {
 	if sl.needsSurvey() && sl.Loop.Healer.running.Load() {
 		sl.pool.survey.hurry()
@@ -357,6 +377,7 @@ func (sl *Healing) BeginSurvey(now time.Time) {
 // Surveying reports whether the round of BeginSurvey is still in progress.
 func (sl *Healing) Surveying() bool { return sl.needsSurvey() && sl.pool.survey.hurried() }
 
+// needsSurvey reports whether the pool has unclaimed blocks, or needs the engines' samples to choose a layout.
 func (sl *Healing) needsSurvey() bool {
 	if sl.pool.Inventory == nil {
 		return false
@@ -364,5 +385,5 @@ func (sl *Healing) needsSurvey() bool {
 	return sl.pool.Contested() || sl.Unresolved() > 0
 }
 
-// WantSurvey shortens the delay before the next engine is read.
+// WantSurvey shortens the delay before the survey dumps the next engine.
 func (sl *Healing) WantSurvey() { sl.pool.survey.wanted.Store(true) }

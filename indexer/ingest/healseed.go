@@ -13,8 +13,9 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/ingest/ancestry"
 )
 
-// vLLM does not publish its PYTHONHASHSEED, but its hashes test any guess. A slot tries the common seeds on its first
-// root store. If it then lacks chains, the healer tries small numbers on that store and on queried prompts.
+// To hash a prompt as vLLM does, healing needs the engine's PYTHONHASHSEED. vLLM does not publish the seed, but a known
+// pair of tokens and hash, a witness, can test any guess. A slot tries the common seeds on its first root store. If
+// none fits and the slot later lacks chains, the healer tries small numbers on that store and on queried prompts.
 
 const (
 	// DefaultHashSeed is HealLoop.Seed unless the user has named one.
@@ -28,9 +29,9 @@ const (
 // seedSearch is the search for one incarnation's seed, which its slot shares with the healer.
 type seedSearch struct {
 	found  atomic.Pointer[string]
-	root   atomic.Pointer[ancestry.Witness] // that the healer has yet to try
-	prompt atomic.Pointer[Prompt]           // likewise
-	pace   backoff                          // only the healer uses it
+	root   atomic.Pointer[ancestry.Witness] // a root store that the healer has yet to try
+	prompt atomic.Pointer[Prompt]           // a queried prompt that the healer has yet to try
+	pace   backoff                          // paces the trials; only the healer uses it
 }
 
 // result returns the seed, or "" if none was found. s may be nil.
@@ -50,6 +51,7 @@ func (sl *Healing) seedSearch() *seedSearch {
 
 func (sl *Healing) group() indexer.GroupID { return indexer.GroupID(sl.Source.Group.ID) }
 
+// hashProfile returns the parameters with which the healer hashes prompts for the slot's engine.
 func (sl *Healing) hashProfile() ancestry.Profile {
 	return ancestry.Profile{
 		Group:     sl.group(),
@@ -61,7 +63,8 @@ func (sl *Healing) hashProfile() ancestry.Profile {
 	}
 }
 
-// seed returns the most likely seed. A pool has no stores with tokens, so it takes that of its group's engines.
+// seed returns the engine's most likely seed. A pool has no stores with tokens that could reveal the seed, so it takes
+// the seed that an engine of its index group has revealed.
 func (sl *Healing) seed() string {
 	if sl.pool.Inventory != nil && sl.Loop.Seed == DefaultHashSeed {
 		return cmp.Or(sl.Reg.HashSeed, sl.Loop.Healer.seedOf(sl.group()), DefaultHashSeed)
@@ -69,7 +72,8 @@ func (sl *Healing) seed() string {
 	return cmp.Or(sl.search.result(), sl.Reg.HashSeed, sl.Loop.Seed)
 }
 
-// testRoot tries the common seeds on a root store, if its first hash covers nothing but its first tokens.
+// testRoot tries the common seeds on the first block of a root store. It ignores a store with an adapter, salt or other
+// extra keys, whose hash covers more than the tokens.
 func (sl *Healing) testRoot(ev *event.Event) {
 	size := int(ev.BlockSize)
 	dense := size > 0 && len(ev.Hashes) > 0 && len(ev.Tokens) == size*len(ev.Hashes)
@@ -84,14 +88,15 @@ func (sl *Healing) testRoot(ev *event.Event) {
 	}
 }
 
-// trySeeds reports whether a witness has revealed the seed, within limit hashes.
+// trySeeds reports whether a witness reveals the seed within limit hashes. If so, the seed is stored in s, and becomes
+// the first guess for the other slots of the index group.
 func (h *Healer) trySeeds(s *seedSearch, p ancestry.Profile, w ancestry.Witness, limit int) bool {
 	seed, ok := w.FindSeed([]string{p.Seed, h.seedOf(p.Group)}, limit)
 	if !ok {
 		return false
 	}
 	s.found.Store(&seed)
-	if seed != enginehash.DefaultSeed { // which every profile covers
+	if seed != enginehash.DefaultSeed { // every profile tries the default seed anyway
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		h.mu.seeds[p.Group] = seed
@@ -127,7 +132,8 @@ func (s *seedSearch) due(now time.Time) bool {
 	return s.root.Load() != nil || s.prompt.Load() != nil
 }
 
-// searchSeed tries a slot's witnesses. With the seed, it hashes the prompt again, which may not be queried twice.
+// searchSeed tries seeds on a slot's waiting root store and prompt. Once the seed is known, it hashes the prompt again
+// with that seed, because the prompt may not be queried a second time.
 func (h *Healer) searchSeed(r chainRequest) {
 	s := r.search
 	root := s.root.Swap(nil)
@@ -144,7 +150,7 @@ func (h *Healer) searchSeed(r chainRequest) {
 	}
 }
 
-// witness pairs a prompt with the hashes that the slot lacks.
+// witness pairs a prompt with the hashes that the slot lacks, of which one may belong to that prompt.
 func (r chainRequest) witness(p *Prompt) ancestry.Witness {
 	size := r.profile.BlockSize
 	w := ancestry.Witness{Tokens: p.Tokens[:min(len(p.Tokens), maxTrialBlocks*size)], BlockSize: size, Hashes: map[uint64]bool{}}

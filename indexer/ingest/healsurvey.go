@@ -11,9 +11,10 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// A pool can have far more unresolved hashes than the directory has room for, so it cannot ask for them. Instead
-// the healer dumps the group's engines in turn, and the pool's slot claims what it finds in each dump. A sample of each
-// dump also shows which of the pool's objects the engines use.
+// A pool can have far more unresolved hashes than the directory can hold, so it cannot request their chains one by one.
+// Instead the healer runs a survey: it dumps the engines of the index group one after another, and the pool's slot
+// claims the loadable blocks that it finds in each dump. A sample of each dump also shows which of the pool's objects
+// the engines use.
 
 const (
 	// hurriedDuty replaces dumpDuty during the round after a reload.
@@ -24,24 +25,25 @@ const (
 	roundDue = -1
 )
 
-// surveyed is what one incarnation of an engine holds.
+// surveyed is the dump of one engine's slot. engine is the incarnation of that slot.
 type surveyed struct {
 	*ancestry.Dump
 	engine uint64
 	sample []uint64 // for pool.Inventory.Witness
 }
 
-// survey passes dumps from the healer to one slot.
+// survey passes dumps from the healer to one pool's slot, one at a time.
 type survey struct {
 	wake  func()
-	scope ancestry.Scope           // of the pool's blocks
-	dump  atomic.Pointer[surveyed] // that the slot has yet to finish
+	scope ancestry.Scope           // the scope of the pool's blocks
+	dump  atomic.Pointer[surveyed] // the dump that the slot has yet to finish; nil = none
 	left  atomic.Int64             // engines in the hurried round; 0 = none is in progress
-	// Since the latest dump began, the slot has claimed blocks of a dump, and it has got a reason for another one.
+	// gained is set if the slot has claimed blocks from a dump since the latest dump began. wanted is set if the slot
+	// has had a reason for another dump since then.
 	gained, wanted atomic.Bool
 	awaited        atomic.Bool // recent blocks wait for their chains, so only dumpDuty paces the dumps
 
-	// Only the healer uses these.
+	// Only the healer uses the fields below.
 	turn  int
 	soon  int // further dumps that wanted has asked for, so that it reaches every sampled engine
 	last  time.Time
@@ -54,6 +56,8 @@ func (s *survey) hurry()          { s.left.Store(roundDue) }
 
 func (s *survey) hurried() bool { return s.left.Load() != 0 || s.dump.Load() != nil }
 
+// due reports whether the healer should dump the next engine now. The delay between dumps grows while they yield
+// nothing, and is short while blocks wait for their chains.
 func (s *survey) due() bool {
 	delay := s.delay
 	switch {

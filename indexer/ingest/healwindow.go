@@ -10,8 +10,12 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
-// HashAlong computes the hashes that a model with only Mamba layers omits. It announces every token, but only the
-// hashes of the states that it keeps. No query contains an answer before the next turn is scored.
+// A model without full attention announces only the blocks that its windows or Mamba states retain, often without the
+// blocks before them. The index needs the whole chain from the root, so healing supplies it from the tokens of queries.
+
+// HashAlong computes the hashes that a model with only Mamba layers omits, and adds them to the directory. Such an
+// engine announces every token, but only the hashes of the states that it keeps. Queries cannot supply the hashes of
+// generated tokens in time, because the first query that contains an answer is the one that needs its score.
 func (sl *Healing) HashAlong(ev *event.Event) {
 	p := sl.hashProfile()
 	hasAdapter := ev.LoraName != "" || ev.LoraID != 0 || sl.Reg.Lora != ""
@@ -26,8 +30,8 @@ func (sl *Healing) HashAlong(ev *event.Event) {
 	}
 }
 
-// PlaceWindow uses healing to find the chain that leads to the blocks of a window-only model. A store that is
-// longer than the window lists only the hashes that vLLM retains, without their positions.
+// PlaceWindow finds the chain that leads to the last blocks of a store, or saves a proof until the directory has that
+// chain. A store that is longer than the window lists only the hashes that vLLM retains, without their positions.
 func (sl *Healing) PlaceWindow(ev *event.Event, now time.Time) {
 	// A query that omits the prompt's last token may not contain the last block.
 	for _, h := range slices.Backward(ev.Hashes[max(0, len(ev.Hashes)-2):]) {
@@ -41,5 +45,6 @@ func (sl *Healing) PlaceWindow(ev *event.Event, now time.Time) {
 	}
 }
 
-// Unplaced reports whether the blocks of a window-only model wait for the first query that reproduces its hashes.
+// Unplaced reports whether the model has no full attention, and its blocks cannot be indexed yet because no query has
+// reproduced the engine's hashes.
 func (sl *Healing) Unplaced() bool { return sl.WindowOnly() && len(sl.proofs) > 0 && sl.scheme == 0 }

@@ -10,12 +10,19 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
+// A hybrid model has sliding-window or Mamba cache groups beside its full-attention group, or only such groups. The
+// engine can resume a prompt only where every group holds what it needs, so the translator tracks those groups. This
+// file finds them in a batch, and tracked.go applies their events.
+
 // maxSizeRatio limits the ratio of the block sizes of two cache groups. DeepSeek V4 has 64.
 const maxSizeRatio = 1 << 10
 
-// groupOfStore describes the store's cache group in terms of registered blocks. The window is 0 if that is
-// impossible. Only a full-attention group gives positions to blocks of another size. vLLM publishes no window
-// for chunked local attention, so such a group requires the whole prefix, which suffices for any chunk size.
+// groupOfStore describes the cache group of a store in terms of registered blocks. The result has the window 0 if the
+// group cannot be tracked. full is true if the model has a full-attention group, which blocks of another size need for
+// their positions.
+//
+// vLLM publishes no window for chunked local attention. Such a group is therefore required to hold the whole prefix,
+// which suffices for any chunk size.
 func groupOfStore(ev *event.Event, blockSize uint32, full bool) translate.Group {
 	g := translate.Group{ID: uint16(ev.Group), Window: translate.WholePrefix}
 	small := min(ev.BlockSize, blockSize)
@@ -45,8 +52,9 @@ func validRatio(small, large uint32) bool {
 	return small > 0 && large%small == 0 && large/small <= maxSizeRatio
 }
 
-// findGroups learns the groups that a batch has besides the indexed one before it is applied,
-// because their stores may precede those of the full-attention group.
+// findGroups adds the groups that a batch has besides the indexed one to the translator, and makes the slot hybrid if
+// needed. It runs before the batch is applied, because the stores of those groups may precede the stores of the
+// full-attention group.
 func (sl *Interpreter) findGroups(events []event.Event) {
 	t := sl.Tr
 	further := sl.findSizes(events)
@@ -104,11 +112,12 @@ func (sl *Interpreter) findGroups(events []event.Event) {
 	}
 }
 
-// setHybrid changes the translator's mode, which drops the blocks that were indexed in the previous one.
+// setHybrid changes the translator's mode, which drops the blocks that were indexed in the previous mode. pathOnly is
+// true for a model without a full-attention group.
 func (sl *Interpreter) setHybrid(pathOnly bool) {
 	before := sl.Tr.Stats().Dropped
 	sl.Tr.SetHybrid(pathOnly)
-	// Both were set without knowing the model's groups.
+	// Both warnings were set without knowing the model's groups.
 	sl.WrongSize = 0
 	sl.groups.untracked = ""
 	if dropped := sl.Tr.Stats().Dropped - before; dropped > 0 {
@@ -117,8 +126,10 @@ func (sl *Interpreter) setHybrid(pathOnly bool) {
 	}
 }
 
-// NeedsPrompts reports whether the model has no full attention, so that only queries give its blocks their positions.
-// A query precedes its stores, so the slot must be healing before they arrive. A successor can tell before any batch.
+// NeedsPrompts reports whether the model may have no full-attention group. The stores of such a model omit the blocks'
+// positions, and only the tokens of queries can supply them (healwindow.go). A query precedes its stores, so the slot
+// must already be healing when the query arrives. After a failover, a hybrid slot counts as such a model unless its
+// cursor or a store has shown an indexed group.
 func (sl *Interpreter) NeedsPrompts() bool {
 	if sl.Tr == nil || len(sl.groups.kinds) > 0 && !sl.WindowOnly() {
 		return false
@@ -134,8 +145,8 @@ func (sl *Interpreter) NeedsPrompts() bool {
 // vLLM also stores the end of a prompt inside a block. Such a partial store has one hash and the size at which
 // vLLM hashes, which divides all others. It therefore does not show the size of its group.
 
-// findSizes notes the full-attention groups of other sizes, and reports whether the batch has one beside an
-// indexed group.
+// findSizes records the full-attention groups whose block size is not the registered one. It reports whether the batch
+// has such a group and some other group is indexed, so that the former is to be tracked.
 func (sl *Interpreter) findSizes(events []event.Event) (further bool) {
 	g := &sl.groups
 	blockSize := sl.Source.Group.BlockSize

@@ -21,20 +21,20 @@ type Interpreter struct {
 	// WrongSize is the latest block size in an event that differs from the group's; 0 = none.
 	WrongSize  uint32
 	storedZero bool // an event has stored the hash 0; see findRoots
-	zeroIsRoot bool // a device store has had the parent 0; likewise
-	// These belong to the incarnation.
+	zeroIsRoot bool // a device store has used the parent 0 for the root
+	// The fields below belong to the incarnation, and Restart resets them.
 	groups       groupFilter
 	chunks       chunkState
 	usage        usage
 	adapters     map[string]*adapter // by name
-	unproved     map[string]*adapter // those of them that have earlier blocks
+	unproved     map[string]*adapter // the adapters whose earlier blocks are in doubt
 	copies       copyState
 	sparse       sparseChunks
 	looseDropped uint64 // translate.Stats.LooseDropped at the latest reviewHoles
 }
 
-// Restart forgets what the events have shown, for another incarnation. group is its indexed cache group, or -1 if
-// none was chosen.
+// Restart forgets what the events have shown, when the slot begins or inherits an incarnation. group is the indexed
+// cache group of that incarnation, or -1 if none was chosen.
 func (sl *Interpreter) Restart(group int64) {
 	sl.chunks = chunkState{}
 	sl.usage = usage{}
@@ -53,12 +53,13 @@ func (sl *Interpreter) Restart(group int64) {
 type Scratch struct {
 	items   []blockhash.Item // result of extraKeys
 	names   []uint64         // engine hashes of blocks, derived from offload chunks; see chunkName
-	waiting []waitingStore   // see Apply
+	waiting []waitingStore   // see waits
 	chunk   enginehash.Chunk // see parentSearch
 	found   Findings
 }
 
-// waitingStore is a device store of a group besides the indexed one, with its kind of counting.
+// waitingStore is a tracked group's device store that waits for the store of the indexed group, with its kind of
+// counting.
 type waitingStore struct {
 	event *event.Event
 	count translate.Counting
@@ -66,12 +67,12 @@ type waitingStore struct {
 
 // Findings is what a batch has revealed besides its blocks. The caller reports it before the frames are written.
 type Findings struct {
-	Bigram    bool             // the incarnation's first EAGLE pages
-	Traits    []catalog.Traits // those that the catalog lacks, once per incarnation
+	Bigram    bool             // the batch has the incarnation's first blocks that are hashed with look-ahead (EAGLE)
+	Traits    []catalog.Traits // traits of the model that the catalog lacks; each is reported once per incarnation
 	Untracked bool             // the cache groups have changed the slot's Condition
 	Cleared   []string         // why the slot's blocks were cleared
 	Lost      bool             // one of those clears was for the cache groups, so no replay restores the blocks
-	Error     string           // the latest one
+	Error     string           // the batch's latest error
 }
 
 // reportTraits adds traits that the catalog lacks to the findings.
@@ -83,7 +84,8 @@ func (sl *Interpreter) reportTraits(t catalog.Traits) {
 	}
 }
 
-// untrack marks the slot's scores as possibly too high. It keeps the first reason.
+// untrack records that an event's cache group cannot be tracked. The engine may then miss where the index has a
+// checkpoint, so scores can be too high. Only the first such group is reported.
 func (sl *Interpreter) untrack(ev *event.Event, remedy string) {
 	if sl.groups.untracked == "" {
 		sl.groups.untracked = fmt.Sprintf("cache group %d (block size %d, window %d) is not tracked, "+
@@ -93,7 +95,8 @@ func (sl *Interpreter) untrack(ev *event.Event, remedy string) {
 	}
 }
 
-// noteLoss counts and reports that blocks no longer score because of the engine's cache groups. The incarnation continues.
+// noteLoss counts and reports that blocks were dropped because the engine's cache groups were not what the slot had
+// assumed. The incarnation continues, but the engine holds blocks that the index lacks.
 func (sl *Interpreter) noteLoss(why string) {
 	f := &sl.Scratch.found
 	sl.Missed = true // the engine still holds the blocks

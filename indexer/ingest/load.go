@@ -5,11 +5,13 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// The pieces of a dump share one applied position, so replicas at that position may differ (rule I2). The owners
-// therefore have an unsound cursor from before the first piece. After the last, an empty frame moves each replica
-// to a position of its own, and the slot can be continued again.
+// A large dump of an engine's cache is written in several pieces, so that it does not block the loop. All pieces share
+// one applied position, so two replicas at that position may differ, which rule I2 forbids. The owners therefore get an
+// unsound cursor before the first piece, so that no successor continues from that position. After the last piece, an
+// empty frame moves each replica to a new position, and the slot can be continued again.
 
-// BeginLoad begins the batch for the first piece of a dump as of batch seq.
+// BeginLoad begins the batch for the first piece of a dump, which has the engine's cache as of batch seq. The dump
+// replaces everything that the slot knew, so earlier losses and doubts end.
 func (s *SlotWriter) BeginLoad(seq uint64) {
 	written := s.HasSeq && seq == s.Seq
 	if !written {
@@ -32,7 +34,7 @@ func (s *SlotWriter) BeginLoad(seq uint64) {
 	s.Begin()
 }
 
-// ContinueLoad must precede the End of every piece but the last.
+// ContinueLoad must be called before the End of every piece but the last. The first call sends the unsound cursor.
 func (s *SlotWriter) ContinueLoad() {
 	if s.loaded == nil {
 		s.loaded = map[indexer.PartitionID]indexer.Header{}
@@ -40,16 +42,18 @@ func (s *SlotWriter) ContinueLoad() {
 	}
 }
 
-// Loading reports whether the slot has only some pieces of its latest batch.
+// Loading reports whether a dump has been written only in part.
 func (s *SlotWriter) Loading() bool { return s.loaded != nil }
 
+// emitPiece writes a frame of a dump's piece, and remembers its partition for EndLoad.
 func (s *SlotWriter) emitPiece(f indexer.Frame) error {
 	h := f.Header()
 	s.loaded[h.Partition] = h
 	return s.Out.Emit(f)
 }
 
-// EndLoad follows the last piece, even if the dump is incomplete.
+// EndLoad must be called after the last piece, even if the dump is incomplete. It moves the written replicas to a new
+// applied position, and sends the cursor.
 func (s *SlotWriter) EndLoad() {
 	if s.loaded != nil && s.Tr != nil {
 		s.since = min(s.since+1, indexer.MaxSince)
@@ -64,8 +68,9 @@ func (s *SlotWriter) EndLoad() {
 	s.Announce()
 }
 
-// noteShed reports whether a memory limit has dropped blocks since the previous call, and puts the slot in doubt if so.
-// The counter also grows when it is carried over from another epoch.
+// noteShed reports whether a memory limit has dropped blocks since the previous call, and raises the doubt if so.
+// N.Shed also grows when the counters of another assignment epoch are carried over, so the translator's own count must
+// confirm it.
 func (s *SlotWriter) noteShed() bool {
 	changed := s.N.Shed != s.shedSeen
 	s.shedSeen = s.N.Shed

@@ -8,6 +8,10 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
+// Offload connectors copy blocks from the device to host memory, disk or a pool, and announce them in events of those
+// tiers. This file is the branch for such events. chunks.go handles the connectors that store several blocks under one
+// hash.
+
 // storeOffloaded translates a store of a lower tier that belongs to no tracked group. LMCache's chunks take the steps
 // in chunks.go too.
 func (sl *Interpreter) storeOffloaded(ev *event.Event, b *batchState) {
@@ -68,17 +72,20 @@ func (sl *Interpreter) removeOffloaded(ev *event.Event) {
 	sl.countEvicted(ev.Tier, sl.N.Dropped-before)
 }
 
+// removeLower removes blocks from a lower tier, and counts the hashes that the tier did not hold.
 func (sl *Interpreter) removeLower(tier indexer.Tier, hashes []uint64) translate.Outcome {
 	out := sl.Tr.Remove(tier, hashes)
 	sl.N.UnknownLower += uint64(out.Unknown)
 	return out
 }
 
-// lastOffloads has, for each tier, the position of a block's last offload in its batch, or 0 if there is none.
+// lastOffloads has, for each tier, the index in the batch of the last event that offloads a block, or 0 if there is
+// none.
 type lastOffloads [indexer.NumTiers]int32
 
-// findOffloads returns the hashes that a batch stores in a lower tier after a device removal.
-// Connectors put their events last, and often omit the data needed to index a block that was just removed.
+// findOffloads returns the hashes that a batch offloads after a device removal. Connectors put their events at the end
+// of the batch, and often omit the tokens or the namespace. Such an event can only add a tier to a mapped block, so
+// claimOffloads must apply it before the device removal unmaps that block.
 func (sl *Interpreter) findOffloads(events []event.Event) (offloads map[uint64]lastOffloads) {
 	removed := false
 	for i := range events {
@@ -102,9 +109,10 @@ func (sl *Interpreter) findOffloads(events []event.Event) (offloads map[uint64]l
 	return offloads
 }
 
-// claimOffloads claims the lower tiers of blocks before their device removal is applied. It marks them in
-// b.early, so that their later stores are not counted as additional physical copies. An offload that precedes the
-// removal has been applied, and its tier may have evicted the block since.
+// claimOffloads must be called before a device removal. It claims the lower tiers to which later events of the batch
+// offload the removed blocks. It lists those blocks in b.early, so that the later events are not counted as further
+// copies. An offload that precedes the removal is not claimed again: it has been applied, and its tier may have evicted
+// the block since.
 func (sl *Interpreter) claimOffloads(hashes []uint64, b *batchState) {
 	for i, h := range hashes {
 		last := b.offloads[h]

@@ -10,7 +10,11 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// countStore counts the outcome of a store of the indexed group, and puts its tier in doubt if it was unusable.
+// This file records what became of an event: the rank's counters, the doubts that follow from stores that could not be
+// indexed, and each tier's share of such stores.
+
+// countStore counts the outcome of a store of the indexed group. If cause says that the store was unusable, the store's
+// tier is put in doubt.
 func (sl *Interpreter) countStore(ev *event.Event, cause DropCause, out *translate.Outcome, now time.Time) {
 	if out.Trimmed > 0 && out.Stored+out.Claimed+out.Orphaned == 0 {
 		sl.N.DuplicateStores++
@@ -23,7 +27,8 @@ func (sl *Interpreter) countStore(ev *event.Event, cause DropCause, out *transla
 	sl.count(event.Stored, *out)
 }
 
-// whyUnusable classifies the translator's outcome for a store of that many blocks.
+// whyUnusable returns the reason why a store of the given number of blocks was not indexed, or Usable. Uncredited
+// blocks alone make a store unusable only if they are more than half of it.
 func (sl *Interpreter) whyUnusable(ev *event.Event, blocks int, out *translate.Outcome) DropCause {
 	lower := ev.Tier != indexer.Device
 	switch {
@@ -33,7 +38,7 @@ func (sl *Interpreter) whyUnusable(ev *event.Event, blocks int, out *translate.O
 		return DropUnknownHashes
 	case out.Err == nil && 2*out.Uncredited <= blocks:
 		return Usable
-	case errors.Is(out.Err, translate.ErrRefused): // the status reports that already
+	case errors.Is(out.Err, translate.ErrRefused): // the status reports the refusal already
 		return Usable
 	case ev.Tier > indexer.Host && sl.groups.hybrid: // hybrid models are not scored there
 		return Usable
@@ -43,18 +48,20 @@ func (sl *Interpreter) whyUnusable(ev *event.Event, blocks int, out *translate.O
 	return DropContradiction
 }
 
-// knowsAllHashes reports whether the slot has blocks, and no loss or late join can explain an unknown hash.
+// knowsAllHashes reports whether the slot has blocks and has missed no store. A hash that is unknown then cannot be
+// blamed on a loss or a late join.
 func (sl *Interpreter) knowsAllHashes() bool {
 	recovering := !sl.Complete() || sl.Heal.Active() || sl.Inheriting()
 	return !recovering && sl.Tr.Stats().Mapped > 0
 }
 
-// dropStores counts stores that were not indexed, and puts their tier in doubt.
+// dropStores counts stores that were not indexed, and raises a doubt about their tier. The doubt is "unusable stores"
+// unless a known gap in the index explains the failure, in which case the doubt about that gap is renewed.
 func (sl *Interpreter) dropStores(tier indexer.Tier, stores uint32, cause DropCause, now time.Time) {
 	sl.usage.drop(tier, stores, cause, now)
 	d := catalog.DoubtUnusableStores
 	switch gaps := sl.Doubts.All() & (catalog.DoubtMemoryLimit | catalog.DoubtMissedStores); {
-	case cause == DropUnknownParent && gaps != 0: // they explain the missing parent
+	case cause == DropUnknownParent && gaps != 0: // dropped or missed blocks explain the missing parent
 		d = gaps
 	case sl.Doubts.Has(catalog.DoubtHoles): // a loose block takes no children
 		d = catalog.DoubtMissedStores
@@ -87,7 +94,8 @@ func (sl *Interpreter) NoteSkipped(b *event.Batch, now time.Time) {
 	}
 }
 
-// countRemoval is count for a removal with one hash for each block. Merged events count as the engine sent them.
+// countRemoval counts the outcome of a removal that has one hash for each block. A merged removal counts as one event
+// for each hash, as the engine sent them.
 func (sl *Interpreter) countRemoval(ev *event.Event, out translate.Outcome) {
 	if !ev.Merged {
 		sl.count(event.Removed, out)
@@ -99,7 +107,8 @@ func (sl *Interpreter) countRemoval(ev *event.Event, out translate.Outcome) {
 	results[ResultApplied] += uint64(len(ev.Hashes) - out.Unknown)
 }
 
-// countEvicted counts the indexed blocks that a removal has dropped, because doubts end once a cache is replaced.
+// countEvicted counts the indexed blocks that a removal has dropped. The count shows when the engine has replaced a
+// tier's whole content, which ends the doubts about that tier.
 func (sl *Interpreter) countEvicted(tier indexer.Tier, blocks uint64) {
 	sl.Doubts.NoteEvicted(tier, blocks)
 	if tier == indexer.Device {
@@ -133,6 +142,7 @@ func (sl *Interpreter) count(kind event.Kind, out translate.Outcome) {
 	}
 }
 
+// countBlocks adds the numbers of blocks in an outcome to the slot's counters.
 func (sl *Interpreter) countBlocks(out *translate.Outcome) {
 	n := &sl.N
 	n.Stored += uint64(out.Stored)
@@ -187,10 +197,11 @@ type usage struct {
 // Drops describes the dropped stores among the recent ones of a tier.
 type Drops struct {
 	Count uint32
-	Cause DropCause // of the latest
-	At    time.Time // likewise
+	Cause DropCause // the cause of the latest dropped store
+	At    time.Time // the time of that store
 }
 
+// use counts a store that was indexed. If the tier has dropped none for usageRecovery, its earlier drops are forgotten.
 func (u *usage) use(tier indexer.Tier, now time.Time) {
 	if u.drops != nil && u.drops[tier].Count > 0 && now.Sub(u.drops[tier].At) > usageRecovery {
 		u.drops[tier] = Drops{}
@@ -199,6 +210,7 @@ func (u *usage) use(tier indexer.Tier, now time.Time) {
 	u.add(tier, 1)
 }
 
+// drop counts stores that were not indexed.
 func (u *usage) drop(tier indexer.Tier, stores uint32, cause DropCause, now time.Time) {
 	if u.drops == nil {
 		u.drops = new([indexer.NumTiers]Drops)
@@ -217,7 +229,8 @@ func (u *usage) add(tier indexer.Tier, stores uint32) {
 	}
 }
 
-// MostlyDropped returns the drops of a tier if they are most of its recent stores, with their share in percent.
+// MostlyDropped reports whether most of a tier's recent stores were not indexed. If so, it returns those drops and
+// their share in percent.
 func (sl *Interpreter) MostlyDropped(tier indexer.Tier) (d Drops, percent uint32, ok bool) {
 	u := &sl.usage
 	if u.drops == nil {

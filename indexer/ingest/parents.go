@@ -16,25 +16,29 @@ const (
 	maxTrials       = 2 * maxCandidates * len(digestAlgorithms)
 )
 
-// digestAlgorithms cannot be inverted, so they need candidates.
+// digestAlgorithms are LMCache's hash functions that cannot be inverted. Under them, a parent is found only by trying
+// candidates.
 var digestAlgorithms = [...]enginehash.ChunkAlgorithm{
 	enginehash.ChunkSHA256CBOR, enginehash.ChunkSHA256, enginehash.ChunkXXHashCBOR, enginehash.ChunkXXHash,
 }
 
-// parentSearch finds the parent of an LMCache chunk from the chunk's hash. It computes the parent under the default
-// algorithm. Under the others, it tries the chunks that the engine has announced.
+// parentSearch finds the unnamed parent of an LMCache chunk from the chunk's hash and tokens. LMCache's default
+// algorithm can be inverted, which gives the parent directly. Under the other algorithms, the search hashes the chunk
+// below each chunk that the engine has announced, until the hash matches.
 type parentSearch struct {
 	algorithm enginehash.ChunkAlgorithm // the one that has reproduced a hash; 0 = none yet
-	trials    int
-	listed    bool // the lists have been filled from the translator
-	// Hashes of chunks, the latest last. A prompt mostly continues at the end of a call, or where another one has.
-	// The lists include chunks that were dropped, so that the search for their children ends early.
+	// trials is the number of hashes that the next search may compute; see trialsPerSearch.
+	trials int
+	listed bool // the lists have been filled from the translator
+	// ends and inner are the candidates, the latest last. ends has the chunks that ended a call of LMCache or have been
+	// a parent before, where a prompt most likely continues, and inner has the others. Both include chunks that were
+	// dropped, so that the search for their children ends early.
 	ends, inner []uint64
 }
 
 func newParentSearch() *parentSearch { return &parentSearch{trials: maxTrials} }
 
-// add lists a chunk that was announced. continued is false for the last chunk of a call.
+// add makes an announced chunk a candidate. continued is false for the last chunk of a call.
 func (s *parentSearch) add(hash uint64, continued bool) {
 	if !s.listed {
 		return
@@ -49,8 +53,8 @@ func (s *parentSearch) add(hash uint64, continued bool) {
 	*list = append(*list, hash)
 }
 
-// learn takes the algorithm from a chunk that names its parent. Searches reveal it only if they succeed, and until
-// then each one spends all its trials.
+// learn determines the engine's algorithm from a chunk that names its parent. A search reveals the algorithm only if it
+// succeeds, and until then each search spends all its trials.
 func (s *parentSearch) learn(ev *event.Event, chunk *enginehash.Chunk) {
 	if s.algorithm != 0 || !ev.HasParent {
 		return
@@ -66,7 +70,8 @@ func (s *parentSearch) learn(ev *event.Event, chunk *enginehash.Chunk) {
 	}
 }
 
-// find returns the parent of a chunk, if known accepts it. held lists the slot's chunks, and is called once.
+// find returns the parent of a chunk. The result is valid only if known reports that the slot holds that parent. held
+// lists the slot's chunks, and is called once, for the first search that needs candidates.
 func (s *parentSearch) find(ev *event.Event, chunk *enginehash.Chunk, known func(uint64) bool, held func(limit int) []uint64) (uint64, bool) {
 	if s.algorithm == 0 || s.algorithm == enginehash.ChunkBuiltin {
 		for parent := range enginehash.BuiltinParents(ev.Hashes[0], ev.Tokens) {
@@ -98,8 +103,8 @@ func (s *parentSearch) find(ev *event.Event, chunk *enginehash.Chunk, known func
 	return 0, false
 }
 
-// try returns the index of the candidate that reproduces the chunk's hash, or -1. Until the algorithm is known,
-// they all share the trials.
+// try returns the index of the candidate that reproduces the chunk's hash, or -1. It tries the latest candidates first.
+// Until the algorithm is known, all algorithms share the trials.
 func (s *parentSearch) try(candidates []uint64, ev *event.Event, chunk *enginehash.Chunk) int {
 	algorithms := digestAlgorithms[:]
 	if s.algorithm != 0 {

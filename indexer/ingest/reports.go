@@ -17,8 +17,9 @@ import (
 // therefore counted only if the engine cannot have hit it, because some group lacked a block that the hit needs.
 // That is the usual case: vLLM recomputes a prompt from the root as soon as its window is gone.
 
-// neededForHit returns the hashes of a root store that its group must hold for a hit at the store's end. They
-// are all that a report proves. Events do not show where the last chunk of chunked local attention begins.
+// neededForHit returns those hashes of a root store that its group must hold for a hit at the store's end: the last
+// window. They are all that a report proves. For chunked local attention the result is empty, because events do not
+// show where the last chunk begins.
 func neededForHit(ev *event.Event, g translate.Group) []uint64 {
 	if g.Window == translate.WholePrefix && !fullStore(ev) {
 		return nil
@@ -26,8 +27,8 @@ func neededForHit(ev *event.Event, g translate.Group) []uint64 {
 	return ev.Hashes[len(ev.Hashes)-int(min(uint32(len(ev.Hashes)), g.Window)):]
 }
 
-// lackingBlock returns a block that a hit at the hash last needs, and that a group besides the indexed one
-// provably lacks.
+// lackingBlock searches root stores that end in the hash last for a block that a hit needs, and that its tracked group
+// provably lacks. If there is one, the engine cannot have hit the prefix, and has recomputed it.
 func (sl *Interpreter) lackingBlock(roots []event.Event, last uint64) (_ groupBlock, ok bool) {
 	if sl.MissedStores() {
 		return groupBlock{}, false
@@ -47,11 +48,14 @@ func (sl *Interpreter) lackingBlock(roots []event.Event, last uint64) (_ groupBl
 	return groupBlock{}, false
 }
 
-// rootStores examines the root stores at the start of events, at most one per cache group. It returns their
-// number and whether they may be a full report. before is the earlier part of the batch.
+// rootStores examines the root stores of one request at the start of events, at most one for each cache group. It
+// returns their number, and whether they may be a full report. before is the earlier part of the batch.
+//
+// The stores are no report if they omit hashes, if they load the prefix from a lower tier, or if the engine provably
+// lacked one of the blocks.
 func (sl *Interpreter) rootStores(before, events []event.Event) (n int, report bool) {
 	var hashes []uint64
-	var root *event.Event // has them
+	var root *event.Event // the store with those hashes, in the registered block size
 	dense := true
 	group := int64(-1)
 	blockSize := sl.Source.Group.BlockSize
@@ -105,8 +109,8 @@ func (sl *Interpreter) rootStores(before, events []event.Event) (n int, report b
 	return n, report
 }
 
-// extendsHeld reports whether a store begins exactly where the known blocks end, as that of a hit does. The second
-// chunk of a recomputed prompt can also be in the batch of its first, but begins anywhere.
+// extendsHeld reports whether a store begins exactly where the known blocks end, as the store after a hit does. That
+// tells a hit from a recomputed prompt, whose second chunk can also be in the batch of its first but begins anywhere.
 func (sl *Interpreter) extendsHeld(ev *event.Event) bool {
 	if len(ev.Hashes) == 0 {
 		return false
@@ -114,10 +118,12 @@ func (sl *Interpreter) extendsHeld(ev *event.Event) bool {
 	return sl.Tr.Lookup(ev.Parent) == translate.HashHeld && sl.Tr.Lookup(ev.Hashes[0]) == translate.HashUnknown
 }
 
-// endsLoad reports whether ev shows that the root stores, which end in the hash last, are a load from a lower tier.
-// A load stores the whole prefix again, but the store of a window or Mamba group begins at the last window. A report
-// would list that group from the root too. The store's hashes say nothing, because it names only the blocks that
-// the group retains: all, none, or those before a checkpoint inside the window.
+// endsLoad reports whether ev shows that the root stores, which end in the hash last, are a load from a lower tier. A
+// load stores the whole prefix again, but the store of a window or Mamba group begins at the last window. A report
+// would list that group from the root too.
+//
+// The hashes of ev are no evidence, because such a store names only the blocks that the group retains: all, none, or
+// those before a checkpoint inside the window.
 func (sl *Interpreter) endsLoad(ev *event.Event, roots []event.Event, last uint64) bool {
 	if !deviceStore(ev) || !ev.HasParent || ev.Parent == last {
 		return false
@@ -134,7 +140,8 @@ func (sl *Interpreter) partial(ev *event.Event) bool {
 	return inside(ev, g, sl.Source.Group.BlockSize)
 }
 
-// provedHashes returns the hashes that a store of a tracked group proves to be held.
+// provedHashes returns the hashes of a tracked group's store that the group certainly holds. A real store proves all
+// its hashes. A possible report lists every position, but proves only the blocks that a hit needs.
 func (sl *Interpreter) provedHashes(ev *event.Event, group translate.Group, count translate.Counting) []uint64 {
 	if report := ev.Tier == indexer.Device && count == translate.CountNever; !report {
 		return ev.Hashes

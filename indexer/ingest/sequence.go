@@ -4,11 +4,13 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/cpucache"
 )
 
-// Sequencer decides what a stream does with each live batch, replay reply and timeout. It detects gaps, duplicates
-// and engine restarts, and directs the replays that recover from them. The zero value is idle.
+// Sequencer decides what a stream does with each live batch, replay reply and timeout. It detects gaps, duplicates and
+// engine restarts, and directs the replays that recover from them. An "engine run" is the time between two starts of
+// the engine, in which its sequence numbers rise. The zero value is idle.
 //
 // The caller passes each input to a method, with the StreamFacts that only the caller knows, and carries out the
-// returned Step. A Sequencer is pure: it has no I/O, clocks or locks, and knows no slot. DESIGN.md has its rules.
+// returned Step. A Sequencer is pure: it has no I/O, clocks or locks, and knows no slot. sequencelive.go decides on
+// live batches, sequencereplay.go on replies, and sequencephase.go has the phases. DESIGN.md has the rules.
 type Sequencer struct {
 	Phase    StreamPhase    // changed only by Become
 	Cursor   StreamCursor   // unset before the first batch and after Clear
@@ -20,7 +22,8 @@ type Sequencer struct {
 	// Gapped is true if the slots have kept their blocks across missing batches, until a dump is loaded.
 	Gapped bool
 	Base   uint64 // the batch at which the stream began; valid if History is short, deferred or refilling
-	// Arrived is the latest live batch of this connection. first is the connection's lowest in this engine run.
+	// Arrived is the latest live batch of this connection. first is the lowest live batch that the connection has
+	// delivered in this engine run.
 	Arrived OptionalSeq
 	first   uint64
 
@@ -44,7 +47,7 @@ type StreamCursor struct {
 	Seq, Digest    uint64
 }
 
-// Is reports whether a payload's digest is the cursor's.
+// Is reports whether a payload with this digest is the cursor's batch.
 func (c StreamCursor) Is(digest uint64) bool {
 	return c.Digest == digest || c.Inherited && (c.Digest^digest)>>16 == 0
 }
@@ -52,7 +55,7 @@ func (c StreamCursor) Is(digest uint64) bool {
 // EndpointHealth is the health of the replay endpoint. In EndpointSilent and all later states, the stream acts as if it had none.
 type EndpointHealth uint8
 
-// The conditions.
+// The states of the replay endpoint.
 const (
 	EndpointUsable     EndpointHealth = iota
 	EndpointUnanswered                // the latest request got no response
@@ -67,9 +70,9 @@ func (e EndpointHealth) Mute() bool { return e == EndpointUnanswered || e == End
 // History records whether the stream has seen all batches of the engine run.
 type History uint8
 
-// The histories.
+// The values of History.
 const (
-	HistoryComplete  History = iota // it began at batch 0
+	HistoryComplete  History = iota // the stream began at batch 0
 	HistoryLate                     // the earlier batches are no longer available
 	HistoryShort                    // the replay failed, so the earlier batches may become available later
 	HistoryDeferred                 // the earlier batches will be requested soon; the endpoint was spared
@@ -89,8 +92,8 @@ type ReplayStage uint8
 const (
 	ReplayUnheard    ReplayStage = iota // no reply yet
 	ReplayHeard                         // replies have arrived, but not the expected first one
-	ReplayBegun                         // it has delivered the cursor's batch, if there is a cursor
-	ReplayProgressed                    // it has moved the cursor
+	ReplayBegun                         // the response has delivered the cursor's batch, if there is a cursor
+	ReplayProgressed                    // the response has moved the cursor
 )
 
 // ReplayFailure is the reason why a replay did not deliver the requested batches.
@@ -142,15 +145,15 @@ func (c ClearCause) Loss() bool { return c >= CauseGap && c <= CauseOversized }
 // StreamFacts holds the inputs to a decision that only the caller knows.
 type StreamFacts struct {
 	Endpoint bool // a replay endpoint is registered
-	Dumps    bool // it can dump the cache, and the stream is one engine run
+	Dumps    bool // that endpoint can dump the engine's cache, and the stream has only one engine run
 	Attempts int  // limit of consecutive requests without progress
 	Keep     bool // the loss policy keeps the blocks
 	Hurried  bool // the stream was cleared within the restart backoff
 	// Held is the oldest buffered live batch. Overflowed is true if a full buffer has dropped earlier ones.
 	Held       OptionalSeq
 	Overflowed bool
-	// Pushed is true if engines connect to this node. Opened means that one has connected since the cursor's
-	// batch. Replaced means that one has connected and one has disconnected since then.
+	// Pushed is true if engines connect to this node. Opened is true if an engine has connected since the cursor's
+	// batch. Replaced is true if one engine has connected and one has disconnected since that batch.
 	Pushed, Opened, Replaced bool
 }
 
@@ -160,16 +163,16 @@ type Fate uint8
 // The fates.
 const (
 	FatePostpone Fate = iota // the caller buffers a live batch and retries it later, or ignores a reply
-	FateApply                // the caller decodes it, and calls Advance or OnUnreadable
-	FateRepeat               // it is a duplicate
-	FateProof                // it matches the cursor's batch, which proves the engine run
+	FateApply                // the caller decodes the batch, and calls Advance or OnUnreadable
+	FateRepeat               // the batch is a duplicate
+	FateProof                // the batch matches the cursor's, which proves that the engine run is the same
 )
 
 // Step lists the actions that the caller must carry out. If Event or Ask is set, the open request ends.
 type Step struct {
 	Event    StreamEvent // the transition that was taken; 0 = none
 	Ask      bool        // request a replay from RequestFrom
-	Fate     Fate        // of the batch that was passed in
+	Fate     Fate        // the decision on the batch that was passed in
 	Failed   bool        // the replay has failed, and Failure has the reason
 	Failure  ReplayFailure
 	Bypassed bool // the stream continues Gapped, which the owners must learn before the next batch

@@ -5,7 +5,7 @@ import "fmt"
 // CanReplay reports whether the stream has a replay endpoint that is worth waiting for.
 func (s *Sequencer) CanReplay(f StreamFacts) bool { return f.Endpoint && s.Endpoint < EndpointSilent }
 
-// Proved reports whether the next live batch belongs to the cursor's engine run.
+// Proved reports whether the next live batch is known to belong to the same engine run as the cursor.
 func (s *Sequencer) Proved(f StreamFacts) bool { return !s.Broken && !(s.Cursor.Set && f.Replaced) }
 
 // Start starts an idle or waiting stream. It replays from the engine's oldest batch, or from an inherited cursor.
@@ -34,7 +34,9 @@ func (s *Sequencer) OnDisconnect(used bool) Step {
 	return s.Become(EventStopped)
 }
 
-// OnReconnect begins a replay that proves the engine run of a Broken stream, or clears the stream if it cannot.
+// OnReconnect handles a new connection, behind which the engine may have restarted. If possible, a replay of the
+// cursor's batch proves that the run is the same. Otherwise the stream is cleared, unless the engine can dump its
+// cache.
 func (s *Sequencer) OnReconnect(f StreamFacts) Step {
 	if s.Cursor.Set && s.CanReplay(f) {
 		return s.Become(EventDoubted)
@@ -61,7 +63,7 @@ func (s *Sequencer) Continues(seq uint64) bool {
 	return s.Cursor.Set && !s.Broken && seq == s.Cursor.Seq+1
 }
 
-// LiveBatch is a live batch.
+// LiveBatch describes a batch from the subscription, as opposed to one from a replay.
 type LiveBatch struct {
 	Seq  uint64
 	Back bool // see Arrive
@@ -83,7 +85,7 @@ func (s *Sequencer) OnBatch(f StreamFacts, b LiveBatch) Step {
 		return s.OnReconnect(f)
 	case !c.Set:
 		return s.firstBatch(f, b.Seq)
-	case b.Back && ahead: // it went back from a batch that was buffered or dropped
+	case b.Back && ahead: // the sequence went back from a batch that was buffered or dropped: a restart
 	case s.Continues(b.Seq):
 		return Step{Fate: FateApply}
 	case ahead:
@@ -107,7 +109,8 @@ func (s *Sequencer) OnBatch(f StreamFacts, b LiveBatch) Step {
 	return s.Clear(f, CauseRestart, 0, "sequence went back from %d to %d", s.Cursor.Seq, b.Seq)
 }
 
-// onGap decides on a live batch that skips some after the cursor.
+// onGap decides on a live batch that is more than one ahead of the cursor. A replay or a dump must supply the missing
+// batches.
 func (s *Sequencer) onGap(f StreamFacts, seq uint64) Step {
 	switch {
 	case f.Dumps && (s.NeedsDump() || !s.CanReplay(f)):
@@ -118,7 +121,8 @@ func (s *Sequencer) onGap(f StreamFacts, seq uint64) Step {
 	return s.Clear(f, CauseGap, 0, "batches %d to %d are lost, no replay", s.Cursor.Seq+1, seq-1)
 }
 
-// firstBatch decides on a live batch while the stream has no cursor.
+// firstBatch decides on a live batch while the stream has no cursor. If the engine has published earlier batches, the
+// stream requests them once more, or records in History that it lacks them.
 func (s *Sequencer) firstBatch(f StreamFacts, seq uint64) Step {
 	switch {
 	case seq <= s.from || !f.Endpoint:
@@ -160,7 +164,8 @@ func (s *Sequencer) Advance(seq, digest uint64) {
 	s.Cursor = StreamCursor{Set: true, Seq: seq, Digest: digest}
 }
 
-// Provisional reports whether the stream will start over if older batches can be replayed.
+// Provisional reports whether the stream began late, and will start over if its older batches can be replayed after
+// all.
 func (s *Sequencer) Provisional() bool {
 	return s.History == HistoryShort || s.History == HistoryDeferred
 }
@@ -210,8 +215,8 @@ func (s *Sequencer) Clear(f StreamFacts, cause ClearCause, next uint64, format s
 	return step
 }
 
-// forgetFloor is called when the engine may have restarted. Without a cursor no Clear follows,
-// and the position of a loss in the old run would hide the first batches of the new one.
+// forgetFloor must be called when the engine may have restarted. A stream without a cursor gets no Clear for that. It
+// would keep skipping the batches before a loss in the old run, and so miss the first batches of the new run.
 func (s *Sequencer) forgetFloor() {
 	if !s.Cursor.Set && s.from > 0 {
 		s.from = 0

@@ -8,7 +8,7 @@ type StreamPhase uint8
 // The phases. StreamProbing and all later ones have exactly one replay request open.
 const (
 	StreamIdle       StreamPhase = iota // not connected
-	StreamWaiting                       // buffers until a handover or failover lets it resume
+	StreamWaiting                       // buffers live batches until a handover or failover lets the stream resume
 	StreamConflicted                    // two publishers share its topic and rank; drops their batches
 	StreamLive                          // applies batches as they arrive
 	StreamProbing                       // live, and requests the batches after the cursor from an idle engine (rule T5)

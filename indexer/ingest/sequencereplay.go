@@ -4,13 +4,14 @@ import (
 	"math"
 )
 
-// RequestFrom returns the first batch to request.
+// RequestFrom returns the first batch to request from the replay endpoint. That is normally the cursor's own batch,
+// whose content proves that the engine run is the same.
 func (s *Sequencer) RequestFrom() uint64 {
 	switch {
 	case s.Phase == StreamFetching:
 		return 0
 	case s.pings() && !s.Cursor.Set:
-		return math.MaxInt64 // only the end marker
+		return math.MaxInt64 // no batch is that high, so the engine sends only the end marker
 	case !s.Cursor.Set:
 		return s.from
 	case s.Phase == StreamChecking && s.Provisional() && !s.pings():
@@ -20,26 +21,28 @@ func (s *Sequencer) RequestFrom() uint64 {
 }
 
 // NeedsCheck reports whether the stream is waiting for its replay endpoint to recover. The caller then calls
-// Become(Checked), with growing delays.
+// Become(EventChecked), with growing delays.
 func (s *Sequencer) NeedsCheck() bool { return s.Provisional() || s.Endpoint != EndpointUsable }
 
 // pings reports whether the open request is a ping: a check that only tests whether the endpoint responds.
 func (s *Sequencer) pings() bool { return s.Phase == StreamChecking && s.Endpoint.Mute() }
 
-// heard records a reply of any kind, and reports whether it responds to a ping. The real check then follows.
+// heard records that the endpoint has sent a reply of any kind, and reports whether the open request was a ping. The
+// caller then repeats the request as a real check.
 func (s *Sequencer) heard() (pinged bool) {
 	pinged = s.pings()
 	s.Answer.Stage = max(s.Answer.Stage, ReplayHeard)
 	switch {
 	case s.Cursor.Set || s.Endpoint == EndpointUnanswered:
 		s.Endpoint = EndpointUsable
-	case s.Endpoint == EndpointSilent: // its history has yet to be replayed
+	case s.Endpoint == EndpointSilent: // the stream's earlier batches have yet to be replayed
 		s.Endpoint = EndpointFailed
 	}
 	return pinged
 }
 
-// OnReply decides on a replayed batch. The caller applies it if the Fate is Apply, and then calls Merge.
+// OnReply decides on a replayed batch. If the stream has a cursor, the response must begin with the cursor's batch, and
+// then continue without a gap. The caller applies the batch if the Fate is FateApply, and then calls Merge.
 func (s *Sequencer) OnReply(f StreamFacts, seq, digest uint64) Step {
 	pinged := s.heard()
 	a := &s.Answer
@@ -76,11 +79,11 @@ func (s *Sequencer) OnReply(f StreamFacts, seq, digest uint64) Step {
 	return Step{Fate: FateApply}
 }
 
-// OnDump decides on a reply with the engine's whole cache as of batch seq. One that is ahead of the cursor
-// needs no proof, and leaves nothing missed.
+// OnDump decides on a reply that has the engine's whole cache as of batch seq. A dump that is ahead of the cursor
+// replaces the slots' content, so it needs no proof of the engine run, and no batch is missing afterwards.
 func (s *Sequencer) OnDump(f StreamFacts, seq, digest uint64) Step {
 	switch {
-	case s.Phase == StreamChecking: // it has the effects of the oldest batches
+	case s.Phase == StreamChecking: // a dump has the effects of all batches from 0 on
 		return s.OnReply(f, 0, digest)
 	case s.Cursor.Set && seq <= s.Cursor.Seq:
 		return s.OnReply(f, seq, digest)
@@ -95,7 +98,8 @@ func (s *Sequencer) OnDump(f StreamFacts, seq, digest uint64) Step {
 	return Step{Fate: FateApply}
 }
 
-// jumped handles a jump inside a response. Replies get lost, so only a second jump at the same place is a loss.
+// jumped handles a response that skips batches. Single replies can get lost, so the request is repeated. Only a second
+// jump at the same place shows that the engine lacks those batches.
 func (s *Sequencer) jumped(f StreamFacts, seq uint64) Step {
 	if here := (OptionalSeq{true, s.Cursor.Seq}); s.hole != here {
 		s.hole = here
@@ -115,6 +119,8 @@ func (s *Sequencer) check(seq uint64) Step {
 	return Step{}
 }
 
+// nothingOlder ends a check that has found no batch before the stream's first. The stream stops waiting for such
+// batches.
 func (s *Sequencer) nothingOlder() Step {
 	if s.Provisional() {
 		s.History = HistoryLate
@@ -122,11 +128,13 @@ func (s *Sequencer) nothingOlder() Step {
 	return s.Become(EventDismissed)
 }
 
+// refillFailed handles a stream that was cleared to replay older batches, and now cannot get even those that it had.
 func (s *Sequencer) refillFailed(f StreamFacts) Step {
 	return s.Clear(f, CauseGap, 0, "the stream started over for older batches, but cannot replay batch %d again", s.Base)
 }
 
-// OnEnd handles the end marker.
+// OnEnd handles the marker that ends a response. The replay is finished if it has reached the buffered live batches.
+// Otherwise it is repeated, or fails.
 func (s *Sequencer) OnEnd(f StreamFacts) Step {
 	pinged := s.heard()
 	switch stage := s.Answer.Stage; {
@@ -139,7 +147,7 @@ func (s *Sequencer) OnEnd(f StreamFacts) Step {
 	case s.Phase == StreamChecking:
 		s.Endpoint = EndpointUsable
 		return s.Become(EventJoined)
-	case s.Cursor.Set && stage < ReplayBegun && f.Dumps: // its recovery lags behind its events
+	case s.Cursor.Set && stage < ReplayBegun && f.Dumps: // the engine's recovery endpoint lags behind its events
 		return s.retry(f, FailureEmpty)
 	case s.Cursor.Set && stage < ReplayBegun:
 		step := s.unverified(f, CauseRestart, "replay has nothing from batch %d on", s.Cursor.Seq)
@@ -215,7 +223,7 @@ func (s *Sequencer) OnTimeout(f StreamFacts, unsent bool) Step {
 	return s.retry(f, FailureNoReply)
 }
 
-// Merge ends a replay that has reached the buffered live batches.
+// Merge ends a replay as soon as it has reached the buffered live batches, without waiting for the end marker.
 func (s *Sequencer) Merge(f StreamFacts) Step {
 	if s.Phase.Replays() && s.Answer.Stage >= ReplayBegun && s.reachedHeld(f) {
 		return s.finish()
@@ -234,6 +242,7 @@ func (s *Sequencer) caughtUp(f StreamFacts) bool {
 // reachedHeld reports whether batches are buffered, and continue the cursor.
 func (s *Sequencer) reachedHeld(f StreamFacts) bool { return f.Held.Set && s.caughtUp(f) }
 
+// finish ends a successful replay, which has also proved the engine run.
 func (s *Sequencer) finish() Step {
 	s.Broken = false
 	s.hole = OptionalSeq{}
@@ -288,8 +297,9 @@ func (s *Sequencer) giveUp(f StreamFacts, failure ReplayFailure) (step Step) {
 	return step.failed(failure)
 }
 
-// unverified handles a response that lacks the cursor's batch. If live batches are waiting on an unbroken
-// connection, the engine run is still the same and this is a gap. If not, it starts over with the given cause.
+// unverified clears the stream after a response that lacks the cursor's batch. If live batches are waiting on an
+// unbroken connection, the engine run is still the same, and the cause is a gap. If not, the engine may have restarted,
+// and the cause is the argument otherwise.
 func (s *Sequencer) unverified(f StreamFacts, otherwise ClearCause, format string, args ...any) Step {
 	joinedLate := s.Phase == StreamJoining && f.Held.Set && otherwise == CauseUnproved
 	if s.Proved(f) && (s.Phase == StreamRecovering || joinedLate) {
@@ -298,9 +308,9 @@ func (s *Sequencer) unverified(f StreamFacts, otherwise ClearCause, format strin
 	return s.otherRun(f, otherwise, format, args...)
 }
 
-// otherRun starts over because a replay may have come from another engine run. The subscription can still hold
-// batches of the old run with matching sequences, so it is reopened. A socket that engines push to is shared and
-// stays open. There, lower sequences are expected next, and must not count as a second restart.
+// otherRun clears the stream because a replay may have come from another engine run. The subscription can still hold
+// batches of the old run with matching sequences, so the caller reopens it. A socket that engines push to is shared,
+// and stays open. Lower sequences are expected next on that socket, and must not count as a second restart.
 func (s *Sequencer) otherRun(f StreamFacts, cause ClearCause, format string, args ...any) Step {
 	if !f.Pushed || !f.Held.Set {
 		s.Arrived = OptionalSeq{}
@@ -320,7 +330,7 @@ func (s *Sequencer) NeedsDump() bool {
 // OnBusy records that the engine has refused the request because of its load. OnTimeout follows.
 func (s *Sequencer) OnBusy() { s.heard() }
 
-// OnCache reports whether a dump as of batch seq is to be loaded in pieces. The request then stays open until
+// OnCache reports whether the caller is to load a dump as of batch seq in pieces. The request then stays open until
 // OnLoaded. Otherwise the caller passes the dump to OnDump, and ends the response.
 func (s *Sequencer) OnCache(seq uint64) bool {
 	applied := s.Cursor.Set && seq <= s.Cursor.Seq
@@ -335,7 +345,8 @@ func (s *Sequencer) OnCache(seq uint64) bool {
 	return true
 }
 
-// OnLoad precedes the first piece. Live batches wait from here on. A load that is interrupted leaves a gap.
+// OnLoad must be called before the first piece of a dump. Live batches are buffered from here on. The stream is Gapped
+// until OnLoaded, so that an interrupted load leads to another dump.
 func (s *Sequencer) OnLoad(seq, digest uint64) {
 	s.Become(EventSkipped)
 	s.Cursor = StreamCursor{Set: true, Seq: seq, Digest: digest}
@@ -343,7 +354,7 @@ func (s *Sequencer) OnLoad(seq, digest uint64) {
 	s.Gapped = true
 }
 
-// OnLoaded follows the last piece, and ends the response.
+// OnLoaded must be called after the last piece of a dump, and ends the response.
 func (s *Sequencer) OnLoaded(f StreamFacts) Step {
 	s.Answer = ReplayProgress{Stage: ReplayProgressed, last: s.Cursor.Seq}
 	s.attempts = 0
@@ -352,7 +363,8 @@ func (s *Sequencer) OnLoaded(f StreamFacts) Step {
 	return s.OnEnd(f)
 }
 
-// bypass lets the stream continue with its blocks, although batches may be missing.
+// bypass lets the stream continue with its blocks although batches may be missing. The stream is Gapped until a dump of
+// the engine's cache corrects the blocks.
 func (s *Sequencer) bypass(step Step) Step {
 	step.Bypassed = !s.Gapped || step.Event != 0
 	s.Gapped = true

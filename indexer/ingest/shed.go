@@ -26,8 +26,9 @@ func (s *SlotWriter) Economize() bool {
 	return s.Tr.Stats().Bytes != before
 }
 
-// Shed drops a share of the slot's blocks in the partitions for which in returns true (nil = all). Those that expire
-// go first and are no loss, because the engine may have evicted them long ago.
+// Shed drops a share of the slot's blocks in the partitions for which in returns true (nil = all), to meet a memory
+// limit. It returns false if the slot cannot drop blocks now. The blocks of a host tier that announces no removals go
+// first. They count as expired and not as shed, because the engine may have evicted them long ago.
 func (s *SlotWriter) Shed(share float64, in func(indexer.PartitionID) bool) (dropped bool) {
 	if s.Phase != SlotActive {
 		return false
@@ -72,7 +73,8 @@ func (s *SlotWriter) expire(n int, in func(indexer.PartitionID) bool) (freed uin
 	return before - s.Tr.Stats().Mapped
 }
 
-// beginDrop begins a synthetic batch, unless that would keep a successor from continuing the slot.
+// beginDrop begins a synthetic batch for dropping blocks. It returns false during the replay after a failover, in which
+// such a batch has no valid applied position.
 func (s *SlotWriter) beginDrop() bool {
 	s.endReplay()
 	if s.Inheriting() {
@@ -82,7 +84,8 @@ func (s *SlotWriter) beginDrop() bool {
 	return true
 }
 
-// endReplay ends Inheriting once the slot has reached its owners' position. An idle engine sends no batch that would.
+// endReplay ends Inheriting once the slot has reached the highest applied position of its owners. Normally the engine's
+// next batch does that, but an idle engine sends none.
 func (s *SlotWriter) endReplay() {
 	if !s.Inheriting() || !s.HasSeq {
 		return

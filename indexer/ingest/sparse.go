@@ -9,8 +9,10 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/event"
 )
 
-// vLLM's offloading in chunks names only the last block of each chunk, unless its events describe themselves. Such
-// events look like those of single blocks. Only the blocks that one of them skips show the chunks.
+// When vLLM offloads in chunks, its events name only the last block of each chunk, unless it is configured to send
+// self-describing events. Such events look like those of single blocks, and the index then lacks the chunk's other
+// blocks. The only sign is a gap: of consecutive device blocks, the lower tier announces some and skips those between
+// them.
 
 const (
 	// sampleBlocks is the most blocks of a sample, and minSample the fewest that can show a gap.
@@ -20,16 +22,19 @@ const (
 	sampleLifetime = 5 * time.Second
 )
 
-// sparseChunks watches how a lower tier that sends only hashes offloads a sample of new device blocks.
+// sparseChunks detects such chunks. It takes a sample of consecutive new device blocks, and watches which of them a
+// lower tier that sends only hashes announces.
 type sparseChunks struct {
+	// found is set once a sample has shown a gap.
 	found    bool
-	hashOnly bool     // a lower tier has sent such a store
+	hashOnly bool     // a lower tier has sent a store without tokens
 	sample   []uint64 // consecutive blocks that were in no tier before
-	named    uint64   // a bit for each of them that the tier has stored
+	named    uint64   // a bit for each block of the sample that the lower tier has announced
 	taken    time.Time
 }
 
-// observe follows a store of the indexed group, which has mapped a number of new blocks.
+// observe follows a store of the indexed group, of which mapped blocks were new. A lower tier's store marks the blocks
+// of the sample that it names. A device store checks the sample for a gap, and may become the next sample.
 func (c *sparseChunks) observe(ev *event.Event, mapped int, now time.Time) {
 	lower := ev.Tier != indexer.Device
 	switch {
@@ -52,8 +57,8 @@ func (c *sparseChunks) observe(ev *event.Event, mapped int, now time.Time) {
 	}
 }
 
-// exclude drops the sample if it has one of the blocks. They were removed, or stored with their tokens, so the tier
-// may skip them without any chunks.
+// exclude drops the sample if it contains one of the hashes. Those blocks were removed, or were offloaded with their
+// tokens, so a gap at them would prove nothing.
 func (c *sparseChunks) exclude(hashes []uint64) {
 	sampled := func(h uint64) bool { return slices.Contains(c.sample, h) }
 	if len(c.sample) > 0 && slices.ContainsFunc(hashes, sampled) {
@@ -62,8 +67,8 @@ func (c *sparseChunks) exclude(hashes []uint64) {
 	}
 }
 
-// gap reports whether a block between two offloaded ones is not offloaded. The device's next store is late enough to
-// ask, because a connector publishes all blocks of a transfer together.
+// gap reports whether the lower tier has skipped a block of the sample between two that it has announced. By the
+// device's next store the result is final, because a connector publishes all blocks of a transfer together.
 func (c *sparseChunks) gap() bool {
 	first := c.named >> bits.TrailingZeros64(c.named)
 	return first&(first+1) != 0

@@ -8,8 +8,11 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
-// orderRemovals lets another group's removal overtake the indexed group's. They commute, and a block that no group
-// holds is cheaper to remove.
+// This file applies the events of a hybrid model's tracked cache groups, which are all groups besides the indexed one.
+
+// orderRemovals swaps two neighboring removals from one tier if the first belongs to the indexed group and the second
+// to a tracked group. The result is the same in either order, but the translator removes a block more cheaply once no
+// tracked group holds it.
 func (sl *Interpreter) orderRemovals(first, second *event.Event) {
 	if first.Kind != event.Removed || second.Kind != event.Removed || first.Tier != second.Tier {
 		return
@@ -19,13 +22,13 @@ func (sl *Interpreter) orderRemovals(first, second *event.Event) {
 	}
 }
 
-// waits reports whether a store of a tracked group waits for the full-attention store after it. Counting mapped
-// hashes is cheaper.
+// waits reports whether an event is a tracked group's device store that should wait for the full-attention store after
+// it. That store maps the hashes, and the translator counts mapped hashes more cheaply.
 func (sl *Interpreter) waits(ev *event.Event) bool {
 	return deviceStore(ev) && sl.inTrackedGroup(ev) && !sl.WindowOnly()
 }
 
-// applyWaiting applies the stores in Scratch.waiting.
+// applyWaiting applies the stores that have waited in Scratch.waiting; see waits.
 func (sl *Interpreter) applyWaiting(now time.Time) {
 	sc := sl.Scratch
 	for i, w := range sc.waiting {
@@ -36,7 +39,8 @@ func (sl *Interpreter) applyWaiting(now time.Time) {
 	sc.waiting = sc.waiting[:0]
 }
 
-// applyTracked translates a store or removal of a tracked group besides the indexed one.
+// applyTracked translates a store or removal of a tracked group. Such an event changes only the group's counts, from
+// which the translator derives the checkpoints.
 func (sl *Interpreter) applyTracked(ev *event.Event, count translate.Counting, now time.Time) {
 	id := uint16(ev.Group)
 	blockSize := sl.Source.Group.BlockSize
@@ -54,7 +58,8 @@ func (sl *Interpreter) applyTracked(ev *event.Event, count translate.Counting, n
 	hashes := sl.provedHashes(ev, group, count) // reports.go
 	out := sl.Tr.StoreGroup(id, ev.Tier, hashes, count)
 
-	// Without full attention, these stores and healing must also supply the path.
+	// A model without full attention has no other stores, so these stores and healing must also supply the blocks'
+	// positions.
 	if sl.WindowOnly() && ev.Tier == indexer.Device {
 		sl.Heal.HashAlong(ev) // heal.go
 		if hashesEveryBlock(ev) && ev.BlockSize == blockSize {
@@ -78,7 +83,8 @@ func (sl *Interpreter) finishTracked(events []event.Event, now time.Time) {
 	}
 }
 
-// placePieces places the blocks of groups with a smaller block size, once the batch's events are applied.
+// placePieces assigns the blocks of tracked groups with a smaller block size to the indexed blocks that contain them.
+// It runs after the batch's events, because the indexed blocks may be stored later in the batch.
 func (sl *Interpreter) placePieces(events []event.Event) {
 	for i := range events {
 		if ev := &events[i]; deviceStore(ev) && ev.BlockSize < sl.Source.Group.BlockSize && sl.inTrackedGroup(ev) {

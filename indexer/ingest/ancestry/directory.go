@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	// MaxBytes is the most memory that a Directory and one Dump take. They take about generationBytes for each block
-	// of a generation, which holds at least minGeneration.
+	// MaxBytes is the most memory that a Directory and one Dump take together. They take about generationBytes for each
+	// block that a generation can hold (see table), and a generation holds at least minGeneration blocks.
 	MaxBytes        = 128 << 20
 	generationBytes = 512
 	minGeneration   = 1 << 12
@@ -55,17 +55,18 @@ type Chain struct {
 	Scheme          Schemes  // the scheme that computed the last hash; 0 if it came from a dump
 }
 
-// block is a table entry. Its Key has its engine hash.
+// block is a table entry. The block's own engine hash is in the entry's Key.
 type block struct {
 	parent, local, salt uint64  // the parent's engine hash, the local hash and the salt's hash
 	scheme              Schemes // 0 if it came from a dump
 	root                bool    // it has no parent
 }
 
-// table keeps the most recently added blocks, in two generations. Directory.mu guards it.
+// table keeps the most recently added entries, in two generations. New entries go into young. When young is full, it
+// replaces old, whose entries are dropped. Directory.mu guards every table.
 type table[V any] struct {
 	young, old  map[uint64]V
-	generations uint64 // that have begun
+	generations uint64 // the number of generations that have begun
 }
 
 func (t *table[V]) get(k Key) (V, bool) {
@@ -87,7 +88,7 @@ func (t *table[V]) put(k Key, b V, generation int) {
 
 // Directory maps engine hashes to chains. It is bounded and safe for concurrent use. The zero value is empty.
 type Directory struct {
-	withheld atomic.Int64 // bytes of MaxBytes; see Limit
+	withheld atomic.Int64 // the part of MaxBytes that the directory must not use; see Limit
 	mu       sync.RWMutex // guards the fields below
 	// computed has the blocks from prompts, and announced those from dumps. They are separate so that
 	// hashes computed with the wrong scheme cannot evict blocks that an engine announced.
@@ -99,7 +100,8 @@ type Directory struct {
 	tipCount            uint64                   // number of tips ever added
 }
 
-// Limit lowers the memory from MaxBytes. Later blocks displace the excess.
+// Limit sets the directory's memory limit, at most MaxBytes. Blocks above a lower limit are dropped only as new blocks
+// are added.
 func (d *Directory) Limit(bytes int64) { d.withheld.Store(max(0, MaxBytes-bytes)) }
 
 // generation returns the capacity of table.young, in blocks. When it is full, the older generation is dropped.
@@ -118,7 +120,7 @@ func (d *Directory) Version() uint64 {
 func (d *Directory) Reset() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.computed = table[block]{generations: d.computed.generations + 2} // a prompt may be in progress
+	d.computed = table[block]{generations: d.computed.generations + 2} // outdates the resume points of a prompt that is being hashed
 	d.announced = table[block]{}
 	d.digests = table[enginehash.Digest]{}
 	d.resumePoints = table[resumePoint]{}
@@ -147,6 +149,7 @@ func (d *Directory) Resolve(k Key, c *Chain) bool {
 	return c.resolve(k, d.get)
 }
 
+// resolve follows the parents from k to a root, with get for each block, and stores the blocks in c, root first.
 func (c *Chain) resolve(k Key, get func(Key) (block, bool)) bool {
 	c.Engines = c.Engines[:0]
 	c.Locals = c.Locals[:0]
@@ -171,8 +174,8 @@ func (c *Chain) resolve(k Key, get func(Key) (block, bool)) bool {
 	return false
 }
 
-// Tips appends the last hashes of the scope's prompts that were learned since cursor, and
-// returns the next cursor.
+// Tips appends the last hash of each prompt in a scope that was hashed since the call that returned cursor. It returns
+// the cursor for the next call. A pool's slot uses the tips to find the chains that are new.
 func (d *Directory) Tips(dst []uint64, scope Scope, cursor uint64) ([]uint64, uint64) {
 	d.mu.RLock()
 	defer d.mu.RUnlock()

@@ -7,7 +7,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// minDigest separates real hashes from small counters, which mean nothing to another engine run.
+// minDigest separates real hashes from the small counters that some engines use instead. A counter means another block
+// in another engine run, so it must not enter the directory.
 const minDigest = 1 << 32
 
 var errDumpFull = errors.New("enough blocks read")
@@ -28,6 +29,7 @@ func (d *Directory) NewDump(group indexer.GroupID) *Dump {
 	return &Dump{Group: group, limit: 2 * d.generation()}
 }
 
+// dumped is a block of a Dump.
 type dumped struct {
 	block
 	children uint8 // number of children, capped at 2
@@ -63,6 +65,7 @@ func (u *Dump) Visit(s indexer.Extent) error {
 	return nil
 }
 
+// countChildren sets the number of children of each block. A block with two or more ends a prefix that prompts share.
 func (u *Dump) countChildren() {
 	for k, b := range u.blocks {
 		k.Hash = b.parent
@@ -73,7 +76,7 @@ func (u *Dump) countChildren() {
 	}
 }
 
-// FindLeaves sets Leaves to the blocks without children. It follows the last Visit.
+// FindLeaves sets Leaves to the blocks without children. The caller calls it after the last Visit.
 func (u *Dump) FindLeaves() {
 	u.countChildren()
 	for k, b := range u.blocks {
@@ -83,7 +86,8 @@ func (u *Dump) FindLeaves() {
 	}
 }
 
-// Sample returns the n lowest hashes of a scope, which are a uniform sample that depends only on the slot's blocks.
+// Sample returns the n lowest hashes of a scope. Hashes are uniform, so these are a uniform sample, and the same blocks
+// always give the same sample.
 func (u *Dump) Sample(scope Scope, n int) (hashes []uint64) {
 	for k := range u.blocks {
 		if k.Scope == scope && (len(hashes) < n || k.Hash < hashes[n-1]) {
@@ -103,8 +107,9 @@ func (u *Dump) Resolve(k Key, c *Chain) bool {
 	})
 }
 
-// LearnDump adds the chains that end in a wanted hash. It then adds the prefixes that several prompts share,
-// followed by the other chains, until those fill a quarter of a generation. It consumes the dump.
+// LearnDump adds the chains of a dump that end in a wanted hash. The slot may need other chains later, so LearnDump
+// also adds the prefixes that several prompts share, and then the chains of leaves, until those fill a quarter of a
+// generation. The dump must not be used afterwards.
 func (d *Directory) LearnDump(u *Dump, wanted []Key) {
 	u.countChildren()
 	for _, k := range wanted {

@@ -33,7 +33,8 @@ type Profile struct {
 	Pooled    bool   // the hashes are those of a pool's keys, which SGLang salts differently
 }
 
-// LearnPrompt adds a prompt's chain under each of the schemes. It returns the number of hashes computed.
+// LearnPrompt hashes a queried prompt as an engine would, under each of the schemes, and adds the resulting chains. The
+// engine's scheme is unknown until one of those chains resolves an orphan. It returns the number of hashes computed.
 func (d *Directory) LearnPrompt(p Profile, schemes Schemes, tokens []uint32, lora, salt string) (hashed int) {
 	if salt == "" && p.Salt != "" {
 		return 0 // the worker has no unsalted blocks
@@ -65,8 +66,10 @@ func (d *Directory) LearnPrompt(p Profile, schemes Schemes, tokens []uint32, lor
 	return hashed
 }
 
-// LearnContinuation adds the blocks that follow a block without an adapter. It does nothing unless that block
-// was computed by a scheme of vLLM, with p.Continued: the next hash covers its whole digest, which events lack.
+// LearnContinuation hashes tokens that follow the block parent, and adds their blocks. The prompt must have no adapter.
+// vLLM's next hash covers the parent's whole digest, of which events have only 64 bits. LearnContinuation therefore
+// does nothing unless the directory has computed the parent under a scheme of vLLM with p.Continued, which keeps the
+// digests.
 func (d *Directory) LearnContinuation(p Profile, parent uint64, tokens []uint32) {
 	_, registered := blockhash.Namespace("", p.Salt)
 	k := Key{NewScope(p.Group, 0, registered), parent}
@@ -82,7 +85,8 @@ func (d *Directory) LearnContinuation(p Profile, parent uint64, tokens []uint32)
 	d.addComputed(k.Scope, &parent, &c, p.hash(&c, &digest, tokens, ""))
 }
 
-// hash sets c.Engines by c.Scheme, and returns the digests. Only the resumable schemes take a parent, and have digests.
+// hash computes the engine hashes of tokens under c.Scheme, and stores them in c.Engines. For a resumable scheme,
+// hashing continues below the digest parent unless that is nil, and the result has the digest of each block.
 func (p Profile) hash(c *Chain, parent *enginehash.Digest, tokens []uint32, salt string) (digests []enginehash.Digest) {
 	c.Engines = c.Engines[:0]
 	switch c.Scheme {
@@ -118,7 +122,8 @@ func (p Profile) hash(c *Chain, parent *enginehash.Digest, tokens []uint32, salt
 	return digests
 }
 
-// vllm returns the parent of first blocks, and the function that hashes a block.
+// vllm returns the digest that a scheme of vLLM uses as the parent of first blocks, and the function that hashes a
+// block.
 func (p Profile) vllm(scheme Schemes) (root enginehash.Digest, next func(*enginehash.Digest, []uint32, string) enginehash.Digest) {
 	seed := enginehash.DefaultSeed
 	if scheme&(VLLMPickleSeeded|VLLMCBORSeeded) != 0 {

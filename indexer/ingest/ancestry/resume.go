@@ -9,8 +9,9 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/event/enginehash"
 )
 
-// A pool needs the chains of prompts for as long as it is registered, and most prompts continue an earlier one.
-// Hashing therefore resumes at the last digest that was kept of the same prefix.
+// A pool is always healing, so prompts are hashed for as long as one is registered. Most prompts continue an earlier
+// one. The directory therefore keeps a digest every resumeStride blocks, and hashing resumes at the last kept digest of
+// the prompt's prefix.
 
 const (
 	// resumeStride is the number of blocks between two kept digests.
@@ -23,11 +24,11 @@ const (
 type resumePoint struct {
 	digest enginehash.Digest
 	hash   uint64
-	born   uint64 // the generation of Directory.computed that has the oldest block above it
+	born   uint64 // the generation of Directory.computed that has the block's oldest ancestor
 }
 
-// learnResumed adds the blocks of a prompt that the directory lacks, and at least the last one. c has the prompt's local
-// hashes. It returns the number of hashes computed.
+// learnResumed hashes a prompt from its last resume point on, and adds those blocks. It always adds the last block, so
+// that the prompt appears in Tips. c has the prompt's local hashes. The result is the number of hashes computed.
 func (d *Directory) learnResumed(p Profile, scope Scope, c *Chain, tokens []uint32, salt string) (hashed int) {
 	sequence := blockhash.AppendSequence(nil, c.Locals)
 	algorithm := xxh3.HashStringSeed(p.Seed, uint64(c.Scheme))
@@ -56,8 +57,9 @@ func (d *Directory) learnResumed(p Profile, scope Scope, c *Chain, tokens []uint
 	return len(rest.Engines)
 }
 
-// findResumePoint returns the most leading blocks, short of all, whose chain will stay in the directory for half a
-// generation. Without any, the point has only the current generation.
+// findResumePoint returns the number of leading blocks that need no hashing, and the state after them. The number is
+// less than blocks. A point is used only if the blocks before it will stay in the directory for at least half a
+// generation. If there is no such point, the number is 0, and the state has only the current generation.
 func (d *Directory) findResumePoint(blocks int, keyAt func(blocks int) Key) (int, resumePoint) {
 	d.mu.RLock()
 	defer d.mu.RUnlock()

@@ -10,8 +10,8 @@ import (
 // commonSeeds are tried on every witness, however long it is.
 var commonSeeds = []string{enginehash.DefaultSeed, "0", "42", "1", "123", "1234", "12345", "123456", "1337"}
 
-// Witness is evidence for vLLM's PYTHONHASHSEED: the tokens of a text prompt without an adapter, and engine hashes
-// of which one may belong to a block of that prompt.
+// Witness can test a guess at vLLM's PYTHONHASHSEED. It has the tokens of a text prompt without an adapter, and some of
+// the engine's hashes. If hashing the tokens with a seed produces one of those hashes, the seed is right.
 type Witness struct {
 	Tokens    []uint32
 	Salt      string
@@ -19,8 +19,9 @@ type Witness struct {
 	Hashes    map[uint64]bool
 }
 
-// FindSeed returns the seed under which the witness has one of its hashes. It tries the likely seeds and the common
-// ones, and then counts up from 2 while it has computed fewer than limit hashes. A match of 64 bits is proof.
+// FindSeed returns the seed under which the tokens produce one of the witness's hashes. It tries the likely seeds and
+// the common ones, and then counts up from 2 while it has computed fewer than limit hashes. A match of 64 bits is
+// proof.
 func (w Witness) FindSeed(likely []string, limit int) (seed string, ok bool) {
 	const algorithms = 2
 	perSeed := algorithms * (1 + len(w.Tokens)/w.BlockSize)

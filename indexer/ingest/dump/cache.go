@@ -1,8 +1,9 @@
-// Package dump holds an engine's whole cache between its arrival and the index.
+// Package dump holds the dump of an engine's whole cache, as a Dynamo worker sends it, until the slot has indexed it.
 //
-// A dump lists blocks in no order, so none can be indexed before the last has arrived. A Cache keeps them in a
-// seventh of the bytes that a lower tier takes on the wire, and returns them in pieces: parents first, and in the
-// longest possible stores. A Pool bounds the memory of all caches of a node.
+// A dump lists blocks in no order, so none can be indexed before the last has arrived. A Cache keeps the blocks in a
+// seventh of the bytes that a lower tier takes on the wire. It returns them in pieces, with parents before their
+// children and in the longest possible stores. A Pool bounds the memory of all caches of a node, and Headroom decides
+// whether the nodes have the memory for a dump at all.
 package dump
 
 import (
@@ -18,24 +19,25 @@ const BlockBytes = 24 + 2*4
 
 const chunkBlocks = 1 << 10
 
-// block is a hash that an event has named. One without tiers was removed, or is only known as a parent.
+// block is a hash that an event has named. A block without tiers was removed, or is only known as a parent.
 type block struct {
 	hash, local    uint64
-	parent         uint32           // 0 = the root
-	tiers, indexed indexer.TierMask // that hold it in the engine, and in the index
-	inner, visited bool             // it has had a child; see walk
+	parent         uint32           // the ID of the parent; 0 = the root
+	tiers, indexed indexer.TierMask // the tiers that hold the block in the engine, and those that the index has already
+	inner, visited bool             // the block has had a child, and the walk has reached it
 }
 
-// Cache is the result of a sequence of events. One goroutine at a time may use it.
+// Cache holds the blocks that remain after a sequence of events. The caller adds the dump's batches with Add, compares
+// the slot's blocks with Keep, and reads the missing stores with Next. One goroutine at a time may use a Cache.
 type Cache struct {
-	Skipped event.SkipCounts // of the added batches
+	Skipped event.SkipCounts // the events that the decoder has skipped in the added batches
 	Omitted uint64           // blocks that exceeded the limit
 
 	chunks []*[chunkBlocks]block // by ID, from 1
 	table  []uint32              // IDs by hash, with linear probing
 	mul    uint64                // random, so that an engine cannot force collisions
 	n      uint32                // the highest ID
-	limit  uint32                // of n
+	limit  uint32                // the highest ID allowed
 	held   uint64                // blocks with a tier
 	walk   walk
 }
@@ -143,7 +145,8 @@ func (c *Cache) remove(ev *event.Event) {
 	}
 }
 
-// Keep returns those of a block's indexed tiers that the engine has too. Next omits them.
+// Keep compares a block that the index has in the tiers indexed with the dump. It returns the tiers that the engine has
+// too, which the index should keep. Next does not store the block in those tiers again.
 func (c *Cache) Keep(hash uint64, indexed indexer.TierMask) indexer.TierMask {
 	id := *c.entry(hash)
 	if id == 0 {

@@ -5,10 +5,12 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/event"
 )
 
-// walk is the progress of Next. It climbs from each leaf to the first visited ancestor, and stores that path from
-// the top. A second pass begins at any block, for those whose children were removed or form a cycle.
+// walk is the progress of Next through a Cache. From each leaf it climbs to the first ancestor that it has visited, and
+// then stores that path from the top down. A second pass begins at any block that is left, which covers blocks whose
+// children were removed or form a cycle.
 //
-// The passes run backward. A dump begins with the device tier, which a full node should drop last.
+// Both passes run from the last block to the first. A dump begins with the device tier, whose blocks are thus stored
+// last, so that a full node drops them last.
 type walk struct {
 	scanned uint32   // blocks that were tried as a beginning, in both passes
 	climb   uint32   // the next block to add to path; 0 = the path is complete
@@ -25,8 +27,8 @@ type Piece struct {
 	hashes, locals []uint64
 }
 
-// Next fills p with the next stores. Each block takes two steps. It returns the unused steps, which are positive
-// only if no block is left.
+// Next fills p with the next stores, at a cost of at most steps. Each block takes two steps. Next returns the unused
+// steps, which are positive only if no block is left.
 func (c *Cache) Next(p *Piece, steps int, blockSize uint32) (unused int) {
 	p.Events = p.Events[:0]
 	p.hashes = p.hashes[:0]
@@ -69,7 +71,8 @@ func (c *Cache) scan() {
 	}
 }
 
-// descend stores the top blocks of the path that the same tiers lack, at most limit, and returns their number.
+// descend appends stores for the top blocks of the path to p, and returns the number of blocks. It takes at most limit
+// blocks, and only as long as the index lacks them in the same tiers.
 func (c *Cache) descend(p *Piece, limit int, blockSize uint32) (n int) {
 	w := &c.walk
 	from := len(p.hashes)
