@@ -30,14 +30,17 @@ const (
 	sglangDigits = 64
 )
 
-// stem is a key without its digest. All blocks have the same stem for one part, so it is parsed once.
+// stem is a key without its digest, the hexadecimal hash of the block. The objects of one part have the same stem in
+// every block, so each stem is parsed only once.
 type stem struct {
 	family     Family // Plain for a bare hash; 0 = the key has no digest
 	head, tail []byte // the text before and after the digest
 	from, to   int    // where the digest is in the key
 }
 
-// cutDigest returns the engine hash in a key, and the remainder.
+// cutDigest splits a key into the block's engine hash and the stem. vLLM puts the digest at the end, after an @, and
+// its events use the digest's last 16 digits. SGLang puts it between underscores, and uses the first 16. Any other key
+// must be a number.
 func cutDigest(key []byte) (uint64, stem) {
 	if len(key) > maxKey {
 		return 0, stem{}
@@ -93,7 +96,8 @@ func parseHex(digits []byte) (n uint64) {
 	return n
 }
 
-// The axes of a part's position, in the order in which parts are sorted.
+// A part's position says which rank, layers and cache group it belongs to. These are its axes, in the order in which
+// parts are sorted.
 const (
 	axisSide = iota // 1 for SGLang's objects other than keys and values, such as Mamba state
 	axisGroup
@@ -106,19 +110,19 @@ const (
 	numAxes
 )
 
-// form is what a stem says about its objects.
+// form is a parsed stem: the model that its objects belong to, and the part of a block that each holds.
 type form struct {
 	family Family
 	name   string // the model with the engine's prefix, tag and suffixes; "" = the key has none
-	// layout tells apart the ways in which engines split a block. An engine loads all parts of one layout.
+	// layout identifies the way in which the engine splits a block into parts. An engine loads all parts of one layout.
 	layout   string
-	part     string // unique within the layout
+	part     string // identifies the part within the layout
 	position [numAxes]int
-	ranks    [numAxes]int // along each axis, if the key states it
+	ranks    [numAxes]int // the number of ranks along each axis, if the key states it; otherwise 0
 	object   string       // what the part holds at its position, such as SGLang's keys or values
-	// sibling is a part that proves this one to be less than a block.
+	// sibling is another part that must exist if this one does: SGLang's values always come with keys.
 	sibling string
-	// split means that a block has at least one further part.
+	// split is set if the key shows that a block has at least one further part.
 	split bool
 }
 
@@ -139,7 +143,7 @@ var (
 	vllmRank   = regexp.MustCompile(`^(tp_rank:|head_or_tp_rank:|pp_rank:|group:|pcp:?|dcp:?)(\d{1,6})$`)
 	vllmLayers = regexp.MustCompile(`^layers:(\d{1,6})-(\d{1,6})$`)
 	vllmLabel  = regexp.MustCompile(`^(store_tp|store_format|store_schema|cache_role|cache_family):[\w.-]+$`)
-	// vllmCounter looks like a further kind of rank, and not like a model.
+	// vllmCounter matches a field that is probably an unknown kind of rank, and so must not be taken for the model.
 	vllmCounter = regexp.MustCompile(`^[a-z_]+:[\d-]+$`)
 	vllmAxes    = map[string]int{
 		"tp_rank": axisTensor, "head_or_tp_rank": axisTensor, "pp_rank": axisStage, "group": axisGroup,
@@ -230,7 +234,7 @@ func parseSGLang(head, tail string) (form, bool) {
 	if prefix, isValue := strings.CutSuffix(tail, "_v"); isValue {
 		f.sibling = prefix + "_k"
 	}
-	f.split = tail != "__k" && tail != "_k" // only MLA without stages has one object
+	f.split = tail != "__k" && tail != "_k" // only an MLA model without pipeline stages has one object for each block
 	return f, true
 }
 

@@ -42,16 +42,18 @@ func NewTransport() http.RoundTripper {
 	}
 }
 
-// Master is the API of a Mooncake master. It follows no redirect, and its errors quote no response.
+// Master is a client for the HTTP API and the RPC port of a Mooncake master. A registration may name any server, so the
+// client follows no redirect, and its errors never quote a response.
 type Master struct {
 	URL       string
 	Transport http.RoundTripper
 	Dial      Dialer // reaches the RPC port of the URL's host; nil = it is not tried
 }
 
-// State is what shows losses that the master's events do not.
+// State has the master's counters and clients. Objects can leave the pool without an event, and comparing two states
+// shows when that may have happened.
 type State struct {
-	Published uint64 // batches, including those that it dropped
+	Published uint64 // batches of events, including those that the master has dropped
 	Evicted   uint64 // objects, plus the bytes that tenants' quotas have evicted. Release 0.3.14 publishes no event for either.
 	// Segments has the IDs of the memory that clients have given. The objects in a segment vanish with it, without events.
 	// A restarted client can reuse its segment's name, but not the ID.
@@ -66,8 +68,8 @@ type State struct {
 	Tenants map[string]uint64
 }
 
-// onlyWarmup reports whether a tenant's bytes are at most one warm-up object for each client. The keys and values of a
-// single token take more.
+// onlyWarmup reports whether a tenant with that many bytes has no block, but at most the warm-up object that each
+// client of SGLang writes. The keys and values of even one token take more.
 func (s State) onlyWarmup(bytes uint64) bool {
 	return bytes%warmupBytes == 0 && bytes/warmupBytes <= s.Clients
 }
@@ -98,7 +100,8 @@ func (m Master) get(ctx context.Context, path string) (io.ReadCloser, error) {
 	return resp.Body, nil
 }
 
-// describe omits the text of errors that may quote what another kind of server has sent.
+// describe returns the error to report for a failed request. It keeps only network errors, because the text of others
+// may quote what an unrelated server has sent.
 func describe(ctx context.Context, path string, err error) error {
 	if op, ok := errors.AsType[*net.OpError](err); ok {
 		err = op
@@ -154,6 +157,7 @@ func (m Master) State(ctx context.Context) (State, error) {
 	return s, nil
 }
 
+// segments returns the IDs of the memory segments that the pool's clients provide.
 func (m Master) segments(ctx context.Context) (map[string]bool, error) {
 	const path = "/get_segments_detail"
 	text, err := m.getAll(ctx, path)
@@ -175,6 +179,7 @@ func (m Master) segments(ctx context.Context) (map[string]bool, error) {
 	return ids, nil
 }
 
+// readMetrics fills in the fields that the master reports only on its Prometheus page.
 func (s *State) readMetrics(metrics string) {
 	s.Tenants = map[string]uint64{}
 	for line := range strings.Lines(metrics) {

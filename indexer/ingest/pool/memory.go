@@ -6,9 +6,10 @@ import (
 	"unsafe"
 )
 
-// Large shards live outside the Go heap, where they would also cost their size again in room for garbage.
+// Large shards are mapped outside the Go heap. On the heap, the garbage collector would reserve as much memory again
+// for growth.
 
-// minMappedPages keeps the unused end of a mapping small.
+// minMappedPages is the size of the smallest shard that is mapped. A smaller one would waste too much of its last page.
 const minMappedPages = 8
 
 // allocate gives an empty shard zeroed memory for its slots.

@@ -8,7 +8,8 @@ import (
 	"strings"
 )
 
-// Models that share a tokenizer have the same hashes, so only the name in a key tells their blocks apart.
+// Several models can share a pool. If they also share a tokenizer, their blocks have the same hashes, and only the
+// model's name in a key tells them apart. This file decides which names in the keys may be this model's.
 
 const (
 	// DefaultTenant is the only tenant that the master lists.
@@ -17,10 +18,10 @@ const (
 	tenantSeparator = "::"
 )
 
-// Fleet is what the catalog says about a pool and its surroundings.
+// Fleet is what the catalog says about a pool, the engines of its index group, and the other models.
 type Fleet struct {
-	KeyName string // the pool's registered name; "" = any that spells one of Own
-	Parts   int    // the registered parts of a block; 0 = those that the keys show
+	KeyName string // the name registered with --pool-model; "" = any name that spells one of Own
+	Parts   int    // the number registered with --pool-parts; 0 = the parts that the keys show
 	// Own has the served name and the paths of the weights that the group's engines report. Others has those of all
 	// other models.
 	Own, Others []string
@@ -56,11 +57,12 @@ func (n name) unsuffixed() string {
 // The results of spells.
 const (
 	differs = iota
-	tagged  // after a tag of SGLang, which can also be the beginning of another model's name
+	tagged  // a match after a tag of SGLang, which may also be the beginning of another model's name
 	exact
 )
 
-// spells reports how closely the name matches one of some served names and paths, as its engine would write them.
+// spells reports how closely the name matches any of the given served names and paths of weights. vLLM writes a model's
+// whole path or its last element, and SGLang writes the path with dashes for slashes.
 func (n name) spells(models []string) (best int) {
 	text := strings.ToLower(n.unsuffixed())
 	afterPrefix := text[strings.LastIndexByte(text, '@')+1:]
@@ -81,16 +83,17 @@ func (n name) spells(models []string) (best int) {
 	return best
 }
 
-// fit says whose name it is.
+// fit says to which model a name in the keys belongs.
 type fit uint8
 
 const (
-	unclaimed fit = iota // no registered model's
-	foreign              // another model's
-	fitting              // it may be this model's
+	unclaimed fit = iota // the name is not known to be any registered model's
+	foreign              // the name matches another model better
+	fitting              // the name may be this model's
 )
 
-// allowsTenant reports whether a registered name leaves a tenant possible, and returns the name without its tenant.
+// allowsTenant reports whether the registered name permits a tenant, which it does unless it names another one. text is
+// the registered name without its tenant.
 func (f *Fleet) allowsTenant(tenant string) (text string, allowed bool) {
 	if text, named := strings.CutPrefix(f.KeyName, tenant+tenantSeparator); named {
 		return text, true
@@ -98,7 +101,8 @@ func (f *Fleet) allowsTenant(tenant string) (text string, allowed bool) {
 	return f.KeyName, !strings.Contains(f.KeyName, tenantSeparator)
 }
 
-// fitOf depends only on the catalog. Keys without a model fit, because any engine that writes them would load them.
+// fitOf decides whose name n is, from the catalog alone. Keys that name no model fit, because any engine that writes
+// such keys would also load them.
 func (f *Fleet) fitOf(n name) fit {
 	registered, allowed := f.allowsTenant(n.tenant)
 	own, other := n.spells(f.Own), n.spells(f.Others)
@@ -118,7 +122,8 @@ func (f *Fleet) fitOf(n name) fit {
 // plainWord needs no quotes in a shell.
 var plainWord = regexp.MustCompile(`^[\w@:.+=/-]+$`)
 
-// flagFor returns the flag that registers a name, and no other that the pool has. It is safe to paste into a shell.
+// flagFor returns the --pool-model flag that selects the name n and no other name in the pool, for use in a warning.
+// The result is safe to paste into a shell.
 func (inv *Inventory) flagFor(n name) string {
 	const maxShown = 300
 	value := n.text

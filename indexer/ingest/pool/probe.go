@@ -6,26 +6,28 @@ import (
 	"slices"
 )
 
-// The master lists only the default tenant, but it can say which of some keys another tenant has. A listing therefore
-// probes the known objects of those tenants. That needs whole keys, so a second table has the digests of their blocks.
+// The master lists only the keys of the default tenant. For any other tenant, it can only say whether given keys exist.
+// A listing therefore probes the objects of those tenants that the inventory already knows. A probe needs the whole
+// key, of which the engine hash is only a part, so a second table keeps the whole digests of those blocks.
 
-// digestWidth is a row of Inventory.digests: a length, and at most the bytes of SHA-256.
+// digestWidth is the size of a row of Inventory.digests: one byte for the length, and at most the 32 bytes of SHA-256.
 const digestWidth = 1 + 32
 
 // unlisted reports whether the master omits the name's objects from its list.
 func (n name) unlisted() bool { return n.tenant != DefaultTenant }
 
-// KeyRequest asks which of some objects a tenant has.
+// KeyRequest asks the master which of the given keys exist under a tenant.
 type KeyRequest struct {
 	Tenant  string
 	Keys    []string
 	Present []bool // the answer for each key
 
-	parts  []*part // of each key
+	parts  []*part // the part of each key; hashes has its block
 	hashes []uint64
 }
 
-// keepKey records what probes need of an unlisted object's key, if there is memory for it.
+// keepKey records the digest and stem of an unlisted object, so that a probe can rebuild its key. It may lack the
+// memory.
 func (inv *Inventory) keepKey(p *part, o Object) {
 	digest := o.key[o.digestFrom:o.digestTo]
 	if len(digest) == 0 || len(digest) >= 2*digestWidth || bytes.ContainsAny(digest, "ABCDEF") {
@@ -42,7 +44,7 @@ func (inv *Inventory) keepKey(p *part, o Object) {
 	}
 }
 
-// forgetDigest follows the removal of a block's row.
+// forgetDigest drops the digest of a block whose row has been removed.
 func (inv *Inventory) forgetDigest(number int, key uint64) {
 	s := &inv.digests.shards[number]
 	if r := s.find(key); r != nil {
@@ -51,7 +53,7 @@ func (inv *Inventory) forgetDigest(number int, key uint64) {
 	}
 }
 
-// edit is table.edit for the blocks of a shard and their digests.
+// edit calls change for each row of a shard, as table.edit does, and drops the digests of the rows that become empty.
 func (inv *Inventory) edit(number int, change func(row)) {
 	blocks, digests := &inv.table.shards[number], &inv.digests.shards[number]
 	inv.table.edit(blocks, change)
@@ -63,8 +65,8 @@ func (inv *Inventory) edit(number int, change func(row)) {
 	inv.digests.edit(digests, func(row) {})
 }
 
-// NextRequests applies the answers to its previous result, and returns the open listing's next requests. They can be
-// none although Probing is still true.
+// NextRequests applies the master's answers to the previous requests, and returns the next requests of the open
+// listing. It may return none although Probing is still true.
 func (inv *Inventory) NextRequests(answered []*KeyRequest) (requests []*KeyRequest) {
 	for _, q := range answered {
 		for i, p := range q.parts {
@@ -96,7 +98,8 @@ func (inv *Inventory) NextRequests(answered []*KeyRequest) (requests []*KeyReque
 // Probing reports whether NextRequests has further blocks to visit.
 func (inv *Inventory) Probing() bool { return inv.listing.probed < numShards }
 
-// addKeys adds a part's objects in one shard, except those that an event has settled.
+// addKeys adds the keys of a part's objects in one shard to a request, except for the objects that an event has
+// confirmed.
 func (inv *Inventory) addKeys(q *KeyRequest, p *part, number int) {
 	s := &inv.table.shards[number]
 	for slot, key := range s.keys {

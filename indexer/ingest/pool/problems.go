@@ -16,14 +16,14 @@ import (
 const (
 	// shownNames bounds the names in a warning.
 	shownNames = 4
-	// grace is longer than the ranks of an engine take to store one prompt, and than a survey takes to show a name.
-	// It delays only warnings.
+	// grace is how long a problem must last before it becomes a warning. Doubts are raised at once. It is longer than
+	// the ranks of an engine take to store one prompt, and than a survey takes to confirm a name.
 	grace = 10 * time.Second
 )
 
-// problems is the evidence for an inventory's problems that its choice does not have.
+// problems has what the inventory needs for its doubts and warnings besides the choice.
 type problems struct {
-	unknown, refused     int // objects
+	unknown, refused     int // objects with an unknown form of key, and objects that there was no memory for
 	unknownAt, refusedAt time.Time
 	example              string                       // the latest unknown key
 	since                map[catalog.Doubts]time.Time // when each doubt about the choice began
@@ -55,11 +55,12 @@ func (inv *Inventory) NoteRefused(now time.Time) {
 // problem is a reason why the loadable blocks may differ from those that an engine could load.
 type problem struct {
 	doubt    catalog.Doubts
-	text     string // with the remedy; "" = it needs none
-	unusable bool   // it concerns most objects that may be the model's
+	text     string // the warning, with its remedy; "" = no warning
+	unusable bool   // the problem concerns most objects that may be the model's
 }
 
-// choiceProblems returns the problems that end when the pool's objects, the engines' blocks or the catalog change.
+// choiceProblems returns the current problems of the choice. They are derived anew on each call, so each ends as soon
+// as the pool's objects, the engines' blocks or the catalog no longer cause it.
 func (inv *Inventory) choiceProblems() (all []problem) {
 	c := &inv.choice
 	add := func(doubt catalog.Doubts, unusable bool, format string, args ...any) {
@@ -112,8 +113,8 @@ func (inv *Inventory) flagsFor(layouts []*layout) string {
 	return strings.Join(flags, " or ")
 }
 
-// commonestPart returns the number of blocks that have the most frequent part of a leader, and that leader.
-// It disregards those whose blocks may lack credit for another reason.
+// commonestPart finds the part with the most objects among the leading layouts, and returns that number of blocks and
+// the part's layout. It skips ambiguous layouts, whose blocks may lack credit for that reason.
 func (inv *Inventory) commonestPart() (blocks uint64, of *layout) {
 	for _, l := range inv.choice.leaders {
 		for _, p := range l.parts {
@@ -127,7 +128,8 @@ func (inv *Inventory) commonestPart() (blocks uint64, of *layout) {
 }
 
 // lackParts reports whether more of a layout's blocks are incomplete than evictions and stores in progress explain.
-// A hybrid model needs its window and state only at the end of a hit, so far fewer incomplete blocks lower its scores.
+// blocks is the result of commonestPart. A hybrid model has a stricter limit: it needs its window or state only at the
+// end of a hit, so even a few incomplete blocks lower its scores.
 func (inv *Inventory) lackParts(blocks uint64, l *layout) bool {
 	switch {
 	case inv.Reviewing() && inv.changed, inv.listing.open():
@@ -159,6 +161,7 @@ func (inv *Inventory) unsureTenant() (string, bool) {
 	return "", false
 }
 
+// watchProblems records since when each current problem has lasted, and forgets the problems that have ended.
 func (inv *Inventory) watchProblems(now time.Time) {
 	since := map[catalog.Doubts]time.Time{}
 	for _, p := range inv.choiceProblems() {
@@ -181,9 +184,9 @@ func (inv *Inventory) Doubts() (all catalog.Doubts) {
 	return all
 }
 
-// Warnings returns the reasons why objects do not count, with remedies. Unless a listing counts them again from time
-// to time, objects with an unusable key are reported only for a while. unusable is the warning, if any, that concerns
-// most objects that may be the model's.
+// Warnings returns the reasons why objects do not count, each with its remedy. unusable is the warning, if any, that
+// concerns most objects that may be the model's. If no listing can count them again, objects with an unusable key are
+// reported only for losses.ReportedFor.
 func (inv *Inventory) Warnings(now time.Time) (out []string, unusable string) {
 	tracked := 0
 	for _, p := range inv.parts {
@@ -221,7 +224,7 @@ func (inv *Inventory) Warnings(now time.Time) (out []string, unusable string) {
 	return out, unusable
 }
 
-// Notes returns the part of the choice that the registration does not state.
+// Notes tells the operator which name and number of parts were chosen, unless the registration states both.
 func (inv *Inventory) Notes() (out []string) {
 	for _, parts := range inv.choice.counted {
 		l := parts[0].of

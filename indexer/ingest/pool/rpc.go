@@ -38,12 +38,13 @@ const (
 	maxResponseBytes = 8 * keysPerCall
 )
 
-// function is one of the master's RPCs. A type has its hash, the flags, and its description.
+// function is one of the master's RPCs. arguments is the prefix of a request's body: the hash of the arguments' type,
+// the flags, and the type's description.
 type function struct {
 	name      string
 	id        uint32 // from the MD5 of its qualified name
-	arguments string // with lengths of 4 bytes
-	result    string // only the hash
+	arguments string // its flags select lengths of 4 bytes
+	result    string // the hash of the result's type
 }
 
 var (
@@ -56,8 +57,9 @@ var (
 // Dialer connects to a TCP address.
 type Dialer func(ctx context.Context, network, address string) (net.Conn, error)
 
-// Probe answers the requests that next returns, until it returns none. next runs again once they have their answers.
-// state must be the master's, from just before. Without any request, Probe opens no connection.
+// Probe sends the requests that next returns to the master's RPC port, and fills in their answers. It then calls next
+// again, until that returns no requests. state must be the master's state from just before. Without any request, Probe
+// opens no connection.
 func (m Master) Probe(ctx context.Context, state State, next func() []*KeyRequest) error {
 	requests := next()
 	if len(requests) == 0 {
@@ -98,7 +100,8 @@ func (m Master) dial(ctx context.Context) (net.Conn, error) {
 	return m.Dial(ctx, "tcp", net.JoinHostPort(u.Hostname(), RPCPort))
 }
 
-// checkSegments makes sure that the port is not another master's on the same host. The IDs of segments are random.
+// checkSegments checks that the RPC port belongs to the same master as the HTTP API, and not to another master on that
+// host. The IDs of segments are random, so only the same master knows one from state.
 func checkSegments(conn net.Conn, state State) error {
 	for id := range state.Segments {
 		var first, second uint64
@@ -109,13 +112,14 @@ func checkSegments(conn net.Conn, state State) error {
 		if err != nil {
 			return err
 		}
-		if len(result) > 0 && result[0] == 1 { // it has a value, and no error
+		if len(result) > 0 && result[0] == 1 { // the result is a value, and not an error
 			return nil
 		}
 	}
 	return errors.New("it knows no segment of this pool")
 }
 
+// ask fills in q.Present, with one call for each keysPerCall keys.
 func ask(conn net.Conn, q *KeyRequest) error {
 	for keys := range slices.Chunk(q.Keys, keysPerCall) {
 		arguments := binary.LittleEndian.AppendUint64(make([]byte, 8), 1) // the policy: no lease, and groups of one key
@@ -144,7 +148,8 @@ func appendString(to []byte, s string) []byte {
 	return append(binary.LittleEndian.AppendUint32(to, uint32(len(s))), s...)
 }
 
-// call returns the values of the result, and the bytes that each length among them has.
+// call performs the RPC. It returns the encoded values of the result, and the number of bytes that a length takes among
+// them.
 func (f function) call(conn net.Conn, arguments []byte) (values []byte, lengthBytes int, err error) {
 	request := make([]byte, requestHeaderBytes)
 	request[0] = rpcMagic

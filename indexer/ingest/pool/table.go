@@ -29,7 +29,8 @@ type Headroom struct {
 // Used returns the bytes of all inventories.
 func (r *Headroom) Used() int64 { return r.used.Load() }
 
-// row has the bits of one hash. Bits beyond its length are 0. It is valid until its shard gains or loses a row.
+// row has the bits of one block, each of which is a column; see part. Bits beyond the row's length are 0. A row is
+// valid until its shard gains or loses a row.
 type row []byte
 
 func (r row) has(column int) bool { return column>>3 < len(r) && r[column>>3]>>(column&7)&1 != 0 }
@@ -53,18 +54,19 @@ func (r row) empty() bool {
 // table maps engine hashes to rows, with linear probing and without pointers.
 type table struct {
 	headroom *Headroom
-	seed     uint64 // so that no publisher can choose colliding hashes
+	seed     uint64 // random, so that no publisher can choose colliding hashes
 	bytes    int64
 	shards   [numShards]shard
 }
 
+// shard is one of the independent hash tables of a table.
 type shard struct {
 	keys     []uint64 // the mixed hash without the shard's number, and a low bit of 1; 0 = free
 	rows     []byte
-	mapped   []byte // has keys and rows; nil = they are on the heap
+	mapped   []byte // the mapping that holds keys and rows; nil = they are on the heap
 	width    int    // of a row, in bytes
-	used     int    // slots
-	loadable int    // rows; see Inventory.Loadable
+	used     int    // slots in use
+	loadable int    // rows whose block is loadable; see Inventory.Loadable
 }
 
 func newTable(headroom *Headroom) *table { return &table{headroom: headroom, seed: rand.Uint64()} }
@@ -172,7 +174,7 @@ func (t *table) account(bytes int64) {
 	t.headroom.used.Add(bytes)
 }
 
-// erase is remove, and shrinks the shard if it is mostly empty.
+// erase removes a key as remove does, and then shrinks the shard if it is mostly empty.
 func (t *table) erase(s *shard, key uint64) {
 	t.remove(s, key)
 	if 2*slotsFor(s.used) < len(s.keys) {
