@@ -2,6 +2,7 @@ package ingest
 
 import (
 	"slices"
+	"strconv"
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
@@ -66,6 +67,15 @@ func (sl *Interpreter) describe(ev *event.Event, count translate.Counting) trans
 	st.Content = blockhash.Content{Tokens: ev.Tokens, BlockSize: size, Window: size + int(lookahead)}
 	st.Content.Multimodal = sl.extraKeys(ev, &st)
 	return st
+}
+
+// Lora returns the adapter that an event names. One that is known only by the engine's numeric ID gets a namespace
+// that no query can name, which keeps its blocks apart from those of the base model.
+func (s *SlotWriter) Lora(ev *event.Event) string {
+	if ev.LoraName == "" && ev.LoraID != 0 && s.Reg.Lora == "" {
+		return "\x00lora_id:" + strconv.FormatInt(ev.LoraID, 10)
+	}
+	return ev.LoraName
 }
 
 // extraKeys splits the untagged extra keys of a store into the salt, which it sets in st, and the items that

@@ -51,6 +51,14 @@ func (sl *Interpreter) IndexedGroup() int64 {
 	return sl.groups.chosen
 }
 
+// WindowOnly reports whether the model has no full-attention group.
+func (s *SlotWriter) WindowOnly() (only bool) {
+	if s.Tr != nil {
+		_, only = s.Tr.Hybrid()
+	}
+	return only
+}
+
 // Condition returns the rank's condition while its stream is current. The condition is Unindexed or Untracked if the
 // engine's cache groups make the scores wrong. After a failover, the catalog's condition stays until a batch has shown
 // the groups.
