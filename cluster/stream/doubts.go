@@ -10,7 +10,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// doubtReport is the state of a slot's report to the catalog. ingest.DoubtLedger describes the mechanism.
+// doubtReport is the state of a slot's report to the catalog. ingest.OpenDoubts describes the mechanism.
 type doubtReport struct {
 	wanted   catalog.Doubts // as of the latest tickDoubts
 	inLedger catalog.Doubts // likewise; wanted can have other names for them

@@ -18,7 +18,7 @@ type Incarnation struct {
 	// Disordered is set once the engine has stored a block below one that it had evicted. Its stores then prove
 	// nothing about their ancestors.
 	Disordered      bool
-	Doubts          DoubtLedger
+	Doubts          OpenDoubts
 	DoubtsCommitted bool // the catalog has all of them
 	Acked           Acknowledged
 	sent            sentCursor

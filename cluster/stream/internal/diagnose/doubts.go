@@ -13,7 +13,7 @@ const doubtLinger = time.Second
 
 // doubtHistory is what a rank remembers between two calls of ReviewDoubts.
 type doubtHistory struct {
-	missedIn  uint64         // the incarnation whose missed stores are already in its ledger
+	missedIn  uint64         // the incarnation whose missed stores are already among its doubts
 	lingering catalog.Doubts // those that are reported whether or not their causes last
 	endedAt   time.Time      // when the first of those causes ended; zero = none has
 }
@@ -80,13 +80,13 @@ func (h *doubtHistory) linger(d catalog.Doubts, now time.Time) catalog.Doubts {
 func (r *Rank) DoubtsLinger() bool { return !r.endedAt.IsZero() }
 
 func (r *Rank) currentDoubts(canReplay bool, now time.Time) catalog.Doubts {
-	ledger := &r.Doubts
+	doubts := &r.Doubts
 	stats := r.Tr.Stats()
 	r.reviewMissedStores(stats.Orphans, canReplay, now)
-	ledger.Set(catalog.DoubtJoining, r.Unheard(canReplay))
-	ledger.Set(catalog.DoubtDegraded, r.Degraded != "")
+	doubts.Set(catalog.DoubtJoining, r.Unheard(canReplay))
+	doubts.Set(catalog.DoubtDegraded, r.Degraded != "")
 	r.Events.ReviewDoubts(&stats)
-	return ledger.All()
+	return doubts.All()
 }
 
 // Unheard reports whether nothing has shown yet whether the engine's cache is empty.
@@ -102,28 +102,28 @@ func (r *Rank) Unheard(canReplay bool) bool {
 }
 
 func (r *Rank) reviewMissedStores(orphans uint64, canReplay bool, now time.Time) {
-	ledger := &r.Doubts
+	doubts := &r.Doubts
 	missed := (r.MissedBatches() || r.Short() && !r.Emptied) && !r.Listed
 	switch known := r.missedIn == r.Reg.Incarnation; {
 	case missed && !known:
 		r.missedIn = r.Reg.Incarnation
-		ledger.Raise(catalog.DoubtMissedStores, indexer.AllTiers.Mask())
+		doubts.Raise(catalog.DoubtMissedStores, indexer.AllTiers.Mask())
 	case !missed && known && !r.Emptied: // an unused incarnation has continued with the engine's next run
 		r.missedIn = 0
-		ledger.Set(catalog.DoubtMissedStores, false)
+		doubts.Set(catalog.DoubtMissedStores, false)
 	}
 	// An orphan's ancestors are on the device, and not in the index.
 	healing := orphans > 0 && r.Events.Heal.Active() && !r.Inheriting()
 	// Only a dump brings a Dynamo worker's dropped blocks back. If none can come, orphans show that they are still in use.
 	stillLacks := r.Lacks && (canReplay || orphans > 0)
-	droppedLately := now.Sub(r.ShedAt) < ReportedFor && !ledger.Has(catalog.DoubtMissedStores)
+	droppedLately := now.Sub(r.ShedAt) < ReportedFor && !doubts.Has(catalog.DoubtMissedStores)
 	switch {
-	case stillLacks && ledger.Has(catalog.DoubtMemoryLimit):
-		ledger.Raise(catalog.DoubtMemoryLimit, indexer.AllTiers.Mask())
+	case stillLacks && doubts.Has(catalog.DoubtMemoryLimit):
+		doubts.Raise(catalog.DoubtMemoryLimit, indexer.AllTiers.Mask())
 	case !healing || r.Reg.IsPool():
-	case ledger.Has(catalog.DoubtMemoryLimit), droppedLately:
-		ledger.Raise(catalog.DoubtMemoryLimit, indexer.Device.Mask())
+	case doubts.Has(catalog.DoubtMemoryLimit), droppedLately:
+		doubts.Raise(catalog.DoubtMemoryLimit, indexer.Device.Mask())
 	default:
-		ledger.Raise(catalog.DoubtMissedStores, indexer.Device.Mask())
+		doubts.Raise(catalog.DoubtMissedStores, indexer.Device.Mask())
 	}
 }

@@ -13,7 +13,7 @@ var lastsUntilClear = catalog.DoubtsOf(catalog.TooHigh) &^ catalog.DoubtAdapterU
 // TierCounts has a number of blocks for each tier.
 type TierCounts = [indexer.NumTiers]uint64
 
-// DoubtLedger keeps the reasons why the scores of one incarnation may be too low or too high. The zero value has none.
+// OpenDoubts keeps the reasons why the scores of one incarnation may be too low or too high. The zero value has none.
 //
 // The reasons are a closed list in shard/catalog/doubts.go, and each has a row in docs/guarantees.md. Every stage
 // reaches the ledger as SlotWriter.Doubts, on the slot's loop. There are two kinds of cause:
@@ -30,7 +30,7 @@ type TierCounts = [indexer.NumTiers]uint64
 // The slot commits every change to the catalog (cluster/stream/doubts.go), where it is catalog.Rank.Reported. All nodes
 // therefore have it, and it survives restarts. catalog.Group.Doubts adds what the rank's condition implies. A new
 // incarnation has an empty ledger. A successor that continues an incarnation raises the catalog's doubts in its own.
-type DoubtLedger struct {
+type OpenDoubts struct {
 	used    indexer.TierMask // the tiers that the engine is known to have
 	evicted TierCounts       // indexed blocks that the engine has removed
 	stated  catalog.Doubts   // by Set
@@ -42,12 +42,12 @@ type raisedDoubt struct {
 	doubt catalog.Doubts
 	tiers indexer.TierMask // that may still have affected blocks
 	fresh indexer.TierMask // raised since the latest Review
-	// DoubtLedger.evicted and the indexed blocks, at the first Review after the tier was last raised.
+	// OpenDoubts.evicted and the indexed blocks, at the first Review after the tier was last raised.
 	evicted, held TierCounts
 }
 
 // Set states whether doubts hold now. If they do not, that also ends those that were raised or inherited.
-func (l *DoubtLedger) Set(d catalog.Doubts, holds bool) {
+func (l *OpenDoubts) Set(d catalog.Doubts, holds bool) {
 	if holds {
 		l.stated |= d
 		return
@@ -57,10 +57,10 @@ func (l *DoubtLedger) Set(d catalog.Doubts, holds bool) {
 }
 
 // Withdraw ends doubts that Set has stated, but not those that were raised or inherited.
-func (l *DoubtLedger) Withdraw(d catalog.Doubts) { l.stated &^= d }
+func (l *OpenDoubts) Withdraw(d catalog.Doubts) { l.stated &^= d }
 
 // Raise begins or renews doubts about the blocks that the engine now has in some tiers.
-func (l *DoubtLedger) Raise(d catalog.Doubts, tiers indexer.TierMask) {
+func (l *OpenDoubts) Raise(d catalog.Doubts, tiers indexer.TierMask) {
 	for one := range d.Each {
 		i := slices.IndexFunc(l.raised, func(r raisedDoubt) bool { return r.doubt == one })
 		if i < 0 {
@@ -73,19 +73,19 @@ func (l *DoubtLedger) Raise(d catalog.Doubts, tiers indexer.TierMask) {
 }
 
 // Has reports whether any of the doubts holds.
-func (l *DoubtLedger) Has(d catalog.Doubts) bool { return l.All()&d != 0 }
+func (l *OpenDoubts) Has(d catalog.Doubts) bool { return l.All()&d != 0 }
 
 // Tiers returns the tiers that the engine is known to have.
-func (l *DoubtLedger) Tiers() indexer.TierMask { return l.used }
+func (l *OpenDoubts) Tiers() indexer.TierMask { return l.used }
 
 // NoteStore records that the engine has a tier.
-func (l *DoubtLedger) NoteStore(tier indexer.Tier) { l.used |= tier.Mask() }
+func (l *OpenDoubts) NoteStore(tier indexer.Tier) { l.used |= tier.Mask() }
 
 // NoteEvicted counts indexed blocks that the engine has removed from a tier.
-func (l *DoubtLedger) NoteEvicted(tier indexer.Tier, blocks uint64) { l.evicted[tier] += blocks }
+func (l *OpenDoubts) NoteEvicted(tier indexer.Tier, blocks uint64) { l.evicted[tier] += blocks }
 
 // NoteClear ends the raised doubts about tiers whose content is known again, because they were cleared or listed.
-func (l *DoubtLedger) NoteClear(tiers indexer.TierMask) {
+func (l *OpenDoubts) NoteClear(tiers indexer.TierMask) {
 	for i := range l.raised {
 		l.raised[i].tiers &^= tiers
 	}
@@ -98,7 +98,7 @@ func (l *DoubtLedger) NoteClear(tiers indexer.TierMask) {
 // event, one of them was stored after it, so every block that has not been used since is gone. A whole cache's
 // worth must be evicted too, because that order is not strict. A block that is still in use shows as the unknown
 // parent of a store, which raises the doubt again.
-func (l *DoubtLedger) Review(held TierCounts) {
+func (l *OpenDoubts) Review(held TierCounts) {
 	for tier := range indexer.Tier(indexer.NumTiers) {
 		if held[tier] > 0 {
 			l.NoteStore(tier)
@@ -112,7 +112,7 @@ func (l *DoubtLedger) Review(held TierCounts) {
 	l.raised = slices.DeleteFunc(l.raised, func(r raisedDoubt) bool { return r.tiers == 0 })
 }
 
-func (r *raisedDoubt) review(l *DoubtLedger, held *TierCounts) {
+func (r *raisedDoubt) review(l *OpenDoubts, held *TierCounts) {
 	replaced := false
 	inflow := false // an upper tier may still offload affected blocks
 	for tier := range indexer.Tier(indexer.NumTiers) {
@@ -134,7 +134,7 @@ func (r *raisedDoubt) review(l *DoubtLedger, held *TierCounts) {
 }
 
 // Losses returns the raised doubts that concern only blocks which the index lacks.
-func (l *DoubtLedger) Losses() (losses catalog.Doubts) {
+func (l *OpenDoubts) Losses() (losses catalog.Doubts) {
 	for i := range l.raised {
 		losses |= l.raised[i].doubt
 	}
@@ -142,7 +142,7 @@ func (l *DoubtLedger) Losses() (losses catalog.Doubts) {
 }
 
 // All returns the doubts that hold.
-func (l *DoubtLedger) All() catalog.Doubts {
+func (l *OpenDoubts) All() catalog.Doubts {
 	all := l.stated
 	for i := range l.raised {
 		all |= l.raised[i].doubt

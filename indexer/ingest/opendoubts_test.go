@@ -22,7 +22,7 @@ func TestRaisedDoubtOutlastsItsBlocks(t *testing.T) {
 				held[indexer.Device]++
 			}
 		}
-		var l DoubtLedger
+		var l OpenDoubts
 		l.Raise(catalog.DoubtMissedStores, indexer.AllTiers.Mask())
 		for range 3 * capacity {
 			l.Review(held)
@@ -48,7 +48,7 @@ func TestRaisedDoubtOutlastsItsBlocks(t *testing.T) {
 
 func TestEachTierEndsByItself(t *testing.T) {
 	held := TierCounts{indexer.Device: 2, indexer.Host: 8}
-	var l DoubtLedger
+	var l OpenDoubts
 	want := func(when string, d catalog.Doubts) {
 		t.Helper()
 		if l.Review(held); l.All() != d {
