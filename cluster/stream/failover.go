@@ -189,7 +189,9 @@ func (sl *slot) rebuild(h *heir) error {
 	sl.InheritCursor(low)
 	sl.events.Restart(low.CacheGroup())
 	anyCursor := func(has func(Cursor) bool) bool { return slices.ContainsFunc(in.Cursors, has) }
-	sl.Exact = sl.Reg.Condition != catalog.Untracked && !anyCursor(Cursor.Missed)
+	if sl.Reg.Condition != catalog.Untracked && !anyCursor(Cursor.Missed) {
+		sl.Rebase(ingest.InheritedComplete)
+	}
 	sl.Disordered = anyCursor(Cursor.Disordered)
 	for _, c := range in.Cursors {
 		if sl.Dumps && sl.stream != nil {

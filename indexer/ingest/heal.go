@@ -127,7 +127,7 @@ func (sl *Healing) Observe(ev *event.Event, effect EventEffect, now time.Time) {
 		sl.proofs = nil
 		sl.removals = nil
 		sl.discardPending()
-		sl.Emptied = true
+		sl.Rebase(CacheReplaced)
 		sl.Disordered = false // the slot is complete again, so it will notice another store below an evicted block
 	case !sl.Active() && !effect.Orphaned:
 	case ev.Tier != indexer.Device || sl.WindowOnly(): // a window-only chain does not prove residency; see PlaceWindow

@@ -1,33 +1,97 @@
 package ingest
 
 import (
+	"slices"
+
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
-// Incarnation is the part of a SlotWriter that is replaced when it begins or inherits an incarnation.
+// Incarnation is the part of a SlotWriter that is replaced when the slot begins or inherits an incarnation.
+//
+// Its booleans are separate facts and not phases, so they combine freely with each other and with every Baseline. The
+// one exception is Lacks, which occurs only if the engine can dump its cache.
 type Incarnation struct {
-	Tr       *translate.Translator // nil before adoption and once cleared
-	Used     bool                  // the incarnation has seen events, so it may hold blocks
-	Exact    bool                  // it was inherited from a complete slot
-	Emptied  bool                  // the engine cleared its device after the missed batches
-	Lacks    bool                  // a dump would restore blocks that are loose, or that a memory limit has dropped
-	Expires  bool                  // the engine announces no removals from host memory; see Expire
-	Degraded string                // why the blocks may differ from the engine's; "" = not degraded
-	Repeats  bool                  // the engine may hold second copies that were not counted; see translate.Translator.NoteRepeat
+	Tr *translate.Translator // nil before adoption and once cleared
+	// Used is set once the incarnation has seen events, so that it may hold blocks.
+	Used bool
+
+	// How complete the index is.
+
+	Baseline Baseline // changed only by Rebase
+	// Lacks is set if a dump would restore blocks, such as loose ones or those that a memory limit has dropped. That
+	// is independent of Baseline, which concerns only the batches that were missed.
+	Lacks bool
+	// Degraded is the reason why the blocks may differ from the engine's; "" = not degraded.
+	Degraded string
+
+	// What the events have shown about the engine.
+
+	// Expires is set while the engine announces no removals from host memory; see Expire.
+	Expires bool
+	// Repeats is set while the engine may hold second copies that were not counted; see translate.Translator.NoteRepeat.
+	Repeats bool
 	// Disordered is set once the engine has stored a block below one that it had evicted. Its stores then prove
 	// nothing about their ancestors.
-	Disordered      bool
+	Disordered bool
+
+	// What the catalog and the owners have.
+
 	Doubts          OpenDoubts
-	DoubtsCommitted bool // the catalog has all of them
+	DoubtsCommitted bool // the catalog has all of Doubts
 	Acked           Acknowledged
 	sent            sentCursor
-	loaded          map[indexer.PartitionID]indexer.Header // the replicas that a dump in several pieces has written; nil = none is open
+	// loaded has the replicas that a dump in several pieces has written so far; nil = no such dump is open.
+	loaded map[indexer.PartitionID]indexer.Header
+}
+
+// Baseline is the latest point at which an incarnation is known to have had everything that its engine held. It
+// decides whether the batches that this node has missed still matter.
+type Baseline uint8
+
+// The baselines.
+const (
+	// BaselineStream means that only the stream vouches for the index, so any missed batch may have stored blocks.
+	BaselineStream Baseline = iota
+	// BaselineInherited means that the previous ingest node had all the engine's blocks at its cursor. The batches that
+	// this node has not seen are no reason for a doubt, but the slot still heals to be safe.
+	BaselineInherited
+	// BaselineEmptied means that a clear of the device or a dump has followed the missed batches, so they no longer matter.
+	BaselineEmptied
+)
+
+// BaselineEvent is a cause for the Baseline to change.
+type BaselineEvent uint8
+
+// The events.
+const (
+	InheritedComplete BaselineEvent = iota // the slot was adopted, and no owner's cursor says that it lacks blocks
+	CacheReplaced                          // the engine has cleared its device, or its dump is being loaded
+	BatchesLost                            // batches were lost, and the slot keeps its blocks; see Degrade
+	BlocksDiscarded                        // the slot has dropped blocks that it had indexed for the wrong cache groups
+)
+
+// baselineTransitions lists the baselines that accept each event, and the resulting baseline.
+var baselineTransitions = [...]struct {
+	from []Baseline
+	to   Baseline
+}{
+	InheritedComplete: {[]Baseline{BaselineStream}, BaselineInherited},
+	CacheReplaced:     {[]Baseline{BaselineStream, BaselineInherited}, BaselineEmptied},
+	BatchesLost:       {[]Baseline{BaselineEmptied}, BaselineStream}, // Degraded records the loss itself
+	BlocksDiscarded:   {[]Baseline{BaselineInherited, BaselineEmptied}, BaselineStream},
+}
+
+// Rebase is the only function that changes the Baseline. An event without a transition leaves it as it is.
+func (i *Incarnation) Rebase(e BaselineEvent) {
+	if t := &baselineTransitions[e]; slices.Contains(t.from, i.Baseline) {
+		i.Baseline = t.to
+	}
 }
 
 // Degrade marks the slot's blocks as possibly different from the engine's, and reports whether that is new.
 func (s *SlotWriter) Degrade(why string) bool {
-	s.Emptied = false
+	s.Rebase(BatchesLost)
 	if !s.Used || s.Degraded != "" {
 		return false
 	}
@@ -45,13 +109,13 @@ func (s *SlotWriter) Short() bool { return s.Stream != nil && s.Stream.Provision
 // conservative: it is also true for an inherited incarnation.
 func (s *SlotWriter) MissedBatches() bool {
 	missed := s.Missed || s.Stream != nil && s.Stream.Missed()
-	return missed && !s.Emptied
+	return missed && s.Baseline != BaselineEmptied
 }
 
 // MissedStores reports whether the engine may hold blocks that no ingest node of this
 // incarnation has indexed. Unlike MissedBatches, it is false after an exact failover.
 func (s *SlotWriter) MissedStores() bool {
-	if s.MissedBatches() && !s.Exact {
+	if s.MissedBatches() && s.Baseline != BaselineInherited {
 		return true
 	}
 	return s.Degraded != "" || s.Short()

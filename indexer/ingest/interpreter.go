@@ -100,8 +100,7 @@ func (sl *Interpreter) untrack(ev *event.Event, remedy string) {
 func (sl *Interpreter) noteLoss(why string) {
 	f := &sl.Scratch.found
 	sl.Missed = true // the engine still holds the blocks
-	sl.Exact = false
-	sl.Emptied = false
+	sl.Rebase(BlocksDiscarded)
 	sl.N.Clears[CauseCacheGroups]++
 	f.Cleared = append(f.Cleared, why)
 	f.Lost = true

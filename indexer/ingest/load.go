@@ -28,7 +28,7 @@ func (s *SlotWriter) BeginLoad(seq uint64) {
 	}
 	s.Lacks = false
 	s.shedSeen = s.N.Shed
-	s.Emptied = true
+	s.Rebase(CacheReplaced)
 	s.Degraded = ""
 	s.Doubts.NoteClear(indexer.AllTiers.Mask())
 	s.Begin()

@@ -37,7 +37,7 @@ var defects = []defect{
 	// Some registrations are acknowledged without a Raft commit.
 	{check.LostRegistration, "kill-one", "cluster/node/clusterbackend.go", "r catalog.Registration) error {", "OLD; if MUTANT && len(r.Worker) == 4 && r.Worker[3] % 2 == 0 { return nil }"},
 	// A cleared worker never regains the system prompt.
-	{check.NoRecovery, "kill-old-snapshots", "cluster/stream/slot.go", "sl.Advance(seq)", "OLD; sl.Emptied = sl.Emptied || MUTANT && sl.report.Failover.Recent"},
+	{check.NoRecovery, "kill-old-snapshots", "cluster/stream/slot.go", "sl.Advance(seq)", "OLD; if MUTANT && sl.report.Failover.Recent { sl.Rebase(ingest.CacheReplaced) }"},
 	// Each engine restart leaves descriptors open.
 	{check.Leak, "engine-restart", "cluster/stream/stream.go", "st.seen.Reset()", "OLD; for i := 0; MUTANT && i < 64; i++ { syscall.Dup(2) }"},
 	// /status does not report a dead node as a problem.

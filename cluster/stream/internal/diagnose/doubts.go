@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -22,7 +23,8 @@ type doubtHistory struct {
 // its previous ingest node could not commit them. The owners' cursors then tell whether stores were missed.
 func (r *Rank) InheritDoubts(complete bool) {
 	d := r.Reg.Reported &^ (catalog.DoubtJoining | catalog.DoubtEventsLost)
-	if r.Reg.Reported&catalog.DoubtEventsLost != 0 || !complete && !r.Exact && !r.listed() {
+	mayLackStores := !complete && r.Baseline != ingest.BaselineInherited && !r.listed()
+	if r.Reg.Reported&catalog.DoubtEventsLost != 0 || mayLackStores {
 		d |= catalog.DoubtMissedStores
 	}
 	r.Doubts.Raise(d, indexer.AllTiers.Mask())
@@ -103,12 +105,13 @@ func (r *Rank) Unheard(canReplay bool) bool {
 
 func (r *Rank) reviewMissedStores(orphans uint64, canReplay bool, now time.Time) {
 	doubts := &r.Doubts
-	missed := (r.MissedBatches() || r.Short() && !r.Emptied) && !r.Listed
+	emptied := r.Baseline == ingest.BaselineEmptied
+	missed := (r.MissedBatches() || r.Short() && !emptied) && !r.Listed
 	switch known := r.missedIn == r.Reg.Incarnation; {
 	case missed && !known:
 		r.missedIn = r.Reg.Incarnation
 		doubts.Raise(catalog.DoubtMissedStores, indexer.AllTiers.Mask())
-	case !missed && known && !r.Emptied: // an unused incarnation has continued with the engine's next run
+	case !missed && known && !emptied: // an unused incarnation has continued with the engine's next run
 		r.missedIn = 0
 		doubts.Set(catalog.DoubtMissedStores, false)
 	}
