@@ -9,8 +9,9 @@ import (
 
 // Incarnation is the part of a SlotWriter that is replaced when the slot begins or inherits an incarnation.
 //
-// Its booleans are separate facts and not phases, so they combine freely with each other and with every Baseline. The
-// one exception is Lacks, which occurs only if the engine can dump its cache.
+// Its booleans are separate facts and not phases, so they combine with each other and with every Baseline, except
+// that Lacks occurs only if the engine can dump its cache. Expires, Repeats and BaselineEmptied come only from
+// batches, so they occur only with Used, until Wipe resets Used.
 type Incarnation struct {
 	Tr *translate.Translator // nil before adoption and once cleared
 	// Used is set once the incarnation has seen events, so that it may hold blocks.
@@ -89,7 +90,8 @@ func (i *Incarnation) Rebase(e BaselineEvent) {
 	}
 }
 
-// Degrade marks the slot's blocks as possibly different from the engine's, and reports whether that is new.
+// Degrade records that the slot keeps its blocks after a loss of batches, so that they may differ from the engine's. No
+// successor may continue such a slot. The result is false if the slot is unused or was degraded already.
 func (s *SlotWriter) Degrade(why string) bool {
 	s.Rebase(BatchesLost)
 	if !s.Used || s.Degraded != "" {
@@ -105,15 +107,15 @@ func (s *SlotWriter) Degrade(why string) bool {
 // a handover can pass that state on, so a failover must not continue the slot.
 func (s *SlotWriter) Short() bool { return s.Stream != nil && s.Stream.Provisional() }
 
-// MissedBatches reports whether the engine may hold blocks whose stores this incarnation never saw. It is
-// conservative: it is also true for an inherited incarnation.
+// MissedBatches reports whether the engine may hold blocks whose stores this node never saw. To be safe, it is also
+// true for every inherited incarnation, until the engine clears its device or sends a dump.
 func (s *SlotWriter) MissedBatches() bool {
 	missed := s.Missed || s.Stream != nil && s.Stream.Missed()
 	return missed && s.Baseline != BaselineEmptied
 }
 
-// MissedStores reports whether the engine may hold blocks that no ingest node of this
-// incarnation has indexed. Unlike MissedBatches, it is false after an exact failover.
+// MissedStores reports whether the engine may hold blocks that no ingest node of this incarnation has indexed. Unlike
+// MissedBatches, it is false after a failover from a complete slot.
 func (s *SlotWriter) MissedStores() bool {
 	if s.MissedBatches() && s.Baseline != BaselineInherited {
 		return true

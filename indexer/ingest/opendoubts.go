@@ -7,7 +7,8 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// lastsUntilClear has the doubts that scores are too high because of blocks which no eviction removes.
+// lastsUntilClear has the doubts that only a clear can end. They say that scores are too high because of blocks that
+// only the index has, and which the engine will therefore never evict.
 var lastsUntilClear = catalog.DoubtsOf(catalog.TooHigh) &^ catalog.DoubtAdapterUnproved
 
 // TierCounts has a number of blocks for each tier.
@@ -15,25 +16,25 @@ type TierCounts = [indexer.NumTiers]uint64
 
 // OpenDoubts keeps the reasons why the scores of one incarnation may be too low or too high. The zero value has none.
 //
-// The reasons are a closed list in shard/catalog/doubts.go, and each has a row in docs/guarantees.md. Every stage
-// reaches the ledger as SlotWriter.Doubts, on the slot's loop. There are two kinds of cause:
+// The reasons are a closed list in shard/catalog/doubts.go, and each has a row in docs/guarantees.md. Every stage uses
+// SlotWriter.Doubts, on the slot's loop. There are two kinds of cause:
 //
 //   - A condition that the slot's state shows. Derive it in the stage's ReviewDoubts, which runs on each of the slot's
 //     ticks, and pass it to Set whether it holds or not. The doubt then ends with its cause. Skip the call while the
 //     state is unknown, as after a failover.
-//   - A past event that has left blocks wrong, and cannot tell which. Call Raise with their tiers. The doubt ends
-//     when the engine has cleared those tiers or replaced their whole content (see Review), or with Set(d, false).
+//   - A past event has made some blocks wrong, and the slot cannot tell which. Call Raise with their tiers. The doubt
+//     ends when the engine has cleared those tiers or replaced their whole content (see Review), or with Set(d, false).
 //     Replacement does not end a doubt about blocks that only the index has, because no eviction removes them.
 //
 // A stage that applies events without the Interpreter must call NoteStore, NoteEvicted and NoteClear itself.
 //
-// The slot commits every change to the catalog (cluster/stream/doubts.go), where it is catalog.Rank.Reported. All nodes
-// therefore have it, and it survives restarts. catalog.Group.Doubts adds what the rank's condition implies. A new
-// incarnation has an empty ledger. A successor that continues an incarnation raises the catalog's doubts in its own.
+// The slot commits every change to the catalog, as catalog.Rank.Reported, so all nodes have the doubts and they survive
+// restarts. catalog.Group.Doubts adds those that the rank's condition implies. A new incarnation has no doubts. A
+// successor that continues an incarnation raises the catalog's doubts again.
 type OpenDoubts struct {
 	used    indexer.TierMask // the tiers that the engine is known to have
 	evicted TierCounts       // indexed blocks that the engine has removed
-	stated  catalog.Doubts   // by Set
+	stated  catalog.Doubts   // the doubts that Set has stated
 	raised  []raisedDoubt    // at most one for each reason
 }
 
@@ -46,7 +47,7 @@ type raisedDoubt struct {
 	evicted, held TierCounts
 }
 
-// Set states whether doubts hold now. If they do not, that also ends those that were raised or inherited.
+// Set states whether the doubts d hold now. If they do not, they also end where they were raised or inherited.
 func (l *OpenDoubts) Set(d catalog.Doubts, holds bool) {
 	if holds {
 		l.stated |= d
@@ -92,12 +93,13 @@ func (l *OpenDoubts) NoteClear(tiers indexer.TierMask) {
 	l.raised = slices.DeleteFunc(l.raised, func(r raisedDoubt) bool { return r.tiers == 0 })
 }
 
-// Review ends the raised doubts whose tiers the engine has replaced. held is what the index has now.
+// Review ends the raised doubts about tiers whose whole content the engine has replaced. held has the blocks that the
+// index holds now.
 //
-// Engines evict the least recently used blocks first. Once more indexed blocks are evicted than the index had at the
-// event, one of them was stored after it, so every block that has not been used since is gone. A whole cache's
-// worth must be evicted too, because that order is not strict. A block that is still in use shows as the unknown
-// parent of a store, which raises the doubt again.
+// Engines evict the least recently used blocks first. Once the engine has evicted more indexed blocks than the index
+// had when the doubt was raised, one of the evicted blocks was stored after that moment. Every block that has not been
+// used since is then gone. That order is not strict, so a whole cache's worth of blocks must be evicted too. A missing
+// block that is still in use shows as the unknown parent of a store, which raises the doubt again.
 func (l *OpenDoubts) Review(held TierCounts) {
 	for tier := range indexer.Tier(indexer.NumTiers) {
 		if held[tier] > 0 {
@@ -112,6 +114,8 @@ func (l *OpenDoubts) Review(held TierCounts) {
 	l.raised = slices.DeleteFunc(l.raised, func(r raisedDoubt) bool { return r.tiers == 0 })
 }
 
+// review removes the replaced tiers from the doubt. A lower tier starts counting only when the tiers above it are free
+// of the doubt, because they may still offload affected blocks into it.
 func (r *raisedDoubt) review(l *OpenDoubts, held *TierCounts) {
 	replaced := false
 	inflow := false // an upper tier may still offload affected blocks

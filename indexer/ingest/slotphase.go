@@ -1,18 +1,19 @@
 package ingest
 
-// SlotPhase is the phase of one rank at its ingest node.
+// SlotPhase is the phase of one rank at its ingest node. Package cluster/internal/transfer has the transitions, and
+// cluster/stream makes them.
 type SlotPhase uint8
 
 // The phases of a slot.
 const (
 	SlotUnassigned SlotPhase = iota // a discovered rank waits for its first incarnation
 	SlotAdopting                    // the owners are being fenced, and their replicas fetched
-	SlotStranded                    // adoption failed in a handover; it waits for a failover, which marks responses
+	SlotStranded                    // adoption failed in a handover; the slot waits for a failover, which marks responses
 	SlotUnproved                    // the replicas are adopted, and the engine has yet to send their last batch again
 	SlotActive                      // batches are applied
 	SlotSalvaging                   // the incarnation has ended, and is dumped for healing before it is cleared
-	SlotRenewing                    // it waits for a new incarnation, while its stream continues
-	SlotReplacing                   // the same for an inherited incarnation; its stream waits too
+	SlotRenewing                    // the slot waits for a new incarnation, while its stream continues
+	SlotReplacing                   // the slot waits for a new incarnation in place of an inherited one; its stream waits too
 	SlotGone                        // unregistered, or moved to another node
 )
 

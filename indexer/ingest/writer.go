@@ -16,25 +16,28 @@ type Output struct {
 	CursorEvery time.Duration
 	NextCursors time.Time // when all slots next send their cursors, so that those share one message per peer
 	Log         *slog.Logger
-	Err         error // the first one of Emit: the index is closed or broken
+	Err         error // the first error that Emit has returned: the index is closed or broken
 }
 
-// SlotWriter is the last stage of an event's path, for one rank across its incarnations. It holds the translator,
-// writes its frames at increasing applied positions, and records what the index may lack of the engine's cache. It
-// also sends the owners the cursor that a successor needs.
+// SlotWriter is the last stage of an event's path, for one rank across its incarnations. It holds the translator, and
+// writes the translator's frames at rising applied positions. An engine's batch passes Advance, Begin and End. Changes
+// that no batch has caused, such as healing, pass BeginSynthetic and Flush.
+//
+// The SlotWriter also records what the index may lack of the engine's cache (incarnation.go), and sends the owners the
+// cursor that a successor needs (cursor.go).
 type SlotWriter struct {
 	Out    *Output
-	Source *catalog.Source // in the latest view
+	Source *catalog.Source // the rank's source, in the latest view
 	Epoch  uint64          // the source's assignment epoch
 	Stream *Sequencer      // read-only; nil until the engine has pushed something
-	Seen   *Digests        // of that stream
+	Seen   *Digests        // the digests of that stream's latest batches
 	Reg    catalog.Rank    // the rank in the latest view; Incarnation 0 = no slot ID yet
 	Phase  SlotPhase       // changed only by slot.become in cluster/stream
 	Incarnation
 
 	N         RankCounters
 	Facts     EngineFacts
-	Dumps     bool   // its engine can dump its cache
+	Dumps     bool   // the engine can dump its cache
 	HasSeq    bool   // Seq is set
 	Missed    bool   // batches were lost to this slot alone, or possibly before its failover
 	Listed    bool   // a pool's master lists its keys
@@ -64,7 +67,7 @@ func (s *SlotWriter) SetTranslator(tr *translate.Translator) {
 	s.Tr = tr
 }
 
-// Advance makes seq the slot's latest batch.
+// Advance makes the stream's batch seq the slot's latest batch. A pool may give it another number; see numbering.go.
 func (s *SlotWriter) Advance(seq uint64) {
 	if s.numbering.own {
 		seq = s.numbering.next(seq, s.Seq)
@@ -93,8 +96,8 @@ func (s *SlotWriter) Begin() {
 	s.Tr.Begin(s.position())
 }
 
-// End writes the frames of the latest batch. If the batch has made the translator unsound, the incarnation is
-// voided first, so that no owner has those frames without the unsound cursor.
+// End writes the frames of the latest batch. If the batch has made the translator unsound, the owners first get an
+// unsound cursor, so that no successor continues from those frames.
 func (s *SlotWriter) End() {
 	if !s.sent.voided && !s.Tr.Sound() {
 		s.void(indexer.Sequence(s.Seq-1, 0))
@@ -102,7 +105,8 @@ func (s *SlotWriter) End() {
 	s.Flush()
 }
 
-// Flush ends the translator's batch and writes its frames.
+// Flush ends the translator's batch and writes its frames. If a memory limit has dropped blocks of an engine that can
+// dump its cache, Flush also tells the owners at once that the slot needs a dump.
 func (s *SlotWriter) Flush() {
 	shed := s.noteShed()
 	s.flagDoubts()
@@ -117,6 +121,7 @@ func (s *SlotWriter) Flush() {
 	}
 }
 
+// noteError logs the first error of the loop's output.
 func (s *SlotWriter) noteError(err error) {
 	if err != nil && s.Out.Err == nil {
 		s.Out.Err = err
@@ -124,8 +129,9 @@ func (s *SlotWriter) noteError(err error) {
 	}
 }
 
-// BeginSynthetic begins a batch of changes that no engine batch caused, such as shedding and healing. Flush ends
-// it. Each such batch gets its own applied position, until the last one repeats.
+// BeginSynthetic begins a batch of changes that no engine batch has caused, such as shedding and healing. Flush ends
+// that batch. Each synthetic batch gets its own applied position after the latest engine batch. After indexer.MaxSince
+// of them, the last position repeats.
 func (s *SlotWriter) BeginSynthetic() {
 	if s.loaded == nil { // otherwise it shares the position of a dump's pieces
 		s.since = min(s.since+1, indexer.MaxSince)
@@ -133,8 +139,8 @@ func (s *SlotWriter) BeginSynthetic() {
 	s.Tr.Begin(s.position())
 }
 
-// Inheriting reports whether the slot replays batches that owners already have. A synthetic batch has no valid
-// applied position then.
+// Inheriting reports whether the slot is replaying batches that some owners already have, after a failover or handover.
+// A synthetic batch has no valid applied position during that replay.
 func (s *SlotWriter) Inheriting() bool { return s.Tr != nil && s.Tr.Inheriting() }
 
 // Wipe clears the slot's blocks in the index and closes its translator.

@@ -11,9 +11,9 @@ import "slices"
 //  4. A block counts if it has all those parts. A tie therefore scores low: it credits what every leader has.
 
 const (
-	// SampleSize is the number of blocks that stand for an engine's cache.
+	// SampleSize is the number of blocks that are sampled from an engine's cache.
 	SampleSize = 128
-	// MaxSamples is the number of engines that stand for a larger fleet.
+	// MaxSamples is the number of engines that are sampled, however large the fleet is.
 	MaxSamples = 16
 )
 
@@ -23,19 +23,20 @@ type sample struct {
 	hashes []uint64
 }
 
-// choice is the result of the rule.
+// choice is the result of the rule above. A "leader" is a layout that step 2 has selected. The last four fields are the
+// reasons for which the result may be wrong; problems.go turns them into doubts.
 type choice struct {
 	counted   [][]*part // a block is loadable if it has all the parts of one element
 	leaders   []*layout
-	contested bool // the engines' blocks can change the result or its problems
+	contested bool // samples of the engines' blocks can change the result or its problems
 
-	unnamed     []*layout // unclaimed ones, if none fits; the likeliest first
-	ambiguous   []*layout // of which each may be some engines'; the likeliest first
+	unnamed     []*layout // the layouts of unclaimed names, if no name fits; the likeliest first
+	ambiguous   []*layout // layouts of which any may be the one that the engines use; the likeliest first
 	unconfirmed *layout   // a leader whose name is not registered, and that has none of the engines' blocks
 	narrowed    *layout   // a leader that has parts which are not required
 }
 
-// Follow applies a change of the catalog.
+// Follow updates the inventory after a change of the catalog, which can change the names that fit the model.
 func (inv *Inventory) Follow(f Fleet) {
 	if inv.fleet.equal(&f) {
 		return
@@ -63,7 +64,8 @@ func (inv *Inventory) Witness(engine uint64, hashes []uint64) {
 	inv.undecided = true
 }
 
-// Contested reports whether the choice depends on Witness.
+// Contested reports whether samples of the engines' blocks can change the choice. The caller should then supply them to
+// Witness.
 func (inv *Inventory) Contested() bool { return inv.choice.contested }
 
 // AwaitsSamples reports whether the choice depends on engines that Witness has not shown yet.
@@ -76,8 +78,8 @@ func (inv *Inventory) Disputed() bool {
 	return len(inv.choice.ambiguous) > 0 || inv.choice.narrowed != nil
 }
 
-// Decide applies the rule if a layout, a part, a sample or the catalog has changed. Tick covers all other changes.
-// If other parts count afterwards, all rows are due for a Review.
+// Decide makes the choice again if a layout, a part, a sample or the catalog has changed. Tick covers all other
+// changes. If different parts count afterwards, the tiers of any block may have changed, so a Review becomes due.
 func (inv *Inventory) Decide() {
 	if !inv.undecided {
 		return
@@ -116,7 +118,7 @@ func (inv *Inventory) byKind() (kinds [SGLang + 1][]*layout) {
 	return kinds
 }
 
-// choose adds the result for the layouts of one kind to the choice.
+// choose applies the rule to the layouts of one kind of key, and adds the result to the choice.
 func (inv *Inventory) choose(layouts []*layout) {
 	c := &inv.choice
 	fits := filter(layouts, func(l *layout) bool { return l.fit == fitting })
@@ -150,8 +152,9 @@ func (inv *Inventory) choose(layouts []*layout) {
 	}
 }
 
-// confirmed reports whether a layout is known to be the engines', if there are any. After a restart they may write
-// under another prefix or tenant, which only their first store shows.
+// confirmed reports whether a layout may be credited without a doubt. Unless the name is registered, the layout must
+// have a block that some engine holds now. Restarted engines may write under another prefix or tenant, which only their
+// first store shows.
 func (inv *Inventory) confirmed(l *layout) bool {
 	if l.bare() || inv.fleet.KeyName != "" || len(inv.fleet.Engines) == 0 {
 		return true
@@ -161,7 +164,7 @@ func (inv *Inventory) confirmed(l *layout) bool {
 	})
 }
 
-// ofOneTenant returns the layouts of the default tenant. Without any, it returns all if they have one tenant.
+// ofOneTenant returns all layouts if they have the same tenant, and otherwise those of the default tenant.
 func ofOneTenant(layouts []*layout) []*layout {
 	if slices.ContainsFunc(layouts, func(l *layout) bool { return l.tenant != layouts[0].tenant }) {
 		return filter(layouts, func(l *layout) bool { return l.tenant == DefaultTenant })
@@ -181,7 +184,8 @@ func (inv *Inventory) blocksIn(l *layout, samples ...sample) (n int) {
 	return n
 }
 
-// preferred returns the layouts that have more of some engine's blocks than the leader, if there is one, and then that.
+// preferred returns the layouts that have more of some engine's sampled blocks than the leader has, together with the
+// leader. It returns nil if there is no such rival. leader has at most one element.
 func (inv *Inventory) preferred(layouts, leader []*layout) []*layout {
 	rivals := filter(layouts, func(l *layout) bool {
 		return !slices.Contains(leader, l) && slices.ContainsFunc(inv.samples, func(s sample) bool {
@@ -207,7 +211,8 @@ func (inv *Inventory) byEvidence(layouts []*layout) []*layout {
 	return layouts
 }
 
-// required returns the parts that a block of a leader needs, or nil if one of them has no object.
+// required returns the parts that a block of a leading layout needs in order to be loadable. It returns nil if some
+// needed part has no object at all, so that no block is loadable.
 func (inv *Inventory) required(l *layout) []*part {
 	existing := l.existing()
 	parts := existing
@@ -238,8 +243,9 @@ func (inv *Inventory) required(l *layout) []*part {
 	return parts
 }
 
-// commonestShape returns the parts that the writers of most sampled blocks store. After a tie it returns those of all
-// that lead, and without such blocks all parts.
+// commonestShape returns the parts that the engines store for most sampled blocks. A layout can have further parts, for
+// example from former engines with more ranks. If several sets of parts are equally common, the result is their union.
+// If the pool has no sampled block, it is all parts.
 func (inv *Inventory) commonestShape(parts []*part) []*part {
 	present := map[partSet]int{} // blocks by the parts that they have
 	for _, s := range inv.samples {
@@ -267,7 +273,7 @@ func (inv *Inventory) commonestShape(parts []*part) []*part {
 	return filter(parts, func(p *part) bool { return slices.Contains(all, p) })
 }
 
-// partSet has a byte for each of some parts, which is 1 for its members.
+// partSet is a subset of a list of parts that can be a map key. Byte i is 1 if part i is a member.
 type partSet string
 
 func setOf(parts []*part, member func(*part) bool) partSet {

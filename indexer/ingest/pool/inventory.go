@@ -12,17 +12,18 @@ import (
 // sampled block in every layout, which is too much for each batch. A part's first object does not wait for it.
 const decideEvery = time.Second
 
-// Inventory has the objects of a pool that may be one model's.
+// Inventory records which objects of a pool may belong to one model, and derives the loadable blocks from them. It has
+// a row for each block, with one bit for each part and tier.
 type Inventory struct {
-	// Unlisted means that no list of keys is available. Evicted objects may then never be removed, so a new block
-	// takes the row of an arbitrary one when the Headroom is full.
+	// Unlisted is set if the master's list of keys is not available. The inventory may then never learn of evicted
+	// objects, so a new block takes the row of an arbitrary other block when the Headroom is full.
 	Unlisted bool
 
 	fleet   Fleet
 	ranks   Ranks    // see SetRanks
 	samples []sample // oldest first
 	table   *table
-	digests *table // of the blocks with unlisted objects; it has the same seed
+	digests *table // the whole digests of blocks with unlisted objects (probe.go); it has the same seed as table
 	columns columns
 
 	layouts []*layout
@@ -32,13 +33,13 @@ type Inventory struct {
 
 	choice    choice
 	undecided bool      // Decide has work
-	decidedAt time.Time // by Tick
+	decidedAt time.Time // when Tick last made the choice
 	changed   bool      // choice.counted has changed since the latest complete Review
-	reviewed  int       // shards; numShards = no Review is due
+	reviewed  int       // the number of shards reviewed; numShards = no Review is due
 
 	listing  listing
 	unsure   map[string]bool // tenants that the master does not list, and whose stores may have been missed
-	probeErr error           // of the latest listing
+	probeErr error           // why the latest listing could not probe; nil = it could
 	hidden   bool            // the master hides a silent client's objects, and engines cannot replace them
 	problems problems
 }
@@ -71,7 +72,7 @@ func (o Object) Bare() bool { return o.Verdict == Known && o.stem.of.bare() }
 // Fits reports whether the object's name may be the model's.
 func (o Object) Fits() bool { return o.Verdict == Known && o.stem.of.fit == fitting }
 
-// Identify reads an object's key.
+// Identify parses the key of an object that an event or the list names.
 func (inv *Inventory) Identify(tenant string, key []byte) Object {
 	hash, s := cutDigest(key)
 	if s.family == 0 && bytes.Contains(key, []byte(warmupKey)) {
@@ -105,9 +106,10 @@ func (inv *Inventory) tiersOf(r row) (tiers indexer.TierMask) {
 // Change has the tiers from which a block was loadable before an event, and those after it.
 type Change struct {
 	Before, After indexer.TierMask
-	Displaced     bool // another block was forgotten for it
+	Displaced     bool // another block was forgotten to make space for this one
 }
 
+// count updates the shard's number of loadable blocks for a change, and returns the change.
 func (s *shard) count(c Change) Change {
 	switch {
 	case c.Before == 0 && c.After != 0:
@@ -133,6 +135,8 @@ func (inv *Inventory) Store(o Object, tier indexer.Tier) (Change, bool) {
 	return Change{}, true
 }
 
+// track sets the bit of an object in its block's row, and adds the part, the column and the row if needed. It returns
+// false if there is no space for one of those.
 func (inv *Inventory) track(o Object, tier indexer.Tier) (Change, bool) {
 	p := inv.admit(o.stem)
 	if p == nil {
@@ -182,7 +186,7 @@ func (inv *Inventory) track(o Object, tier indexer.Tier) (Change, bool) {
 	return s.count(Change{before, inv.tiersOf(r), displaced}), true
 }
 
-// forgetNeighbor erases the row that is nearest to a key's place.
+// forgetNeighbor makes space for a key by erasing the first row at or after the key's home slot.
 func (inv *Inventory) forgetNeighbor(number int, key uint64) {
 	s := &inv.table.shards[number]
 	slot := s.home(key)
@@ -213,7 +217,7 @@ func (inv *Inventory) Remove(o Object, tier indexer.Tier) Change {
 		return Change{Before: tiers, After: tiers}
 	}
 	before := inv.tiersOf(r)
-	if inv.listing.ever && !p.held(r).Has(tier) { // a listing has no tiers, so the object was elsewhere than assumed
+	if inv.listing.ever && !p.held(r).Has(tier) { // the list names no tiers, so the object was in another tier than assumed
 		tier = indexer.AllTiers
 	}
 	p.drop(r, tier.Mask())
@@ -240,7 +244,8 @@ func (inv *Inventory) Clear(tier indexer.Tier) {
 	}
 }
 
-// ClearTenant removes all objects of a tenant. It reports whether blocks may have been claimed because of them.
+// ClearTenant removes all objects of a tenant. It reports whether the slot may have claimed blocks because of those
+// objects.
 func (inv *Inventory) ClearTenant(tenant string) (counted bool) {
 	delete(inv.unsure, tenant)
 	var parts []*part
@@ -305,7 +310,8 @@ func (inv *Inventory) Reviewing() bool { return inv.reviewed < numShards }
 // Changed reports whether blocks may have gained or lost tiers that neither a Change nor a Review has reported yet.
 func (inv *Inventory) Changed() bool { return inv.changed }
 
-// Review calls visit for further blocks, with their tiers, until it returns false for one of a shard.
+// Review continues a pass over all blocks, so that the caller can bring its claims up to date. It calls visit with each
+// block's hash and loadable tiers. Once visit returns false, Review finishes the current shard and returns.
 func (inv *Inventory) Review(visit func(hash uint64, tiers indexer.TierMask) bool) {
 	for more := true; more && inv.Reviewing(); inv.reviewed++ {
 		s := &inv.table.shards[inv.reviewed]
@@ -332,7 +338,7 @@ func (inv *Inventory) Loadable() uint64 {
 // Bytes returns the memory of the rows.
 func (inv *Inventory) Bytes() uint64 { return uint64(inv.table.bytes + inv.digests.bytes) }
 
-// Tick lets the choice and the problems follow the objects that exist.
+// Tick drops the parts and layouts that have no objects, renews the choice every decideEvery, and updates the problems.
 func (inv *Inventory) Tick(now time.Time) {
 	if !inv.listing.open() {
 		inv.forgetEmpty()

@@ -14,19 +14,20 @@ const (
 	spareParts = 32
 )
 
-// layout is a name, and one way in which the engines that write under it split their blocks.
+// layout is a model's name in the keys, together with one way in which the engines that use the name split their blocks
+// into parts. A name has several layouts if its engines differ in release or configuration.
 type layout struct {
 	name
 	id         string // see form.layout
 	fit        fit
-	parts      []*part // that have columns, sorted
+	parts      []*part // the parts that have columns, sorted by position
 	overflowed bool    // a further part has no column
 	// vanished counts the parts that have lost their last object since the latest store. The engines may still need them.
 	vanished int
 	// skipped counts the objects that are not tracked, and recounted those since the open listing began.
 	skipped, recounted int
 
-	// Only an unlisted layout has these.
+	// The fields below are used only if the master does not list the layout's tenant; see probe.go.
 	lacksKeys bool // the open listing cannot probe some object
 	unprobed  bool // the latest listing has not probed all objects
 	unsure    bool // objects may have left unseen since they were last probed
@@ -53,7 +54,7 @@ func (l *layout) objects() int {
 	return n
 }
 
-// has reports whether any part of a row's block is there.
+// has reports whether the layout has an object of a row's block, in any part.
 func (l *layout) has(r row) bool {
 	return slices.ContainsFunc(l.parts, func(p *part) bool { return p.held(r) != 0 })
 }
@@ -63,10 +64,10 @@ type Verdict uint8
 
 // The verdicts.
 const (
-	Known   Verdict = iota // it names a part of a block
-	Ignored                // it is no block, or one of too many other models'
-	Unknown                // its form is unknown
-	Refused                // there is no memory for its layout
+	Known   Verdict = iota // the key names a part of a block
+	Ignored                // the key names no block, or belongs to one of too many other models
+	Unknown                // the key's form is unknown
+	Refused                // there is no memory for the key's layout
 )
 
 // parsedStem is what all objects with one stem and tenant share.
@@ -79,7 +80,8 @@ type parsedStem struct {
 
 func tenantOrDefault(tenant string) string { return cmp.Or(tenant, DefaultTenant) }
 
-// parse returns what a stem says, and records its layout.
+// parse returns the meaning of a stem under a tenant, from the cache if possible. It adds the stem's layout if that is
+// new.
 func (inv *Inventory) parse(tenant string, s stem) *parsedStem {
 	tenant = tenantOrDefault(tenant)
 	id := append(inv.scratch[:0], byte(s.family), byte(len(s.head)), byte(len(s.head)>>8), byte(len(s.tail)), byte(len(s.tail)>>8))
@@ -113,7 +115,7 @@ func (inv *Inventory) place(n name, f form) *parsedStem {
 	case len(inv.layouts) == maxLayouts:
 		return &parsedStem{verdict: Refused}
 	}
-	// The order of the layouts decides nothing but that of messages, which should not depend on history either.
+	// The layouts are sorted, so that warnings list them in the same order whichever was seen first.
 	at, _ := slices.BinarySearchFunc(inv.layouts, l, func(a, b *layout) int {
 		return cmp.Or(cmp.Compare(a.tenant, b.tenant), cmp.Compare(a.text, b.text), cmp.Compare(a.id, b.id))
 	})
@@ -129,8 +131,9 @@ func (l *layout) find(f form) *part {
 	return nil
 }
 
-// tracks reports whether a stem's new objects get a bit. Those of an unclaimed name do while there is memory to spare:
-// an engine may soon report that name, and the engines' blocks may show that it is theirs.
+// tracks reports whether the new objects of a stem get a bit in the table, or are only counted. Those of an unclaimed
+// name get one while there is memory to spare, because an engine may soon report that name, and the engines' blocks may
+// show that the name is theirs.
 func (inv *Inventory) tracks(s *parsedStem) bool {
 	switch {
 	case s.of.fit == fitting:
@@ -142,7 +145,7 @@ func (inv *Inventory) tracks(s *parsedStem) bool {
 	return (s.part != nil || len(inv.parts) < spareParts) && headroom.Used() < headroom.Limit()/2
 }
 
-// admit returns the part of a stem, or nil if there is no column for it.
+// admit returns the part of a stem, and adds the part if it is new. It returns nil if no columns are left for it.
 func (inv *Inventory) admit(s *parsedStem) *part {
 	if s.part == nil {
 		s.part = s.of.find(s.form)

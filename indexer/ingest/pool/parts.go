@@ -7,17 +7,18 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// maxColumns bounds a row. It is enough for the most parts that can be registered, in two tiers.
+// maxColumns limits the bits of a row. It suffices for the most parts that can be registered, in two tiers.
 const maxColumns = 4096
 
-// part is one of the objects of each block.
+// part is one of the objects into which a layout splits each block, such as the data of one tensor rank. The part owns
+// some columns of the table: a bit in each block's row for each tier, and one or two for listings.
 type part struct {
 	form
 	of *layout
 	// confirmed is the column that says that an event or the open listing has settled the object's state.
 	confirmed int
-	tiers     indexer.TierMask      // that have a column
-	columns   [indexer.NumTiers]int // each says that the tier has the object
+	tiers     indexer.TierMask      // the tiers that have a column
+	columns   [indexer.NumTiers]int // by tier: the column that says that the tier has the object
 	objects   [indexer.NumTiers]int // rows with that bit
 
 	// remembered means that the engines need the part even while it has no object; see ranks.go. writers has the
@@ -25,13 +26,13 @@ type part struct {
 	remembered bool
 	writers    []uint64
 
-	// Only an unlisted part has these.
+	// The fields below are used only if the master does not list the part's tenant; see suspects.go and probe.go.
 	suspect                   int    // the column that says that the object is hidden, or may have left with a client
 	suspects                  int    // rows with that bit
-	beforeDigest, afterDigest string // the rest of its keys
+	beforeDigest, afterDigest string // the text around the digest in the part's keys
 }
 
-// held returns the tiers that have the part of a row's block.
+// held returns the tiers that have this part of a row's block.
 func (p *part) held(r row) (tiers indexer.TierMask) {
 	for tier, column := range p.columns {
 		if p.tiers.Has(indexer.Tier(tier)) && r.has(column) {
@@ -75,8 +76,9 @@ func (p *part) count() (n int) {
 // rankAxes are the axes along which an engine's ranks are numbered from 0.
 var rankAxes = []int{axisStage, axisPrefillContext, axisTensor, axisDecodeContext}
 
-// writtenWith returns a test for the parts that an engine stores if it stores the given ones: those of its ranks, unless
-// one of the given parts has the same data. Cache groups are never ruled out, because a block may lack theirs.
+// writtenWith returns a test for the parts that an engine stores, given that it has stored the parts in held. Those are
+// the parts of all ranks up to the highest in held, except for any part whose data a part in held already has. Cache
+// groups are never ruled out, because a block may lack the objects of a group.
 func writtenWith(held []*part) func(*part) bool {
 	var highest [numAxes]int
 	for _, p := range held {
@@ -109,8 +111,8 @@ func groupsOf(parts []*part) int {
 	}))
 }
 
-// impliesMore reports whether some part proves that another one exists: ranks count from 0 up to any number that the
-// keys state, ranges of layers adjoin, and SGLang's values come with keys.
+// impliesMore reports whether the keys of these parts prove that a further part exists. Ranks count from 0 without
+// gaps, up to any number that the keys state. Ranges of layers adjoin, and SGLang's values come with keys.
 func impliesMore(parts []*part) bool {
 	type point struct{ axis, at int }
 	points := map[point]bool{}
@@ -135,8 +137,8 @@ func impliesMore(parts []*part) bool {
 	})
 }
 
-// loadable returns the tiers that have all the parts of a row's block. If each part is in some tier but no tier has all,
-// it returns the slowest one that a load needs.
+// loadable returns the tiers that have all the given parts of a row's block, or 0 if a part is missing or suspect. If
+// the parts are spread so that no tier has all, it returns the slowest tier that a load needs.
 func loadable(parts []*part, r row) indexer.TierMask {
 	common := indexer.AllTiers.Mask()
 	var slowest indexer.TierMask
