@@ -13,7 +13,7 @@ import (
 // doubtReport is the state of a slot's report to the catalog. ingest.OpenDoubts describes the mechanism.
 type doubtReport struct {
 	wanted   catalog.Doubts // as of the latest tickDoubts
-	inLedger catalog.Doubts // likewise; wanted can have other names for them
+	open     catalog.Doubts // likewise; wanted can have other names for them
 	proposal proposal
 	endedAt  time.Time // when tickDoubts first saw that the slot waits for an incarnation; zero = it has one
 }
@@ -30,7 +30,7 @@ func (sl *slot) tickDoubts(now time.Time) {
 		want = sl.report.ReviewDoubts(sl.hasReplayEndpoint(), now)
 		sl.DoubtsCommitted = want&^sl.Reg.Reported == 0
 	}
-	sl.doubts.inLedger = sl.Doubts.All()
+	sl.doubts.open = sl.Doubts.All()
 	if want != sl.doubts.wanted {
 		sl.doubts.wanted = want
 		s.markDirty()
@@ -45,7 +45,7 @@ func (sl *slot) tickDoubts(now time.Time) {
 // hastenDoubts has the next tick report what a batch has raised, and review the orphans of a slot that heals. On a loop
 // with many streams, the regular visit of a flowing one would exceed the staleness bound.
 func (sl *slot) hastenDoubts() {
-	if sl.Doubts.All()&^sl.doubts.inLedger != 0 {
+	if sl.Doubts.All()&^sl.doubts.open != 0 {
 		sl.src.markDirty()
 	} else if sl.heal.Active() {
 		sl.src.loop.schedule.add(sl.src, 0)
