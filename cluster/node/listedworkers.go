@@ -30,7 +30,7 @@ func registerWorkers(ctx context.Context, cluster rankEditor, cfg Config, logger
 	for _, w := range cluster.View().Workers() {
 		for _, r := range registeredRanks(w) {
 			rest, maintained := catalog.WithoutMaintainer(r.Maintainers, name)
-			if !maintained || listed[r.WithoutPoolFields().WithoutProtocol15()] {
+			if !maintained || listed[r.Identity()] {
 				continue
 			}
 			if err := release(ctx, cluster, r, rest); ctx.Err() != nil {

@@ -129,6 +129,10 @@ func (c *Catalog) Register(index uint64, r Registration) error {
 	return nil
 }
 
+// Identity returns the registration without the fields that Amend can change in place. Two registrations with the same
+// identity describe the same rank. Logs are replayed with this rule, so an existing field must never join or leave it.
+func (r Registration) Identity() Registration { return r.WithoutPoolFields().WithoutProtocol15() }
+
 // Amend changes a registered rank in place, if r differs from it only in its maintainers, the fields of pools and those
 // that engines report. The rank keeps its incarnation, and the fields that r leaves empty, except those in Unset.
 // Amend returns false if r is no such change, and then does nothing.
@@ -141,7 +145,7 @@ func (c *Catalog) Amend(index uint64, r Registration) (amended bool, err error) 
 	if r, err = r.Over(old); err != nil {
 		return false, err
 	}
-	if r == old || r.WithoutPoolFields().WithoutProtocol15() != old.WithoutPoolFields().WithoutProtocol15() {
+	if r == old || r.Identity() != old.Identity() {
 		return false, nil
 	}
 	if err := r.checkPool(); err != nil {
