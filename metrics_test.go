@@ -38,11 +38,12 @@ func TestMetricsPage(t *testing.T) {
 		t.Fatal(err)
 	}
 	prose, tables, _ := strings.Cut(string(page), marker)
+	want := found.page(operatorsText(t))
 	if *update {
-		if err := os.WriteFile(path, []byte(prose+marker+found.tables()), 0o644); err != nil {
+		if err := os.WriteFile(path, []byte(prose+marker+want), 0o644); err != nil {
 			t.Fatal(err)
 		}
-	} else if tables != found.tables() {
+	} else if tables != want {
 		t.Errorf("%s is outdated; run: go test . -run TestMetricsPage -update", path)
 	}
 }
@@ -161,11 +162,49 @@ var metricSections = []struct{ title, pattern string }{
 	{"Plugin for llm-d", `^kvcluster_llmd_`},
 }
 
-func (f metricFinder) tables() string {
+// operatorsText returns the alerts, the dashboard and the guides. A metric that none of them names is only for diagnosis.
+func operatorsText(t *testing.T) string {
+	guides, err := filepath.Glob("docs/*.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	guides = slices.DeleteFunc(guides, func(path string) bool { return path == "docs/metrics.md" })
+	var all strings.Builder
+	for _, path := range append(guides, "deploy/alerts.yml", "deploy/grafana.json") {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		all.Write(text)
+	}
+	return all.String()
+}
+
+// page returns the generated part of the page.
+func (f metricFinder) page(operatorsText string) string {
+	named := map[string]bool{}
+	for _, word := range regexp.MustCompile(`\w+_\w+`).FindAllString(operatorsText, -1) {
+		named[word] = true
+		named["kvcluster_proxy_"+word] = true // the guides give that prefix once for a table
+	}
+	var forOperators, forDiagnosis []string
+	for _, name := range slices.Sorted(maps.Keys(f.metrics)) {
+		if named[name] || named[name+"_bucket"] || named[name+"_count"] || named[name+"_sum"] {
+			forOperators = append(forOperators, name)
+		} else {
+			forDiagnosis = append(forDiagnosis, name)
+		}
+	}
+	return "\n## For operators\n\nThe alerts, the dashboard and the guides use these.\n" + f.tables(forOperators) +
+		"\n## For diagnosis\n\nThese help to find the cause of a problem.\n" + f.tables(forDiagnosis)
+}
+
+// tables returns one table for each section that has some of the metrics.
+func (f metricFinder) tables(names []string) string {
 	sectionOf := map[string]string{}
 	for _, section := range metricSections {
 		pattern := regexp.MustCompile(section.pattern)
-		for name := range f.metrics {
+		for _, name := range names {
 			if pattern.MatchString(name) {
 				sectionOf[name] = section.title
 			}
@@ -173,12 +212,14 @@ func (f metricFinder) tables() string {
 	}
 	var out strings.Builder
 	for _, section := range metricSections {
-		fmt.Fprintf(&out, "\n## %s\n\n| Metric | Type | Labels | Meaning |\n| --- | --- | --- | --- |\n", section.title)
-		for _, name := range slices.Sorted(maps.Keys(f.metrics)) {
-			if doc := f.metrics[name]; sectionOf[name] == section.title {
-				kind := cmp.Or(doc.kind, f.types[doc.variable], "gauge")
-				fmt.Fprintf(&out, "| `%s` | %s | %s | %s |\n", name, kind, strings.Join(doc.labels, ", "), doc.help)
-			}
+		own := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return sectionOf[name] != section.title })
+		if len(own) > 0 {
+			fmt.Fprintf(&out, "\n### %s\n\n| Metric | Type | Labels | Meaning |\n| --- | --- | --- | --- |\n", section.title)
+		}
+		for _, name := range own {
+			doc := f.metrics[name]
+			kind := cmp.Or(doc.kind, f.types[doc.variable], "gauge")
+			fmt.Fprintf(&out, "| `%s` | %s | %s | %s |\n", name, kind, strings.Join(doc.labels, ", "), doc.help)
 		}
 	}
 	return out.String()
