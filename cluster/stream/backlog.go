@@ -10,7 +10,7 @@ import (
 // bufferedBatch is an undecoded batch in a backlog.
 type bufferedBatch struct {
 	rawBatch
-	back      bool // Seq is not above that of the previous batch on the same connection
+	back      bool // Seq is not above that of the connection's previous batch, as after an engine restart
 	afterDrop bool // the backlog overflowed and dropped the batches before this one
 }
 
@@ -81,6 +81,7 @@ func (b *backlog) droppedBeforeFront() state.Position {
 	return state.Position{}
 }
 
+// charge adds n bytes to the memory of the backlog and of its loop. n is negative when batches leave.
 func (b *backlog) charge(n int64) {
 	b.bytes += n
 	b.shared.used += n
@@ -104,7 +105,8 @@ func (b *backlog) unpop(r bufferedBatch) {
 	b.charge(r.size())
 }
 
-// takeRestart reports whether the sequence went back, and forgets that. The caller must account for the restart.
+// takeRestart reports whether the sequence number went back at any queued or dropped batch, which suggests an engine
+// restart. It clears that evidence, so the caller must handle the restart.
 func (b *backlog) takeRestart() bool {
 	restarted := b.back
 	b.back = false

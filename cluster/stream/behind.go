@@ -17,7 +17,7 @@ type Cause string
 // The causes.
 const (
 	CPU     Cause = "cpu"     // events wait in this node's sockets
-	Network Cause = "network" // they wait in the network, or at the publisher for the network
+	Network Cause = "network" // events wait in the network, or at a publisher that cannot send them
 )
 
 // Behind describes the streams of one index group whose events are read late.
@@ -29,8 +29,8 @@ type Behind struct {
 	Worker  string
 	Since   time.Time // no unread event is older
 	Cause   Cause
-	Paused  int // how many of the streams are not read, so that the others stay current
-	// Workers has the late workers if the node's others are known to be current. Otherwise it is empty.
+	Paused  int // how many of the streams admission has paused, so that the others stay current
+	// Workers has the late workers, if all other workers of this node are known to be current. Otherwise it is empty.
 	Workers admission.WorkerSet
 }
 
@@ -56,12 +56,13 @@ func (m *Manager) AppendBehind(dst []Behind, now time.Time) []Behind {
 // goroutine may receive from it.
 func (m *Manager) BehindChanged() <-chan struct{} { return m.behindChanged }
 
-// noteBacklog groups the transport's late connections by index group and publishes the result.
+// noteBacklog receives the connections whose sockets have old, unread input. It groups them by index group, and
+// publishes the result for AppendBehind.
 func (l *loop) noteBacklog(late []transport.Backlog) {
 	var groups behindGroups
 	unread := false
 	add := func(s *source, since time.Time) {
-		if len(s.streams) == 0 || !s.streams[0].flow.Waits() { // otherwise publishLagging has it
+		if len(s.streams) == 0 || !s.streams[0].flow.Waits() { // publishLagging reports a stream that admission holds back
 			groups.add(s, since, CPU, false)
 			unread = true
 		}
@@ -86,7 +87,8 @@ func (l *loop) noteBacklog(late []transport.Backlog) {
 	l.publishBehind(&l.behind, groups)
 }
 
-// publishLagging publishes the watched streams that are too far behind their engines.
+// publishLagging publishes, for AppendBehind, the watched streams that are too far behind their engines. Their backlog
+// may be in the network or at the publisher, where noteBacklog cannot see it.
 func (l *loop) publishLagging(now time.Time, late []lateFlow) {
 	var groups behindGroups
 	p := l.cfg.Admission.Pressure()
@@ -108,7 +110,7 @@ func (l *loop) publishLagging(now time.Time, late []lateFlow) {
 type behindGroups []Behind
 
 func (g *behindGroups) add(s *source, since time.Time, cause Cause, paused bool) {
-	if s.loop.sources[s.spec.ID] != s { // on standby for a handover: it writes nothing yet
+	if s.loop.sources[s.spec.ID] != s { // the source is on standby for a handover, and writes nothing yet
 		return
 	}
 	i := slices.IndexFunc(*g, func(b Behind) bool { return b.Group == s.group() && b.Cause == cause })
@@ -127,6 +129,8 @@ func (g *behindGroups) add(s *source, since time.Time, cause Cause, paused bool)
 	}
 }
 
+// publishBehind stores a new list of late groups, and signals BehindChanged if other groups or workers are late than
+// before.
 func (l *loop) publishBehind(to *atomic.Pointer[[]Behind], groups []Behind) {
 	slices.SortFunc(groups, func(a, b Behind) int { return int(a.Group) - int(b.Group) })
 	old := to.Swap(&groups)

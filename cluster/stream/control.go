@@ -91,6 +91,7 @@ func (m *Manager) Loops() []transport.LoopStats {
 	return out
 }
 
+// find returns the entry of the source that feeds a rank, or ErrUnknownRank.
 func (m *Manager) find(worker string, rank uint32) (*entry, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -137,8 +138,9 @@ func (m *Manager) Resume(ctx context.Context, worker string, rank uint32) error 
 	return m.switchSource(ctx, worker, rank, "resumed", false, (*source).resume)
 }
 
-// switchSource runs do on the loop of the rank's source, which must be running or not, as given. Otherwise it
-// returns an ErrState that names the operation what.
+// switchSource pauses or resumes the rank's source by calling do on its loop. running says whether the operation needs
+// a running source, or a paused or failed one. If the source is in the wrong state, switchSource returns an ErrState
+// whose text has the participle what, such as "paused".
 func (m *Manager) switchSource(ctx context.Context, worker string, rank uint32, what string, running bool, do func(*source)) error {
 	return m.onSource(ctx, worker, rank, func(s *source) error {
 		if st := s.state(s.slot(rank)); running == (st == Paused || st == Failed) {
@@ -214,8 +216,8 @@ func (m *Manager) CanReach(ctx context.Context, endpoint string) bool {
 	}
 }
 
-// AppendLoopSteps appends, for each loop, a number that changes whenever the loop does any work.
-// It never waits for a loop. The writers must allow Written from any goroutine.
+// AppendLoopSteps appends, for each loop, a number that changes whenever the loop does any work, so that the caller can
+// detect a loop that hangs. It never waits for a loop. The writers must allow Written from any goroutine.
 func (m *Manager) AppendLoopSteps(dst []uint64) []uint64 {
 	for _, l := range m.loops {
 		s := l.tl.Stats()
@@ -236,7 +238,8 @@ func (m *Manager) LossesSince(version uint64) ([]losses.Loss, uint64) {
 	return m.losses.Since(version, time.Now())
 }
 
-// MergeLosses adds the result of another node's LossesSince. A rank reports them whenever this node ingests it.
+// MergeLosses adds the result of another node's LossesSince. Whenever this node ingests one of those ranks, the rank's
+// status reports its losses.
 func (m *Manager) MergeLosses(list []losses.Loss) {
 	changed := m.losses.Merge(list, time.Now())
 	if len(changed) == 0 {

@@ -13,7 +13,7 @@ import (
 // doubtReport is the state of a slot's report to the catalog. ingest.OpenDoubts describes the mechanism.
 type doubtReport struct {
 	wanted   catalog.Doubts // as of the latest tickDoubts
-	open     catalog.Doubts // likewise; wanted can have other names for them
+	open     catalog.Doubts // the slot's own record at that time; wanted may report some of these as events_lost
 	proposal proposal
 	endedAt  time.Time // when tickDoubts first saw that the slot waits for an incarnation; zero = it has one
 }
@@ -42,8 +42,9 @@ func (sl *slot) tickDoubts(now time.Time) {
 	l.propose(&sl.doubts.proposal, command, l.cfg.RetryMax, func(done func(error)) { l.m.deps.Log.SetDoubts(command, done) }, nil)
 }
 
-// hastenDoubts has the next tick report what a batch has raised, and review the orphans of a slot that heals. On a loop
-// with many streams, the regular visit of a flowing one would exceed the staleness bound.
+// hastenDoubts is called after each batch. It schedules the source for the next tick if the batch has raised a doubt,
+// or if the slot is healing and its orphans may raise one. A loop with many streams visits a flowing source so rarely
+// that the doubt would otherwise be reported later than the staleness bound allows.
 func (sl *slot) hastenDoubts() {
 	if sl.Doubts.All()&^sl.doubts.open != 0 {
 		sl.src.markDirty()
@@ -52,8 +53,8 @@ func (sl *slot) hastenDoubts() {
 	}
 }
 
-// justEnded reports whether the slot has waited for its next incarnation for less than a tick. A command for its
-// doubts would only delay the one that begins it.
+// justEnded reports whether the slot's incarnation has ended less than a tick ago. Its doubts are not proposed
+// meanwhile, because that Raft command would only delay the one that begins the next incarnation.
 func (sl *slot) justEnded(now time.Time) bool {
 	d := &sl.doubts
 	if sl.Phase.Writes() || sl.Phase == ingest.SlotAdopting {
@@ -77,13 +78,13 @@ func (sl *slot) doubtSkipped(skipped event.SkipCounts) {
 	if sl.unknownIn(skipped) {
 		sl.Doubts.Raise(catalog.DoubtUnknownEvents, indexer.AllTiers.Mask())
 	}
-	if sl.Reg.DynamoPublisher != 0 && skipped[event.SkipIgnored] > 0 { // those of a Mamba group
+	if sl.Reg.DynamoPublisher != 0 && skipped[event.SkipIgnored] > 0 { // Dynamo's ignored events belong to a Mamba group
 		sl.Doubts.Set(catalog.DoubtUntrackedGroup, true)
 	}
 }
 
-// doubtsCommitted reports whether the catalog has all of the slot's doubts. The marks of a stream that is catching up
-// must last until then.
+// doubtsCommitted proposes any change of the slot's doubts, and reports whether the catalog has all of them. A stream
+// that is catching up must keep responses marked until then, or a wrong score would be neither marked nor in doubt.
 func (sl *slot) doubtsCommitted(now time.Time) bool {
 	sl.tickDoubts(now)
 	return sl.doubts.wanted&^sl.Reg.Reported == 0

@@ -7,43 +7,51 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// flowMove is a stream's part in a handover.
+// flowMove is a stream's role in a handover, which limits whether admission may pause the stream.
 type flowMove uint8
 
-// The values of Move.
+// The values of flowOwner.Move.
 const (
-	flowStaying flowMove = iota
-	flowMoving           // the handover waits for it, so it is always read
-	flowFrozen           // its successor has the remainder
+	flowStaying flowMove = iota // no handover is in progress
+	flowMoving                  // a handover waits for the stream, so the stream is never paused
+	flowFrozen                  // the successor reads all further batches
 )
 
-// flowOwner is the stream as ingest knows it.
+// flowOwner is what a flow needs from its stream. intake.go has the implementation.
 type flowOwner interface {
 	// FlowSocket returns the connected subscription, or nil if the stream cannot be pinged and paused.
 	FlowSocket() transport.Socket
+	// Move returns the stream's role in a handover.
 	Move() flowMove
 	// CanFailOver reports whether another node could replay the backlog.
 	CanFailOver() bool
-	// OnLag is called at each step while the stream is not known to be current. changed is set if it has been paused,
-	// resumed or admitted.
+	// OnLag is called at each admission step while the stream is watched. changed is true if admission has just paused,
+	// resumed or admitted the stream.
 	OnLag(changed bool)
-	// DropBacklog must reconnect, because the lag has reached admission.MaxDebt.
+	// DropBacklog is called when the lag of a paused stream has reached admission.MaxDebt. The stream must reconnect,
+	// which discards the unread batches.
 	DropBacklog(lag time.Duration)
 }
 
-// flow is the lag of one stream's current connection.
+// flow measures how far one stream's current connection is behind its engine.
+//
+// A backlog can wait in the publisher or in the network, where no socket of this node shows it. Two things reveal such
+// a backlog: a batch's timestamp is older than usual, or the response to a ping shows that the publisher still had
+// batches to send. A stream is current while its timestamps look normal. Otherwise it is watched (flowWatch) until it
+// has caught up.
 type flow struct {
 	loop    *intakeLoop
 	owner   flowOwner
 	meter   admission.Meter
 	watch   *flowWatch    // nil while the stream is current
-	arrived time.Duration // when its latest batch did
+	arrived time.Duration // when the latest batch arrived, on intakeLoop.clock
 }
 
-// NewFlow returns a stream that is current. It must not be copied after its first use.
+// NewFlow returns the flow of a new stream, which counts as current. The flow must not be copied after its first use.
 func (l *intakeLoop) NewFlow(owner flowOwner) flow { return flow{loop: l, owner: owner} }
 
-// OnBatch records the arrival of a live batch. stamp is its time in Unix seconds, or 0.
+// OnBatch records the arrival of a live batch, and begins to watch the stream if the batch seems late. stamp is the
+// engine's timestamp in Unix seconds, or 0 if the batch has none.
 func (s *flow) OnBatch(now time.Time, stamp float64) {
 	s.arrived = s.loop.clock(now)
 	if s.meter.Rebases(s.arrived, stampDuration(stamp)) && s.needsPing() {
@@ -60,7 +68,8 @@ func (s *flow) OnBatch(now time.Time, stamp float64) {
 	}
 }
 
-// needsPing reports whether the latest batch may have waited, and a ping could tell.
+// needsPing is asked when a batch would become the meter's new reference for the engine's clock. It reports whether
+// that batch may have waited in a backlog, and whether the socket supports the ping that would show this.
 func (s *flow) needsPing() bool {
 	if s.meter.Lag(s.arrived) < admission.CurrentWithin || s.owner.FlowSocket() == nil {
 		return false
@@ -71,13 +80,14 @@ func (s *flow) needsPing() bool {
 
 func stampDuration(seconds float64) time.Duration { return time.Duration(min(seconds, 9e9) * 1e9) }
 
-// Sent converts a batch's timestamp to this node's clock. It fails until a live batch has had one.
+// Sent converts a batch's timestamp to this node's clock. ok is false until a live batch has had a timestamp.
 func (s *flow) Sent(stamp float64) (_ time.Time, ok bool) {
 	at, ok := s.meter.Sent(stampDuration(stamp))
 	return s.loop.origin.Add(at), ok
 }
 
-// OnPong records the response to a ping; see transport.SubscribeHandler.
+// OnPong records the response to a ping. If drained is true, every batch that the engine published before the ping has
+// been read; see transport.SubscribeHandler.
 func (s *flow) OnPong(drained bool) {
 	w := s.watch
 	if w == nil {
@@ -99,7 +109,8 @@ func (s *flow) OnDisconnect() {
 // Watched reports whether the stream may have a backlog.
 func (s *flow) Watched() bool { return s.watch != nil }
 
-// replayable is the backlog, in batches, that another node can be expected to replay. Engines keep twice as many by default.
+// replayable is the backlog, in batches, that another node can be expected to replay after a failover. By default, an
+// engine's replay buffer holds twice as many.
 const replayable = 5000
 
 // OutrunsReplay reports whether the stream's backlog may begin before the engine's replay buffer.
@@ -111,10 +122,10 @@ func (s *flow) OutrunsReplay(now time.Time) bool {
 // Waits reports whether the stream has a backlog that admission has paused or limited.
 func (s *flow) Waits() bool { return s.watch != nil && s.watch.State != admission.Admitted }
 
-// Behind reports whether its lag marks responses.
+// Behind reports whether the stream's lag is so large that query responses must be marked.
 func (s *flow) Behind() bool { return s.watch != nil && s.watch.behind }
 
-// Pause stops reading a watched stream that has become Frozen.
+// Pause stops reading a watched stream that a handover has frozen. The successor reads the remaining batches.
 func (s *flow) Pause() {
 	if w := s.watch; w != nil && w.sock != nil {
 		w.State = admission.Paused
@@ -124,8 +135,10 @@ func (s *flow) Pause() {
 	}
 }
 
-// ConfirmedSince reports whether the publisher has received all that this node sent before t, and this node all
-// that the publisher sent. It pings until that is so. Without pings the caller must rely on time alone.
+// ConfirmedSince reports whether a ping that was sent at t or later has found no backlog. The publisher has then
+// received all that this node sent before t, such as the subscription, and this node has read all that the publisher
+// sent before t. Until then, ConfirmedSince starts the pings. It returns true for a socket without pings, so the caller
+// must also allow enough time.
 func (s *flow) ConfirmedSince(t time.Time) bool {
 	if s.owner.FlowSocket() == nil || s.meter.Drained() >= s.loop.clock(t) {
 		return true
@@ -134,8 +147,9 @@ func (s *flow) ConfirmedSince(t time.Time) bool {
 	return false
 }
 
-// SampleUntimed pings one flowing stream without timestamps per tick. A full node delays all its streams, and
-// one late response has the others pinged too.
+// SampleUntimed pings a stream whose batches have no timestamps, because nothing else would show its backlog. A loop
+// samples only one such stream per tick. That is enough: an overloaded node delays all its streams, and after one late
+// response the others are pinged too.
 func (s *flow) SampleUntimed(now time.Time) {
 	l := s.loop
 	if l.sampled || s.meter.Timed() || s.watch != nil {
@@ -147,7 +161,7 @@ func (s *flow) SampleUntimed(now time.Time) {
 	}
 }
 
-// verify pings a stream for which nothing suggests a backlog, and nothing rules it out.
+// verify begins to watch a stream that shows no sign of a backlog, so that a ping can confirm that it is current.
 func (s *flow) verify(now time.Duration) {
 	if s.watch == nil && s.owner.FlowSocket() != nil {
 		s.meter.AssumeCurrent(now)
@@ -155,6 +169,7 @@ func (s *flow) verify(now time.Duration) {
 	}
 }
 
+// beginWatch adds the stream to those that the loop pings, and visits at each admission step.
 func (s *flow) beginWatch(now time.Duration) {
 	l := s.loop
 	s.watch = &flowWatch{
@@ -170,22 +185,24 @@ func (s *flow) beginWatch(now time.Duration) {
 	l.scheduleStep()
 }
 
-// fastStream is the rate, in batches per second, from which a paused stream would soon reach its publisher's
-// high-water mark. Buffering the others would only cost CPU.
+// fastStream is the rate, in batches per second, from which a paused stream would soon reach its publisher's high-water
+// mark and lose batches. The socket keeps buffering such a stream while it is paused. For slower streams, that would
+// only cost CPU.
 const fastStream = 100
 
-// flowWatch is the state of a stream that is not known to be current. It has ended once stream.watch differs.
+// flowWatch is the state of a stream that is not known to be current. The watch has ended once stream.watch no longer
+// points to it.
 type flowWatch struct {
 	admission.Stream
 	stream   *flow
 	sock     transport.Socket // nil if the stream cannot be pinged, and therefore is never paused
 	trend    admission.Trend  // replaces pings if sock is nil
 	paused   bool             // sock is paused
-	behind   bool             // see Stream.Behind
+	behind   bool             // see flow.Behind
 	pingedAt time.Duration    // when the unanswered ping was sent; 0 = none
-	batches  int              // that have arrived during the watch
-	from     time.Duration    // when the first of them was published
-	firstAt  time.Duration    // when it arrived
+	batches  int              // the number that have arrived during the watch
+	from     time.Duration    // when the engine published the first of those batches
+	firstAt  time.Duration    // when that batch arrived
 }
 
 func (w *flowWatch) onBatch() {
@@ -200,7 +217,8 @@ func (w *flowWatch) onBatch() {
 	w.endIfCurrent(s.arrived)
 }
 
-// lag returns the stream's backlog in the network and the sockets. Without pings, only timestamps show it.
+// lag returns the age of the stream's backlog in the network and the sockets. If the stream cannot be pinged, the
+// result relies on timestamps alone.
 func (w *flowWatch) lag(now time.Duration) time.Duration {
 	if w.sock == nil {
 		return w.stream.meter.Age()
@@ -208,6 +226,8 @@ func (w *flowWatch) lag(now time.Duration) time.Duration {
 	return w.stream.meter.Lag(now)
 }
 
+// endIfCurrent ends the watch if the stream is being read and its lag is small. A stream without pings also counts as
+// current once its lag is steady, because a constant lag looks like a difference between the clocks.
 func (w *flowWatch) endIfCurrent(now time.Duration) {
 	s := w.stream
 	switch {
@@ -223,7 +243,8 @@ func (w *flowWatch) endIfCurrent(now time.Duration) {
 	}
 }
 
-// observe updates the inputs of a step, or ends the watch.
+// observe updates the fields of admission.Stream, which are the inputs of the next admission step. It ends the watch if
+// the stream has caught up, and drops the backlog of a stream that has been paused for too long.
 func (w *flowWatch) observe(now time.Duration, p admission.Pressure) {
 	s := w.stream
 	w.endIfCurrent(now)
@@ -243,7 +264,7 @@ func (w *flowWatch) observe(now time.Duration, p admission.Pressure) {
 	}
 }
 
-// carryOut makes the socket follow the stream's state.
+// carryOut pauses or resumes the socket, as the latest admission step has decided.
 func (w *flowWatch) carryOut(now time.Duration, p admission.Pressure) {
 	w.behind = w.behind || w.State != admission.Admitted
 	if paused := w.State == admission.Paused; paused != w.paused {
@@ -258,8 +279,8 @@ func (w *flowWatch) carryOut(now time.Duration, p admission.Pressure) {
 	}
 }
 
-// ping keeps one ping in flight. A node with unread input saves those of admitted streams, because it knows why
-// they are late.
+// ping sends a ping, unless one is in flight. While the node has unread input, an admitted stream with timestamps is
+// not pinged, because the cause of its lag is already known.
 func (w *flowWatch) ping(now time.Duration, p admission.Pressure) {
 	if w.pingedAt != 0 {
 		return

@@ -11,7 +11,11 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// Package transfer makes the decisions of a handover. This file supplies its inputs and carries out its actions.
+// A handover moves a source to another node without losing its blocks or needing a replay. The successor subscribes and
+// buffers batches. The outgoing node freezes its stream at a batch that the successor can continue from, and releases
+// the source. The successor then adopts the replicas, and splices its buffer to that batch.
+//
+// Package transfer makes the decisions. This file supplies its inputs and carries out its actions.
 
 const (
 	// subscribeSettle is the time allowed for a subscription to reach the publisher after connecting.
@@ -32,9 +36,9 @@ type Handover struct {
 // handover is a source's state in a planned move.
 type handover struct {
 	Handover                      // from the latest view
-	step     proposal             // of the next handover step
+	step     proposal             // for Log.AdvanceHandover
 	phase    transfer.SourcePhase // changed only by source.become
-	// shortBuffer means that the check of this handover found fewer than orphanReach batches in the replay buffer.
+	// shortBuffer is true if the engine's replay buffer has fewer than orphanReach batches; see orphans.go.
 	shortBuffer bool
 	handoverPhaseData
 }
@@ -42,7 +46,7 @@ type handover struct {
 // handoverPhaseData is reset at every phase change.
 type handoverPhaseData struct {
 	turn       turn           // Standby: see handoverRounds
-	checkDue   bool           // Offering: the replay endpoint has yet to be checked for the orphans
+	checkDue   bool           // Offering: the check of the replay endpoint has yet to begin; see orphans.go
 	wasQuiet   bool           // Offering: the stream was idle at the previous poll
 	subscribed time.Time      // Offering: when a poll first saw that the successor has subscribed
 	position   state.Position // Frozen: where the stream stopped
@@ -174,8 +178,9 @@ func (s *source) progress(now time.Time) transfer.Progress {
 	return x
 }
 
-// liveForHandover reports whether the stream has applied all that it has received. A check of an endpoint that
-// seems usable must end first, and so must a probe that delays such a check.
+// liveForHandover reports whether the stream has applied all batches that it has received, so that it can be frozen.
+// The check for the orphans must end first, and so must a probe that delays that check. The check of an endpoint that
+// is known to fail does not hold up the handover.
 func (st *stream) liveForHandover() bool {
 	caughtUp := st.Phase.Current() && !st.Broken && st.held.len() == 0
 	checking := st.Phase == ingest.StreamChecking || st.Phase == ingest.StreamProbing && st.src.hand.checkDue
@@ -201,7 +206,8 @@ func (st *stream) position() state.Position {
 	return state.Position{Set: st.Cursor.Set, Sequence: st.Cursor.Seq, Digest: st.Cursor.Digest}
 }
 
-// freeze stops the stream. It sends its final cursor to the owners, and its order of use to the successor.
+// freeze stops applying batches on the outgoing node, and buffers them instead. It sends each slot's final cursor to
+// the owners, and its order of use to the successor.
 func (s *source) freeze() {
 	st := s.streams[0]
 	if st.Phase.Current() {
@@ -216,7 +222,8 @@ func (s *source) freeze() {
 	}
 }
 
-// thaw processes what was buffered while the source was frozen.
+// thaw is called when a source leaves the phase Frozen, as after a cancelled handover. It applies the batches that were
+// buffered meanwhile, or handles a connection that was established meanwhile.
 func (s *source) thaw() {
 	switch st := s.streams[0]; {
 	case st.Phase == ingest.StreamWaiting:
@@ -227,7 +234,9 @@ func (s *source) thaw() {
 	}
 }
 
-// splice compares the successor's buffer with the released batch, and drops what precedes it.
+// splice runs on the successor. It compares the buffered batches with the batch at which the outgoing node has stopped,
+// and drops the batches before that one. If the buffer continues that batch, the stream's cursor moves there, and no
+// replay is needed. The result tells join how the stream starts.
 func (st *stream) splice() transfer.Splice {
 	s := st.src
 	at := s.hand.Position

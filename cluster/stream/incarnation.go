@@ -21,7 +21,9 @@ func (sl *slot) become(e transfer.SlotEvent) {
 	}
 }
 
-// follow applies the rank from a new view, whose incarnation is the current one, an inherited one or a new one.
+// follow applies the rank's record from a new view. If the view has another incarnation than the slot, there are two
+// cases. An incarnation that is older than this node's assignment was written by an earlier ingest node, and is
+// inherited. Any other is new, and begins empty.
 func (sl *slot) follow(r catalog.Rank) {
 	switch {
 	case r.Incarnation == sl.Reg.Incarnation:
@@ -40,7 +42,7 @@ func (sl *slot) follow(r catalog.Rank) {
 func (sl *slot) begin(r catalog.Rank) {
 	s := sl.src
 	now := s.loop.tl.Now()
-	unproposed := sl.Phase.Writes() // by this node
+	unproposed := sl.Phase.Writes() // this node has not asked for a new incarnation
 	healing := sl.heal.Active()
 	if unproposed && sl.Used {
 		sl.report.NoteDiscard(ingest.CauseFailover, now)
@@ -58,15 +60,19 @@ func (sl *slot) begin(r catalog.Rank) {
 	}
 	sl.openTranslator()
 	sl.drain()
-	// If a previous ingest node proposed the incarnation, it lacks the batches that were applied here.
+	// If a previous ingest node proposed the incarnation, the batches that this node has applied went to the old one.
+	// The stream must then start over.
 	if st := sl.stream; unproposed && st != nil {
 		st.do(st.Clear(st.facts(), ingest.CauseRestart, 0, "another node ended the incarnation"))
 	}
 }
 
-// clear ends the incarnation because its blocks can no longer be trusted. It counts the cause, clears the blocks
-// and proposes a new incarnation (rule G1). If the engine may still hold the blocks, their chains are first
-// salvaged for healing. Under KeepOnLoss, a loss only degrades the slot. An unused slot keeps its incarnation.
+// clear is called when the slot's blocks can no longer be trusted, as after an engine restart or a loss of batches. It
+// counts the cause, clears the blocks and proposes a new incarnation (rule G1). If the engine may still hold the
+// blocks, their chains are first salvaged for healing.
+//
+// The slot keeps its incarnation in three cases: it is a pool that can be reloaded, the policy is KeepOnLoss and the
+// cause is a loss, or no event has been applied yet.
 func (sl *slot) clear(cause ingest.ClearCause, why string) {
 	now := sl.src.loop.tl.Now()
 	held := sl.Used && sl.Phase.Writes() || sl.Phase == ingest.SlotUnproved
@@ -105,7 +111,8 @@ func (sl *slot) endIncarnation(cause ingest.ClearCause, why string, now time.Tim
 	if f.Recent {
 		event = transfer.Disproved
 		f.Why = why
-		// An inherited incarnation counts as having missed batches. The next one does only if the stream cannot begin anew.
+		// An inherited incarnation always counts as having missed batches. Its replacement counts so only after a loss,
+		// or if the stream already has a cursor and will therefore not replay from the engine's first batch.
 		resumed := sl.stream != nil && sl.stream.Cursor.Set
 		sl.Missed = sl.Missed && (resumed || cause.Loss())
 	}
@@ -125,8 +132,9 @@ func (sl *slot) endIncarnation(cause ingest.ClearCause, why string, now time.Tim
 	sl.tick(now)
 }
 
-// salvage lets healing read the ended incarnation. It returns true if the slot must be dumped first. The slot is
-// then cleared when the dump ends or ingest.SalvageTimeout expires.
+// salvage lets healing learn the chains of an incarnation that has ended, so that blocks which the engine still holds
+// can be restored later. It returns true if healing must first dump the slot from its owners. The caller must then
+// leave the blocks in place; they are cleared when the dump ends, or after ingest.SalvageTimeout.
 func (sl *slot) salvage() bool {
 	l := sl.src.loop
 	incarnation := sl.Reg.Incarnation
@@ -179,7 +187,7 @@ func (sl *slot) proposeIncarnation() {
 			return
 		}
 		sl.fail("%s: %v", what, err)
-		if sl.Phase == ingest.SlotReplacing { // the other ranks of the stream do not wait for it
+		if sl.Phase == ingest.SlotReplacing { // the stream's other ranks must not wait for this slot any longer
 			sl.become(transfer.RenewalRefused)
 			s.resumeStreams()
 		}
@@ -200,7 +208,7 @@ func (sl *slot) leave(ended bool) {
 	sl.SetTranslator(nil)
 }
 
-// retire queues the slot's purge report, if this node owns the incarnation.
+// retire queues the report that the incarnation's slot can be purged, if that is this node's duty; see Manager.Reports.
 func (sl *slot) retire() {
 	if sl.own {
 		sl.own = false

@@ -8,24 +8,26 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// Inspector asks engines for their facts, within a bounded time. An error means that a later attempt may succeed.
+// Inspector asks an engine's HTTP server for the facts that its events do not show. Inspect must return within a
+// bounded time. An error means that a later attempt may succeed.
 type Inspector interface {
 	Inspect(server *url.URL, rank uint32) (EngineFacts, error)
 }
 
-// inspection is the state of a slot's requests for EngineFacts. It belongs to one connection, because the next may
-// reach another run of the engine.
+// inspection is the state of a slot's requests for EngineFacts. It belongs to one connection of the event socket,
+// because the next connection may reach a restarted engine.
 type inspection struct {
 	connection uint64   // the source's count of connections
-	server     *url.URL // nil = it is not to be asked, or has responded
+	server     *url.URL // nil if the engine has no server to ask, or has responded
 	imminent   bool     // the first request waits for the next tick
 	busy       bool
 	retryAt    time.Time
 	delay      time.Duration
 }
 
-// tickInspection asks the engine once per connection, if the slot's doubts depend on its facts. A registration with a
-// model path came from the engine's own description, which has all but Unused.
+// tickInspection asks the engine's server once per connection, if the slot's doubts depend on the response. There are
+// two such cases. If the registration has no model path, it did not come from the engine's own description, and may
+// lack facts about the cache. If no batch has arrived, only the server can say that the cache is empty.
 func (sl *slot) tickInspection(now time.Time) {
 	s := sl.src
 	l := s.loop
@@ -62,8 +64,9 @@ func (sl *slot) followConnection() {
 	sl.Facts = ingest.EngineFacts{}
 }
 
-// inheritUnused follows the handover of a stream without batches. Only the engine's response can have ended the
-// predecessor's doubt, and it still holds because the two subscriptions have overlapped.
+// inheritUnused is called after the handover of a stream that has had no batch. If the outgoing node reported no doubt
+// about missed events, the engine's server must have told it that the cache is empty. That is still true, because the
+// subscriptions of the two nodes have overlapped, so no batch can have gone unseen.
 func (sl *slot) inheritUnused() {
 	s := sl.src
 	proved := sl.Reg.Reported&(catalog.DoubtJoining|catalog.DoubtEventsLost) == 0
@@ -73,6 +76,8 @@ func (sl *slot) inheritUnused() {
 	}
 }
 
+// onInspection stores the server's response, or schedules another attempt. A batch that has arrived on this connection
+// overrides the statement that the engine is unused.
 func (sl *slot) onInspection(facts EngineFacts, err error) {
 	s := sl.src
 	l := s.loop

@@ -7,6 +7,8 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
+// newIntake connects an intakeLoop to this loop. Only sources that dial their engines can be paused, so Streams omits
+// the others.
 func (l *loop) newIntake() *intakeLoop {
 	return newIntakeLoop(intakeConfig{
 		Transport: l.tl,
@@ -50,7 +52,7 @@ func (st *stream) CanFailOver() bool { return st.src.spec.ReplayEndpoint != "" &
 // OnLag implements flowOwner.
 func (st *stream) OnLag(changed bool) {
 	l := st.src.loop
-	if now := l.tl.Now(); now.Before(st.overlap) { // the batches that a replay has overtaken are still to come
+	if now := l.tl.Now(); now.Before(st.overlap) { // the backlog may still hold batches that a replay has applied
 		st.overlap = now.Add(3 * l.cfg.ReplayTimeout)
 	}
 	if changed {
@@ -71,7 +73,9 @@ func (st *stream) DropBacklog(lag time.Duration) {
 // OnPong implements transport.SubscribeHandler.
 func (c subscriber) OnPong(drained bool) { c.s.streams[0].flow.OnPong(drained) }
 
-// stopAtOverlap ends the reading of a late stream as soon as its successor has the remainder of the backlog.
+// stopAtOverlap is called after each batch of a watched stream. If a handover's successor has buffered the batches from
+// seq on, this node need not read the rest of its backlog. stopAtOverlap then advances the handover at once, without
+// waiting for the next poll, and pauses the socket.
 func (st *stream) stopAtOverlap(seq uint64) {
 	s := st.src
 	h := &s.hand

@@ -9,11 +9,13 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// silentAfter is the silence after which a stream may be stalled and not idle. It is pinged if the node may be congested.
+// silentAfter is how long a stream may go without a batch before it may be stalled rather than idle. Such a stream is
+// pinged if the network may be congested.
 const silentAfter = 6 * admission.StepEvery
 
-// Such pings are at least pingSpacing apart on average. Thousands at once would make the loop late, which would seem
-// to confirm the congestion and bring more of them. A stall ends with at most maxPingBurst of unused time.
+// The pings of silent streams are at least pingSpacing apart on average. Thousands at once would delay the loop, which
+// would seem to confirm the congestion and cause more pings. After a time without pings, the loop may make up for at
+// most maxPingBurst of that time.
 const (
 	pingSpacing  = time.Millisecond
 	maxPingBurst = silentAfter
@@ -24,20 +26,23 @@ type intakeConfig struct {
 	Transport transport.Loop
 	Node      *admission.Node
 	Loops     int             // the node's event loops
-	Streams   iter.Seq[*flow] // all that the loop ingests
-	Sources   func() int      // counts their sources
+	Streams   iter.Seq[*flow] // the flows of all sources that have a dialing socket
+	Sources   func() int      // returns the number of the loop's sources
 	// Frames returns how many frames the loop has written, and how many of them all replicas have applied.
 	Frames func() (written, applied uint64)
 	// Publish is called after each step with the streams whose lag must mark responses. It must not keep the slice.
 	Publish func(now time.Time, late []lateFlow)
 }
 
-// intakeLoop is the only code that pauses the streams of a loop. It measures each stream's lag, supplies the inputs of
-// package admission and carries out its decisions. A current stream costs one timestamp per batch. Any other is
-// watched: pinged, and visited at each step. The loop's goroutine calls every method.
+// intakeLoop decides which streams a loop reads when the node cannot keep up with all of them. It measures each
+// stream's lag, passes the measurements to package admission, and pauses or resumes the sockets as that package
+// decides. One such decision is a step.
+//
+// A current stream costs one timestamp per batch. Any other stream is watched: it is pinged, and visited at each step.
+// Only the loop's goroutine calls the methods.
 type intakeLoop struct {
 	cfg      intakeConfig
-	origin   time.Time // of the times in package admission
+	origin   time.Time // the zero of clock
 	queue    admission.Queue
 	watches  []*flowWatch
 	late     []lateFlow          // as last published
@@ -49,7 +54,7 @@ type intakeLoop struct {
 	lateAt   time.Duration       // when a current stream last had a batch that seemed late
 
 	silent    int           // streams without a recent batch, at the latest verifySilent
-	pingsUsed time.Duration // the time up to which its pings have used their spacing
+	pingsUsed time.Duration // advances by pingSpacing with each ping of verifySilent
 }
 
 // newIntakeLoop returns an intakeLoop without late streams.
@@ -57,16 +62,17 @@ func newIntakeLoop(cfg intakeConfig) *intakeLoop {
 	return &intakeLoop{cfg: cfg, origin: cfg.Node.Origin()}
 }
 
+// clock converts a time to the form that package admission uses.
 func (l *intakeLoop) clock(now time.Time) time.Duration { return now.Sub(l.origin) }
 
-// countStreams updates this loop's part of the node's streams, and returns their sum.
+// countStreams updates this loop's contribution to the node's count of streams, and returns that count.
 func (l *intakeLoop) countStreams() int {
 	before := l.counted
 	l.counted = l.cfg.Sources()
 	return int(l.cfg.Node.Streams.Add(int64(l.counted - before)))
 }
 
-// Tick adapts the loop to the node's congestion.
+// Tick passes the node's congestion to the transport, and pings silent streams if the network may have stalled them.
 func (l *intakeLoop) Tick(now time.Time) {
 	at := l.clock(now)
 	p := l.cfg.Node.Pressure()
@@ -80,13 +86,15 @@ func (l *intakeLoop) Tick(now time.Time) {
 	}
 }
 
-// suspectsLoss reports whether a recent batch seemed late for no known reason. Packet loss stalls some connections at
-// once, and can take seconds to delay another for long enough to confirm the congestion.
+// suspectsLoss reports whether a recent batch seemed late although the node knows of no pressure. Packet loss may be
+// the cause. It stalls some connections at once, whereas the delays that would confirm congestion can take seconds to
+// appear.
 func (l *intakeLoop) suspectsLoss(now time.Duration, p admission.Pressure) bool {
 	return now-l.lateAt < admission.MarkFrom && p.Cause == "" && !p.Unread
 }
 
-// verifySilent pings the silent streams. If they are too many, each waits longer, so that all have their turn.
+// verifySilent pings the streams that have had no recent batch. The more such streams there are, the longer each waits
+// between its pings, so that pingSpacing allows all of them a turn.
 func (l *intakeLoop) verifySilent(now time.Duration) {
 	due := max(silentAfter, time.Duration(l.silent)*pingSpacing)
 	l.pingsUsed = max(l.pingsUsed, now-maxPingBurst)
@@ -104,6 +112,8 @@ func (l *intakeLoop) verifySilent(now time.Duration) {
 	}
 }
 
+// scheduleStep sets the timer for the next step. No step runs while all streams are current, unless the node is
+// Starved.
 func (l *intakeLoop) scheduleStep() {
 	if !l.stepping && (len(l.watches)+len(l.late) > 0 || l.cfg.Node.Pressure().Level == admission.Starved) {
 		l.stepping = true
@@ -158,7 +168,7 @@ func (l *intakeLoop) step() {
 	l.scheduleStep()
 }
 
-// yieldToLinks pauses some current streams.
+// yieldToLinks pauses some current streams, so that a Starved node has bandwidth for its links to the other members.
 func (l *intakeLoop) yieldToLinks(now time.Duration) {
 	all := l.cfg.Sources()
 	left := l.queue.Spare(all-len(l.watches), all)
@@ -177,7 +187,8 @@ func (l *intakeLoop) yieldToLinks(now time.Duration) {
 	}
 }
 
-// applyWithin bounds the wait for the replicas. One that takes longer reports its own backlog.
+// applyWithin bounds how long a stream that has caught up stays late while the replicas apply its frames. A replica
+// that takes longer reports its own backlog.
 const applyWithin = 2 * admission.MarkFrom
 
 // lateFlow is a stream that is too far behind its engine, here or at a replica.
@@ -187,12 +198,13 @@ type lateFlow struct {
 	Paused bool
 
 	stream   *flow
-	caughtUp time.Duration // when it was first seen not to be behind here; 0 = it is
-	written  uint64        // the loop's frames at that time
+	caughtUp time.Duration // when the stream was first seen to have caught up on this node; 0 = not yet
+	written  uint64        // the number of frames that the loop had written by then
 }
 
-// updateLate lists the streams that are behind, and those whose backlog is still on its way to the replicas. A stream
-// catches up faster than its engine publishes, so a short delay of its frames can hide much older events.
+// updateLate lists the streams that are behind, and those that have caught up but whose frames the replicas have not
+// applied yet. A stream catches up faster than its engine publishes, so frames that are only slightly delayed can hold
+// much older events.
 func (l *intakeLoop) updateLate(now time.Duration) {
 	kept := l.late[:0]
 	if len(l.late) > 0 {

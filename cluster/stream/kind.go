@@ -10,9 +10,9 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// streamKind holds what is particular to a kind of stream: how its messages are framed, what its cursor is, and how
-// missed batches are fetched. Sequences, ownership and admission are the same for all kinds. Only the goroutine of
-// its loop uses it.
+// streamKind hides the differences between the protocols of event publishers: how messages are framed, how batches are
+// numbered, and how missed batches are requested. engineKind serves vLLM, SGLang and Mooncake, and dynamoKind serves
+// Dynamo. Sequences, ownership and admission are the same for all kinds. Only the goroutine of its loop uses a kind.
 type streamKind interface {
 	// Split appends the batches of a live message to dst, in order. The results may alias frames.
 	Split(dst []rawBatch, frames [][]byte) (topic []byte, batches []rawBatch, err error)
@@ -21,16 +21,16 @@ type streamKind interface {
 	// OpenReplay prepares one request for missed batches, and limits each reply to maxMessage bytes. It calls r
 	// on the loop, but neither from within a method of the kind or the socket, nor after Close.
 	OpenReplay(endpoint string, maxMessage int64, r replayReceiver) (transport.ReplaySocket, error)
-	// Dumps reports whether a source is one run of one rank, which responds with a dump to a request from
-	// batch 0, or from a batch that it no longer has.
+	// Dumps reports whether the engine can dump its whole cache. It then responds with a dump to a request from batch
+	// 0, or from a batch that it no longer has. A source of such a kind has one rank, and ends when that rank restarts.
 	Dumps() bool
 }
 
 // rawBatch is the undecoded unit of a stream. It is applied atomically.
 type rawBatch struct {
 	Seq uint64 // the cursor: consecutive within an engine run, and below 2^61-1
-	// Digest proves the engine run (rule T3). It must be the same live and in a replay, and its upper 48 bits
-	// must differ in another run.
+	// Digest identifies the batch's content, so that a replay can prove that the engine has not restarted (rule T3). It
+	// must be the same live and in a replay, and its upper 48 bits must differ in another engine run.
 	Digest  uint64
 	Time    float64 // when the engine published it, in Unix seconds; 0 = unknown
 	Payload []byte  // for Decode
@@ -51,7 +51,7 @@ type replayReply struct {
 	rawBatch
 	HasTopic bool // older engines send none
 	Topic    []byte
-	Limit    int64 // that a replyTooLarge reply has exceeded, in bytes
+	Limit    int64 // the size in bytes that a replyTooLarge reply has exceeded
 	Err      error // of replyMalformed and replyBusy
 	// Cache, if set, replaces the payload of a replyDump, and the replyEnd. It is valid until the socket is closed.
 	Cache *dump.Cache
@@ -105,7 +105,7 @@ func (k *engineKind) OpenReplay(endpoint string, maxMessage int64, r replayRecei
 	return k.Loop.OpenReplay(endpoint, maxMessage, replyParser{r})
 }
 
-// replyParser is the transport.ReplayHandler of a replay socket.
+// replyParser is the transport.ReplayHandler of a replay socket. It turns each ZeroMQ message into a replayReply.
 type replyParser struct{ replayReceiver }
 
 func (p replyParser) OnReply(frames [][]byte) {
@@ -119,6 +119,8 @@ func (p replyParser) OnReply(frames [][]byte) {
 	}
 }
 
+// OnOversize receives the frames that preceded an oversized payload. With a placeholder for that payload, they give the
+// number of the lost batch.
 func (p replyParser) OnOversize(frames [][]byte, limit int64) {
 	if _, seq, _, _, err := event.ParseReplay(append(slices.Clip(frames), []byte{0})); err == nil {
 		p.replayReceiver.OnReply(replayReply{Type: replyTooLarge, rawBatch: rawBatch{Seq: seq}, Limit: limit})

@@ -18,19 +18,19 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// loop is one goroutine with its sockets, writer and sources. Other goroutines may read the fields m to log,
-// which are constant once Manager.Run has set w, and may use behind, lagging and the atomic fields of lag
-// and uncommitted. All other fields, and the sources that they refer to, belong to the loop goroutine.
+// loop is one goroutine with its sockets, writer and sources. Other goroutines may read the fields m to log, which are
+// constant once Manager.Run has set w, and may use behind, lagging and the atomic fields of lag. All other fields, and
+// the sources that they refer to, belong to the loop goroutine.
 type loop struct {
 	m        *Manager           // the owner of this loop
 	cfg      *Config            // points to Manager.cfg
 	index    int                // in Manager.loops
 	tl       transport.Loop     // runs the goroutine, its sockets and its timers
 	w        sink.Writer        // receives the frames of all slots of this loop
-	dec      Decoder            // of engines
+	dec      Decoder            // decodes the batches of vLLM and SGLang
 	engines  streamKind         // see kindOf
 	dynamo   dynamoLoop         // see kindOf
-	batches  []rawBatch         // buffer for those of one message
+	batches  []rawBatch         // reused for the batches of one message
 	log      *slog.Logger       // has the loop index as an attribute
 	rnd      *rand.Rand         // for jitter
 	sources  map[uint64]*source // by ID; excludes sources on standby for a handover
@@ -50,15 +50,15 @@ type loop struct {
 	tickDue  time.Time         // time of the next tick
 	probes   int               // probes and checks begun in this tick
 	adopted  time.Time         // when the latest adoption got its response
-	stalled  bool              // the latest tick was late, so the time before it counts towards no deadline
+	stalled  bool              // the latest tick was late, so timeouts ignore the time before it
 	slow     slowResponse      // see replay.excused
-	out      ingest.Output     // after its first error the sources have the state Failed, so no frame is dropped silently
+	out      ingest.Output     // the slots' path to w; after its first error, all sources are Failed
 	// flush sends the messages that the writer has batched.
 	flush       func()
 	flushPosted bool               // flushBatch has been posted and has not run yet
 	trimmed     time.Time          // when loop 0 last trimmed the translators' memory
 	scratch     ingest.Scratch     // buffers for translating events
-	healing     ingest.HealLoop    // shared by its slots
+	healing     ingest.HealLoop    // shared by the loop's slots
 	decoding    *slot              // slot of the payload that is being decoded; nil = unknown
 	prefetched  int                // blocks of that payload that the slot's translator has prefetched
 	shared      *translate.Scratch // shared by the loop's translators, whose batches never overlap
@@ -87,6 +87,7 @@ const (
 // those batches.
 const largeGarbage = 64 << 20
 
+// start is the first function that runs on the loop's goroutine.
 func (l *loop) start() {
 	l.schedule.start = l.tl.Now().Add(-l.cfg.Tick) // the first tick has number 1
 	l.tl.OnBacklog(l.noteBacklog)
@@ -116,7 +117,7 @@ func (l *loop) tick() {
 	l.out.NextCursors = now.Add(transport.UntilTogether(now, l.cfg.CursorEvery))
 	l.visitDue(now)
 	l.lag.Settle(l.w.Applied(), now)
-	clear(l.batches[:cap(l.batches)]) // they would keep a large message in memory
+	clear(l.batches[:cap(l.batches)]) // stale entries would keep a large message in memory
 	l.dynamo.Rest()
 	if l.dec.Rest() >= largeGarbage || l.m.dumps.TakeGarbage(largeGarbage/4) {
 		go debug.FreeOSMemory()
@@ -166,6 +167,7 @@ func (l *loop) prefetchEvent(hasParent bool, parent uint64, hashes []uint64) {
 	sl.Tr.Ahead(hasParent, parent, hashes)
 }
 
+// emit passes a slot's frame to the loop's writer.
 func (l *loop) emit(f indexer.Frame) error {
 	l.flushSoon()
 	return l.w.Write(f)
@@ -183,7 +185,7 @@ func (l *loop) flushBatch() {
 	l.flush()
 }
 
-// sampleLag begins a sample for a batch whose frames have just been written.
+// sampleLag begins to measure the lag of a batch whose frames have just been written. sent is the start of that lag.
 func (l *loop) sampleLag(sent time.Time) {
 	l.lag.Add(l.w.Written(), sent)
 	if !l.lagTick {
@@ -192,6 +194,7 @@ func (l *loop) sampleLag(sent time.Time) {
 	}
 }
 
+// settleLag completes the lag samples whose frames have been applied, and runs again soon while others are pending.
 func (l *loop) settleLag() {
 	l.lagTick = l.lag.Settle(l.w.Applied(), l.tl.Now())
 	if l.lagTick {

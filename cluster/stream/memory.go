@@ -18,13 +18,14 @@ import (
 )
 
 const (
-	// visitBlocks is the number of blocks after whose slots visitSlots lets a loop read its sockets.
+	// visitBlocks bounds the work of visitSlots on a loop. After changing slots with that many blocks in all, the loop
+	// reads its sockets before it continues.
 	visitBlocks = 1 << 20
 	// visitTimeout limits the wait of visitSlots for the loops.
 	visitTimeout = 5 * time.Second
-	// commitSpreads is how much later than this node the other members may apply a commit.
+	// commitSpreads is how much later than this node the other members may apply a Raft command.
 	commitSpreads = 50 * time.Millisecond
-	// doubtPoll is how often a postponed drop is tried again.
+	// doubtPoll is how often limitCaches retries a slot whose drop waits for its doubt; see awaitsMemoryDoubt.
 	doubtPoll = 10 * time.Millisecond
 )
 
@@ -32,7 +33,9 @@ const (
 func (m *Manager) Usage() budget.Usage { return *m.usage.Load() }
 
 // KeepBudget keeps the node within Config.Process's budget and the index's limit, until ctx is done (rule N8).
-// drop makes the ingest nodes that feed the index drop blocks; nil = this is the only one.
+//
+// Only a slot's ingest node may remove its blocks. When the index is too large, KeepBudget therefore calls drop, which
+// must make all ingest nodes that feed the index drop blocks. drop is nil if this node is the only one.
 func (m *Manager) KeepBudget(ctx context.Context, index indexer.Index, drop func(context.Context, budget.Excess)) {
 	if drop == nil {
 		drop = func(ctx context.Context, e budget.Excess) {
@@ -51,7 +54,7 @@ func (m *Manager) KeepBudget(ctx context.Context, index indexer.Index, drop func
 	k.Run(ctx)
 }
 
-// logFirst logs each call of drop that follows a long time without one.
+// logFirst wraps drop, so that the first call after losses.ReportedFor without one logs a warning.
 func (m *Manager) logFirst(drop func(context.Context, budget.Excess)) func(context.Context, budget.Excess) {
 	var latest time.Time
 	return func(ctx context.Context, e budget.Excess) {
@@ -65,6 +68,8 @@ func (m *Manager) logFirst(drop func(context.Context, budget.Excess)) func(conte
 	}
 }
 
+// setUsage publishes a new measurement of the node's memory, and adapts the limits of the sockets, healing and orphans
+// to it.
 func (m *Manager) setUsage(u budget.Usage) {
 	m.usage.Store(&u)
 	m.network.LimitReadAhead(u.ForBacklog())
@@ -76,6 +81,7 @@ func (m *Manager) setUsage(u budget.Usage) {
 	}
 }
 
+// translatorBytes returns the memory that the translators use, inside and outside the Go heap.
 func (m *Manager) translatorBytes() uint64 {
 	_, bytes := m.memory.Reserved()
 	m.mu.Lock()
@@ -89,6 +95,7 @@ func (m *Manager) translatorBytes() uint64 {
 	return bytes
 }
 
+// economize frees memory that healing and the translators can spare. KeepBudget tries this before it drops blocks.
 func (m *Manager) economize(ctx context.Context) {
 	m.healer.Economize()
 	m.visitSlots(ctx, func(sl *slot) (changed bool) { return sl.Economize() })
@@ -109,6 +116,7 @@ func (m *Manager) DeadCacheSizes(ctx context.Context, in func(indexer.PartitionI
 func anyRank(*slot) bool     { return true }
 func deadRank(sl *slot) bool { return sl.Reg.Condition == catalog.Dead }
 
+// caches lets package budget measure and limit the slots for which of returns true.
 func (m *Manager) caches(ctx context.Context, of func(*slot) bool) budget.Caches {
 	return budget.Caches{
 		Sizes: func() []uint64 { return m.cacheSizes(ctx, of, nil) },
@@ -134,8 +142,8 @@ func (m *Manager) cacheSizes(ctx context.Context, of func(*slot) bool, in func(i
 	return slices.Clone(sizes)
 }
 
-// LimitCaches makes each rank drop what exceeds a number of blocks in the partitions for which in returns true
-// (nil = all). It waits a short time for the owners, so that the caller's next measurement shows the effect.
+// LimitCaches makes each rank drop blocks until it has at most the given number in the partitions for which in returns
+// true (nil = all). It waits a short time for the owners, so that the caller's next measurement shows the effect.
 func (m *Manager) LimitCaches(ctx context.Context, blocks uint64, in func(indexer.PartitionID) bool) {
 	m.limitCaches(ctx, anyRank, blocks, in)
 }
@@ -174,9 +182,12 @@ func (m *Manager) limitCaches(ctx context.Context, of func(*slot) bool, blocks u
 	_ = m.Flush(ctx) // an owner may be dead
 }
 
-// awaitsMemoryDoubt states the doubt ahead of a slot's first drop, because frames reach the replicas sooner than a
-// commit reaches the members. It returns true until they have it, but at most for budget.LimitPeriod.
-// Expiring blocks are no loss, and the doubts of a pool follow from its inventory.
+// awaitsMemoryDoubt reports whether the slot must wait before it drops blocks. Frames reach the replicas sooner than a
+// Raft command reaches the members, so an immediate drop would lower scores before any response could say why. The
+// first call therefore proposes the doubt memory_limit. The result is true until the members have that doubt, but at
+// most for budget.LimitPeriod.
+//
+// A slot whose blocks expire does not wait, because expiry is no loss. Nor does a pool, which states its own doubts.
 func (sl *slot) awaitsMemoryDoubt() bool {
 	l := sl.src.loop
 	now := l.tl.Now()
@@ -194,16 +205,18 @@ func (sl *slot) awaitsMemoryDoubt() bool {
 	return now.Before(sl.dropFrom)
 }
 
+// shed drops a share of the slot's blocks in the partitions for which in returns true, unless a handover has paused the
+// stream.
 func (sl *slot) shed(share float64, in func(indexer.PartitionID) bool) (dropped bool) {
 	dropped = !sl.src.hand.phase.Buffers() && sl.Shed(share, in)
-	if dropped { // a successor could not tell, so the catalog must know as soon as the owners do
+	if dropped { // a replay would not show the drop to a successor, so the doubt is proposed at once
 		sl.tickDoubts(sl.src.loop.tl.Now())
 	}
 	return dropped
 }
 
-// visitSlots calls visit for every slot with a translator, on the slot's loop. The calls continue if ctx or
-// visitTimeout ends the wait.
+// visitSlots calls visit for every slot with a translator, on the slot's loop, and waits for the calls. If ctx or
+// visitTimeout ends the wait, the loops still make the remaining calls.
 func (m *Manager) visitSlots(ctx context.Context, visit func(*slot) (changed bool)) {
 	ctx, cancel := context.WithTimeout(ctx, visitTimeout)
 	defer cancel()
@@ -216,7 +229,7 @@ func (m *Manager) visitSlots(ctx context.Context, visit func(*slot) (changed boo
 	}
 }
 
-// postVisits returns a channel that receives a value from each loop that has finished.
+// postVisits starts visitSources on every loop. The returned channel receives a value from each loop that has finished.
 func (m *Manager) postVisits(visit func(*slot) (changed bool)) <-chan struct{} {
 	done := make(chan struct{}, len(m.loops))
 	for _, l := range m.loops {
@@ -225,6 +238,8 @@ func (m *Manager) postVisits(visit func(*slot) (changed bool)) <-chan struct{} {
 	return done
 }
 
+// visitSources calls visit for the slots of the sources with the given IDs. After visitBlocks it posts the remainder as
+// a new task, so that the loop can read its sockets, unless the process is growing faster than it drops blocks.
 func (l *loop) visitSources(ids []uint64, visit func(*slot) (changed bool), done chan<- struct{}) {
 	for work := uint64(0); len(ids) > 0 && (work < visitBlocks || budget.Outrun(l.cfg.Process)); ids = ids[1:] {
 		s := l.sources[ids[0]]

@@ -11,8 +11,11 @@ type proposal struct {
 	delay   time.Duration // current backoff
 }
 
-// propose calls send, unless an attempt has been pending for less than LogTimeout or the same command is still
-// backing off. The backoff doubles from RetryMin to maxDelay. responded, if not nil, runs on the loop.
+// propose calls send to submit a Raft command, unless an attempt has been pending for less than LogTimeout, or the same
+// command is still backing off. The backoff doubles from RetryMin to maxDelay.
+//
+// command identifies the content, so that a changed command need not wait for the backoff of the previous one. It is
+// nil if the content never changes. responded, if not nil, receives the result on the loop.
 func (l *loop) propose(p *proposal, command any, maxDelay time.Duration, send func(done func(error)), responded func(error)) {
 	now := l.tl.Now()
 	if p.attempt == 0 && p.command != command {

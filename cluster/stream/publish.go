@@ -147,8 +147,9 @@ func (s *source) account() {
 	}
 }
 
-// continueHistory carries over the losses of a handover, and the counters of the closed source, if any, that s
-// replaces under a new assignment epoch. Both sources export the same series, which must not decrease.
+// continueHistory gives a new source the losses that a handover has brought along. If s replaces a source that this
+// node has closed because of a new assignment epoch, s also continues that source's counters. Both export the same
+// metric series, which must not decrease. closed is nil otherwise.
 func (s *source) continueHistory(closed *source, loss state.Loss) {
 	if closed != nil {
 		diagnose.AddGrowth(&s.n, &diagnose.SourceCounters{}, &closed.accounted)
@@ -188,7 +189,9 @@ func (s *source) state(sl *slot) State {
 	return st
 }
 
-// wantedCondition is the condition that the catalog should have now.
+// wantedCondition returns the condition that the catalog should have for the rank now. A stream that has caught up
+// keeps its old condition until the replicas have applied its frames, and Raft has committed its doubts. Otherwise a
+// response could be unmarked although it lacks those frames or doubts.
 func (sl *slot) wantedCondition(now time.Time) catalog.Condition {
 	s := sl.src
 	st := sl.stream
@@ -227,7 +230,8 @@ func (sl *slot) tickCondition(now time.Time) {
 	}
 }
 
-// postCondition runs tickCondition as soon as the current step is complete.
+// postCondition runs tickCondition as soon as the loop has finished its current task, when the slot's state is
+// consistent.
 func (sl *slot) postCondition() {
 	l := sl.src.loop
 	l.tl.Post(func() { sl.tickCondition(l.tl.Now()) })

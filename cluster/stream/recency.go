@@ -9,19 +9,21 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// A full node drops the least recently used blocks. This file tells the translators what events do not: which blocks
-// queries match, and the order of use before a handover or restart.
+// A full node drops the least recently used blocks. Events show only when a block was stored, so this file gives the
+// translators two further inputs: the blocks that queries match, and the order of use that a slot had before a handover
+// or a restart of the node.
 
 const (
-	// sampleFromFill is how full a node is before it samples queries. The leader evens out the nodes' memory, so all
-	// owners are beyond it by the time that one drops blocks.
+	// sampleFromFill is the share of its memory budget from which a node samples queries. The leader evens out the
+	// nodes' memory, so all owners are sampling by the time that any node must drop blocks.
 	sampleFromFill = 0.5
 	// meanSampleDelay separates two samples. The delay is random, so that periodic clients are sampled fairly.
 	meanSampleDelay = 50 * time.Millisecond
 )
 
-// SampleUses passes a sample of the index's matches to note while memory is filling, until ctx is done.
-// note must bring each to NoteUse at the slot's ingest node, and must not block. It needs a running KeepBudget.
+// SampleUses passes a sample of the blocks that queries match to note, until ctx is done. It samples only while the
+// node uses at least sampleFromFill of its budget, which KeepBudget must be measuring. note must deliver each use to
+// NoteUse at the slot's ingest node, and must not block.
 func (m *Manager) SampleUses(ctx context.Context, index indexer.Index, note func(indexer.Use)) {
 	for {
 		var due <-chan time.Time
@@ -68,7 +70,7 @@ func (l *loop) noteUse(source uint64, use indexer.Use) {
 	}
 }
 
-// ordersOfUse returns the orders of the slots that have one.
+// ordersOfUse returns, for each slot that has one, the order in which its runs were last used.
 func (s *source) ordersOfUse() (orders []recency.Order) {
 	for _, sl := range s.slots {
 		if sl.Tr == nil {
@@ -85,7 +87,8 @@ func (sl *slot) orderKey() recency.Incarnation {
 	return recency.Incarnation{Group: sl.Source.Group.ID, Slot: sl.Reg.Slot, ID: sl.Reg.Incarnation}
 }
 
-// Succession passes the order of use from a slot's translator to its heir. No method may block.
+// Succession passes a slot's order of use to the translator that continues the slot, on another node or in this node's
+// next process. No method may block.
 type Succession interface {
 	// Send gives an order to the successor in a handover.
 	Send(successor string, order recency.Order)

@@ -17,7 +17,8 @@ func (m *Manager) Follow(v, since *state.View, node string) {
 	})
 }
 
-// assignments returns a source with its epoch and its handover, if any, and whether this node ingests it.
+// assignments looks up a source in a view. It returns the source with its assignment epoch and its handover, if any,
+// and whether this node is the source's ingest node.
 type assignments func(id uint64) (h Handover, mine bool)
 
 // reconcile applies a view to the sources that have changed. It ignores views older than the latest.
@@ -72,7 +73,8 @@ func (m *Manager) reconcileEntries(view *catalog.View, ids []uint64, assigned as
 	}
 }
 
-// reconcileStandby subscribes to a source that is offered to this node, until the offer ends.
+// reconcileStandby subscribes to a source that a handover offers to this node, and closes that subscription if the
+// offer ends. A source on standby buffers its batches, and writes nothing. The caller holds m.mu.
 func (m *Manager) reconcileStandby(id uint64, h Handover) {
 	if e := m.mu.standby[id]; e != nil && e.handover.ID != h.ID {
 		delete(m.mu.standby, id)
@@ -86,7 +88,7 @@ func (m *Manager) reconcileStandby(id uint64, h Handover) {
 		e := &entry{loop: m.loops[m.place(h.Source)]}
 		m.mu.standby[id] = e
 		e.loop.tl.Post(func() {
-			e.source = newSource(e.loop, e, h.Source) // it has no slots and is not in loop.sources
+			e.source = newSource(e.loop, e, h.Source) // a source on standby has no slots, and is not in loop.sources
 			e.source.followHandover(h)
 			e.source.open()
 		})
@@ -94,6 +96,7 @@ func (m *Manager) reconcileStandby(id uint64, h Handover) {
 	m.mu.standby[id].postHandover(h)
 }
 
+// postHandover passes a changed handover to the entry's source, on its loop.
 func (e *entry) postHandover(h Handover) {
 	if e.handover != h.Handover {
 		e.handover = h.Handover

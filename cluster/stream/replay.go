@@ -13,7 +13,7 @@ import (
 // identify their request. The loop's tick drives its timeouts.
 type replay struct {
 	refills  bool // it asks only for blocks that a memory limit has dropped
-	measures bool // it asks only whether the engine still has the first requested batch; see orphanReach
+	measures bool // the request only checks that the engine still has batch start; see orphanReach
 
 	st          *stream                // the replay is abandoned once st.rep differs from it
 	sock        transport.ReplaySocket // nil if opening it failed
@@ -69,8 +69,12 @@ func (st *stream) begin() {
 	}
 }
 
-// mustQueue reports whether a new replay waits for its turn. A full replay does, unless its endpoint did not respond
-// last time. On a node that is behind, every replay does.
+// mustQueue reports whether a new replay must wait for a turn in the loop's replayQueue, because its response may be
+// large:
+//
+//   - A full replay waits, unless its endpoint did not respond last time.
+//   - Any other replay waits if the node is behind, or if the engine may respond with a dump.
+//   - A probe from the cursor never waits.
 func (r *replay) mustQueue() bool {
 	st := r.st
 	responds := !st.Endpoint.Mute()
@@ -96,7 +100,7 @@ func (r *replay) sendRequest() {
 	}
 }
 
-// extend restarts the timeout. An engine sends nothing while it builds a dump.
+// extend restarts the timeout. An engine with dumps gets a longer one, because it sends nothing while it builds a dump.
 func (r *replay) extend(now time.Time) {
 	timeout := r.st.src.loop.cfg.ReplayTimeout
 	if r.st.src.kind.Dumps() {
@@ -105,7 +109,8 @@ func (r *replay) extend(now time.Time) {
 	r.deadline = admission.NewDeadline(now, timeout)
 }
 
-// failed records an error and leaves its handling to a later tick, because the caller may be inside a step.
+// failed records an error from opening the socket or sending the request. The caller may be inside stream.do, so failed
+// only shortens the deadline, and a later tick ends the attempt.
 func (r *replay) failed(err error) {
 	s := r.st.src
 	s.fail("replay from %s: %v", s.replayEndpoint(r.st.rank), err)
@@ -145,7 +150,8 @@ func (r *replay) tick(now time.Time) {
 
 func (r *replay) dumpArriving() bool { return r.st.src.kind.Dumps() && r.err == nil && !r.sock.Idle() }
 
-// turnExpired reports whether the response is too long, or has stalled for a quarter of ReplayTimeout.
+// turnExpired reports whether the replay must give up its turn: its response has lasted for maxTurn, or has stalled for
+// a quarter of ReplayTimeout.
 func (r *replay) turnExpired(now time.Time) bool {
 	if now.Sub(r.requestedAt) > maxTurn {
 		return true
@@ -161,7 +167,7 @@ func (r *replay) expire() {
 	if !st.Phase.Replays() && !fetching && st.Answer.Stage < ingest.ReplayBegun {
 		st.src.n.ProbesSilent++
 	}
-	if f.Dumps && !r.stuck { // live batches have waited for dumpTimeout
+	if f.Dumps && !r.stuck { // live batches have already waited for dumpTimeout, so there is no second attempt
 		f.Attempts = 1
 	}
 	st.do(st.OnTimeout(f, r.err != nil))
@@ -188,7 +194,8 @@ func (st *stream) dropReplay() {
 	}
 }
 
-// OnConnect queues a full replay for its turn. Unreachable engines thus never occupy a turn.
+// OnConnect implements replayReceiver. A replay that needs a turn is queued only now, so that an unreachable engine
+// never occupies one.
 func (r *replay) OnConnect() {
 	r.st.replayFailure = diagnose.Failure{}
 	r.responded(r.requestedAt)
@@ -209,6 +216,7 @@ func (r *replay) OnDisconnect() {
 	r.deadline.Shorten(r.st.src.loop.tl.Now(), r.st.src.loop.cfg.RetryMin)
 }
 
+// noteOversize records the warning about a live or replayed batch that exceeds Config.MaxMessage.
 func (st *stream) noteOversize(limit int64) {
 	st.oversized = st.src.message("a batch exceeds --max-message (%d bytes), so its events are lost; raise the limit", limit)
 }
@@ -272,7 +280,8 @@ func (r *replay) receive(reply replayReply) {
 	st.settle()
 }
 
-// batch passes a replayed batch to the Sequencer, and applies it or uses it as proof.
+// batch passes a replayed batch to the Sequencer. A new batch is applied. The batch at the cursor is only compared with
+// its known digest, which proves that the engine has not restarted.
 func (r *replay) batch(in rawBatch) {
 	st := r.st
 	seq := in.Seq
@@ -304,7 +313,8 @@ func (r *replay) batch(in rawBatch) {
 	st.do(st.Merge(st.facts()))
 }
 
-// dump replaces the content of the stream's slots as one batch, so their incarnations continue.
+// dump applies a reply that begins with a clear and then lists the engine's whole cache. It is one ordinary batch, so
+// the slots keep their incarnations. A dump that arrives as a dump.Cache does not come here; it is loaded in pieces.
 func (r *replay) dump(in rawBatch) {
 	st := r.st
 	step := st.OnDump(st.facts(), in.Seq, in.Digest)
@@ -312,7 +322,7 @@ func (r *replay) dump(in rawBatch) {
 	if step.Fate == ingest.FatePostpone {
 		return
 	}
-	for _, sl := range st.slots { // whatever they inherited is about to be replaced, or is as of this batch
+	for _, sl := range st.slots { // inherited blocks need no proof, because the dump is at least as new
 		if p := sl.adoption.proof; p.Set && p.Seq <= in.Seq {
 			st.verify(p.Seq, p.Digest)
 		}

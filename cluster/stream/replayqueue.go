@@ -10,15 +10,17 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/ingest/dump"
 )
 
-// replayQueue is a loop's admission queue for full replays, which request an engine's whole buffer. A node that starts
-// with many engines makes many such requests. An engine sends its buffer at once and silently drops the replies
-// that are not read in time, so all responses must fit into the sockets' read-ahead budget. The number of
-// concurrent full replays is therefore turnBytes divided by the largest recent response.
+// replayQueue is a loop's queue of full replays, which request an engine's whole buffer. A replay sends its request
+// only when it gets a turn.
 //
-// Replays from the cursor wait only while the node is behind, because they are then long too.
+// A node that starts with many engines makes many such requests. An engine sends its buffer at once, and silently drops
+// the replies that are not read in time, so all responses must fit into the sockets' read-ahead budget. The number of
+// turns is therefore turnBytes divided by the size of the largest recent response.
+//
+// A replay from the cursor is normally short, and needs no turn; see replay.mustQueue.
 type replayQueue struct {
-	node    *replayTurns      // each turn is also one of the node's
-	post    func(func()) bool // to the loop
+	node    *replayTurns      // shared by all loops; a replay needs a turn there too
+	post    func(func()) bool // runs a function on the loop
 	running int               // replays that have a turn
 	waiting []*replay         // next one first; may contain abandoned replays
 }
@@ -74,13 +76,14 @@ func (t *replayQueue) release(r *replay) {
 	}
 }
 
+// next starts waiting replays for as long as both the loop and the node have a free turn.
 func (t *replayQueue) next() {
 	for t.wantsTurn() && t.node.take(t) {
 		t.start()
 	}
 }
 
-// onTurn receives a turn that the loop has waited for.
+// onTurn receives a turn that replayTurns has granted after a wait. It returns the turn if no replay needs it any more.
 func (t *replayQueue) onTurn() {
 	if !t.wantsTurn() {
 		t.node.release()
@@ -116,13 +119,13 @@ func (t *replayQueue) start() {
 // batches, of 3 KiB each.
 const initialResponseSize = 32 << 20
 
-// replayTurns keeps the queued replays of all loops within the node's memory. One may always run. Loops that wait get
-// the free turns in rotation. It is safe for concurrent use.
+// replayTurns keeps the responses of the queued replays of all loops within the node's memory budget. One replay may
+// always run, however large it is. Loops that wait get the free turns in rotation. It is safe for concurrent use.
 type replayTurns struct {
-	allowance func() uint64 // bytes; immutable
+	allowance func() uint64 // returns the bytes that all responses may take; constant
 
 	mu      sync.Mutex
-	running int            // turns that a loop uses, or that are on their way to it
+	running int            // turns that are in use, or posted to a loop
 	size    int64          // estimated bytes per response: a decaying maximum
 	waiting []*replayQueue // next one first
 }
@@ -149,7 +152,8 @@ func (t *replayTurns) measure(bytes int64) {
 	t.size = max(bytes, t.size-t.size/8)
 }
 
-// take reports whether a loop has a further turn at once. Otherwise the loop gets one through replayQueue.onTurn.
+// take gives a loop a turn, and returns true, if one is free and no loop is waiting. Otherwise it queues the loop,
+// which later gets its turn through replayQueue.onTurn.
 func (t *replayTurns) take(q *replayQueue) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -176,6 +180,7 @@ func (t *replayTurns) hasHeadroomLocked() bool {
 	return t.running == 0 || uint64(t.running+1)*uint64(t.size) <= t.allowance()
 }
 
+// grantLocked passes free turns to the loops that have waited longest.
 func (t *replayTurns) grantLocked() {
 	for len(t.waiting) > 0 && t.hasHeadroomLocked() {
 		q := t.waiting[0]

@@ -7,16 +7,17 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 )
 
-// A handover pauses its stream from the successor's Subscribed to its Finish, and a pause above 200 ms marks responses.
-// Simultaneous ones wait for each other's adoptions. A successor therefore subscribes to all offered streams, but takes
-// them over in rounds, while the others stay current on the outgoing node. The streams of a round share their Raft entries.
+// A handover pauses its stream between the successor's steps Subscribed and Finish, and a pause of over 200 ms marks
+// query responses. Simultaneous handovers would wait for each other's adoptions. A successor therefore subscribes to
+// all streams that it is offered, but takes them over a few at a time, in rounds. The outgoing node keeps the other
+// streams current meanwhile. The streams of one round share their Raft entries.
 const (
-	// roundBlocks is what a loop adopts in 50 to 80 ms. The fixed cost of a stream, with its replay and Raft commands,
-	// counts as streamBlocks.
+	// roundBlocks is the number of blocks that a loop adopts in 50 to 80 ms. The fixed cost of a stream, with its
+	// replay and Raft commands, counts as streamBlocks. A round admits at least minRound streams.
 	roundBlocks  = 180_000
 	streamBlocks = 11_500
 	minRound     = 2
-	// longestRound ends a round that waits for an engine or a slow Raft log. Its responses are marked by then.
+	// longestRound ends a round that waits for an engine or a slow Raft log. By then, responses are marked anyway.
 	longestRound = 250 * time.Millisecond
 )
 
@@ -24,14 +25,15 @@ const (
 type handoverRounds struct {
 	running []*handover
 	began   time.Time
-	// largest is the most blocks of a stream that was adopted since then, and measured is set if there was one.
+	// largest is the most blocks of any stream that was adopted since the round began. measured is true if any was.
 	largest  int
 	measured bool
-	size     int         // of the next round; 0 = unknown
+	size     int         // streams in the next round; 0 = unknown
 	waiting  []*handover // oldest first; may contain ended ones
 }
 
-// admits reports whether a handover on standby may pause its stream, and queues it otherwise.
+// admits reports whether a handover on standby belongs to the running round, and may therefore pause its stream. The
+// first call queues the handover.
 func (r *handoverRounds) admits(h *handover) bool {
 	if h.turn == noTurn {
 		h.turn = waitsForTurn
@@ -40,6 +42,7 @@ func (r *handoverRounds) admits(h *handover) bool {
 	return h.turn == hasTurn
 }
 
+// noteAdoption records the size of an adopted slot, from which advance computes the size of the next round.
 func (r *handoverRounds) noteAdoption(blocks int) {
 	r.largest = max(r.largest, blocks)
 	r.measured = true
@@ -79,7 +82,8 @@ func (r *handoverRounds) end() {
 	r.waiting = nil
 }
 
-// mayPause reports whether the successor may ask for the release. A node that is behind must lose its streams at once.
+// mayPause reports whether the successor may ask the outgoing node to release the stream. If that node is behind, its
+// streams must leave at once, and do not wait for a round.
 func (s *source) mayPause() bool {
 	urgent := s.loop.m.deps.Urgent
 	return urgent != nil && urgent(s.hand.From) || s.loop.rounds.admits(&s.hand)

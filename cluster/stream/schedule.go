@@ -14,13 +14,14 @@ import (
 //	only applying batches in order    every flowTicks ticks
 //	idle                              every quietTicks ticks, and for a probe or check
 const (
-	// An idle source whose cursor has not been sent to the owners counts as flowing for settleTicks.
+	// A source is flowing while it applies batches in order. After its latest change, it still counts as flowing until
+	// its cursor has been sent to the owners, but at most for settleTicks or Config.CursorEvery, whichever is longer.
 	settleTicks = 5
 	quietTicks  = 25
 	// flowingPerTick is roughly how many flowing sources a tick visits. It is exceeded if a source would
 	// otherwise be visited less than once per Config.CursorEvery.
 	flowingPerTick = 48
-	// idlePerTick is the same for idle sources, which are visited every quietTicks.
+	// idlePerTick is roughly how many idle sources a tick visits. Each is visited once in quietTicks.
 	idlePerTick = 128
 )
 
@@ -113,8 +114,9 @@ func (s *source) plan(now time.Time) {
 	l.schedule.add(s, int64((until.Sub(l.schedule.start)+l.cfg.Tick-1)/l.cfg.Tick))
 }
 
-// nextIdleVisit returns the time of an idle source's next visit. Such sources share a tick, so that their cursors share
-// network packets. Thousands in one tick would stall the loop, so they then take several.
+// nextIdleVisit returns the time of an idle source's next visit. Idle sources share a tick, so that their cursors share
+// network packets. Thousands in one tick would stall the loop, so a loop with that many spreads them over several
+// ticks.
 func (s *source) nextIdleVisit(now time.Time) time.Time {
 	l := s.loop
 	ticks := min(1+len(l.sources)/idlePerTick, quietTicks)
@@ -145,14 +147,16 @@ func (s *source) flowing(now time.Time) bool {
 	})
 }
 
-// pollEvery is short, because the poll delays the end of partial responses, handovers and unregistrations.
+// pollEvery is the interval of poll. It is much shorter than a tick, because partial responses, handovers and
+// unregistrations all last until a poll sees that they can end.
 const pollEvery = 5 * time.Millisecond
 
-// pollsPerInterval limits how many sources and purges a loop polls per pollEvery. Otherwise each stream of a large
-// failover would pay for all that wait with it.
+// pollsPerInterval limits how many sources and purges a loop polls per pollEvery. With more of them, the interval
+// grows. Otherwise the CPU cost of a large failover would grow with the square of its streams.
 const pollsPerInterval = 128
 
-// watch polls a source for as long as it has a handover or a slot that waits for the owners.
+// watch adds a source to those that poll visits. The source stays there while it has a handover, or a slot that waits
+// for the owners.
 func (l *loop) watch(s *source) {
 	l.watched[s] = true
 	l.startPolling()
@@ -165,6 +169,8 @@ func (l *loop) startPolling() {
 	}
 }
 
+// poll advances all work that waits for the owners or for another node: handovers, catch-ups after a failover, returns
+// to the condition Current, and purges. It schedules itself again while any is left.
 func (l *loop) poll() {
 	now := l.tl.Now()
 	excused := now.Sub(l.pollDue) >= l.cfg.Tick || l.overloaded()

@@ -75,9 +75,10 @@ type RankStatus struct {
 	// ReplaySilent and Oversized repeat the entries of Warnings about a silent replay endpoint and about a batch
 	// above Config.MaxMessage. They are empty if there is no such warning.
 	ReplaySilent, Oversized string
-	// UnknownEvents and Gapped do the same for skipped events, and for missing ones that only a dump can replace.
+	// UnknownEvents and Gapped repeat the warnings about skipped events, and about missing events that only a dump can
+	// replace.
 	UnknownEvents, Gapped string
-	// Unusable does the same if most of the recent stores of a tier could not be indexed.
+	// Unusable repeats the warning that most of the recent stores of a tier could not be indexed.
 	Unusable string
 	// Unresolved counts the Mooncake pool hashes whose tokens are unknown. Unhealed explains why they, or the
 	// translator's orphans, are unresolved, and suggests a remedy.
@@ -125,16 +126,16 @@ type SourceStatus struct {
 	LastError                          string
 	Opened, LastMessage, LastConnected time.Time
 	Held                               int  // live batches that the streams have buffered
-	Waiting                            bool // it has a backlog that waits for capacity on this node
+	Waiting                            bool // a stream has a backlog that waits for capacity on this node
 	OutrunsReplay                      bool // that backlog may be longer than the engine can replay
-	Movable                            bool // a handover would keep its blocks
+	Movable                            bool // a handover that began now would keep the source's blocks
 	Counters                           SourceCounters
 	Ranks                              []RankStatus // ordered by rank
 }
 
-// LagHistogram is the distribution of the time from a batch's engine timestamp until the index has applied
-// it, less that time for the stream's fastest batch. Skew between the clocks therefore cancels out.
-// A replayed batch that predates the connection is measured from the time of the connection.
+// LagHistogram is the distribution of the time from a batch's engine timestamp until the index has applied the batch.
+// The delay of the stream's fastest batch is subtracted, so that a difference between the clocks cancels out. A
+// replayed batch that is older than the connection is measured from the time of the connection.
 type LagHistogram struct {
 	indexer.Histogram
 	Skewed uint64 // batches with a timestamp ahead of this node's clock

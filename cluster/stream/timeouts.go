@@ -18,16 +18,20 @@ import (
 // probesPerTick limits a loop's probes per tick. A busy loop ticks less often, and so probes less.
 const probesPerTick = 128
 
-// The first probe after a batch or a reconnection finds most losses. Later ones find a lone batch that was lost, and cost
-// a connection each. They wait probeBackoff times as long, or longer if the node would exceed idleProbeRate per second.
-// A failed endpoint is checked at least once per maxCheckWait.
+// A gap shows only when a later batch arrives, so an idle stream is probed: a replay request asks the engine for any
+// batches after the cursor. The first probe after a batch or a reconnection finds most losses. Later probes can only
+// find a single lost batch, and each costs a connection. They therefore wait probeBackoff times as long, or longer if
+// the node would exceed idleProbeRate probes per second.
+//
+// A replay endpoint that has failed is checked at least once per maxCheckWait.
 const (
 	probeBackoff  = 4
 	idleProbeRate = 50
 	maxCheckWait  = time.Minute
 )
 
-// idleProbeWait returns the time between the later probes of an idle stream. The loops have equally many sources.
+// idleProbeWait returns the time between the later probes of an idle stream. It assumes that all loops have as many
+// sources as this one.
 func (l *loop) idleProbeWait() time.Duration {
 	round := time.Duration(len(l.sources)*l.cfg.Loops) * time.Second / idleProbeRate
 	return min(max(probeBackoff*l.cfg.ProbeAfter, round), l.cfg.ProbeMax)
@@ -44,9 +48,12 @@ func (l *loop) overloaded() bool {
 	return l.stalled || p.Unread || p.Level >= admission.Full
 }
 
-// excused reports whether the time since the previous tick does not count. That is the case if the loop was stalled,
-// or has yet to read replies. It is also the case if the node is overloaded, or another engine has recently responded slowly,
-// which suggests congestion on a shared path. A new request would only add load.
+// excused reports whether the time since the previous tick is left out of the replay's timeout, because the engine may
+// not be to blame:
+//
+//   - The loop was stalled, or has replies that it has not read yet.
+//   - The node is overloaded, or another engine has recently responded slowly, which suggests congestion on a shared
+//     path. A new request would only add load.
 func (r *replay) excused(now time.Time) bool {
 	l := r.st.src.loop
 	if r.err != nil || r.stuck {
@@ -83,7 +90,8 @@ func (st *stream) due(now time.Time) time.Time {
 	return due
 }
 
-// requestDue is due for the open request, probes and checks.
+// requestDue returns when the stream's open replay request, next probe or next check needs a tick, or the zero time if
+// none does. Unlike due, it ignores requests for dumps.
 func (st *stream) requestDue(now time.Time) time.Time {
 	switch s := st.src; {
 	case st.rep != nil:
@@ -123,7 +131,7 @@ func (st *stream) tick(now time.Time) {
 		st.checkAt = now.Add(l.jitter(st.checkWait))
 	case !st.NeedsCheck() && st.probeDelay == 0:
 		st.probeDelay = l.jitter(cfg.ProbeAfter)
-	case st.flow.Watched() || cfg.Admission.Pressure().Unread: // a replay would send its backlog a second time
+	case st.flow.Watched() || cfg.Admission.Pressure().Unread: // the engine would replay batches that are only waiting to be read
 	case l.probes >= probesPerTick:
 	case st.NeedsCheck():
 		l.probes++

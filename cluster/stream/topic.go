@@ -17,6 +17,7 @@ func (s *source) acceptsTopic(topic []byte) bool {
 	return strings.HasPrefix(string(topic), s.spec.Topic)
 }
 
+// topicProblem returns the warning about an endpoint that sends another topic than the registered one.
 func (s *source) topicProblem(endpoint string, topic []byte) string {
 	return fmt.Sprintf("%s sends topic %.200q, but %q is registered; "+
 		"correct the registration, or unregister the worker if another engine has its address", endpoint, topic, s.spec.Topic)
@@ -42,6 +43,7 @@ type topicCheck struct {
 	problem string           // the resulting warning; "" = none
 }
 
+// end closes the second subscription, and records the check's warning.
 func (c *topicCheck) end(problem string) {
 	if c.sock != nil {
 		c.sock.Close()
@@ -60,6 +62,8 @@ func (s *source) topicSilent() bool {
 // topicCheckDue reports whether tickTopic has yet to begin a check.
 func (s *source) topicCheckDue() bool { return s.topicSilent() && s.topicCheck == topicCheck{} }
 
+// tickTopic begins a topicCheck once a connection has been silent for topicCheckAfter. It ends the check and its
+// warning when a message of the registered topic arrives, or the connection ends.
 func (s *source) tickTopic(now time.Time) {
 	c := &s.topicCheck
 	switch {
@@ -87,6 +91,7 @@ type observer struct {
 func (o observer) OnMessage(frames [][]byte) { o.message(frames) }
 func (o observer) OnConnect()                { o.connect() }
 
+// checkTopic examines a message of the topicCheck's subscription.
 func (s *source) checkTopic(frames [][]byte) {
 	c := &s.topicCheck
 	switch topic, _, err := s.kind.Split(nil, frames); {

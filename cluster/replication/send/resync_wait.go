@@ -86,7 +86,7 @@ func (f *Fanout) ResyncWaits() map[string]time.Duration {
 	return waits
 }
 
-// This file has every wait of a running resync, in the order in which they occur. Each goes through gate.wait.
+// This file has every wait of a running resync, in the order in which they occur. Each goes through waitMeter.wait.
 
 // awaitSource returns a Caller for the RPCs that fetch the dump. Each times out after Config.CallTimeout.
 func (rs *resync) awaitSource() wire.Caller {

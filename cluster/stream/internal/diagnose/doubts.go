@@ -8,19 +8,20 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// doubtLinger is how long a doubt outlasts its cause. It exceeds the 0.55 s for which a replica may lag without a
-// mark, and limits a cause that comes and goes to two Raft commands a second.
+// doubtLinger is how long a doubt outlasts its cause. A replica may lag by 0.55 s without marking responses, so the
+// doubt must last longer than that. The delay also limits a cause that comes and goes to two Raft commands a second.
 const doubtLinger = time.Second
 
 // doubtHistory is what a rank remembers between two calls of ReviewDoubts.
 type doubtHistory struct {
 	missedIn  uint64         // the incarnation whose missed stores are already among its doubts
-	lingering catalog.Doubts // those that are reported whether or not their causes last
+	lingering catalog.Doubts // doubts that are still reported, even if their causes have ended
 	endedAt   time.Time      // when the first of those causes ended; zero = none has
 }
 
-// InheritDoubts continues the doubts of an adopted incarnation. complete is false if the catalog may lack some, because
-// its previous ingest node could not commit them. The owners' cursors then tell whether stores were missed.
+// InheritDoubts gives an adopted incarnation the doubts that the catalog has for it. complete is false if the previous
+// ingest node may have had further doubts that it could not commit. The slot then counts as having missed stores,
+// unless the owners' cursors rule that out, or the engine can list its cache.
 func (r *Rank) InheritDoubts(complete bool) {
 	d := r.Reg.Reported &^ (catalog.DoubtJoining | catalog.DoubtEventsLost)
 	mayLackStores := !complete && r.Baseline != ingest.BaselineInherited && !r.listed()
@@ -31,8 +32,10 @@ func (r *Rank) InheritDoubts(complete bool) {
 	r.missedIn = r.Reg.Incarnation
 }
 
-// InheritLoss follows InheritDoubts if the predecessor has dropped blocks, and may have failed before Raft committed
-// the reason. An inherited doubt that lasts until all tiers are replaced covers those blocks too.
+// InheritLoss is called after InheritDoubts if the owners' cursors show that the previous ingest node has dropped
+// blocks. That node may have failed before Raft committed the reason, so InheritLoss raises missed_stores. This is
+// unnecessary if the slot has inherited a doubt that lasts until all tiers are replaced, because such a doubt covers
+// the dropped blocks too.
 func (r *Rank) InheritLoss() {
 	const covering = catalog.DoubtMemoryLimit | catalog.DoubtExpired | catalog.DoubtClearedTiers |
 		catalog.DoubtUnusableStores | catalog.DoubtAdapterReloaded
@@ -51,10 +54,11 @@ func (r *Rank) ReviewDoubts(canReplay bool, now time.Time) catalog.Doubts {
 	if r.Phase.Writes() && r.Tr != nil {
 		d = r.currentDoubts(canReplay, now)
 	}
-	if r.Loading() { // the dump has ended them, but is not applied yet
+	if r.Loading() { // the dump ends the earlier doubts only once it is completely loaded
 		d |= r.lingering
 	}
-	// The first minutes after a clear have a name of their own, which is also a problem in the status.
+	// For ReportedFor after a clear, missing blocks are reported as events_lost, which the status also lists as a
+	// problem.
 	incomplete := d & (catalog.DoubtJoining | catalog.DoubtMissedStores)
 	if incomplete != 0 && now.Sub(r.LastCleared(canReplay)) < ReportedFor {
 		d = d&^incomplete | catalog.DoubtEventsLost
@@ -63,7 +67,7 @@ func (r *Rank) ReviewDoubts(canReplay bool, now time.Time) catalog.Doubts {
 	return r.linger(d, now)
 }
 
-// linger adds the doubts whose causes have just ended.
+// linger returns d together with the doubts whose causes have ended within doubtLinger.
 func (h *doubtHistory) linger(d catalog.Doubts, now time.Time) catalog.Doubts {
 	switch {
 	case h.lingering&^d == 0:
@@ -81,6 +85,7 @@ func (h *doubtHistory) linger(d catalog.Doubts, now time.Time) catalog.Doubts {
 // DoubtsLinger reports whether ReviewDoubts will soon end a doubt.
 func (r *Rank) DoubtsLinger() bool { return !r.endedAt.IsZero() }
 
+// currentDoubts updates the doubts of a slot that writes, and returns them.
 func (r *Rank) currentDoubts(canReplay bool, now time.Time) catalog.Doubts {
 	doubts := &r.Doubts
 	stats := r.Tr.Stats()
@@ -91,7 +96,8 @@ func (r *Rank) currentDoubts(canReplay bool, now time.Time) catalog.Doubts {
 	return doubts.All()
 }
 
-// Unheard reports whether nothing has shown yet whether the engine's cache is empty.
+// Unheard reports whether the engine's cache is still unknown: no batch has arrived, and no replay, list of keys or
+// response of the engine's server says what the cache holds.
 func (r *Rank) Unheard(canReplay bool) bool {
 	st := r.Stream
 	switch {
@@ -103,6 +109,9 @@ func (r *Rank) Unheard(canReplay bool) bool {
 	return !st.Cursor.Set && (!canReplay || st.ReplayFails())
 }
 
+// reviewMissedStores raises a doubt if the engine holds blocks that the index lacks. The evidence is a missed batch, or
+// orphans, whose ancestors the engine must hold. The doubt is memory_limit if this node has dropped blocks itself, and
+// otherwise missed_stores.
 func (r *Rank) reviewMissedStores(orphans uint64, canReplay bool, now time.Time) {
 	doubts := &r.Doubts
 	emptied := r.Baseline == ingest.BaselineEmptied

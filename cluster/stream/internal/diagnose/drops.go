@@ -6,15 +6,16 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/losses"
 )
 
-// drops is the part of a History that concerns memory limits.
+// drops is the part of a History that records the blocks that a memory limit has dropped.
 type drops struct {
 	// Lacking estimates the dropped blocks that the engine still holds, as of the latest ShareDrops.
 	Lacking    uint64
-	uncounted  uint64    // the part of Lacking that the slot's translator has not counted
+	uncounted  uint64    // the part of Lacking that the translator cannot know, such as a previous ingest node's drops
 	restoredAt time.Time // when a dump last brought all dropped blocks back
 }
 
-// ShareDrops tells the table of the rank's dropped blocks. A rank without any continues its previous ingest node's report.
+// ShareDrops updates Lacking, and records it in the table that the nodes exchange. If the rank has dropped nothing on
+// this node, it first takes over the table's entry, so that the report of a previous ingest node continues.
 func (r *Rank) ShareDrops(table *losses.Table, id losses.Rank, now time.Time) {
 	if r.ShedAt.IsZero() {
 		known := table.LatestDrop(id, losses.Drop{At: r.restoredAt}, now)
@@ -35,7 +36,8 @@ func (r *Rank) ShareDrops(table *losses.Table, id losses.Rank, now time.Time) {
 	table.LatestDrop(id, losses.Drop{At: r.ShedAt, Blocks: max(1, r.Lacking)}, now)
 }
 
-// NoteLoaded records that the slot has loaded a dump of that many blocks. The report ends if it lacks none of them.
+// NoteLoaded is called when the slot has loaded a dump of the given number of blocks. If all of them were loaded, the
+// report of dropped blocks ends. Otherwise the dump's size corrects the estimate of the lacking ones.
 func (r *Rank) NoteLoaded(blocks uint64, now time.Time) {
 	if r.Lacks {
 		s := r.Tr.Stats()

@@ -15,8 +15,8 @@ var lagBounds = [...]time.Duration{
 	500 * time.Millisecond, time.Second, 2500 * time.Millisecond, 5 * time.Second, 10 * time.Second, time.Minute,
 }
 
-// LagMeter samples the lag of one loop's batches. A sample completes when the writer's Applied count reaches
-// its mark. The loop writes the atomic fields, and any goroutine may read them.
+// LagMeter samples the lag of one loop's batches. A sample begins when a batch's frames are written, and completes when
+// the writer has applied them. The loop writes the atomic fields, and any goroutine may read them.
 type LagMeter struct {
 	pending []lagSample                       // oldest first; used only by the loop goroutine
 	counts  [len(lagBounds) + 1]atomic.Uint64 // samples per bucket

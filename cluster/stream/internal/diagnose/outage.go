@@ -15,10 +15,10 @@ type Outage struct {
 	grace admission.Deadline
 }
 
-// Excuse gives this node time to connect.
+// Excuse gives this node connectGrace to connect, before the status blames the engine.
 func (o *Outage) Excuse(now time.Time) { o.grace = admission.NewDeadline(now, connectGrace) }
 
-// Excused reports whether that time lasts.
+// Excused reports whether the time that Excuse has given is still running.
 func (o *Outage) Excused() bool { return o.grace.Set() }
 
 // Tick reports whether the excuse ends now. Time under overload does not count.
@@ -30,8 +30,9 @@ func (o *Outage) Tick(now time.Time, overloaded bool) (ended bool) {
 	return ended
 }
 
-// The values of Diagnosis.ErrorKind: causes that neither starting the engine nor correcting its address would mend,
-// or that show which part of the address is wrong. They are those of api.Listener.ErrorKind.
+// The values of Diagnosis.ErrorKind, which are those of api.Listener.ErrorKind. The usual remedy for a failed
+// connection is to start the engine or to correct its address. These causes need another remedy, or show which part of
+// the address is wrong.
 const (
 	WrongSocket = "wrong_socket"
 	UnknownHost = "unknown_host"
@@ -46,8 +47,8 @@ type Failure struct {
 	at   time.Time
 }
 
-// Note records a failed attempt, and reports whether Err has changed. Errors of one kind replace each other only
-// after MessageLifetime, because they may alternate, and routers reload a worker whenever its error changes.
+// Note records a failed attempt, and reports whether Err has changed. An error replaces one of the same kind only after
+// MessageLifetime. Two such errors may alternate, and routers reload a worker whenever its error changes.
 func (f *Failure) Note(err error, kind string, now time.Time) (changed bool) {
 	if f.Err != nil && kind == f.Kind && now.Sub(f.at) < MessageLifetime {
 		return false

@@ -1,6 +1,6 @@
 // Package diagnose derives what users see of ingest: the status of each rank with its warnings and remedies, its
-// condition, its history of losses, and the node's totals. It reads the stages of an event's path.
-// Only the loop goroutine uses a Rank.
+// condition and doubts, its history of losses, and the node's totals. Its inputs are the state of a slot's writer,
+// interpreter and sequencer, and the Facts that package stream supplies. Only the loop goroutine uses a Rank.
 package diagnose
 
 import (
@@ -35,14 +35,14 @@ func (m Message) Shown(now time.Time, stuck bool) string {
 	return m.Text
 }
 
-// Rank is what a slot records for its status.
+// Rank is what a slot records for its status, together with pointers to the slot's stages.
 type Rank struct {
-	LastBatch, LastEvent time.Time // see stream.RankStatus, as for Lag
+	LastBatch, LastEvent time.Time // stream.RankStatus describes these and Lag
 	Lag                  time.Duration
 	// An in-order batch uses none of the fields from here on.
 	*ingest.SlotWriter
 	Events    *ingest.Interpreter
-	Error     Message // of the incarnation
+	Error     Message // the latest error of the current incarnation
 	Failover  Failover
 	UnknownAt time.Time // when a Dynamo event of an unknown kind or tier was last skipped
 	History
@@ -90,7 +90,9 @@ func (r *Rank) Diagnose(f *Facts, now time.Time) (d Diagnosis) {
 	return d
 }
 
-// explainPending says why a rank has no connection. With any error, a pending rank counts as having no publisher.
+// explainPending says why a rank has no connection. Readers of the status take a pending rank with any error for one
+// without a publisher, so explainPending adds none while this node may be to blame, or only waits for an engine to
+// push.
 func (r *Rank) explainPending(d *Diagnosis, f *Facts) {
 	endpoint := r.Source.Endpoint
 	kind := f.Failure.Kind

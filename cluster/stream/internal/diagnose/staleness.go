@@ -48,7 +48,7 @@ func (r *Rank) observedCondition(c Connection) (condition catalog.Condition, ok 
 		return catalog.Gap, true
 	case r.Phase.Writes() && r.Reloading && r.Used && !c.Paused: // also while it catches up after a failover
 		return catalog.Disconnected, true
-	case !r.Phase.Writes() || r.Reg.CatchingUp: // nothing is credited
+	case !r.Phase.Writes() || r.Reg.CatchingUp: // no score relies on the slot, or responses are partial anyway
 		return 0, false
 	case !r.Used && unfed && !mayReplayUnmarked && !markedPool:
 		return 0, false // the slot is empty, and no replay of old batches can begin unmarked
@@ -72,8 +72,11 @@ func (r *Rank) liveWithGap() bool {
 	return r.Stream != nil && r.Stream.Gapped && r.Stream.Phase.Current()
 }
 
-// Condition returns the condition that the stream has now, without regard to cache groups. If recovered is true, the
-// stream has become current again, which holds only once the replicas have applied its catch-up.
+// Condition returns the condition that the catalog should have for the stream, without regard to cache groups. A short
+// gap or disconnection is not reported, and one that lasts for DeadAfter becomes Dead.
+//
+// recovered is true if the stream has become current again. The caller must not propose that condition until the
+// replicas have applied the frames of the catch-up.
 func (r *Rank) Condition(c Connection, now time.Time) (condition catalog.Condition, recovered bool) {
 	have := r.Reg.Condition
 	if have.Follows() {
@@ -94,7 +97,7 @@ func (r *Rank) Condition(c Connection, now time.Time) (condition catalog.Conditi
 	switch {
 	case seen == catalog.Current && have != catalog.Current:
 		return seen, true
-	case have == catalog.Dead: // it stays Dead until the engine run is proved and the stream has caught up
+	case have == catalog.Dead: // a rank stays Dead until its engine run is proved and its stream has caught up
 	case seen == catalog.Disconnected && c.DeadAfter > 0 && r.dead.Expired(now, c.Overloaded):
 		return catalog.Dead, false
 	case immediate || now.Sub(r.behind) >= conditionGrace:

@@ -31,7 +31,8 @@ var tierNames = [indexer.NumTiers]string{
 	indexer.External: "other tiers",
 }
 
-// addUnusable warns if the rank has stored nothing, or drops most stores of a tier.
+// addUnusable warns if the rank has received events but indexed no block, or if most recent stores to one tier could
+// not be indexed.
 func (r *Rank) addUnusable(d *Diagnosis, f *Facts, now time.Time) {
 	empty := d.Translator.Mapped+d.Translator.Orphans+r.Events.Heal.Unresolved() == 0
 	if empty && r.N.Stored+r.N.Healed+r.N.Inherited == 0 {
@@ -64,8 +65,8 @@ func (r *Rank) addUnusable(d *Diagnosis, f *Facts, now time.Time) {
 	}
 }
 
-// unusableEvents counts the events of a rank without blocks that might have been stores. A pool's stores can all
-// belong to other models.
+// unusableEvents is called for a rank without blocks. It counts the events that may have been stores, and that indexed
+// nothing. A pool's applied stores do not count, because they can all belong to other models.
 func (r *Rank) unusableEvents(f *Facts) uint64 {
 	skipped := &r.N.Skipped
 	n := skipped[event.SkipMalformed] + skipped[event.SkipUnknownTag] + skipped[event.SkipTokenCount]
