@@ -206,7 +206,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 			func(ctx context.Context) { b.paceSnapshots(ctx, logger) },
 			func(ctx context.Context) { b.measureLoad(ctx, m.Fanout().ResyncWaits) },
 			func(ctx context.Context) { b.adaptThreads(ctx, logger) },
-			func(ctx context.Context) { b.followPorts(ctx, logger) },
+			func(ctx context.Context) { b.followEngines(ctx, logger) },
 		)()
 		if isNew && !bootstrap {
 			defer background(ctx, func(ctx context.Context) { reportJoin(ctx, b.joinProgress, logger) })()

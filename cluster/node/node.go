@@ -95,7 +95,7 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	defer background(ctx,
 		func(ctx context.Context) { b.measureLoad(ctx, nil) },
 		func(ctx context.Context) { b.adaptThreads(ctx, logger) },
-		func(ctx context.Context) { b.followPorts(ctx, logger) },
+		func(ctx context.Context) { b.followEngines(ctx, logger) },
 		func(ctx context.Context) {
 			n.Ingest().Heal(ctx, stream.HealDeps{Prompts: prompts.local, DumpSlot: b.DumpSlot})
 		},

@@ -353,17 +353,17 @@ func (c *registerCmd) discover(a *app, r client.Registration, address string) ([
 		return nil, fmt.Errorf("discover engine: %w", err)
 	}
 	r.Instance, r.ServingURL = cmp.Or(r.Instance, api.ID(u.Host)), cmp.Or(r.ServingURL, u.String())
-	if r.ServingURL == u.String() { // otherwise a node would ask another server for the event ports
+	if r.ServingURL == u.String() { // otherwise a node would ask another server for its description
 		r.Maintainers = catalog.OperatorMaintainer
 	}
-	if r.Model = cmp.Or(r.Model, d.Model); r.Model == "" {
+	r = d.Apply(r, engineapi.Choices{Model: c.Model, ModelPath: c.ModelPath, BlockSize: c.BlockSize})
+	if r.Model == "" {
 		return nil, fmt.Errorf("%w: %s does not report its model; set --model", errUsage, u)
 	}
-	if r.BlockSize = cmp.Or(r.BlockSize, d.BlockSize); r.BlockSize == 0 {
+	if r.BlockSize == 0 {
 		return nil, fmt.Errorf("%w: %s: %s; set --block-size", errUsage, u, d.WhyNoBlockSize())
 	}
 	fmt.Fprintf(a.stderr, "%s: model %s, block size %d, ranks %d\n", u, client.Printable(r.Model), r.BlockSize, len(d.Sources))
-	d.ModelPath = cmp.Or(c.ModelPath, d.ModelPath)
 	return d.Registrations(r), nil
 }
 

@@ -73,7 +73,7 @@ func testEngineReturnsWithOtherEventPorts(t *testing.T) {
 	engines["changed"].start("other", 4, "")
 	awaitTrue(t, func() string {
 		now := ranksAt(t, host.node)
-		for _, name := range []string{"plain", "keyed"} {
+		for _, name := range []string{"plain", "keyed", "changed"} {
 			if l := now[name]; l.Endpoint == before[name].Endpoint || l.Status != "active" || !l.CountCopies {
 				return fmt.Sprintf("%s has %+v", name, l)
 			}
@@ -81,12 +81,9 @@ func testEngineReturnsWithOtherEventPorts(t *testing.T) {
 		return ""
 	})
 	p.awaitHit("plain")
-	await(t, func() string { return p.workers() }, "keyed keyed block=4 ranks=1 draining=true")
-	host.awaitLog("cannot follow .* worker=changed .*another model")
-	for _, name := range []string{"changed", "relayed"} {
-		if got := ranksAt(t, host.node)[name].Endpoint; got != before[name].Endpoint {
-			t.Errorf("%s has moved from %s to %s", name, before[name].Endpoint, got)
-		}
+	await(t, func() string { return p.workers() }, "keyed keyed block=4 ranks=1 draining=true", "changed other block=4")
+	if got := ranksAt(t, host.node)["relayed"].Endpoint; got != before["relayed"].Endpoint {
+		t.Errorf("a registration by endpoint has moved from %s to %s", before["relayed"].Endpoint, got)
 	}
 }
 

@@ -29,6 +29,9 @@ const RefusedGroup = "/refused"
 // UnindexedEndpoint begins the endpoint of a stand-in. Nothing publishes there.
 const UnindexedEndpoint = "inproc://unindexed/"
 
+// StandInSuffix follows the ID of a worker in that of its stand-in, so that both can exist for a moment.
+const StandInSuffix = ":unindexed"
+
 // IsStandIn reports whether w stands in for an engine that the index cannot take.
 func (w *Worker) IsStandIn() bool {
 	return strings.HasPrefix(w.Listeners["0"].Endpoint, UnindexedEndpoint)

@@ -157,9 +157,10 @@ func (d *Discoverer) server(ctx context.Context, p target, httpPort uint32) (ser
 			return server{}, err
 		}
 	}
-	r := client.Registration{Instance: p.workerID(httpPort), Group: s.group, Model: cmp.Or(s.model, reported.Model), BlockSize: cmp.Or(s.blockSize, reported.BlockSize)}
+	r := client.Registration{Instance: p.workerID(httpPort), Group: s.group}
 	r.NoFullReports = s.noFullReports
 	r.Pool = api.ID(s.pool)
+	r = reported.Apply(r, engineapi.Choices{Model: s.model, BlockSize: s.blockSize})
 	if httpPort != 0 {
 		r.ServingURL = at("http", httpPort).String()
 	}
@@ -208,8 +209,11 @@ func describe(ctx context.Context, engine engineapi.Engine) (*report, error) {
 	if listErr != nil {
 		return nil, listErr
 	}
-	d = engineapi.Description{Model: engineapi.BaseModel(models)}
-	return &report{Description: d, noEvents: err.Error(), unreported: errors.Is(err, engineapi.ErrUnreported)}, nil
+	name, nameErr := engine.OwnName(ctx, models)
+	if nameErr != nil {
+		return nil, nameErr
+	}
+	return &report{Description: engineapi.Description{Model: name}, noEvents: err.Error(), unreported: errors.Is(err, engineapi.ErrUnreported)}, nil
 }
 
 // unavailable reports whether an error says nothing about the engine's settings.

@@ -17,7 +17,7 @@ import (
 // whose block size differs from that of its model's other workers, as during a rollout.
 //
 // A stand-in has an ID of its own, so that it can stay until its server is registered.
-const standInSuffix = ":unindexed"
+const standInSuffix = api.StandInSuffix
 
 // serverOf returns the ID under which the server of a worker or stand-in is indexed.
 func serverOf(worker api.ID) api.ID { return api.ID(strings.TrimSuffix(string(worker), standInSuffix)) }

@@ -33,9 +33,10 @@ type registration struct {
 	logged     string    // the last state in the log
 	noScores   string    // the reason in that state
 
-	maintainers string // of its worker, which outlast a new registration too
-	seenDrained bool   // an operator had drained the worker when it was last listed
-	replacing   bool   // this router has unregistered the worker, and not registered it again yet
+	maintainers string     // of its worker, which outlast a new registration too
+	lastListed  api.Worker // has the operator's settings
+	seenDrained bool       // an operator had drained the worker when it was last listed
+	replacing   bool       // this router has unregistered the worker, and not registered it again yet
 }
 
 // keepRegistered compares the reports with the worker list until ctx ends.
@@ -195,18 +196,21 @@ func (s *Static) reconcile(ctx context.Context, list *client.WorkerList, reports
 // wanted returns the ranks to register, or why there are none. It keeps what an operator has
 // added to the existing worker w.
 func (s *Static) wanted(e *staticEngine, r *report, w api.Worker) (ranks []client.Registration, noEvents string) {
-	base := client.Registration{Instance: e.id, Group: s.cfg.Group, Model: r.Model, BlockSize: r.BlockSize}
-	if w.Model == r.Model {
-		base.BlockSize, base.Registration = cmp.Or(r.BlockSize, w.BlockSize), firstRank(w).Registration
+	if w.Instance == "" && e.replacing { // the index has refused it so far
+		w = e.lastListed
 	}
-	if w.Model == r.Model && r.unreported {
+	base := client.Registration{Instance: e.id, Group: s.cfg.Group, Model: w.Model, BlockSize: w.BlockSize, Registration: firstRank(w).Registration}
+	base = r.Follow(base)
+	if base.Model == w.Model && r.unreported {
 		return registeredRanks(w, e.url.String()), ""
 	}
 	if base.BlockSize == 0 || r.noEvents != "" {
 		return nil, cmp.Or(r.noEvents, r.WhyNoBlockSize()+"; correct that, or run kvcluster register URL --block-size N")
 	}
 	base.ServingURL = e.url.String()
-	base.Maintainers = catalog.WithMaintainer(e.maintainers, s.cfg.Maintainer)
+	if !catalog.HasMaintainer(base.Maintainers, catalog.OperatorMaintainer) { // Follow keeps that set current
+		base.Maintainers = catalog.WithMaintainer(e.maintainers, s.cfg.Maintainer)
+	}
 	return r.Registrations(base), ""
 }
 
@@ -217,6 +221,7 @@ func (e *staticEngine) remember(w api.Worker) {
 		gotPrompts := firstRank(w).ServingURL != "" // otherwise the role register may have drained it
 		e.seenDrained = gotPrompts && slices.Contains(w.DrainedBy, api.ByOperator)
 		e.maintainers = maintainersOf(e, w)
+		e.lastListed = w
 		return
 	}
 	e.drained = e.drained || e.seenDrained

@@ -152,10 +152,17 @@ func (c *Call) hasKey(ctx context.Context) bool {
 	return c.front.cfg.GatewayAuth || c.front.checkKey(ctx, nil, c.authorization) == nil
 }
 
-// Next books the next attempt. For a keyless route it first has that engine check the client's key.
+// Next books the next attempt, on an engine that still has the model. For a keyless route it first has that engine check the client's key.
 func (c *Call) Next(ctx context.Context, route *Route) (*Attempt, *request.Error) {
 	for {
 		attempt := route.Next()
+		if !route.servesModel(attempt) {
+			attempt.End(Withheld, nil)
+			if ctx.Err() != nil || !route.HasNext() {
+				return nil, request.UnlessCanceled(ctx, errNoEngine)
+			}
+			continue
+		}
 		if !c.keyless {
 			return attempt, nil
 		}

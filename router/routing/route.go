@@ -242,6 +242,17 @@ func (r *Route) Next() *Attempt {
 	return r.book(scheduler.Filter(r.request.Targets, r.untried), true)
 }
 
+// servesModel reports whether an attempt's engine still has the model that the request names. It may wait for the
+// engine's model list.
+func (r *Route) servesModel(a *Attempt) bool {
+	e := a.target.Engine
+	if r.model == "" {
+		return true
+	}
+	identified := r.core.scheduler.Identify(a.booking, r.core.transport.LastClosure(e.URL.Host))
+	return identified && (!a.target.Replaced() || e.Lists(r.model))
+}
+
 func (r *Route) book(targets []*scheduler.Target, confirm bool) *Attempt {
 	if r.tried != nil {
 		r.core.metrics.retries.Inc()

@@ -5,6 +5,7 @@ import (
 	"net/http"
 
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/routing/fleet"
 	"github.com/kvcluster/kvcluster/router/routing/request"
 )
@@ -74,16 +75,18 @@ func withStatic(workers []api.Worker, static []StaticEngine, group string) (merg
 	}
 	for _, w := range workers {
 		var s StaticEngine
+		recordedName := ""
 		for _, l := range w.Listeners {
 			if match, ok := byURL[l.ServingURL]; ok {
 				s = match
+				recordedName = engineapi.RecordedName(l.Maintainers)
 			}
 		}
 		switch {
 		case w.Group != group:
 		case s.ID == "" && !ids[w.Instance]:
 			merged = append(merged, w)
-		case s.Model == "" || ids[w.Instance] && w.Model != s.Model: // registered before the engine's restart
+		case s.Model == "" || ids[w.Instance] && !engineapi.Serves([]string{s.Model}, w.Model, recordedName): // registered before the engine's restart
 		default:
 			merged = append(merged, w)
 			listed[s.URL] = true

@@ -12,8 +12,11 @@ import (
 // and the worker goes with the last name. An empty set says nothing, so such a worker stays until it is listed.
 
 const (
-	// OperatorMaintainer stands for kvcluster register URL. Nodes follow that engine's event ports, and no process removes it.
+	// OperatorMaintainer stands for kvcluster register URL. Nodes follow that engine, and no process removes it.
 	OperatorMaintainer = "operator"
+	// EngineRecord begins the entry that accompanies OperatorMaintainer. It says for which model the engine was
+	// registered, and with which choices (router/routing/engineapi/follow.go).
+	EngineRecord = "engine:"
 	// UnnamedMaintainer stands for processes that cannot recognize their name after a restart. It is never removed.
 	UnnamedMaintainer = "unnamed"
 	// maxMaintainerBytes bounds a set whose processes keep changing their names, as containers do.

@@ -37,6 +37,21 @@ func (p *Pool[C]) Take(address string) (conn C, ok bool) {
 	return conn, true
 }
 
+// CloseIfBroken closes all connections to an address if the most recently used one is broken, and reports whether it was.
+func (p *Pool[C]) CloseIfBroken(address string, broken func(C) bool) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	list := p.conns[address]
+	if len(list) == 0 || !broken(list[len(list)-1].conn) {
+		return false
+	}
+	for _, e := range list {
+		e.conn.Close()
+	}
+	delete(p.conns, address)
+	return true
+}
+
 // Put adds a connection.
 func (p *Pool[C]) Put(address string, conn C) {
 	p.mu.Lock()

@@ -9,8 +9,6 @@ import (
 	"net"
 	"slices"
 	"strings"
-
-	"github.com/kvcluster/kvcluster/router/client"
 )
 
 // maxRanks bounds the ranks that one engine may report.
@@ -18,10 +16,11 @@ const maxRanks = 1024
 
 // Description is what an engine reports about itself. Model, ModelPath and BlockSize are zero if unreported.
 type Description struct {
-	Model     string
-	ModelPath string // of the weights
-	BlockSize uint32
-	Sources   []Source // by rank; at least one
+	Model      string
+	OtherNames []string // of the same model
+	ModelPath  string   // of the weights
+	BlockSize  uint32
+	Sources    []Source // by rank; at least one
 	// UntrackedGroups and Capacity are as in api.Registration.
 	UntrackedGroups bool
 	Capacity        uint32
@@ -45,9 +44,13 @@ func (e Engine) Describe(ctx context.Context) (Description, error) {
 	if err != nil && !errors.Is(err, errNoRoute) {
 		return d, err
 	}
-	d.Model = BaseModel(models)
-	if i := slices.IndexFunc(models, func(m Model) bool { return m.ID == d.Model }); i >= 0 {
-		d.ModelPath = cmp.Or(d.ModelPath, models[i].Root)
+	d.Model = cmp.Or(d.Model, BaseModel(models))
+	for _, m := range Renamed(models, d.Model) {
+		if m.ID == d.Model {
+			d.ModelPath = cmp.Or(d.ModelPath, m.Root)
+		} else if m.Parent == "" {
+			d.OtherNames = append(d.OtherNames, m.ID)
+		}
 	}
 	return d, nil
 }
@@ -80,31 +83,6 @@ func (e Engine) Publishers(ctx context.Context) (Description, error) {
 		d.Sources[i].Replay = e.reachable(s.Replay)
 	}
 	return d, e.checkLayout(ctx, d.Sources, origins)
-}
-
-// BaseModel returns the name of the first model that is not an adapter, or "".
-func BaseModel(models []Model) string {
-	if i := slices.IndexFunc(models, func(m Model) bool { return m.Parent == "" }); i >= 0 {
-		return models[i].ID
-	}
-	return ""
-}
-
-// Registrations returns a copy of r for each source, with its rank and endpoints, and what the engine says about its model and cache.
-func (d Description) Registrations(r client.Registration) (ranks []client.Registration) {
-	r.ModelPath = cmp.Or(d.ModelPath, r.ModelPath)
-	r.UntrackedGroups = d.UntrackedGroups
-	if r.CountCopies || r.NoFullReports { // only a wrong one of these lets the index outgrow the cache
-		r.Capacity = d.Capacity
-	}
-	for _, s := range d.Sources {
-		r.Rank = s.Rank
-		r.Endpoint = s.Endpoint
-		r.Replay = s.Replay
-		r.Topic = s.Topic
-		ranks = append(ranks, r)
-	}
-	return ranks
 }
 
 func (e Engine) describeVLLM(ctx context.Context) (d Description, err error) {
@@ -168,6 +146,7 @@ func (e Engine) describeSGLang(ctx context.Context) (d Description, err error) {
 	var info struct {
 		sglangArguments
 		sglangCache
+		Name   string          `json:"served_model_name"` // see OwnName
 		Path   string          `json:"model_path"`
 		Events sglangPublisher `json:"kv_events"`
 		VLLM   json.RawMessage `json:"vllm_config"` // its development mode has a route of this name
@@ -185,6 +164,7 @@ func (e Engine) describeSGLang(ctx context.Context) (d Description, err error) {
 		return d, nil
 	}
 	d.BlockSize = v.BlockSize
+	d.Model = info.Name
 	d.ModelPath = info.Path
 	d.UntrackedGroups = info.hybrid()
 	d.Capacity = info.capacity(info.PageSize)

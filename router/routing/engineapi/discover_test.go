@@ -118,7 +118,7 @@ func TestRegistrationsDescribeTheCache(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
-		ranks := d.Registrations(client.Registration{Registration: c.given})
+		ranks := d.Registrations(d.Apply(client.Registration{Registration: c.given}, Choices{}))
 		if got := (api.Registration{}).WithReportOf(ranks[0].Registration); got != c.want {
 			t.Errorf("%s: %+v, want %+v", name, got, c.want)
 		}

@@ -4,6 +4,7 @@ package fleet
 
 import (
 	"context"
+	"maps"
 	"math"
 	"net/url"
 	"slices"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/routing/policy"
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
 	"github.com/kvcluster/kvcluster/router/routing/upstream"
@@ -107,7 +109,8 @@ func (f *Fleet) PrefixStep(model string) int { return f.prefixSteps[model] }
 // ranksOf returns the ranks of a worker that have a serving URL, in order, and adds their engines.
 func (f *Fleet) ranksOf(w api.Worker, old *Fleet, newEngine func(*url.URL) *upstream.Engine) (targets []scheduler.Target) {
 	byEngine := map[*upstream.Engine][]uint32{}
-	for key, l := range w.Listeners {
+	for _, key := range slices.Sorted(maps.Keys(w.Listeners)) {
+		l := w.Listeners[key]
 		rank, badRank := strconv.ParseUint(key, 10, 32)
 		u, badURL := api.ParseServingURL(l.ServingURL)
 		if badRank != nil || badURL != nil {
@@ -115,16 +118,27 @@ func (f *Fleet) ranksOf(w api.Worker, old *Fleet, newEngine func(*url.URL) *upst
 		}
 		e := f.engineAt(u, old, newEngine)
 		t := scheduler.Target{
-			Key:       scheduler.Key{Worker: string(w.Instance), Rank: uint32(rank)},
-			Model:     w.Model,
-			RankKey:   key,
-			Engine:    e,
-			ID:        policy.RankID(string(w.Instance), uint32(rank)),
-			Draining:  w.Draining,
-			MaxTokens: math.MaxInt,
-			BlockSize: int(w.BlockSize),
-			StreamErr: StreamFault(l),
-			Unindexed: l.Status == StatusUnindexed || StreamFault(l) != "",
+			Key:          scheduler.Key{Worker: string(w.Instance), Rank: uint32(rank)},
+			Model:        w.Model,
+			RankKey:      key,
+			Engine:       e,
+			ID:           policy.RankID(string(w.Instance), uint32(rank)),
+			Draining:     w.Draining,
+			MaxTokens:    math.MaxInt,
+			BlockSize:    int(w.BlockSize),
+			StreamErr:    StreamFault(l),
+			EngineModel:  e.BaseModel().ID,
+			RecordedName: engineapi.RecordedName(l.Maintainers),
+			Unindexed:    l.Status == StatusUnindexed || StreamFault(l) != "",
+		}
+		if e.Abandoned(t.Model, t.RecordedName) {
+			// The registration is outdated, and so may be its ranks. The engine serves its new model without scores.
+			if len(byEngine[e]) > 0 {
+				continue
+			}
+			t.Model = t.EngineModel
+			t.BlockSize = 0
+			t.Unindexed = true
 		}
 		if out := e.OutForRole(); out != "" && !w.Draining {
 			t.RoleOut = out

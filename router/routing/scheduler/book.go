@@ -136,7 +136,7 @@ func (s *Scheduler) Progress(b *Booking) {
 	if b.request.Generation {
 		now := s.now()
 		b.Target.state.progress.set(now)
-		b.Target.server.lastAlive.set(now)
+		s.noteAlive(b.Target.server, now)
 	}
 }
 

@@ -1,5 +1,6 @@
 // Package scheduler owns all that requests change about the ranks: load, health and traffic. It
 // books requests (book.go), and runs the probes and tests that package health needs (supervise.go).
+// It also keeps requests from an engine that may have returned with another model (identify.go).
 //
 // One mutex guards this state. Exported methods and the goroutines that they start take it, all
 // other methods expect it, and none holds it during I/O.
@@ -58,7 +59,18 @@ type Target struct {
 	RankHeader     string // "" if the engine serves only this rank
 	RoleOut        string // see upstream.Engine.OutForRole
 	PoolID         api.ID // "" unless Pool is set
-	server         *server
+	// EngineModel is the name that its engine gave itself when the fleet was built, and RecordedName the one at its
+	// registration. Either is "" if it is unknown.
+	EngineModel, RecordedName string
+	server                    *server
+}
+
+// Replaced reports whether the engine has shown another model than the one for which the fleet offers the rank.
+func (t *Target) Replaced() bool {
+	if t.EngineModel == "" {
+		return t.Engine.Abandoned(t.Model, t.RecordedName)
+	}
+	return t.EngineModel != t.Engine.BaseModel().ID
 }
 
 // Filter returns targets itself if it keeps them all.
@@ -95,6 +107,7 @@ type server struct {
 	probing        chan struct{} // closed when the probe under way ends; nil = none
 	probed, listed time.Duration // when the last probe began, and the last read of its models
 	lastAlive      atomicTime    // its last output or passed probe
+	identity       identity
 }
 
 // atomicTime is a value of Scheduler.now that needs no lock.
@@ -191,6 +204,9 @@ func (s *Scheduler) attach(t *Target, now time.Duration) {
 		k.load.Forget()
 		k.adapters.Forget()
 		k.hidden = hiddenHits{}
+	}
+	if t.EngineModel != "" && (was.Model != t.Model || was.RecordedName != t.RecordedName) { // the index may have seen a restart first
+		t.Engine.Relist()
 	}
 	if was.Pool != t.Pool || was.PoolID != t.PoolID {
 		k.load.SetPool(t.Pool == PoolPresumed)

@@ -110,7 +110,7 @@ func (s *Scheduler) confirm(b *Booking) bool {
 	e := b.Target.server
 	h := &b.Target.state.health
 	lastAlive := e.lastAlive.get()
-	trusted := b.began-lastAlive <= s.cfg.ProbeInterval+s.cfg.ProbeInterval/ticksPerInterval
+	trusted := b.began-lastAlive <= s.trustFor()
 	if lastAlive == 0 && b.Target.StreamErr != "" { // a router that has just started knows only of the dead stream
 		trusted = false
 	}
@@ -147,10 +147,11 @@ func (s *Scheduler) probe(e *server, thenList bool) {
 		close(e.probing)
 		e.probing = nil
 		if err != nil {
+			s.doubtIdentity(e, health.ProbeFailed)
 			s.applyToEngine(e, health.ProbeFailed, err)
 			return
 		}
-		e.lastAlive.set(s.now())
+		s.noteAlive(e, s.now())
 		returned := s.applyToEngine(e, health.ProbePassed, nil)
 		if returned {
 			s.cfg.Returned(e.Engine)
@@ -218,6 +219,7 @@ func (s *Scheduler) apply(t *Target, event health.Event, fingerprint uint64, cau
 	if event == health.Rejected { // as an engine does after a restart with a role
 		t.Engine.DoubtRole()
 	}
+	s.doubtIdentity(t.server, event)
 	switch k := t.state; {
 	case event == health.Unreachable:
 		t.Engine.Down.Store(true)

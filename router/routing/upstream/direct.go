@@ -78,6 +78,7 @@ func (t *Transport) connect(ctx context.Context, address string) (*directConn, e
 		if isQuiet(c.TCPConn) {
 			return c, nil
 		}
+		t.noteClosure(address)
 		c.Close()
 	}
 	conn, err := t.DialContext(ctx, "tcp", address)

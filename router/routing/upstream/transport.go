@@ -3,6 +3,7 @@ package upstream
 import (
 	"net"
 	"net/http"
+	"sync"
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/internal/idle"
@@ -22,7 +23,25 @@ const (
 // Transport is a connection pool for engines.
 type Transport struct {
 	*http.Transport
-	idle idle.Pool[*directConn]
+	idle     idle.Pool[*directConn]
+	closures sync.Map // address to the time.Time at which its server was last found to have closed an idle connection
+}
+
+// LastClosure returns when the server at an address was last found to have closed an idle connection, or the zero time.
+// Engines keep those open for longer than the pool does, so that is the first sign of a restart.
+func (t *Transport) LastClosure(address string) time.Time {
+	if t.idle.CloseIfBroken(address, func(c *directConn) bool { return !isQuiet(c.TCPConn) }) {
+		t.noteClosure(address)
+	}
+	stored, _ := t.closures.Load(address)
+	at, _ := stored.(time.Time)
+	return at
+}
+
+func (t *Transport) noteClosure(address string) {
+	now := time.Now()
+	t.closures.Store(address, now)
+	time.AfterFunc(deadAfter, func() { t.closures.CompareAndDelete(address, now) }) // the address may never return
 }
 
 // RoundTrip implements http.RoundTripper.
@@ -53,5 +72,5 @@ func NewTransport() *Transport {
 		IdleConnTimeout:     idleTimeout,
 		DisableCompression:  true,
 	}
-	return &Transport{general, idle.Pool[*directConn]{PerAddress: maxIdle, Timeout: idleTimeout}}
+	return &Transport{Transport: general, idle: idle.Pool[*directConn]{PerAddress: maxIdle, Timeout: idleTimeout}}
 }

@@ -71,6 +71,7 @@ type Engine struct {
 	roleKnown  atomic.Bool
 	versioned  atomic.Uint32 // the dialect of its version; 0 = not read yet
 	adapters   adapterFacts
+	names      names
 }
 
 // New returns an engine. It does no I/O.
@@ -148,9 +149,21 @@ func (e *Engine) Relist() {
 
 // List reads the model list, and the role unless it is known.
 func (e *Engine) List() {
+	if e.ListModels() == nil {
+		ctx, cancel := context.WithTimeout(e.Context, 2*e.cfg.ProbeTimeout)
+		defer cancel()
+		e.readRole(ctx)
+	}
+}
+
+// ListModels reads the model list. After an error, the engine keeps its last one.
+func (e *Engine) ListModels() error {
 	ctx, cancel := context.WithTimeout(e.Context, 2*e.cfg.ProbeTimeout)
 	defer cancel()
 	cards, err := e.models(ctx)
+	if err == nil {
+		cards, err = e.underOwnName(ctx, cards)
+	}
 	if err != nil {
 		if e.Context.Err() == nil && !errors.Is(err, engineapi.ErrNoResponse) { // the probe reports that
 			message := "cannot list an engine's models; its LoRA adapters may be unroutable"
@@ -159,14 +172,18 @@ func (e *Engine) List() {
 			}
 			e.cfg.Warn(message, "error", err)
 		}
-		return
+		return err
 	}
 	before := e.Models()
+	changed := !slices.EqualFunc(before, cards, routedAlike)
+	if changed {
+		e.rememberNames(before)
+	}
 	e.SetModels(cards)
-	if !slices.EqualFunc(before, cards, routedAlike) {
+	if changed {
 		e.cfg.Relisted(e, len(before) == 0)
 	}
-	e.readRole(ctx)
+	return nil
 }
 
 // routedAlike reports whether two entries of a model list agree in the fields that decide routing.
@@ -245,6 +262,7 @@ func (e *Engine) Probe(thorough bool) error {
 		err = nil
 	} else {
 		e.DoubtRole() // it may be restarting
+		e.names.own.Store(nil)
 	}
 	e.Down.Store(err != nil)
 	e.Frozen.Store(errors.Is(err, context.DeadlineExceeded))

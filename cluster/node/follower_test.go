@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -40,6 +42,43 @@ func (c *crashingCatalog) Unregister(_ context.Context, u catalog.Unregistration
 		_, err := c.Catalog.Unregister(c.index, u)
 		return err
 	})
+}
+
+func (c *crashingCatalog) DrainWorker(_ context.Context, d catalog.Drain) error {
+	return c.commit(func() error { return c.Catalog.Drain(c.index, d) })
+}
+
+func TestCrashWhileFollowingAnotherModelLosesNoSettingOrDrain(t *testing.T) {
+	old := catalog.Registration{
+		Worker:      "e",
+		Group:       catalog.GroupKey{Model: "old"},
+		BlockSize:   4,
+		Endpoint:    "tcp://e:1",
+		CountCopies: true,
+		ServingURL:  "http://e",
+		Maintainers: catalog.OperatorMaintainer + ",engine:model=old",
+	}
+	now := engineapi.Description{Model: "new", BlockSize: 8, Sources: []engineapi.Source{{Endpoint: "tcp://e:1"}, {Rank: 1, Endpoint: "tcp://e:2"}}}
+	for entries := range uint64(8) {
+		c := &crashingCatalog{Catalog: catalog.New(), crashAt: 2 + entries}
+		if err := errors.Join(c.Register(t.Context(), old), c.DrainWorker(t.Context(), catalog.Drain{Worker: "e", By: catalog.ByOperator})); err != nil {
+			t.Fatal(err)
+		}
+		f := &follower{cluster: c, log: slog.New(slog.DiscardHandler)}
+		_ = f.follow(t.Context(), c.View().Workers()[0], now) // fails if the crash comes first
+		c.crashAt = 0
+		for range 2 { // the checks of the worker and of its stand-in
+			for _, w := range c.View().Workers() {
+				if err := f.follow(t.Context(), w, now); err != nil {
+					t.Errorf("after a crash after %d entries: %v", entries, err)
+				}
+			}
+		}
+		all := c.View().Workers()
+		if len(all) != 1 || all[0].Drainers != catalog.ByOperator || !slices.Equal(registeredRanks(all[0]), followedRanks(old, now)) {
+			t.Errorf("a crash after %d entries leaves %+v", entries, all)
+		}
+	}
 }
 
 func TestCrashWhileFollowingPortsLosesNoRank(t *testing.T) {

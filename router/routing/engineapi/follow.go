@@ -1,0 +1,153 @@
+package engineapi
+
+import (
+	"cmp"
+	"fmt"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// A registration by URL follows its engine: what the engine says now replaces what it said before, and only the
+// operator's choices stay. Nodes, routers, pod discovery and kvcluster register all get their ranks from this file.
+//
+// A worker's model may be an alias, which the engine never lists. The path of the weights cannot tell an alias from a
+// model that has left: new weights keep their name, and containers mount different models at one path. An operator's
+// registration therefore records the engine's own name, in an entry of its maintainers.
+
+// Choices are what an operator has set in place of the engine's word. A zero field follows the engine.
+type Choices struct {
+	Model     string
+	ModelPath string
+	BlockSize uint32
+}
+
+// record is the entry catalog.EngineRecord of a registration's maintainers.
+type record struct {
+	engineModel string // the name that the engine gave itself; "" = there is no record
+	modelPath   string // as in Choices
+	blockSize   uint32
+}
+
+// readRecord also returns the other maintainers. It ignores what it cannot parse.
+func readRecord(maintainers string) (r record, others string) {
+	var entries []string
+	for entry := range strings.SplitSeq(maintainers, ",") {
+		query, isRecord := strings.CutPrefix(entry, catalog.EngineRecord)
+		if !isRecord {
+			entries = append(entries, entry)
+			continue
+		}
+		fields, _ := url.ParseQuery(query) // it returns the valid fields
+		r = record{engineModel: fields.Get("model"), modelPath: fields.Get("model_path")}
+		if size, err := strconv.ParseUint(fields.Get("block_size"), 10, 32); err == nil {
+			r.blockSize = uint32(size)
+		}
+	}
+	return r, strings.Join(entries, ",")
+}
+
+func (r record) String() string {
+	fields := url.Values{"model": {r.engineModel}}
+	if r.modelPath != "" {
+		fields.Set("model_path", r.modelPath)
+	}
+	if r.blockSize != 0 {
+		fields.Set("block_size", fmt.Sprint(r.blockSize))
+	}
+	return catalog.EngineRecord + fields.Encode()
+}
+
+// RecordedName returns the name that a worker's engine gave itself when it was registered, or "" if that is unknown.
+func RecordedName(maintainers string) string {
+	r, _ := readRecord(maintainers)
+	return r.engineModel
+}
+
+// Serves reports whether an engine with some names serves a worker's model, which may be an alias of the recorded name.
+func Serves(names []string, model, recordedName string) bool {
+	return slices.Contains(names, model) || recordedName != "" && slices.Contains(names, recordedName)
+}
+
+// Apply returns r with the engine's model, weights and block size, unless the operator has chosen others.
+// Model and BlockSize are zero if neither says.
+func (d Description) Apply(r client.Registration, chosen Choices) client.Registration {
+	r.Model = cmp.Or(chosen.Model, d.Model)
+	r.ModelPath = cmp.Or(chosen.ModelPath, d.ModelPath)
+	r.BlockSize = cmp.Or(chosen.BlockSize, d.BlockSize)
+	r.UntrackedGroups = d.UntrackedGroups
+	if r.CountCopies || r.NoFullReports { // only a wrong one of these lets the index outgrow the cache
+		r.Capacity = cmp.Or(d.Capacity, r.Capacity)
+	}
+	if d.Model == "" || !catalog.HasMaintainer(r.Maintainers, catalog.OperatorMaintainer) {
+		return r
+	}
+	now := record{engineModel: d.Model}
+	if chosen.ModelPath != d.ModelPath {
+		now.modelPath = chosen.ModelPath
+	}
+	if chosen.BlockSize != d.BlockSize {
+		now.blockSize = chosen.BlockSize
+	}
+	_, others := readRecord(r.Maintainers)
+	r.Maintainers = others + "," + now.String()
+	return r
+}
+
+// Follow returns what a registration must be now. Its BlockSize is 0 if the engine has another model, and reports none.
+func (d Description) Follow(registered client.Registration) client.Registration {
+	chosen, sameModel := d.choicesIn(registered)
+	if !sameModel { // a chosen block size only fills a gap, because it was that of another model
+		registered.Capacity = 0
+		return d.Apply(registered, Choices{BlockSize: cmp.Or(d.BlockSize, chosen.BlockSize)})
+	}
+	d.ModelPath = cmp.Or(d.ModelPath, unlessChosen(registered.ModelPath, chosen.ModelPath))
+	d.BlockSize = cmp.Or(d.BlockSize, unlessChosen(registered.BlockSize, chosen.BlockSize))
+	return d.Apply(registered, chosen)
+}
+
+// unlessChosen returns a registered value if it came from the engine, and otherwise zero.
+func unlessChosen[T comparable](registered, chosen T) (reported T) {
+	if registered == chosen {
+		return reported
+	}
+	return registered
+}
+
+// choicesIn returns the operator's choices in a registration, and whether the engine still serves its model.
+func (d Description) choicesIn(r client.Registration) (chosen Choices, sameModel bool) {
+	then, _ := readRecord(r.Maintainers)
+	served := d.Model == "" || Serves(append([]string{d.Model}, d.OtherNames...), r.Model, then.engineModel)
+	switch {
+	case !catalog.HasMaintainer(r.Maintainers, catalog.OperatorMaintainer) || then.engineModel == r.Model: // no alias
+		return Choices{r.Model, then.modelPath, then.blockSize}, d.Model == "" || d.Model == r.Model
+	case then.engineModel != "":
+		return Choices{r.Model, then.modelPath, then.blockSize}, served
+	}
+	// Release 1.2 recorded nothing. Only the path can tell an alias then, and any other difference may be a choice.
+	otherWeights := r.ModelPath != "" && d.ModelPath != "" && r.ModelPath != d.ModelPath
+	if !served && otherWeights {
+		return Choices{}, false
+	}
+	chosen = Choices{Model: r.Model, BlockSize: r.BlockSize}
+	if otherWeights {
+		chosen.ModelPath = r.ModelPath
+	}
+	return chosen, true
+}
+
+// Registrations returns a copy of r for each source, with its rank and endpoints.
+func (d Description) Registrations(r client.Registration) (ranks []client.Registration) {
+	for _, s := range d.Sources {
+		r.Rank = s.Rank
+		r.Endpoint = s.Endpoint
+		r.Replay = s.Replay
+		r.Topic = s.Topic
+		ranks = append(ranks, r)
+	}
+	return ranks
+}

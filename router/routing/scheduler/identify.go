@@ -1,0 +1,105 @@
+package scheduler
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/routing/engineapi"
+	"github.com/kvcluster/kvcluster/router/routing/health"
+	"github.com/kvcluster/kvcluster/router/routing/upstream"
+)
+
+// An engine may return at its URL with another model, and SGLang answers a request for any model. Health says nothing
+// about that, and the index learns of it seconds later. So a request is sent only under a model list that was read
+// from the process that runs now. That holds for as long as the engine has
+//
+//   - had output or passed a probe without a gap of more than trustFor, in which no engine loads a model, and
+//   - neither broken off a response, nor refused or closed a connection.
+//
+// Otherwise the request waits for a new list. A busy engine is therefore never asked.
+
+// identity is what a scheduler knows about the process behind an engine's URL.
+type identity struct {
+	listedAt, doubtedAt atomicTime // when the read of the list began, and the last sign of a restart
+	until               atomicTime // of the signs of life since then
+
+	wasDown bool          // since the last list, so a restart is likely
+	reading chan struct{} // closed when the read under way ends; nil = none
+	err     error         // of the last read
+}
+
+// trustFor is the silence after which an engine may have changed.
+func (s *Scheduler) trustFor() time.Duration {
+	return s.cfg.ProbeInterval + s.cfg.ProbeInterval/ticksPerInterval
+}
+
+// noteAlive records output or a passed probe. It needs no lock.
+func (s *Scheduler) noteAlive(e *server, now time.Duration) {
+	e.lastAlive.set(now)
+	if id := &e.identity; now < id.until.get() {
+		id.until.set(now + s.trustFor())
+	}
+}
+
+// doubtIdentity records an event that a restart would cause. A frozen engine is more likely overloaded than gone.
+func (s *Scheduler) doubtIdentity(e *server, event health.Event) {
+	down := event == health.Unreachable || event == health.ProbeFailed && !e.Frozen.Load()
+	if down || event == health.Failed {
+		e.identity.doubtedAt.set(s.now())
+		e.identity.wasDown = e.identity.wasDown || down
+	}
+}
+
+// Identify waits until the model list of a booking's engine is that of its present process. Closure is
+// upstream.Transport.LastClosure. Identify returns false if an engine that was down is slow to list its models, or fails
+// to. Any other engine without a list keeps its last one, and the request then shows what is wrong with it.
+func (s *Scheduler) Identify(b *Booking, closure time.Time) bool {
+	e := b.Target.server
+	id := &e.identity
+	if s.now() < id.until.get() && id.listedAt.get() > max(id.doubtedAt.get(), closure.Sub(s.began)) {
+		return true
+	}
+	late := false
+	select {
+	case <-s.readIdentity(e):
+	case <-b.request.Canceled:
+		return false
+	case <-time.After(s.cfg.ProbeTimeout):
+		late = true
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return !id.wasDown || len(e.Models()) == 0 || !late && isGone(id.err)
+}
+
+// isGone reports whether no process serves the engine's URL, so that none can answer a request either.
+func isGone(err error) bool {
+	return errors.Is(err, engineapi.ErrNoResponse) && !errors.Is(err, context.DeadlineExceeded)
+}
+
+// readIdentity reads an engine's model list, unless that is under way. It takes the lock.
+func (s *Scheduler) readIdentity(e *server) (done <-chan struct{}) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	id := &e.identity
+	if id.reading != nil {
+		return id.reading
+	}
+	id.reading = make(chan struct{})
+	began := s.now()
+	go func() {
+		err := e.ListModels()
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		close(id.reading)
+		id.reading = nil
+		id.err = err
+		id.wasDown = id.wasDown && upstream.Unhealthy(err)
+		if !id.wasDown && !isGone(err) {
+			id.listedAt.set(began)
+			id.until.set(s.now() + s.trustFor())
+		}
+	}()
+	return id.reading
+}
