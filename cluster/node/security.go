@@ -5,20 +5,49 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"net/netip"
 	"slices"
 
 	"github.com/kvcluster/kvcluster/cluster/gossip"
+	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// security returns nil without a key. A nil *Keyring in the interface would not be nil.
+// security returns nil with --insecure and no key.
 func (c *ClusterConfig) security() transport.Security {
-	if c.Keys == nil {
+	switch {
+	case c.Keys != nil:
+		return c.Keys
+	case c.Insecure:
 		return nil
 	}
-	return c.Keys
+	return sameUser{}
 }
+
+// sameUser confines a cluster without a key, which is on loopback, to the nodes of root and of this process's user.
+// Any user of the machine could otherwise join it, and register an engine that gets prompts.
+type sameUser struct{}
+
+// Client implements transport.Security.
+func (sameUser) Client(conn net.Conn) (net.Conn, error) {
+	return keepUnless(auth.CheckListenerUser(tcpAddress(conn.RemoteAddr())), conn)
+}
+
+// Server implements transport.Security.
+func (sameUser) Server(conn net.Conn) (net.Conn, error) {
+	return keepUnless(auth.CheckPeerUser(tcpAddress(conn.LocalAddr()), tcpAddress(conn.RemoteAddr())), conn)
+}
+
+func keepUnless(refusal error, conn net.Conn) (net.Conn, error) {
+	if refusal != nil {
+		conn.Close()
+		return nil, fmt.Errorf("%w; run all nodes as one user, or give them a --key-file", refusal)
+	}
+	return conn, nil
+}
+
+func tcpAddress(a net.Addr) netip.AddrPort { return a.(*net.TCPAddr).AddrPort() }
 
 // newGossip returns a Gossip that follows the cluster's keys.
 func (c *ClusterConfig) newGossip(cfg gossip.Config) (*gossip.Gossip, error) {

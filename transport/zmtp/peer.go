@@ -107,6 +107,9 @@ func (p *peer) connect(security transport.Security) (lasted time.Duration, err e
 			return time.Since(began), err
 		}
 		defer conn.Close()
+		if conn == net.Conn(s) { // it was only checked, and stays unencrypted
+			s = nil
+		}
 	}
 	if err := p.handshake(conn); err != nil {
 		return time.Since(began), err
