@@ -3,6 +3,7 @@ package transport
 import (
 	"context"
 	"errors"
+	"net/netip"
 	"time"
 )
 
@@ -105,6 +106,9 @@ type SubscribeConfig struct {
 	Endpoint string // scheme://address to connect to, or to bind if Bind is set
 	Bind     bool   // push mode: this side binds, and any number of publishers connect
 	Topic    string // byte prefix that messages must have; empty = all messages
+	// OnPeer, if set, is called by a bound TCP socket before each OnConnect, OnMessage and OnDisconnect, with the
+	// address of the publisher concerned.
+	OnPeer func(netip.AddrPort)
 	// HighWater is the receive high-water mark in messages; 0 = 200,000. Package zmq
 	// applies it in bytes, at 1 KiB per message.
 	HighWater int

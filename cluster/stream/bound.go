@@ -1,60 +1,69 @@
 package stream
 
 import (
+	"net/netip"
 	"slices"
 
 	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// bound is a listening socket that engines push to. Several sources may share it, and the topic selects
-// among them. The transport does not report which connection a message arrived on.
+// bound is a listening socket that engines push to. Several sources may share it. The topic selects
+// among them, and senders.go says which peers count for each.
 type bound struct {
 	transport.NopHandler
 	loop     *loop
 	endpoint string           // key in loop.bound
 	sock     transport.Socket // open while sources is not empty
 	sources  []*source        // the socket is closed when the last one leaves
-	connCounts
+
+	peer  netip.AddrPort          // of the current message or connection event; zero = it has no address
+	peers map[netip.AddrPort]bool // the open connections that have an address
+	hosts map[netip.Addr]int      // the number of open connections, by host; never 0
 }
 
-// connCounts counts the connections and disconnections of a bound socket since it was opened.
+// connCounts counts the connections and disconnections of a source's possible publishers.
 type connCounts struct{ connects, disconnects uint64 }
 
-// connCounts returns the counts of the source's bound socket, or zero if it has none.
+// connCounts returns zero unless engines push to the source.
 func (s *source) connCounts() connCounts {
 	if s.bound == nil {
 		return connCounts{}
 	}
-	return s.bound.connCounts
+	return connCounts{connects: s.n.Connects, disconnects: s.n.Disconnects}
 }
 
 // replaced reports whether one pushing publisher has disconnected and one has connected since the given
-// counts. The socket cannot identify them, so the source's own publisher may have been replaced.
+// counts. Only a message shows whose connection it is, so the source's own publisher may have been replaced.
 func (s *source) replaced(since connCounts) bool {
-	return s.bound != nil && s.bound.connects > since.connects && s.bound.disconnects > since.disconnects
+	now := s.connCounts()
+	return now.connects > since.connects && now.disconnects > since.disconnects
 }
 
 // bind adds a source to the socket of its endpoint. The first source opens the socket.
-func (l *loop) bind(s *source) (*bound, error) {
+func (l *loop) bind(s *source) error {
 	b := l.bound[s.spec.Endpoint]
 	if b == nil {
-		b = &bound{loop: l, endpoint: s.spec.Endpoint}
+		b = &bound{loop: l, endpoint: s.spec.Endpoint, peers: map[netip.AddrPort]bool{}, hosts: map[netip.Addr]int{}}
 		sock, err := l.tl.Subscribe(transport.SubscribeConfig{
 			Endpoint:   s.spec.Endpoint,
 			Bind:       true,
+			OnPeer:     func(peer netip.AddrPort) { b.peer = peer },
 			HighWater:  l.cfg.HighWater,
 			MaxMessage: l.cfg.MaxMessage,
 		}, b)
 		if err != nil {
-			return nil, err
+			return err
 		}
 		b.sock = sock
 		l.bound[s.spec.Endpoint] = b
 	}
 	b.sources = append(b.sources, s)
-	s.connected = b.connects > b.disconnects
-	return b, nil
+	s.bound = b
+	if s.hasPublisher() {
+		s.noteConnect(true)
+	}
+	return nil
 }
 
 func (b *bound) leave(s *source) {
@@ -79,7 +88,7 @@ func (b *bound) OnMessage(frames [][]byte) {
 		return
 	}
 	to := b.sources[i]
-	if to.paused {
+	if to.paused || !to.admitHost() {
 		return
 	}
 	topic, batches, ok := to.split(frames)
@@ -91,16 +100,29 @@ func (b *bound) OnMessage(frames [][]byte) {
 }
 
 func (b *bound) OnConnect() {
-	b.connects++
+	host := b.peer.Addr()
+	b.hosts[host]++
+	if b.peer.IsValid() {
+		b.peers[b.peer] = true
+	}
 	for _, s := range b.sources {
-		s.noteConnect(true)
+		if s.mayBePublisher(host) {
+			s.noteConnect(true)
+		}
 	}
 }
 
 func (b *bound) OnDisconnect() {
-	b.disconnects++
+	host := b.peer.Addr()
+	b.hosts[host]--
+	if b.hosts[host] <= 0 {
+		delete(b.hosts, host)
+	}
+	delete(b.peers, b.peer)
 	for _, s := range b.sources {
-		s.noteDisconnect(b.connects > b.disconnects)
+		if s.mayBePublisher(host) {
+			s.noteDisconnect(s.hasPublisher())
+		}
 	}
 }
 
@@ -116,7 +138,7 @@ func (b *bound) OnConnectFailure(err error) {
 type topicLock struct {
 	topic       string
 	held        bool   // topic is set
-	disconnects uint64 // the socket's count at the latest admitted message
+	disconnects uint64 // the source's count at the latest admitted message
 }
 
 // admitTopic reports whether the source accepts a pushed message with this topic. A change of the pinned
@@ -128,7 +150,7 @@ func (s *source) admitTopic(topic []byte) bool {
 	k := &s.topicLock
 	switch {
 	case !k.held || k.topic == string(topic):
-	case s.bound.disconnects > k.disconnects:
+	case s.n.Disconnects > k.disconnects && s.mayBePublisher(s.bound.peer.Addr()):
 		for _, st := range s.streams {
 			st.do(st.Clear(st.facts(), ingest.CauseRestart, 0, "another publisher took over the endpoint"))
 		}
@@ -141,18 +163,19 @@ func (s *source) admitTopic(topic []byte) bool {
 		k.topic = string(topic)
 		k.held = true
 	}
-	k.disconnects = s.bound.disconnects
+	k.disconnects = s.n.Disconnects
 	return true
 }
 
 // pushed handles one batch from a pushing engine. Each rank has its own stream, and only the payload
 // names the rank, so the batch is decoded before its sequence is checked.
 func (s *source) pushed(in rawBatch) {
-	s.connected = true
 	b, err := s.decode(in, s.sole)
 	if err != nil {
 		if len(s.streams) == 1 {
-			s.streams[0].onLive(in, nil) // the only stream handles the decoding failure
+			if s.streams[0].admitSender() {
+				s.streams[0].onLive(in, nil) // the only stream handles the decoding failure
+			}
 			return
 		}
 		s.n.Undecodable++ // the rank is unknown; its stream will detect a gap
@@ -174,6 +197,9 @@ func (s *source) pushed(in rawBatch) {
 	default:
 		s.n.NoRank++
 		s.fail(tooManyRanks, rank, len(s.streams))
+		return
+	}
+	if !st.admitSender() {
 		return
 	}
 	if st.Phase == ingest.StreamIdle { // it is new, or was paused

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"net/netip"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -124,6 +125,10 @@ type Deps struct {
 	// OwnersUsage returns the recent memory of the other owners, and whether each has reported it.
 	OwnersUsage func() (_ []budget.Usage, known bool)
 
+	// Resolve returns the addresses from which an engine on a host can push; nil = resolveHost. Unlike the other
+	// functions, it runs off the loops.
+	Resolve func(ctx context.Context, host string) ([]netip.Addr, error)
+
 	NewDecoder func() Decoder // creates the decoder of one loop; nil = event.NewDecoder
 	Logger     *slog.Logger   // nil = discard
 }
@@ -143,6 +148,9 @@ func (d *Deps) applyDefaults() {
 		d.NewDecoder = func() Decoder {
 			return event.NewDecoder(event.DecoderConfig{KeepSparse: true, MergeRemovals: true})
 		}
+	}
+	if d.Resolve == nil {
+		d.Resolve = resolveHost
 	}
 	if d.Succession == nil {
 		d.Succession = noSuccession{}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
+	"net/netip"
 	"sync"
 	"testing/synctest"
 	"time"
@@ -132,6 +133,15 @@ func (s *scriptSub) do(fn func()) {
 	})
 }
 
+func (s *scriptSub) doFrom(peer netip.AddrPort, fn func()) {
+	s.do(func() {
+		if s.cfg.OnPeer != nil {
+			s.cfg.OnPeer(peer)
+		}
+		fn()
+	})
+}
+
 func (l *scriptLoop) Subscribe(cfg transport.SubscribeConfig, h transport.SubscribeHandler) (transport.Socket, error) {
 	n := l.net
 	n.mu.Lock()
@@ -218,8 +228,9 @@ type mockEngine struct {
 	net              *scriptNet
 	endpoint, replay string
 	topic            string
-	push             bool // connects to a bound endpoint
-	down             bool // disconnected
+	push             bool           // connects to a bound endpoint
+	down             bool           // disconnected
+	from             netip.AddrPort // of its connection, if it pushes
 	sub              *scriptSub
 
 	next   uint64   // sequence of the next batch
@@ -272,7 +283,7 @@ func (e *mockEngine) send(seq uint64, payload []byte) {
 
 func (e *mockEngine) sendRaw(frames ...[]byte) {
 	if s := e.subscription(); s != nil && !e.down {
-		s.do(func() { s.h.OnMessage(frames) })
+		s.doFrom(e.from, func() { s.h.OnMessage(frames) })
 	}
 	synctest.Wait() // until the loops have processed it
 }
@@ -289,14 +300,14 @@ func (e *mockEngine) subscription() *scriptSub {
 func (e *mockEngine) connect() {
 	e.down = false
 	if s := e.subscription(); s != nil {
-		s.do(s.h.OnConnect)
+		s.doFrom(e.from, s.h.OnConnect)
 	}
 	synctest.Wait()
 }
 
 func (e *mockEngine) disconnect() {
 	if s := e.subscription(); s != nil && !e.down {
-		s.do(s.h.OnDisconnect)
+		s.doFrom(e.from, s.h.OnDisconnect)
 	}
 	e.down = true
 	synctest.Wait()

@@ -52,6 +52,7 @@ type source struct {
 	openAt   time.Time     // time of the next attempt to open it
 	openWait time.Duration // backoff after the next failure
 
+	hosts      *engineHosts            // empty unless engines push; replaced when the names change
 	topicLock  topicLock               // only if engines push and no topic is registered
 	topicCheck topicCheck              // only if the source dials and has a topic
 	accounted  diagnose.SourceCounters // the part of n that is already in Manager.totals
@@ -74,6 +75,7 @@ func newSource(l *loop, e *entry, spec catalog.Source) *source {
 		kind:     l.kindOf(spec),
 		spec:     spec,
 		removed:  map[uint32]bool{},
+		hosts:    &engineHosts{},
 		opened:   l.tl.Now(),
 		openWait: l.cfg.RetryMin,
 		orphans:  translate.NewHeadroom(l.cfg.OrphanBytes, l.m.orphans),
@@ -87,7 +89,7 @@ func newSource(l *loop, e *entry, spec catalog.Source) *source {
 func (s *source) open() {
 	var err error
 	if s.bindsHere() {
-		s.bound, err = s.loop.bind(s)
+		err = s.loop.bind(s)
 	} else {
 		if len(s.streams) == 0 {
 			s.addStream(-1)
@@ -150,6 +152,9 @@ func (s *source) update(spec catalog.Source, foreign []uint32) {
 	s.spec = spec
 	s.foreign = foreign
 	s.mooncake = len(spec.Ranks) > 0 && spec.Ranks[0].IsPool()
+	if s.bindsHere() {
+		s.followHostNames()
+	}
 	have := map[uint32]bool{}
 	for _, r := range spec.Ranks {
 		have[r.Rank] = true

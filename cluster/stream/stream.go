@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"net/netip"
 	"slices"
 	"time"
 
@@ -27,6 +28,7 @@ type stream struct {
 
 	// The connection counts of a pushing source at the cursor's batch, at the latest live batch, and at a conflict.
 	cursorConns, arrivedConns, conflictConns connCounts
+	sender                                   netip.AddrPort // the connection of the latest pushed batch
 
 	// The size of the engine's replay buffer shows only after it has rolled over: a full replay then begins late.
 	// oldest is the first batch of such a replay while it runs, and depth the latest estimate; 0 = none.

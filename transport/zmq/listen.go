@@ -3,6 +3,7 @@ package zmq
 import (
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"time"
 
@@ -18,16 +19,17 @@ const acceptsPerTurn = 64
 type listener struct {
 	watched
 	receiver
-	loop  *loop
-	what  string // for errors and logs: "subscribe tcp://..."
-	role  role
-	conns map[*conn]struct{} // accepted connections that are open
+	loop   *loop
+	what   string // for errors and logs: "subscribe tcp://..."
+	role   role
+	conns  map[*conn]netip.AddrPort // accepted connections that are open, with their peers
+	onPeer func(netip.AddrPort)     // see transport.SubscribeConfig.OnPeer
 
 	retrying bool      // accept failed, and a timer will try again
 	warnAt   time.Time // earliest time of the next warning
 }
 
-func (l *loop) listen(what string, e endpoint, r role, recv receiver) (*listener, error) {
+func (l *loop) listen(what string, e endpoint, r role, recv receiver, onPeer func(netip.AddrPort)) (*listener, error) {
 	if err := e.checkUnused(); err != nil {
 		return nil, err
 	}
@@ -35,7 +37,10 @@ func (l *loop) listen(what string, e endpoint, r role, recv receiver) (*listener
 	if err != nil {
 		return nil, e.failed("bind", err)
 	}
-	s := &listener{receiver: recv, loop: l, what: what, role: r, conns: map[*conn]struct{}{}}
+	s := &listener{receiver: recv, loop: l, what: what, role: r, conns: map[*conn]netip.AddrPort{}, onPeer: onPeer}
+	if onPeer == nil {
+		s.onPeer = func(netip.AddrPort) {}
+	}
 	if err := l.watch(&s.watched, s, fd, unix.EPOLLIN); err != nil {
 		unix.Close(fd)
 		return nil, fmt.Errorf("%s: %w", what, err)
@@ -81,13 +86,11 @@ func (s *listener) signalled(uint32) { s.loop.enqueue(&s.watched) }
 // drain implements pollable.
 func (s *listener) drain(time.Time) (more bool) {
 	for range acceptsPerTurn {
-		fd, err := s.acceptWithinLimit()
+		fd, peer, err := s.acceptWithinLimit()
 		if err == nil {
 			var c *conn
 			if c, err = s.loop.newConn(fd, &s.role, s, false); err == nil {
-				c.send(s.role.handshake)
-				s.conns[c] = struct{}{}
-				s.loop.net.sockets.Add(1)
+				s.adopt(c, addrPort(peer))
 			}
 		}
 		switch err {
@@ -110,6 +113,38 @@ func (s *listener) drain(time.Time) (more bool) {
 	return true
 }
 
+func (s *listener) adopt(c *conn, peer netip.AddrPort) {
+	shared := c.subscription
+	c.subscription = &subscription{SubscribeHandler: fromPeer{shared.SubscribeHandler, s.onPeer, peer}, topic: shared.topic}
+	s.conns[c] = peer
+	s.loop.net.sockets.Add(1)
+	c.send(s.role.handshake)
+}
+
+// fromPeer names the peer of one connection before each of its messages.
+type fromPeer struct {
+	transport.SubscribeHandler
+	onPeer func(netip.AddrPort)
+	peer   netip.AddrPort
+}
+
+// OnMessage implements transport.SubscribeHandler.
+func (p fromPeer) OnMessage(frames [][]byte) {
+	p.onPeer(p.peer)
+	p.SubscribeHandler.OnMessage(frames)
+}
+
+// addrPort returns the zero value for an ipc peer.
+func addrPort(peer unix.Sockaddr) netip.AddrPort {
+	switch a := peer.(type) {
+	case *unix.SockaddrInet4:
+		return netip.AddrPortFrom(netip.AddrFrom4(a.Addr), uint16(a.Port))
+	case *unix.SockaddrInet6:
+		return netip.AddrPortFrom(netip.AddrFrom16(a.Addr).Unmap(), uint16(a.Port))
+	}
+	return netip.AddrPort{}
+}
+
 func (s *listener) warn(msg string, err error) {
 	if now := time.Now(); !now.Before(s.warnAt) {
 		s.warnAt = now.Add(warnEvery)
@@ -118,11 +153,15 @@ func (s *listener) warn(msg string, err error) {
 }
 
 // ready implements connHandler.
-func (s *listener) ready(c *conn) { s.connected(c) }
+func (s *listener) ready(c *conn) {
+	s.onPeer(s.conns[c])
+	s.connected(c)
+}
 
 // lost implements connHandler. A peer without a handshake, such as a port check, is not reported.
 func (s *listener) lost(c *conn, err error) {
-	if _, open := s.conns[c]; open {
+	peer, open := s.conns[c]
+	if open {
 		s.loop.net.sockets.Add(-1)
 	}
 	delete(s.conns, c)
@@ -133,6 +172,7 @@ func (s *listener) lost(c *conn, err error) {
 		s.warn("closed the connection of a publisher", err)
 	}
 	s.loop.count.disconnects.Add(1)
+	s.onPeer(peer)
 	s.OnDisconnect()
 }
 

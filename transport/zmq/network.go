@@ -186,13 +186,12 @@ func (n *Network) checkReplayReserve() error {
 }
 
 // acceptWithinLimit accepts a publisher. Beyond the limit, publishers wait in the kernel's queue.
-func (s *listener) acceptWithinLimit() (fd int, err error) {
+func (s *listener) acceptWithinLimit() (fd int, peer unix.Sockaddr, err error) {
 	if err := s.loop.net.checkReplayReserve(); err != nil {
 		if waiting, pollErr := unix.Poll([]unix.PollFd{{Fd: int32(s.fd), Events: unix.POLLIN}}, 0); pollErr == nil && waiting == 0 {
-			return -1, unix.EAGAIN
+			return -1, nil, unix.EAGAIN
 		}
-		return -1, err
+		return -1, nil, err
 	}
-	fd, _, err = unix.Accept4(s.fd, unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC)
-	return fd, err
+	return unix.Accept4(s.fd, unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC)
 }

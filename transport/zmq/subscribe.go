@@ -62,7 +62,7 @@ func (l *loop) Subscribe(cfg transport.SubscribeConfig, h transport.SubscribeHan
 	r.subscription = sub
 	var s transport.Socket
 	if cfg.Bind {
-		s, err = l.listen(what, e, r, sub)
+		s, err = l.listen(what, e, r, sub, cfg.OnPeer)
 	} else {
 		s, err = l.dial(what, e, r, sub)
 	}

@@ -17,6 +17,7 @@ type SourceCounters struct {
 	Duplicates      uint64 // batches already applied
 	NoRank          uint64 // batches that cannot be attributed to a rank
 	OtherTopic      uint64 // messages with another topic than the source's
+	OtherHost       uint64 // pushed messages from another host than the worker's
 	Conflicts       uint64 // messages dropped because two publishers share a name
 	Gaps            uint64 // forward jumps of the sequence
 	Overflow        uint64 // batches dropped from a full backlog, to be replayed
@@ -67,6 +68,7 @@ func (t *Totals) Collect(out metric.Sink, skewed uint64) {
 		"duplicate":    s.Duplicates,
 		"no_rank":      s.NoRank,
 		"other_topic":  s.OtherTopic,
+		"other_host":   s.OtherHost,
 		"conflict":     s.Conflicts,
 		"backlog_full": s.Overflow,
 		"no_slot":      r.DroppedWait,

@@ -107,6 +107,8 @@ func (r *Rank) whyNothingStored(f *Facts) string {
 		return "its messages are not KV event batches; check the endpoint's port"
 	case source.NoRank > 0:
 		return "its batches name no rank and several ranks share the endpoint; register one endpoint for each rank"
+	case source.OtherHost > 0:
+		return "its events arrive only from another host; name the engine's address in its serving URL or replay endpoint"
 	case source.OtherTopic > 0 && catalog.Binds(r.Source.Endpoint):
 		return fmt.Sprintf("messages arrive, but none with topic %q; register the topic that the engine sends", r.Source.Topic)
 	}
