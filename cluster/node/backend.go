@@ -50,6 +50,9 @@ func (b *backend) Unregister(ctx context.Context, u catalog.Unregistration) erro
 	return b.node.Unregister(ctx, u)
 }
 
+// CatchUp implements server.Cluster. A standalone node's view is always current.
+func (*backend) CatchUp(context.Context) error { return nil }
+
 func (b *backend) PauseStream(ctx context.Context, worker string, rank uint32) error {
 	return b.node.Ingest().Pause(ctx, worker, rank)
 }

@@ -80,6 +80,11 @@ func (b *clusterBackend) Unregister(ctx context.Context, u catalog.Unregistratio
 	return awaitCommit(ctx, b.m.Control().Quorum, func(ctx context.Context) error { return unavailable(b.backend.Unregister(ctx, u)) })
 }
 
+// CatchUp implements server.Cluster.
+func (b *clusterBackend) CatchUp(ctx context.Context) error {
+	return awaitCommit(ctx, b.m.Control().Quorum, func(ctx context.Context) error { return unavailable(b.node.CatchUp(ctx)) })
+}
+
 // unavailable wraps every error except the catalog's rejections in server.ErrUnavailable. Such errors come
 // from a Raft log that has no leader or no quorum.
 func unavailable(err error) error {

@@ -37,6 +37,8 @@ type Cluster interface {
 	Unregister(ctx context.Context, u catalog.Unregistration) error
 	// DrainWorker returns when View has the change. A refusal wraps catalog.ErrConflict.
 	DrainWorker(ctx context.Context, d catalog.Drain) error
+	// CatchUp returns once View has every change that any node has confirmed.
+	CatchUp(ctx context.Context) error
 
 	// Streams returns the state of every rank's stream, in the order of View.Workers
 	// and their ranks. The slice belongs to the caller.

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -43,6 +44,8 @@ type fakeCluster struct {
 	// live counts searchers that were not closed.
 	live int
 	err  error // returned by Register
+	// unapplied are committed registrations that the view lacks until CatchUp.
+	unapplied []catalog.Registration
 }
 
 var (
@@ -89,6 +92,14 @@ func (f *fakeCluster) Register(_ context.Context, r catalog.Registration) error 
 	}
 	f.index++
 	return f.catalog.Register(f.index, r)
+}
+
+func (f *fakeCluster) CatchUp(ctx context.Context) (err error) {
+	for _, r := range f.unapplied {
+		err = errors.Join(err, f.Register(ctx, r))
+	}
+	f.unapplied = nil
+	return err
 }
 
 func (f *fakeCluster) Unregister(_ context.Context, u catalog.Unregistration) error {
