@@ -115,7 +115,7 @@ func TestKeyRotationOfTheManual(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	steps := regexp.MustCompile("(?m)^\\d\\. .*`(.*/etc/kvcluster/cluster.key.*)`").FindAllStringSubmatch(string(manual), -1)
+	steps := regexp.MustCompile("(?m)^\\d\\. [^`\n]*`([^`]*/etc/kvcluster/cluster.key[^`]*)`").FindAllStringSubmatch(string(manual), -1)
 	oldKey, newKey := strings.Repeat("1", 32), strings.Repeat("2", 32)
 	want := [][]string{{oldKey, newKey}, {newKey, oldKey}, {newKey}}
 	if len(steps) != len(want) {
