@@ -66,6 +66,7 @@ func (l *loop) bind(s *source) error {
 	return nil
 }
 
+// leave removes a source from the socket. The last source closes the socket.
 func (b *bound) leave(s *source) {
 	b.sources = slices.DeleteFunc(b.sources, func(o *source) bool { return o == s })
 	if len(b.sources) == 0 {
@@ -202,7 +203,7 @@ func (s *source) pushed(in rawBatch) {
 	if !st.admitSender() {
 		return
 	}
-	if st.Phase == ingest.StreamIdle { // it is new, or was paused
+	if st.Phase == ingest.StreamIdle { // the stream is new, or was paused
 		st.onConnect()
 	}
 	st.onLive(in, b)

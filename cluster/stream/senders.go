@@ -35,7 +35,8 @@ type engineHosts struct {
 	retry     transport.Timer // after a failed lookup; may be nil
 }
 
-// hostNames includes the replay endpoints, because the ranks behind one URL can run on several hosts.
+// hostNames returns the hosts that a worker's registration names, or nil if it has no serving URL. Those of the replay
+// endpoints are included, because the ranks behind one URL can run on several hosts.
 func hostNames(ranks []catalog.Rank) (names []string) {
 	if !slices.ContainsFunc(ranks, func(r catalog.Rank) bool { return r.ServingURL != "" }) {
 		return nil
@@ -87,7 +88,8 @@ func (s *source) lookUpHosts() {
 	}()
 }
 
-// retryLookup is for a pod, which connects before it is ready and so before it has a name. Its first batch would be lost.
+// retryLookup repeats a failed lookup while the source has no publisher. A Kubernetes pod connects before it is ready,
+// and so before its name resolves. Without the retry, its first batch would be lost.
 func (s *source) retryLookup() {
 	h := s.hosts
 	if h.retry != nil {
@@ -110,6 +112,8 @@ func resolveAll(ctx context.Context, resolve func(context.Context, string) ([]ne
 	return all, complete
 }
 
+// setHostAddresses stores the result of a lookup. If a host that it permits for the first time is already connected,
+// that connection counts from now on.
 func (s *source) setHostAddresses(addresses []netip.Addr) {
 	before := s.hosts.addresses
 	slices.SortFunc(addresses, netip.Addr.Compare)

@@ -47,7 +47,7 @@ type source struct {
 	epoch   uint64              // assignment epoch; 0 while on standby
 	orphans *translate.Headroom // enforces Config.OrphanBytes
 
-	master   string        // the endpoint of the master that a pool has last followed; "" = the registered one
+	master   string        // for a pool, the event endpoint of the master to subscribe to; "" = the registered one
 	openErr  error         // why the socket could not be opened; nil = no failure
 	openAt   time.Time     // time of the next attempt to open it
 	openWait time.Duration // backoff after the next failure
@@ -58,11 +58,11 @@ type source struct {
 	accounted  diagnose.SourceCounters // the part of n that is already in Manager.totals
 	lastError  diagnose.Message        // see fail
 	lastNote   diagnose.Message        // the latest event that needs no action
-	outage     diagnose.Outage         // while it is not connected
-	failure    diagnose.Failure        // why it cannot connect, or cannot accept a publisher
+	outage     diagnose.Outage         // whether the engine is to blame for a missing connection
+	failure    diagnose.Failure        // why the socket cannot connect, or cannot accept a publisher
 	hand       handover                // the handover in progress, if any
 	opened     time.Time               // when the source was created
-	changed    time.Time               // the latest time at which it was found dirty or flowed
+	changed    time.Time               // the latest time at which dirty or flowed was found set
 	publishAt  time.Time               // earliest time at which a tick publishes the status
 	warnAt     time.Time               // earliest time of the next log line; see logWarning
 	suppressed int                     // log lines dropped since the latest one
@@ -268,6 +268,7 @@ func (s *source) slot(rank uint32) *slot {
 	return nil
 }
 
+// position returns the index that a rank has, or would have, in s.slots, and whether it is there.
 func (s *source) position(rank uint32) (int, bool) {
 	return slices.BinarySearchFunc(s.slots, rank, func(sl *slot, rank uint32) int { return cmp.Compare(sl.rank, rank) })
 }
@@ -297,6 +298,7 @@ func (s *source) fail(format string, args ...any) {
 	s.lastError = s.message(format, args...)
 }
 
+// message formats an error or a note with the current time, and marks the published status as outdated.
 func (s *source) message(format string, args ...any) diagnose.Message {
 	s.markDirty()
 	return diagnose.Message{Text: fmt.Sprintf(format, args...), At: s.loop.tl.Now()}
@@ -329,6 +331,7 @@ func (s *source) pause() {
 	}
 }
 
+// resume reopens a source that is paused or has failed. It also ends a conflict between two publishers.
 func (s *source) resume() {
 	s.paused = false
 	s.lastError = diagnose.Message{}

@@ -19,14 +19,16 @@ type stream struct {
 	ingest.Sequencer
 	src   *source        // constant
 	rank  int64          // the rank of a pushing engine; -1 = the stream carries all ranks of a dialing source
-	slots []*slot        // that it feeds; see source.setSlots
+	slots []*slot        // the slots that the stream feeds; see source.setSlots
 	seen  ingest.Digests // of the latest applied batches
 	held  backlog        // live batches that wait for a replay, an adoption or a handover
 	rep   *replay        // the open replay request; nil = none
 
 	flow flow // the lag of the current connection
 
-	// The connection counts of a pushing source at the cursor's batch, at the latest live batch, and at a conflict.
+	// A pushing engine that restarts must connect again, so a change in the source's connection counts warns that the
+	// publisher may have been replaced. These are the counts at the cursor's batch, at the latest live batch, and at a
+	// conflict.
 	cursorConns, arrivedConns, conflictConns connCounts
 	sender                                   netip.AddrPort // the connection of the latest pushed batch
 
@@ -59,6 +61,7 @@ func (s *source) addStream(rank int64) *stream {
 // used reports whether any slot of the stream may hold blocks.
 func (st *stream) used() bool { return st.hasSlot(func(sl *slot) bool { return sl.Used }) }
 
+// facts collects what the Sequencer needs to know about the source, the configuration and the buffered batches.
 func (st *stream) facts() ingest.StreamFacts {
 	s := st.src
 	cfg := s.loop.cfg
@@ -79,7 +82,9 @@ func (st *stream) facts() ingest.StreamFacts {
 	return f
 }
 
-// do carries out a step. The caller handles step.Fate.
+// do carries out a decision of the Sequencer. It ends the open replay, updates counters and conditions, and then clears
+// the slots or opens the next replay if the step says so. step.Fate says what becomes of the current batch, and is left
+// to the caller.
 func (st *stream) do(step ingest.Step) {
 	s := st.src
 	r := st.rep
@@ -134,6 +139,7 @@ func (st *stream) stop() {
 	st.checkAt = time.Time{}
 }
 
+// onConnect starts the stream on a new connection, or continues it after a lost one.
 func (st *stream) onConnect() {
 	if st.Broken {
 		st.reconnect()
@@ -143,8 +149,8 @@ func (st *stream) onConnect() {
 	st.settle()
 }
 
-// reconnect continues a Broken stream. A successor that lost its connection before the splice has no cursor yet,
-// but its adopted slots have a proof.
+// reconnect continues a stream whose connection was lost. A handover's successor may have lost it before the splice.
+// The stream then has no cursor yet, and resumes at the proof batch of its adopted slots.
 func (st *stream) reconnect() {
 	if st.CanReplay(st.facts()) && st.hasSlot(func(sl *slot) bool { return sl.Phase == ingest.SlotUnproved }) {
 		st.resumeAtProof()
@@ -152,7 +158,9 @@ func (st *stream) reconnect() {
 	st.do(st.OnReconnect(st.facts()))
 }
 
-// join starts the stream, or makes it wait if its handover or one of its slots requires that.
+// join starts a stream that is idle or waiting. On a handover's successor, it first tries to splice the buffered
+// batches to the released one. Otherwise a stream with adopted slots resumes at their proof batch. The stream waits,
+// and buffers its batches, while its handover or the adoption of a slot is incomplete.
 func (st *stream) join() {
 	h := &st.src.hand
 	outcome := transfer.SpliceProve
@@ -161,7 +169,7 @@ func (st *stream) join() {
 	}
 	proved := outcome == transfer.SpliceContinue
 	waits := h.phase.Buffers() || outcome == transfer.SpliceWait
-	needsProof := h.Position.Set && !proved // by a replay, so the endpoint is tried again
+	needsProof := h.Position.Set && !proved // only a replay can give the proof, so a silent endpoint is tried again
 	if h.phase.Successor() && h.Loss.Silent && !needsProof {
 		st.Endpoint = ingest.EndpointSilent
 	}
@@ -179,7 +187,9 @@ func (st *stream) join() {
 	}
 }
 
-// onLive handles a batch from the subscription. b is its content if already decoded.
+// onLive handles a batch from the subscription. If the stream is current and has nothing buffered, the batch goes
+// straight to handle. Otherwise it is buffered until a replay, an adoption or a handover has ended. b is the batch's
+// content if the caller has already decoded it, and otherwise nil.
 func (st *stream) onLive(in rawBatch, b *event.Batch) {
 	s := st.src
 	seq := in.Seq
@@ -219,7 +229,7 @@ func (st *stream) onLive(in rawBatch, b *event.Batch) {
 	}
 	if st.Phase.Replays() && s.dumps() {
 		st.acceptRun()
-		if st.rep.turn == waitsForTurn { // the response will cover them
+		if st.rep.turn == waitsForTurn { // the replay has not been requested yet, so its response will include these batches
 			st.held.clear()
 		}
 	}
@@ -268,7 +278,7 @@ func (st *stream) handle(in rawBatch, back bool, b *event.Batch) bool {
 		st.process(in, b, false)
 		return true
 	}
-	known, ok := st.seen.Get(seq) // a source that is one run needs no digest to show a repeat
+	known, ok := st.seen.Get(seq) // a source with dumps cannot restart, so its repeats need no digest
 	before := st.Cursor.Seq
 	step := st.OnBatch(st.facts(), ingest.LiveBatch{
 		Seq:       seq,
@@ -355,8 +365,9 @@ func (st *stream) advance(seq, digest uint64) {
 	st.verify(seq, digest)
 }
 
-// rebase carries out a step that breaks the stream's continuity. Its slots begin new incarnations. They are
-// only marked as degraded if the engine run is provably the same and the policy is KeepOnLoss.
+// rebase carries out a step after which the stream no longer continues its earlier batches, because the engine has
+// restarted or batches are lost. It records the cause for the status, and calls clear for each slot, which normally
+// begins a new incarnation. The stream then starts again.
 func (st *stream) rebase(step ingest.Step) {
 	s := st.src
 	cause := step.Cause

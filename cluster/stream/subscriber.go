@@ -55,7 +55,8 @@ func (c subscriber) OnDisconnect() {
 	}
 }
 
-// noteConnect and noteDisconnect count an event of the socket, and record whether a publisher is now connected.
+// noteConnect counts a new connection of the source's socket, and clears the record of its failures. connected says
+// whether the source now has a publisher.
 func (s *source) noteConnect(connected bool) {
 	s.markDirty()
 	s.n.Connects++
@@ -68,6 +69,8 @@ func (s *source) noteConnect(connected bool) {
 	s.lastConn = s.loop.tl.Now()
 }
 
+// noteDisconnect counts the end of a connection. connected says whether the source still has a publisher, as it may on
+// a listening socket. If this node is overloaded, the status does not blame the engine at first.
 func (s *source) noteDisconnect(connected bool) {
 	s.markDirty()
 	s.n.Disconnects++
@@ -103,7 +106,8 @@ func errorKind(err error) string {
 // OnOversize implements transport.ConnHandler.
 func (c subscriber) OnOversize(_ [][]byte, limit int64) { c.s.streams[0].noteOversize(limit) }
 
-// split returns the batches of a live message, in the loop's buffer, and counts it.
+// split counts a live message, and returns its batches. They are in a buffer of the loop, and are valid until its next
+// message. ok is false if the message is malformed.
 func (s *source) split(frames [][]byte) (topic []byte, batches []rawBatch, ok bool) {
 	s.markFlow()
 	s.lastMsg = s.loop.tl.Now()
@@ -121,7 +125,9 @@ func (s *source) split(frames [][]byte) (topic []byte, batches []rawBatch, ok bo
 	return topic, batches, true
 }
 
-// Prefetch implements transport.SubscribeHandler. Each stage loads the next level of the data that an in-order batch uses.
+// Prefetch implements transport.SubscribeHandler. With many sources, the state that a batch needs is rarely in the CPU
+// cache. The transport therefore calls Prefetch in stages before it delivers a message, and each stage follows one more
+// level of pointers: the source, its stream and slot, and then the writer's and the translator's data.
 func (c subscriber) Prefetch(stage int) {
 	s := c.s
 	if stage == 0 {

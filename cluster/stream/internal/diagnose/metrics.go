@@ -43,8 +43,8 @@ type Totals struct {
 	Ranks   ingest.RankCounters
 }
 
-// AddGrowth adds now minus before to sum, field by field. Both types consist of uint64 alone
-// (TestCountersAreWords), so a new counter cannot be left out.
+// AddGrowth adds now minus before to sum, field by field. Both types of counters consist only of uint64 values
+// (TestCountersAreWords), so AddGrowth treats them as arrays, and cannot omit a new counter.
 func AddGrowth[T SourceCounters | ingest.RankCounters](sum, before, now *T) {
 	words := func(c *T) []uint64 { return unsafe.Slice((*uint64)(unsafe.Pointer(c)), unsafe.Sizeof(*c)/8) }
 	to := words(sum)

@@ -10,8 +10,8 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// addWarnings adds the problems and notes that other fields of the status do not show. The component that presents the
-// status derives the warnings about idleness, block sizes, refusal and degradation itself.
+// addWarnings adds the warnings and notes that no other field of the status implies. It omits those about idleness,
+// block sizes, refusal and degradation, which the presenter of the status derives from such fields.
 func (r *Rank) addWarnings(d *Diagnosis, f *Facts, now time.Time) {
 	warn := func(text string) {
 		if text != "" {
