@@ -57,6 +57,25 @@ func TestUnmeasuredPartitionsOverfillNoNode(t *testing.T) {
 	})
 }
 
+// leaverSeemsDead returns a schedule in which a node leaves with last replicas, which do not fit into the small leader.
+// The leader is then cut off for less than the grace period, and takes that node for dead.
+func leaverSeemsDead(seed uint64, _ int) (Config, []Step) {
+	cfg := Config{Seed: seed, Nodes: 2, Engines: 2, Partitions: 8, Replicas: 2, Steady: true, Budgets: []int{148, 150, 38}}
+	return cfg, []Step{
+		{"join", 0, 0, 252 * time.Millisecond, 0x6f63a4},
+		{"leave", 601, 680, 789 * time.Millisecond, 0xd3c1226e9d9aac3b},
+		{"leave", 874, 409, 5832 * time.Millisecond, 0xbcd4029e7b193e91},
+		{"pause", 503, 47, 41 * time.Millisecond, 0x8f6300a8c8e53ee3},
+		{"stop", 710, 259, 5747 * time.Millisecond, 0xe209e08f8403fe58},
+	}
+}
+
+func TestOwnerThatSeemsDeadShrinksNoPartition(t *testing.T) {
+	t.Parallel()
+	cfg, steps := leaverSeemsDead(1, 0)
+	mustPass(t, cfg, steps)
+}
+
 // outOfSyncOwnerReportsAlone returns a schedule in which an owner that lacks a worker returns while the other owner stops.
 func outOfSyncOwnerReportsAlone(seed uint64, _ int) (Config, []Step) {
 	cfg, steps := smallNodes(138, 0)

@@ -316,6 +316,35 @@ func TestRepairWaitsForTheSizeOfItsPartition(t *testing.T) {
 	}
 }
 
+// An owner that seems dead may only be cut off from the leader. When it resumes, a new replica gets all of its blocks.
+func TestPartitionKeepsItsSizeWhileAnOwnerMayResume(t *testing.T) {
+	for name, loseOtherOwner := range map[string]func(*memoryWorld){
+		"its last owner leaves":   func(w *memoryWorld) { w.must(state.Command{Leave: new("n0")}) },
+		"its other owner is gone": func(*memoryWorld) {},
+	} {
+		w := newMemoryWorld(t, 2, fleets["no hot prompt"], 0.7)
+		w.budgets["n2"] /= 4
+		w.join("n2")
+		w.rest()
+		loseOtherOwner(w)
+		before := w.input().Headroom
+		w.health["n0"] = Dead
+		w.health["n1"] = Gone
+		in := w.input()
+		in.Headroom = NewHeadroom(in.View, w.held, 0, map[string]Memory{"n2": w.memory("n2")}, before)
+		for _, c := range Next(in) {
+			if c.Begin != nil {
+				w.apply(c) // fails if the move overfills its target
+			}
+		}
+		w.health["n0"] = Gone
+		in.View = w.s.View()
+		if !slices.ContainsFunc(Next(in), func(c state.Command) bool { return c.Begin != nil }) {
+			t.Errorf("%s: partitions whose owners are all gone get no new ones", name)
+		}
+	}
+}
+
 // A new leader has only the report of an owner that may lack workers.
 func TestMoveWaitsForAnOwnerThatIsInSync(t *testing.T) {
 	type leader struct {

@@ -3,6 +3,7 @@ package plan
 import (
 	"slices"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard"
 )
@@ -50,9 +51,11 @@ func (p *planner) owners() shard.Placement {
 	return now
 }
 
-// size returns what a new replica of a unit would hold. That is nothing if no owner serves it.
+// size returns what a new replica of a unit would hold. That is nothing if all its ready owners are Gone. One that is
+// only dead counts, because it may be cut off from the leader, and resume during the move.
 func (p *planner) size(u unit) work {
-	if p.memory.headroom == nil || !p.served(u) {
+	mayResume := func(name string) bool { return p.View.Ready(u.partition, name) && !p.is(name, roster.Gone) }
+	if p.memory.headroom == nil || !slices.ContainsFunc(u.owners, mayResume) {
 		return work{}
 	}
 	return p.memory.replica(u.partition, u.stripes)
