@@ -167,6 +167,7 @@ func (r *reply) report() roster.Report {
 		Cause:         in.Cause,
 		Paused:        in.Behind,
 		Queued:        in.Queued,
+		Throttled:     in.Throttled,
 		Loading:       in.Loading,
 		Replayed:      in.Replayed,
 		Utilization:   in.Utilization,

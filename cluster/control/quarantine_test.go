@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -21,6 +22,7 @@ type pace struct {
 	utilization    float64
 	silent, queued bool
 	loading        bool
+	throttled      bool
 	failsTest      bool // of its bandwidth
 }
 
@@ -63,6 +65,7 @@ func (r *quarantineRounds) run(d time.Duration, paces map[string]pace) (changes 
 				Utilization: p.utilization,
 				Queued:      p.queued,
 				Loading:     p.loading,
+				Throttled:   p.throttled,
 				Replayed:    r.replayed[m.Name],
 				Sources:     []SourceIntake{{Bytes: r.totals[m.Name], Waiting: p.waiting}},
 			}
@@ -108,6 +111,8 @@ func TestWhoIsQuarantined(t *testing.T) {
 		"a hung disk at full input":                 {"abcd", map[string]pace{"c": {cause: "disk", input: 100}}, []string{"5:c:0"}},
 		"a node that a smaller share does not help": {"abcd", map[string]pace{"c": {cause: "cpu", input: 90}}, []string{"21:c:0"}},
 		"a stream that is too fast for any node":    {"abcd", map[string]pace{"c": {cause: "cpu", input: 200}}, nil},
+		"a throttled node that reads a light load":  {"abcd", map[string]pace{"c": {cause: "cpu", input: 100, throttled: true}}, []string{"5:c:0"}},
+		"the same with the busiest stream":          {"abcd", map[string]pace{"c": {cause: "cpu", input: 200, throttled: true}}, []string{"5:c:0"}},
 		"a network that is full of replays":         {"abcd", map[string]pace{"c": {cause: "network", input: 40, replayed: 160}}, nil},
 		"a slow network with replays":               {"abcd", map[string]pace{"c": {cause: "network", input: 20, replayed: 20}}, []string{"5:c:0"}},
 		"the others replay faster":                  {"abcd", map[string]pace{"a": replays, "b": replays, "c": {cause: "cpu", input: 30, replayed: 60}, "d": replays}, []string{"21:c:0"}},
@@ -124,6 +129,15 @@ func TestWhoIsQuarantined(t *testing.T) {
 		}
 		r := newQuarantineRounds(t, members...)
 		r.want(what, r.run(50*time.Second, c.paces), c.want...)
+	}
+}
+
+// The backlog shows that the node's own load may have made its timers late. That load would fill the next node too.
+func TestThrottledNodeWithABacklogIsJudgedByItsSpeed(t *testing.T) {
+	r := newQuarantineRounds(t, "a", "b", "c", "d")
+	full := pace{cause: "cpu", input: 200, throttled: true, waiting: true}
+	if got := r.run(50*time.Second, map[string]pace{"c": full}); slices.ContainsFunc(got, func(change string) bool { return strings.HasSuffix(change, ":0") }) {
+		t.Errorf("changes %q", got)
 	}
 }
 

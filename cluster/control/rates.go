@@ -22,9 +22,10 @@ type Intake struct {
 	// their limits.
 	Cause       string  `msgpack:"Cause,omitempty"`
 	Utilization float64 `msgpack:"Utilization,omitempty"`
-	Queued      bool    `msgpack:"Queued,omitempty"`   // see admission.Pressure
-	Loading     bool    `msgpack:"Loading,omitempty"`  // see stream.Manager.Loading
-	Replayed    uint64  `msgpack:"Replayed,omitempty"` // see stream.Manager.ReplayedBytes
+	Queued      bool    `msgpack:"Queued,omitempty"`    // see admission.Pressure
+	Throttled   bool    `msgpack:"Throttled,omitempty"` // see admission.Sample
+	Loading     bool    `msgpack:"Loading,omitempty"`   // see stream.Manager.Loading
+	Replayed    uint64  `msgpack:"Replayed,omitempty"`  // see stream.Manager.ReplayedBytes
 	// Unreachable has the sources whose engines it cannot connect to.
 	Unreachable []uint64 `msgpack:"Unreachable,omitempty"`
 }

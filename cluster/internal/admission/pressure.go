@@ -7,6 +7,8 @@ const (
 	levelFor = 500 * time.Millisecond
 	// causeFor is how long it holds for failure detection. It outlasts the retransmission timeouts of congestion.
 	causeFor = 10 * time.Second
+	// throttledFor outlasts a stop of the process, after which the leader's poll may be served before the next sample.
+	throttledFor = 2 * levelFor
 )
 
 // Cause is the resource that a node lacks.
@@ -26,6 +28,7 @@ type Sample struct {
 	Repaying    bool          // a notable share of the streams is catching up
 	Unread      bool          // input waits inside this process
 	CPUShort    bool          // timers keep firing late. It never raises the level.
+	Throttled   bool          // they are so late that reads at this node time out. It never raises the level.
 	Queued      bool          // a message or timer seemed to wait, if only briefly. It never raises the level.
 	LinkDelay   time.Duration // that most links have
 	DiskStalled bool
@@ -38,6 +41,7 @@ type Pressure struct {
 	// Cause is why the node was late within causeFor, or "". While it is set, a missed response proves no failure.
 	Cause                          Cause
 	Unread, DiskStalled, Sidelined bool // see Sample
+	Throttled                      bool // see Sample
 	Queued                         bool // within causeFor; see Sample
 }
 
@@ -45,7 +49,7 @@ type Pressure struct {
 type History struct {
 	levels                        [Starved + 1]time.Time
 	late, disk, queued, sidelined time.Time
-	cpuShort                      time.Time
+	cpuShort, throttled           time.Time
 	unreadSince, unreadAt         time.Time // the latest period of unread input
 	cause                         Cause
 }
@@ -61,6 +65,9 @@ func (h History) Step(now time.Time, s Sample) History {
 	}
 	if s.CPUShort {
 		h.cpuShort = now
+	}
+	if s.Throttled {
+		h.throttled = now
 	}
 	known := h.At(now).Cause
 	if s.Late || s.Repaying || level > Clear {
@@ -106,6 +113,7 @@ func (h *History) At(now time.Time) (p Pressure) {
 		p.Cause = h.cause
 	}
 	p.Unread = within(h.unreadAt, levelFor)
+	p.Throttled = within(h.throttled, throttledFor)
 	p.DiskStalled = within(h.disk, levelFor)
 	p.Queued = within(h.queued, causeFor)
 	p.Sidelined = within(h.sidelined, levelFor)

@@ -21,6 +21,12 @@ func (member *record) speed() float64 {
 
 func (member *record) waitsForDisk() bool { return member.workload.cause == string(admission.Disk) }
 
+// isThrottledWithoutBacklog reports whether a member's process keeps stopping, although it reads all of its events. Its
+// load is then not the cause, and its speed shows only how little its engines send.
+func (member *record) isThrottledWithoutBacklog() bool {
+	return member.workload.throttled && member.workload.waiting == 0
+}
+
 // deservesQuarantine reports whether the cluster would be better off without a Slow member.
 func (d *decision) deservesQuarantine(member *record) bool {
 	displaced, found := d.placeFor(member)
@@ -43,6 +49,8 @@ func (d *decision) deservesQuarantine(member *record) bool {
 func (d *decision) isSlower(member *record, peers peers, displaces bool) bool {
 	switch {
 	case member.inQuarantine() || member.departs():
+		return true
+	case member.isThrottledWithoutBacklog():
 		return true
 	case d.within(1, member.workload.relievedAt) && !member.waitsForDisk(): // it reads less because its streams have left
 		return false

@@ -33,6 +33,7 @@ type Report struct {
 	Cause       string // why it is behind
 	Paused      bool   // it has paused streams
 	Queued      bool   // see admission.Pressure
+	Throttled   bool   // see admission.Pressure
 	Waiting     int    // streams with a backlog
 	Utilization float64
 	Bytes       map[uint64]uint64 // the bytes of live events that it has read, by source

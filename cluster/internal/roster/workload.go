@@ -13,6 +13,7 @@ type workload struct {
 	// From its responses.
 	respondedAt time.Time // when it last responded
 	utilization float64
+	throttled   bool              // see Report.Throttled
 	loading     bool              // see Report.Loading
 	queuedAt    time.Time         // when it last reported queued work
 	bytes       map[uint64]uint64 // see Report.Bytes
@@ -142,6 +143,7 @@ func (w *workload) noteResponse(now time.Time, report *Report, weight float64, b
 	w.respondedAt = now
 	w.utilization = report.Utilization
 	w.waiting = report.Waiting
+	w.throttled = report.Throttled
 	w.loading = report.Loading
 	if report.Queued {
 		w.queuedAt = now

@@ -15,7 +15,7 @@ const idleAfter = 10 * time.Second
 // Intake describes this node's streams and load to the leader.
 func (m *Monitor) Intake() control.Intake {
 	own := m.own.Pressure()
-	in := control.Intake{Utilization: m.deps.Utilization(), Queued: own.Queued}
+	in := control.Intake{Utilization: m.deps.Utilization(), Queued: own.Queued, Throttled: own.Throttled}
 	streams := m.streams.Load()
 	if streams == nil {
 		return in

@@ -11,7 +11,6 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/local"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
-	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
@@ -32,7 +31,7 @@ type Deps struct {
 	Boot  uint64 // this process's boot ID
 	Peers *peers.Directory
 	Hub   *link.Hub
-	Raft  *raftlog.Log
+	Raft  interface{ DiskStalled() bool }
 	// Stalled names the lane or event loop that makes no progress, or returns "".
 	Stalled func() string
 	// Utilization returns how busy this node's NIC or CPU is, from 0 to 1.
@@ -48,7 +47,8 @@ type Monitor struct {
 	transitLag  atomic.Int64            // a time.Duration; see replicaLag
 	latestRoles atomic.Pointer[roles]
 	sent        atomic.Pointer[[]byte] // the latest notice, encoded; nil once it no longer holds
-	timers      lateTimers             // belongs to Run
+
+	timers, stoppedTimers lateTimers // belong to Run
 }
 
 // streams holds the components that exist only once this process is a member.

@@ -25,7 +25,8 @@ func (m *Monitor) sample(overdue time.Duration) {
 	s := admission.Sample{
 		Unread:      max(overdue, hub.OwnLag()) >= transport.LateAfter,
 		Queued:      max(overdue, hub.Lag()) >= transport.LateAfter/2 || hub.SinceSuspect() < renewEvery,
-		CPUShort:    m.timers.observe(overdue),
+		CPUShort:    m.timers.observe(overdue, timerLate),
+		Throttled:   m.stoppedTimers.observe(overdue, timerStopped),
 		DiskStalled: m.deps.Raft.DiskStalled(),
 		Sidelined:   self.Quarantine.Share() == 0 && !self.Quarantine.Isolated(),
 		LinkDelay:   linkDelay,
@@ -47,19 +48,24 @@ func (m *Monitor) feedsReplicas(x link.Transit, r *roles) bool {
 	return r.ingests[x.Peer]
 }
 
-// timerLate is a delay that a timer does not have in a process with spare CPU.
-const timerLate = 20 * time.Millisecond
+const (
+	// timerLate is a delay that a timer does not have in a process with spare CPU.
+	timerLate = 20 * time.Millisecond
+	// timerStopped is the default deadline of a read, and longer than a stop under a CPU quota's default period. A node
+	// whose stops last between this and transport.LateAfter fails queries, although no input ever counts as late.
+	timerStopped = 100 * time.Millisecond
+)
 
 // lateTimers has a bit for each of the latest eight timers, which is set if that timer was late.
 type lateTimers uint8
 
-// observe records a timer, and reports whether half of them were late. The network cannot cause that, and neither
-// can a single stall. overdue is negative if the timer has not fired.
-func (t *lateTimers) observe(overdue time.Duration) bool {
+// observe records a timer, and reports whether half of them were late by limit. The network cannot cause that, and
+// neither can a single stall. overdue is negative if the timer has not fired.
+func (t *lateTimers) observe(overdue, limit time.Duration) bool {
 	if overdue >= 0 {
 		*t <<= 1
 	}
-	if overdue >= timerLate {
+	if overdue >= limit {
 		*t |= 1
 	}
 	return bits.OnesCount8(uint8(*t)) >= 4

@@ -41,7 +41,7 @@ func (s *State) Behind() string {
 		return string(admission.Disk)
 	case p.Level > admission.Clear:
 		return string(p.Cause)
-	case p.Unread:
+	case p.Unread || p.Throttled:
 		return string(admission.CPU)
 	}
 	return ""
