@@ -2,9 +2,12 @@ package server
 
 import (
 	"bytes"
+	"fmt"
+	"io"
 	"net/http"
 	"runtime"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer/metric"
@@ -68,7 +71,32 @@ func (c *call) enterGate(timeout time.Duration) (err error) {
 	}
 	c.w.Header()[api.OverloadedHeader] = overloaded
 	c.w.Header()[envoyRateLimited] = overloaded
+	if c.router.gate.Ration().Applies { // the client's next attempt then waits in the connection queue
+		c.w.Header().Set("Connection", "close")
+	}
 	return errTooManyQueries
+}
+
+// unreadRefusal returns the whole HTTP response to a query that the connection queue refuses without reading it.
+func unreadRefusal() []byte {
+	body := fmt.Sprintf(`{"error":%[1]q,"reason":%[1]q}`, errTooManyQueries.text) // Mooncake's clients need the reason
+	response := http.Response{
+		StatusCode: errTooManyQueries.status,
+		ProtoMajor: 1,
+		ProtoMinor: 1,
+		Header: http.Header{
+			"Content-Type":       {"application/json"},
+			"Retry-After":        {"1"},
+			api.OverloadedHeader: overloaded,
+			envoyRateLimited:     overloaded,
+		},
+		Body:          io.NopCloser(strings.NewReader(body)),
+		ContentLength: int64(len(body)),
+		Close:         true,
+	}
+	var wire bytes.Buffer
+	_ = response.Write(&wire) // a buffer takes everything
+	return wire.Bytes()
 }
 
 // clientTimeout returns the api.TimeoutHeader, or 0 if that is absent or invalid.

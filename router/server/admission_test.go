@@ -1,8 +1,11 @@
 package server
 
 import (
+	"bufio"
+	"bytes"
 	"context"
 	"errors"
+	"io"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
@@ -84,5 +87,39 @@ func TestPanicInNewSearcherLosesNoSlot(t *testing.T) {
 	f.register("1", 0)
 	for range 3 {
 		f.mustPost("/query_by_hash", `{"block_hashes":[1],"model_name":"m"}`, 500)
+	}
+}
+
+// A client that kept its connection could fill the node with refusals.
+func TestRefusalClosesARationedConnection(t *testing.T) {
+	f := setup(t, oneSlot)
+	defer f.fillGate(t)()
+	const query = `{"model_name":"m"}`
+	if got := f.post("/query", query); got.status != 503 || got.header.Get("Connection") != "" {
+		t.Errorf("the first refusal: %+v", got)
+	}
+	for range 2000 {
+		f.router.gate.TurnedAway(false)
+	}
+	if got := f.post("/query", query); got.status != 503 || got.header.Get("Connection") != "close" {
+		t.Errorf("a refusal in a storm: %+v", got)
+	}
+}
+
+func TestUnreadRefusalIsTheUsualOne(t *testing.T) {
+	f := setup(t, oneSlot)
+	defer f.fillGate(t)()
+	want := f.post("/query", `{"model":"m"}`)
+	got, err := http.ReadResponse(bufio.NewReader(bytes.NewReader(unreadRefusal())), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if body, err := io.ReadAll(got.Body); err != nil || got.StatusCode != want.status || string(body) != want.body || !got.Close {
+		t.Errorf("got %+v with %s, %v; want %+v", got, body, err, want)
+	}
+	for _, name := range []string{"Content-Type", "Retry-After", api.OverloadedHeader, envoyRateLimited} {
+		if got.Header.Get(name) != want.header.Get(name) {
+			t.Errorf("%s is %q, want %q", name, got.Header.Get(name), want.header.Get(name))
+		}
 	}
 }

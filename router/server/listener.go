@@ -1,119 +1,39 @@
 package server
 
 import (
-	"bytes"
+	"cmp"
 	"crypto/tls"
-	"errors"
 	"log/slog"
+	"math"
 	"net"
 	"net/http"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sys/unix"
-
+	"github.com/kvcluster/kvcluster/router/server/internal/connqueue"
 	"github.com/kvcluster/kvcluster/router/server/internal/gate"
 	"github.com/kvcluster/kvcluster/transport/rawconn"
 )
 
-// queueConfig is the configuration of a queuedListener.
-type queueConfig struct {
-	PerTurn func() int          // the connections that Accept returns between two calls of GiveWay
-	GiveWay func()              // returns once the process's other work has had its turn
-	HasLeft func(net.Conn) bool // reports whether a connection's client no longer needs it
-}
-
-// maxArrivals is as long as the kernel's queue usually is. Accept empties the channel at each call.
-const maxArrivals = 4096
-
-// queuedListener orders the new connections of an HTTP server, so that a storm of them ends.
-//
-// Clients close a connection after a timeout, and open another. After one stall of a full node, all of them do.
-// If the server takes these connections as they come, their goroutines fill the scheduler, and each request is as late
-// as the one that it repeats. The server therefore gets a few at a time, the newest first. Those clients are served
-// in time and keep their connections, so the storm subsides.
-//
-// Each turn begins with the oldest client that is still there. A probe, which outwaits the storm's clients, is thus served.
-type queuedListener struct {
-	net.Listener
-	cfg      queueConfig
-	arrivals chan net.Conn // closed with the listener
-	failed   chan error
-
-	// These belong to the caller of Accept.
-	inTurn  int
-	waiting []net.Conn // the oldest first
-}
-
-// queueConnections takes all connections from l as they arrive. One goroutine must call Accept until l is closed, as http.Server does.
-func queueConnections(l net.Listener, cfg queueConfig) net.Listener {
-	in := &queuedListener{Listener: l, cfg: cfg, arrivals: make(chan net.Conn, maxArrivals), failed: make(chan error)}
-	go in.collect()
-	return in
-}
-
-// collect empties the kernel's queue, which is first in, first out.
-func (l *queuedListener) collect() {
-	defer close(l.arrivals)
-	for {
-		switch conn, err := l.Listener.Accept(); {
-		case err == nil:
-			l.arrivals <- conn
-		case errors.Is(err, net.ErrClosed):
-			return
-		default:
-			l.failed <- err // the server decides whether to go on
-		}
-	}
-}
-
-func (l *queuedListener) Accept() (net.Conn, error) {
-	perTurn := l.cfg.PerTurn()
-	if l.inTurn >= perTurn {
-		l.cfg.GiveWay()
-		l.inTurn = 0
-	}
-	for {
-		for len(l.waiting) == 0 || len(l.arrivals) > 0 {
-			select {
-			case conn, open := <-l.arrivals:
-				if !open {
-					return nil, net.ErrClosed
-				}
-				l.waiting = append(l.waiting, conn)
-			case err := <-l.failed:
-				return nil, err
-			}
-		}
-		conn := l.take()
-		if len(l.waiting) < perTurn || !l.cfg.HasLeft(conn) { // only a storm is worth the check
-			l.inTurn++
-			return conn, nil
-		}
-		conn.Close()
-	}
-}
-
-func (l *queuedListener) take() (conn net.Conn) {
-	if l.inTurn == 0 {
-		conn, l.waiting = l.waiting[0], l.waiting[1:]
-		return conn
-	}
-	last := len(l.waiting) - 1
-	conn, l.waiting = l.waiting[last], l.waiting[:last]
-	return conn
-}
-
 // connectionsPerTurn is per core. Their first requests take about as long as one turn of the gate.
 const connectionsPerTurn = 16
 
-func withConnectionQueue(l net.Listener) net.Listener {
-	return queueConnections(l, queueConfig{
+// queueConnections takes over the API's port, and applies Config.MaxConnections.
+func (s *Server) queueConnections(port net.Listener) (net.Listener, error) {
+	var limited *limitedListener
+	queue, err := connqueue.New(port.(*net.TCPListener), connqueue.Config{
 		PerTurn: func() int { return connectionsPerTurn * threads() },
+		Free:    func() int { return limited.free() },
 		GiveWay: gate.AwaitPoll,
-		HasLeft: clientHasLeft,
+		Gate:    s.gate.Load,
+		Refusal: unreadRefusal(),
 	})
+	if err != nil {
+		return nil, err
+	}
+	limited = limitConnections(queue, cmp.Or(s.cfg.MaxConnections, math.MaxInt), s.log)
+	return limited, nil
 }
 
 const (
@@ -139,7 +59,7 @@ type limitedListener struct {
 }
 
 // limitConnections limits a TCP listener. The server's ConnState must be trackIdleness.
-func limitConnections(l net.Listener, limit int, log *slog.Logger) net.Listener {
+func limitConnections(l net.Listener, limit int, log *slog.Logger) *limitedListener {
 	return &limitedListener{Listener: l, limit: limit, log: log, began: time.Now(), open: map[*limitedConn]struct{}{}}
 }
 
@@ -218,28 +138,9 @@ func (l *limitedListener) add(c *limitedConn) (added bool, idlest *limitedConn) 
 	return false, idlest
 }
 
-var (
-	queryStart     = []byte("POST /query")
-	handshakeStart = []byte{0x16} // of TLS
-)
-
-// clientHasLeft reports whether the client has closed an unread TCP connection, and can expect nothing of it. One that has
-// closed only its sending side looks the same, and net/http serves all its requests except queries, which it cancels.
-func clientHasLeft(c net.Conn) (left bool) {
-	if limited, ok := c.(*limitedConn); ok {
-		c = limited.TCPConn
-	}
-	socket, err := c.(*net.TCPConn).SyscallConn()
-	if err != nil {
-		return true
-	}
-	err = socket.Control(func(fd uintptr) {
-		if events, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}, 0); events <= 0 {
-			return
-		}
-		head := make([]byte, len(queryStart))
-		n, _, _ := unix.Recvfrom(int(fd), head, unix.MSG_PEEK|unix.MSG_DONTWAIT)
-		left = n <= 0 || bytes.Equal(head, queryStart) || bytes.HasPrefix(head, handshakeStart)
-	})
-	return left || err != nil // we have closed it
+// free returns how many further connections the limit allows.
+func (l *limitedListener) free() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.limit - len(l.open)
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/internal/accesslog"
+	"github.com/kvcluster/kvcluster/router/server/internal/gate"
 )
 
 // ErrAddressInUse is wrapped by the error of Run and Listen when another process listens on the port.
@@ -27,12 +28,13 @@ var ErrAddressInUse = errors.New("port in use")
 type Server struct {
 	cfg            Config
 	log            *slog.Logger
-	main           net.Addr       // the API's listen address
-	servers        []*http.Server // the API and, if configured, pprof
-	serving        sync.WaitGroup // one goroutine per server
-	ended          chan error     // receives each server's Serve error
-	handler        atomic.Value   // http.HandlerFunc: the starting handler, then the Router's
-	cancelRequests func()         // cancels the contexts of all running requests
+	main           net.Addr                  // the API's listen address
+	servers        []*http.Server            // the API and, if configured, pprof
+	serving        sync.WaitGroup            // one goroutine per server
+	ended          chan error                // receives each server's Serve error
+	handler        atomic.Value              // http.HandlerFunc: the starting handler, then the Router's
+	gate           atomic.Pointer[gate.Gate] // an unused one, then the Router's
+	cancelRequests func()                    // cancels the contexts of all running requests
 	closing        sync.Once
 }
 
@@ -55,11 +57,12 @@ func Listen(ctx context.Context, cfg Config, starting func() Starting, logger *s
 	g.warnIfExposed(main.Addr())
 	s.handler.Store(g.protectStarting(starting))
 	s.servers = []*http.Server{s.server(requests, http.HandlerFunc(s.serve))}
-	if cfg.MaxConnections > 0 {
-		main = limitConnections(main, cfg.MaxConnections, logger)
-		s.servers[0].ConnState = trackIdleness
+	s.servers[0].ConnState = trackIdleness
+	s.gate.Store(newGate(cfg))
+	main, err = s.queueConnections(main)
+	if err != nil {
+		return nil, err
 	}
-	main = withConnectionQueue(main)
 	if cfg.Access.TLS != nil {
 		main = tls.NewListener(main, cfg.Access.TLS)
 	}
@@ -135,6 +138,7 @@ func (r *Router) Serve(ctx context.Context, s *Server) error {
 	r.running.Go(func() { r.recoverFromPeers(serving) })
 	r.running.Go(func() { r.misses.Run(serving) })
 	r.running.Go(func() { r.activity.Run(serving, r.activityTotals) })
+	s.gate.Store(r.gate)
 	s.handler.Store(asCluster(r.cfg.ClusterID, r.serve))
 	r.log.Info("serving HTTP", "address", s.main.String(), "tls", s.cfg.Access.TLS != nil)
 	if r.cfg.OnListen != nil {

@@ -5,6 +5,7 @@
 // The gate therefore gives the queries one turn at a time. After each it stays closed until the process has polled the
 // network, which the runtime does when it has nothing else to run, or after about 10 ms (poll.go). An idle node
 // loses microseconds. On a full one, all other work runs between two turns, and the excess queries wait here (queue.go).
+// If refusing them takes more time than serving the others, they wait before their connections are opened (ration.go).
 package gate
 
 import (
@@ -59,6 +60,7 @@ type Gate struct {
 	queues        queues // all empty while takesNew holds
 	returning     *queue // the one of Ticket.Return
 	lastWasNew    bool   // the latest waiter to get a slot was not returning
+	waste         waste
 	totals        Totals
 }
 
@@ -85,13 +87,18 @@ func (g *Gate) enter(ctx context.Context, timeout time.Duration, size int, total
 	g.slots = cmp.Or(g.cfg.Slots, SlotsPerCore*g.cores)
 	g.admitWaiters() // there may be more slots now
 	q := g.queues.of(min(timeout, 4*g.cfg.MaxWait), size)
-	if ctx.Err() != nil {
+	var err error
+	switch {
+	case ctx.Err() != nil:
 		totals.Abandoned++
-		return Ticket{}, ErrCanceled
-	}
-	if g.takesNew() {
+		err = ErrCanceled
+	case g.takesNew():
 		g.takeSlot(q)
-	} else if err := g.await(ctx, q, timeout, totals); err != nil {
+	default:
+		err = g.await(ctx, q, timeout, totals)
+	}
+	if err != nil {
+		g.waste.add(time.Now())
 		return Ticket{}, err
 	}
 	totals.Admitted++
@@ -105,7 +112,8 @@ func (g *Gate) await(ctx context.Context, q *queue, timeout time.Duration, total
 	if timeout == 0 && time.Now().Before(g.queues.impatientUntil) {
 		assumed = RouterTimeout
 	}
-	if !q.accepts(assumed, g.cfg.MaxWait, g.slots) {
+	// While connections are rationed, a query waits instead. Its client would send the next one as soon as it is refused.
+	if !q.accepts(assumed, g.cfg.MaxWait, g.slots) && !g.waste.rations(time.Now()) {
 		totals.Refused++
 		return ErrBusy
 	}
@@ -147,6 +155,7 @@ func (g *Gate) freeSlot(q *queue, held time.Duration) {
 	g.running--
 	g.spend(max(0, held-q.advance()))
 	learn(&q.cost, held)
+	g.waste.repay(held)
 	g.admitWaiters()
 }
 
