@@ -2,6 +2,7 @@ package check
 
 import (
 	"cmp"
+	"slices"
 	"sort"
 	"time"
 )
@@ -21,7 +22,7 @@ const (
 	// RefillLimit replaces it after blocks were dropped, because healing then pauses for a minute.
 	RefillLimit = 2 * time.Minute
 	// slowLimit bounds the time for which a slow node affects the others. handoverLimit is added if it ingests a stream
-	// without replay.
+	// without replay, but its quarantine may take no longer.
 	slowLimit, handoverLimit = 30 * time.Second, 70 * time.Second
 	// Calm is how long a cluster must be whole and exact to count as recovered.
 	Calm = 2 * time.Second
@@ -70,9 +71,17 @@ func oldest(h *History, r *Response, f *Fault) time.Duration {
 	return from
 }
 
-// SlowLimit returns for how long a node may affect the others after it began to be slow, by the listings so far. It may
-// get a spare worker meanwhile, and may be too slow to report its streams. Any other node reports one within Calm.
+// SlowLimit returns for how long a node may affect the others after it began to be slow, by the history so far. It may
+// get a worker meanwhile, and may be too slow to report its streams. Any other node reports one within Calm.
 func (h *History) SlowLimit(slow string, began time.Duration) time.Duration {
+	setAside := func(s Status) bool {
+		inTime := began <= s.At && s.At <= began+slowLimit+Calm
+		absent := slices.Contains(s.Problems, "node_stuck") || slices.Contains(s.Problems, "node_dead") // either hides a quarantine
+		return inTime && s.Node != slow && (s.Quarantine() || absent)
+	}
+	if !slices.ContainsFunc(h.Statuses, setAside) {
+		return slowLimit
+	}
 	since := map[string]time.Duration{} // by worker
 	for _, l := range h.Listings {
 		if l.Node == slow { // it may lack the reports of healthy nodes

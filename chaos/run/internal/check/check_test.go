@@ -363,12 +363,24 @@ func TestSlowLimitFollowsTheStreamsWithoutReplay(t *testing.T) {
 		"new on another node":     {[]string{"", "", "n2"}, 30 * sec},
 		"new, and never reported": {[]string{"n2", "", ""}, 100 * sec},
 	} {
-		var h History
+		h := History{Statuses: []Status{{At: 9 * sec, Node: "n2", Problems: []string{"node_quarantined"}}}}
 		for i, node := range c.nodes {
 			h.Listings = append(h.Listings, Listing{Done: time.Duration(2*i) * sec, WithoutReplay: map[string]string{"w": node}})
 		}
 		if got := h.SlowLimit("n1", sec); got != c.want {
 			t.Errorf("%s: %v, want %v", name, got, c.want)
+		}
+	}
+}
+
+func TestStreamsWithoutReplayExcuseNoLateQuarantine(t *testing.T) {
+	for quarantined, want := range map[time.Duration]time.Duration{0: 30 * sec, 30 * sec: 100 * sec, 38 * sec: 30 * sec} {
+		h := History{
+			Listings: []Listing{{Done: 2 * sec, Node: "n2", WithoutReplay: map[string]string{"w": "n1"}}},
+			Statuses: []Status{{At: quarantined, Node: "n2", Problems: []string{"node_quarantined"}}},
+		}
+		if got := h.SlowLimit("n1", sec); got != want {
+			t.Errorf("quarantined at %v: %v, want %v", quarantined, got, want)
 		}
 	}
 }

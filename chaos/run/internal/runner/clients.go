@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -137,33 +138,62 @@ func (t *traffic) anyNode(stream uint64, fn func(*target)) func() {
 	}
 }
 
-// churn returns a function that registers a new spare worker or unregisters the oldest. A call
-// with an unknown outcome is repeated. All spares use one idle engine.
-func (t *traffic) churn(ctx context.Context) func(*target) {
-	oldest, next := 1000, 1000
-	return func(n *target) {
-		c := check.Registration{Sent: t.Now(), Remove: next-oldest > spares, Outcome: check.Unknown}
-		var err error
-		id := &next
-		if c.Remove {
-			id = &oldest
-		}
-		if c.Worker = strconv.Itoa(*id); c.Remove {
-			err = n.client.Unregister(ctx, api.ID(c.Worker), spareModel)
-		} else {
-			spare := registration(c.Worker, spareModel, t.spare)
-			spare.Replay = "" // so that rebalancing moves only streams whose scores are checked
-			_, err = n.client.Register(ctx, spare)
-		}
-		c.Done = t.Now()
-		if err == nil {
-			c.Outcome = check.Acknowledged
-		} else if c.Remove && errors.Is(err, client.ErrNotFound) {
-			c.Outcome = check.NotFound
-		}
-		if c.Outcome != check.Unknown {
-			*id++
-		}
-		t.record(func() { t.h.Registrations = append(t.h.Registrations, c) })
+// firstSpare is the ID of the first spare worker.
+const firstSpare = 1000
+
+// spareWorkers is the state of the registrations that come and go. Its mutex is held during each call.
+type spareWorkers struct {
+	sync.Mutex
+	added, removed int
+	// withReplay is normally unset, so that rebalancing moves only streams whose scores are checked.
+	withReplay bool
+}
+
+// churn registers a new spare worker or unregisters the oldest. A call with an unknown outcome is repeated by the
+// next one. All spares use one idle engine.
+func (t *traffic) churn(ctx context.Context, n *target) {
+	s := &t.spares
+	s.Lock()
+	defer s.Unlock()
+	c := check.Registration{Sent: t.Now(), Remove: s.added-s.removed > spares, Outcome: check.Unknown}
+	count := &s.added
+	if c.Remove {
+		count = &s.removed
 	}
+	c.Worker = strconv.Itoa(firstSpare + *count)
+	var err error
+	if c.Remove {
+		err = n.client.Unregister(ctx, api.ID(c.Worker), spareModel)
+	} else {
+		spare := registration(c.Worker, spareModel, t.spare)
+		if !s.withReplay {
+			spare.Replay = ""
+		}
+		_, err = n.client.Register(ctx, spare)
+	}
+	c.Done = t.Now()
+	if err == nil {
+		c.Outcome = check.Acknowledged
+	} else if c.Remove && errors.Is(err, client.ErrNotFound) {
+		c.Outcome = check.NotFound
+	}
+	if c.Outcome != check.Unknown {
+		*count++
+	}
+	t.record(func() { t.h.Registrations = append(t.h.Registrations, c) })
+}
+
+// GiveSparesReplay replaces the spare workers by ones with a replay endpoint. Later ones have one too, until end is called.
+func (t *traffic) GiveSparesReplay(ctx context.Context) (end func()) {
+	set := func(withReplay bool) {
+		t.spares.Lock()
+		defer t.spares.Unlock()
+		t.spares.withReplay = withReplay
+	}
+	set(true)
+	n := t.running()[0]
+	for range 2 * (spares + 1) {
+		t.churn(ctx, n)
+	}
+	return func() { set(false) }
 }

@@ -30,7 +30,10 @@ func (t *trial) shortage(read func() (float64, error)) (float64, error) {
 }
 
 // whileImpaired injects a fault that stays until the other nodes have recovered, which must take no longer than documented.
+// Nearly every node has a spare worker, which would extend that time if it could not fail over.
 func (t *trial) whileImpaired(n *node, inject func() error) error {
+	end := t.traffic.GiveSparesReplay(t.ctx)
+	defer end()
 	began := t.traffic.Now()
 	if err := inject(); err != nil {
 		return err

@@ -53,6 +53,7 @@ type traffic struct {
 	network *zmq.Network
 	prompts []prompt
 	spare   *mockengine.Server
+	spares  spareWorkers
 	// settling suspends registrations, because a new rank is briefly out of sync.
 	settling atomic.Bool
 
@@ -116,9 +117,8 @@ func (t *traffic) start(nodes []trafficNode) error {
 			return err
 		}
 	}
-	churn := t.churn(t.ctx)
 	for range spares {
-		churn(running[0])
+		t.churn(t.ctx, running[0])
 	}
 	t.tasks.Go(func() { t.serveRequests(t.ctx) })
 	// A replay from the first batch would hide a loss. That batch is dropped once all streams are live.
@@ -128,7 +128,7 @@ func (t *traffic) start(nodes []trafficNode) error {
 	t.OutrunReplay(ctx)
 	t.repeat(t.ctx, registerEvery, t.anyNode(1, func(n *target) {
 		if !t.settling.Load() {
-			churn(n)
+			t.churn(t.ctx, n)
 		}
 	}))
 	// Nodes fail during faults. A failed listing is simply not recorded.
