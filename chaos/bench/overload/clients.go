@@ -27,11 +27,25 @@ import (
 
 var routersClient = (*driver.Traffic).RoutersClient
 
+// attempts is how often a client that retries sends a query.
+const attempts = 3
+
+// withRetries repeats a failed query at once, whatever the error.
+func withRetries(ask driver.Client) driver.Client {
+	return func(ctx context.Context, tokens []uint32, worker api.ID) (reply driver.Reply, err error) {
+		for range attempts {
+			if reply, err = ask(ctx, tokens, worker); err == nil {
+				break
+			}
+		}
+		return reply, err
+	}
+}
+
 // retryingClient behaves like a router of release 0.9 that was given one address. It states no timeout, and sends
 // a query that fails to two more nodes.
 func retryingClient(t *driver.Traffic) driver.Client {
-	const attempts = 3
-	nodes := newPlainHTTP(t.Nodes())
+	nodes := newPlainHTTP(t.Nodes(), keepAlive)
 	var known atomic.Pointer[api.RankTable]
 	known.Store(new(api.RankTable))
 	fields := driver.Packed[uint64](map[string]any{"model_name": t.Shape.Model, "prefixes": true}, nil)
@@ -58,8 +72,10 @@ func retryingClient(t *driver.Traffic) driver.Client {
 }
 
 // jsonClient sends and receives JSON, and knows nothing else about kvcluster.
-func jsonClient(t *driver.Traffic) driver.Client {
-	nodes := newPlainHTTP(t.Nodes())
+func jsonClient(t *driver.Traffic) driver.Client { return jsonClientWith(t, keepAlive) }
+
+func jsonClientWith(t *driver.Traffic, reuse connectionReuse) driver.Client {
+	nodes := newPlainHTTP(t.Nodes(), reuse)
 	return func(_ context.Context, tokens []uint32, worker api.ID) (reply driver.Reply, err error) {
 		body := []byte(`{"model_name":"` + pacedfleet.Model + `","block_hashes":[`)
 		for _, hash := range t.Shape.Hashes(tokens) {
@@ -112,8 +128,17 @@ func frontendClient(t *driver.Traffic) driver.Client {
 // before the nodes are overloaded.
 type plainHTTP struct {
 	nodes []*plainNode
+	reuse connectionReuse
 	turn  atomic.Uint32
 }
+
+// connectionReuse says when a client opens a new connection.
+type connectionReuse uint8
+
+const (
+	keepAlive connectionReuse = iota // after a timeout, or if the node has closed the connection
+	reconnect                        // for every request
+)
 
 type plainNode struct {
 	address string
@@ -128,8 +153,9 @@ type plainConn struct {
 
 var buffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
 
-func newPlainHTTP(nodes []*driver.Node) *plainHTTP {
-	return &plainHTTP{nodes: bench.Map(nodes, func(n *driver.Node) *plainNode { return &plainNode{address: strings.TrimPrefix(n.URL, "http://")} })}
+func newPlainHTTP(nodes []*driver.Node, reuse connectionReuse) *plainHTTP {
+	newNode := func(n *driver.Node) *plainNode { return &plainNode{address: strings.TrimPrefix(n.URL, "http://")} }
+	return &plainHTTP{nodes: bench.Map(nodes, newNode), reuse: reuse}
 }
 
 // query posts a body with some header lines, and passes a successful response to use, which must not keep it.
@@ -149,7 +175,7 @@ func (p *plainHTTP) query(header string, body []byte, use func(http.Header, []by
 	if err == nil {
 		_, err = response.ReadFrom(res.Body)
 	}
-	if err != nil || res.Close {
+	if err != nil || res.Close || p.reuse == reconnect {
 		conn.Close()
 	} else {
 		n.put(conn)

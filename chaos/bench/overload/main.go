@@ -24,6 +24,7 @@
 //	balance             four unlimited nodes without replay; a tenth of the workers, on one node, send half of the events
 //	slow-nic, slow-cpu  four nodes at 40 % of their cards; one card drops to a fifth, or one node to 2 % of a core,
 //	                    until five minutes after the recovery
+//	slow-stops          the same at 0.4 % of that load, with one node that runs for 2 ms of every 200
 //	slow-next           one card is slow, and ten seconds after its repair another
 //	slow-flap           a card turns slow again while its node returns
 //	slow-two            two cards of five are slow at once
@@ -45,6 +46,9 @@
 //	surge-retries       surge from a client that repeats failed queries, as the routers of 0.9 do
 //	surge-json          surge from a plain HTTP client
 //	surge-stall         surge-json, beginning 5 s after a stall of a follower under the same load
+//	surge-small         one node with a tenth of a core, or -quota, and a tenth of the fleet; JSON clients send a failed
+//	                    query three times, beside a kubelet's probes and ten well-behaved queries per second
+//	surge-reconnects    the same with a new connection for every attempt
 //	surge-kill          a node is killed during the surge
 //	surge-proxy         the nodes have the CPU for a third of a real proxy's requests
 //	surge-dynamo        the same with a query server, and nine tenths of the workers idle under Dynamo
@@ -77,7 +81,7 @@
 //	recovery    responses are incomplete for 3 times as long as without queries (4.5 times at half of the capacity),
 //	            for 5 s after a surge, or in surge-kill for a minute
 //	scored      fewer than 90 % of the queries get scores during a failover at a quarter of the capacity, or beside
-//	            patient clients
+//	            patient or retrying clients
 //	threads     4 threads give under 0.7 of one thread's complete responses, 2 % marked ones, or a critical status;
 //	            64 threads give under 0.4
 //	probes      two readiness probes of a node fail in a row

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -23,13 +24,17 @@ const (
 type peak struct {
 	*trial
 	client driver.Client
+	cores  float64 // that the nodes share
 }
 
 type newClient func(*driver.Traffic) driver.Client
 
 func peakRow(connect newClient, play func(*peak)) row {
 	return row{first: 3, hosts: 3, replay: true, alone: true, peakWorkers: peakWorkers, play: func(t *trial) {
-		p := &peak{trial: t, client: connect(t.Traffic)}
+		p := &peak{trial: t, client: connect(t.Traffic), cores: 1}
+		if t.row.cores > 0 {
+			p.cores = cmp.Or(t.Quota, t.row.cores)
+		}
 		p.prefill()
 		p.settle()
 		play(p)
@@ -37,7 +42,7 @@ func peakRow(connect newClient, play func(*peak)) row {
 }
 
 func (p *peak) loadAt(rate float64, bound time.Duration) driver.Load {
-	return driver.Load{Mbit: p.Shape.MbitOf(peakPromptRate), Probes: peakProbeRate, Bound: bound, Demand: rate, Client: p.client}
+	return driver.Load{Mbit: p.Shape.MbitOf(p.cores * peakPromptRate), Probes: peakProbeRate, Bound: bound, Demand: rate, Client: p.client}
 }
 
 func (p *peak) demand(rate float64, bound time.Duration) { p.SetLoad(p.loadAt(rate, bound)) }
@@ -67,7 +72,8 @@ func (p *peak) findCapacity() {
 		return
 	}
 	p.Note("search for the capacity")
-	p.Capacity = p.HighestDemand(p.loadAt(lightDemand, staleBound), driver.Timeline.NodeCores)
+	used := func(phase driver.Timeline) float64 { return phase.NodeCores() / p.cores }
+	p.Capacity = p.HighestDemand(p.loadAt(p.cores*lightDemand, staleBound), used)
 	p.result.Add("capacity", p.Capacity > 0, "%.0f queries/s", p.Capacity)
 	bench.Require(p.Capacity > 0, errNoRecovery, "no capacity")
 	p.settle()

@@ -28,10 +28,11 @@ type row struct {
 	replay          bool
 	proxy           bool
 	mayClear        bool
-	alone           bool // it needs most of two cores, or its limits follow from the machine's speed
-	peakWorkers     int  // if not 0, the row has the workload of peak.go, and this is the size of its fleet
-	threads         int  // if not 0, the nodes have so many, and the row is compared with referenceRow
-	slow, hangsDisk bool // one node is impaired
+	alone           bool    // it needs most of two cores, or its limits follow from the machine's speed
+	cores           float64 // if not 0, the CPU of each node in a row at peak load; it scales the load too
+	peakWorkers     int     // if not 0, the row has the workload of peak.go, and this is the size of its fleet
+	threads         int     // if not 0, the nodes have so many, and the row is compared with referenceRow
+	slow, hangsDisk bool    // one node is impaired
 }
 
 var rows = map[string]row{
@@ -50,6 +51,8 @@ var rows = map[string]row{
 	"slow-nic-noreplay": {play: slowNode(slowCard, false), first: 4, hosts: 4, card: roomyCard, slow: true},
 	"slow-cpu":          slowRow(slowNode(slowCPU, false)),
 	"slow-cpu-leader":   slowRow(slowNode(slowCPU, true)),
+	"slow-stops":        slowRow(slowNodeAt(lightLoad, stopAndGo, false)),
+	"slow-stops-leader": slowRow(slowNodeAt(lightLoad, stopAndGo, true)),
 	"slow-next":         slowRow(slowInTurn(10, []int{1}, []int{2})),
 	"slow-flap":         slowRow(slowInTurn(75, []int{1}, []int{1})), // the second fault meets its return
 	"slow-two":          {play: slowInTurn(0, []int{1, 2}), first: 5, hosts: 5, card: roomyCard, replay: true, slow: true},
@@ -69,6 +72,8 @@ var rows = map[string]row{
 	"surge-retries":    peakRow(retryingClient, surge(0)), // its connections alone need more than the nodes' core
 	"surge-json":       peakRow(jsonClient, surge(minPlainGoodput)),
 	"surge-stall":      peakRow(jsonClient, surge(minPlainGoodput, stallFollower)),
+	"surge-small":      smallNodeRow(keepAlive),
+	"surge-reconnects": smallNodeRow(reconnect),
 	"surge-kill":       peakRow(routersClient, killInSurge),
 	"surge-proxy":      slowNodesBehindProxy(),
 	"surge-dynamo":     slowNodesBehindQueryServer(),

@@ -13,6 +13,8 @@ import (
 
 const (
 	slowCardPart, slowCores = 0.2, 0.02
+	// lightLoad is a part of the load that a node can read in full although it hardly runs.
+	lightLoad = 0.004
 	// allFullSeconds outlasts every deadline that pressure extends.
 	allFullSeconds = 80
 	clockSeconds   = 30
@@ -35,6 +37,17 @@ func slowCPU(t *trial, node int) func() {
 		t.result.Add("load", used <= 1.25*slowCores, "%s used %.3f cores", driver.NodeName(node), used)
 	}
 	return func() { t.StarveCPUOf(node, 0) }
+}
+
+// stopAndGo lets a node run for 2 ms of every 200. Under a light load it still reads all events, and only some are late.
+func stopAndGo(t *trial, node int) func() {
+	const runs, period = 2 * time.Millisecond, 200 * time.Millisecond
+	t.result.halted = map[int]bool{node: true}
+	return t.Background(func(s *bench.Scenario) {
+		for ; ; s.Sleep(runs) {
+			t.Freeze(node, period-runs)
+		}
+	})
 }
 
 // hungDisk also registers a worker of another model, because only a write shows the fault.
@@ -63,9 +76,12 @@ func hungDisk(t *trial, node int) func() {
 
 // slowNode impairs one of four nodes at rest. Unless the trial is quick, it then watches the later minutes, ends the
 // impairment, and waits until the node has its share again.
-func slowNode(impair impairment, leader bool) func(*trial) {
+func slowNode(impair impairment, leader bool) func(*trial) { return slowNodeAt(1, impair, leader) }
+
+// slowNodeAt is slowNode at a part of the load.
+func slowNodeAt(part float64, impair impairment, leader bool) func(*trial) {
 	return func(t *trial) {
-		t.comeToRest(1)
+		t.comeToRest(part)
 		victim := t.Leader()
 		if !leader {
 			victim = (victim + 1 + int(t.Shape.Seed)%(t.row.hosts-1)) % t.row.hosts

@@ -29,8 +29,10 @@ const (
 	maxLoadCores    = 0.8
 
 	patientClients, patientTokens = 64, 256_000
-	minScoredBesidePatient        = 0.9
+	minScoredBesideOthers         = 0.9
 	busyLoops                     = 4
+
+	smallNodeCores = 0.1
 )
 
 // surge sends a multiple of the capacity, and then half of it. During the preludes, it checks for elections alone.
@@ -160,8 +162,32 @@ func besidePatientClients(p *peak) {
 	d := p.exceed(p.Capacity / 4).Demand()
 	patient := stop()
 	scored := d.Share(d.Complete + d.Marked)
-	p.result.Add("scored", scored >= minScoredBesidePatient && patient.Served > 0, "%.1f %% of the router's queries, and %.1f %% complete; %d of %d patient ones",
+	p.result.Add("scored", scored >= minScoredBesideOthers && patient.Served > 0, "%.1f %% of the router's queries, and %.1f %% complete; %d of %d patient ones",
 		100*scored, 100*d.Share(d.Complete), patient.Served, patient.Total())
+}
+
+// smallNodeRow has one node with a tenth of a core, and a tenth of the fleet. Its queries are cheap, so connections and
+// refusals weigh most. A kubelet probes the node, and the checked queries are those of a well-behaved client.
+func smallNodeRow(reuse connectionReuse) row {
+	connect := func(t *driver.Traffic) driver.Client { return withRetries(jsonClientWith(t, reuse)) }
+	r := peakRow(connect, func(p *peak) {
+		if p.Quota == 0 {
+			p.LimitCPU(p.cores)
+		}
+		p.findCapacity()
+		checkProbes := p.startProbes(p.Pick(0))
+		from := len(p.Timeline)
+		surge(minPlainGoodput)(p)
+		checkProbes()
+		checked := p.Timeline[from:].Scores()
+		scored := 1 - float64(checked.Failed)/float64(checked.Total())
+		p.result.Add("scored", scored >= minScoredBesideOthers, "%.1f %% of the well-behaved client's queries", 100*scored)
+	})
+	r.first = 1
+	r.hosts = 1
+	r.cores = smallNodeCores
+	r.peakWorkers = smallNodeCores * peakWorkers
+	return r
 }
 
 // probeInSurge requires that a kubelet would leave every node in its Service, while other processes compute on their core.
