@@ -22,10 +22,10 @@ func (sl *Interpreter) Apply(events []event.Event, now time.Time) *Findings {
 	for i := range events {
 		b.position = int32(i)
 		if sl.groups.hybrid {
-			sl.applyInHybridOrder(events, &b)
+			sl.applyInHybridOrder(events, i, &b)
 			continue
 		}
-		sl.findReport(events, &b)
+		sl.findReport(events, i, &b)
 		sl.applyEvent(&events[i], &b)
 	}
 	if sl.groups.hybrid {
@@ -74,13 +74,13 @@ func (sl *Interpreter) findRoots(events []event.Event) {
 	}
 }
 
-// findReport sets b.report for the current event. A full report repeats blocks that the engine holds already, so its
+// findReport sets b.report for events[i]. A full report repeats blocks that the engine holds already, so its
 // stores must not count as further copies. One decision covers all the root stores of a request.
-func (sl *Interpreter) findReport(events []event.Event, b *batchState) {
+func (sl *Interpreter) findReport(events []event.Event, i int, b *batchState) {
 	if b.roots == 0 {
 		b.report = false
-		if sl.mayBeginReport(&events[b.position]) {
-			b.roots, b.report = sl.rootStores(events[:b.position], events[b.position:]) // reports.go
+		if sl.mayBeginReport(&events[i]) {
+			b.roots, b.report = sl.rootStores(events[:i], events[i:]) // reports.go
 		}
 	}
 	b.roots = max(b.roots-1, 0)
@@ -175,16 +175,16 @@ func (sl *Interpreter) clear(tier indexer.Tier) {
 
 // applyInHybridOrder is the body of Apply's loop for a hybrid model. It changes the order of neighboring events where
 // the result is the same and the translator has less to do; see orderRemovals and waits in tracked.go.
-func (sl *Interpreter) applyInHybridOrder(events []event.Event, b *batchState) {
-	ev := &events[b.position]
-	if next := int(b.position) + 1; next < len(events) {
-		sl.orderRemovals(ev, &events[next])
+func (sl *Interpreter) applyInHybridOrder(events []event.Event, i int, b *batchState) {
+	ev := &events[i]
+	if i+1 < len(events) {
+		sl.orderRemovals(ev, &events[i+1])
 	}
 	// A waiting store may be overtaken only by device stores, and the test for a report reads the groups' counts.
 	if !deviceStore(ev) || b.roots == 0 && sl.mayBeginReport(ev) {
 		sl.applyWaiting(b.now)
 	}
-	sl.findReport(events, b)
+	sl.findReport(events, i, b)
 	if sl.waits(ev) {
 		sl.Scratch.waiting = append(sl.Scratch.waiting, waitingStore{ev, sl.counting(ev, b)})
 		return
@@ -196,7 +196,7 @@ func (sl *Interpreter) applyInHybridOrder(events []event.Event, b *batchState) {
 // batchState is the state that the events of one batch share.
 type batchState struct {
 	now      time.Time
-	position int32                   // the index of the current event
+	position int32                   // the index of the current event, for claimOffloads
 	report   bool                    // the current event may be part of a full report (reports.go)
 	roots    int                     // the number of further events to which report applies
 	offloads map[uint64]lastOffloads // see findOffloads
