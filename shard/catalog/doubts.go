@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// Doubts is a set of reasons why a rank's scores may be too low or too high. The DoubtLedger of indexer/ingest
+// Doubts is a set of reasons why a rank's scores may be too low or too high. OpenDoubts in indexer/ingest
 // says how they begin and end, and docs/guarantees.md describes them for users.
 type Doubts uint64
 
