@@ -62,7 +62,7 @@ func (d *diagnosis) outage(o Outage) {
 			return
 		}
 		d.add("all_engines_out", Critical, "no engine is in service%s: %s", group, firstOf(engines, o.RanksOut))
-	case len(o.Engines) == 0 || o.Engines[0].Out != OutStream: // a dead stream is a problem already
+	default:
 		d.add("engine_out", Warning, "%d of %s out of service%s: %s", o.RanksOut, count(o.Ranks, "rank"), group, firstOf(engines, o.RanksOut))
 	}
 }

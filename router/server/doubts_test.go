@@ -3,7 +3,6 @@ package server
 import (
 	"bytes"
 	"encoding/json"
-	"log/slog"
 	"math/rand/v2"
 	"reflect"
 	"regexp"
@@ -128,22 +127,32 @@ func askingForDoubts(form queryForm) queryForm {
 
 func TestEveryDialectNamesTheWorkersInDoubt(t *testing.T) {
 	f := newFleet(t, fleetKinds[0], 100)
-	uncommitted := new(catalog.Uncommitted)
-	r := New(Config{UncommittedDoubts: func() *catalog.Uncommitted { return uncommitted }}, f, slog.New(slog.DiscardHandler))
-	defer r.Close()
+	r := f.router(t)
+	report := api.RouterReport{Name: "p", Kind: "proxy", Group: "default", Boot: 1, Ranks: 100}
+	reportDoubts := func(engines ...api.EngineReport) {
+		report.Number++
+		report.Engines = engines
+		if err := r.reports.Accept(&report); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var uncommitted *catalog.Uncommitted
 	rng := rand.New(rand.NewPCG(1, 2))
 	reasons := []catalog.Doubts{0, catalog.DoubtMemoryLimit, catalog.DoubtNoRemovals | catalog.DoubtEventsLost}
 	for round := range 30 {
 		some := f.view.Workers()[rng.IntN(70):][:rng.IntN(30)]
 		switch round % 5 {
 		case 0:
+			reportDoubts()
 			uncommitted = nil
 			f.setCondition(t, f.view.Workers(), catalog.Current)
 			f.setDoubts(t, f.view.Workers(), reasons[round%3])
 		case 1:
 			f.setCondition(t, some, catalog.Dead)
 		case 4:
-			uncommitted = &catalog.Uncommitted{ByWorker: map[string]catalog.Doubts{f.view.Workers()[round].Name: catalog.DoubtExpired}}
+			silent := f.view.Workers()[round].Name
+			reportDoubts(api.EngineReport{Instance: api.ID(silent), Doubt: api.DoubtSilentTier})
+			uncommitted = &catalog.Uncommitted{ByWorker: map[string]catalog.Doubts{silent: catalog.DoubtSilentTier}}
 		default:
 			f.setDoubts(t, some, reasons[rng.IntN(3)])
 		}

@@ -138,10 +138,7 @@ func TestOutages(t *testing.T) {
 		return api.Worker{Instance: id, Group: "default", Listeners: map[string]api.Listener{"0": {Status: "pending", LastError: "refused"}}}
 	}
 	run(t, func(r *rig) {
-		r.accept(r.report("p", out("a", "draining"), out("b", "stream")), r.report("q"))
-		r.wantProblems("critical no_publisher: 1 worker with no publisher: start the engine, or unregister it (see kvcluster workers)", silent("b"))
-
-		r.accept(r.report("p", out("a", "draining"), out("b", "probe")))
+		r.accept(r.report("p", out("a", "draining"), out("b", "probe")), r.report("q"))
 		const one = "warning engine_out: 1 of 3 ranks out of service: b rank 0 (probe: why; at 1 of 2 routers)"
 		r.wantProblems(one, silent("b"))
 		r.wantProblems("critical no_publisher: 2 workers with no publisher: start the engine, or unregister it (see kvcluster workers)\n"+one, silent("b"), silent("c"))

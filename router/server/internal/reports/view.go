@@ -176,12 +176,10 @@ func severityOfOut(out string) int {
 		return 0
 	case api.OutDraining:
 		return 1
-	case api.OutStream:
-		return 2
 	case api.OutPrefillOnly, api.OutDecodeOnly:
-		return 3
+		return 2
 	}
-	return 4
+	return 3
 }
 
 func verdictsOf(routers []*router) map[*rank]verdict {
