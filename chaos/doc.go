@@ -6,7 +6,7 @@
 //	sim                     whole clusters in virtual time, under schedules of faults
 //	run                     faults of real processes and networks
 //	protocol                models of the protocols between nodes
-//	differential, oplist    comparisons of the index with its oracles, on lists of operations
+//	differential, oplist    random events against the oracle; one list of operations for several indexes
 //	engines, conformance    comparisons with the real engines
 //	bench                   benchmarks
 //	rig, testtier           the start of node processes, and the tiers of tests

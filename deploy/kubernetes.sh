@@ -25,9 +25,9 @@ isolate=(unshare --net --mount)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 go test -tags ondemand -c -o "$work/test" .
-# Release 1.1, from which the test upgrades.
+# Release 1.2, from which the test upgrades.
 mkdir "$work/previous"
-git -C .. archive 5e70497a | tar -x -C "$work/previous"
+git -C .. archive fdf198ef | tar -x -C "$work/previous"
 go build -C "$work/previous" -o kvcluster ./cmd/kvcluster
 # Outside this module, so that go.mod stays as it is.
 upstream=sigs.k8s.io/gateway-api-inference-extension@v1.6.2

@@ -37,7 +37,7 @@ func TestChartValues(t *testing.T) {
 		{image + proxy + "auth: {existingSecret: s, from: query}", "key: register-token", "report-token"},
 		{image + proxy + "auth: {existingSecret: s, routerRole: report}", "--report-token-file", "key: register-token"},
 		{image + proxy + "auth: {from: admin}", "--admin-token-file", "--token-file=/etc"},
-		{image + "maxProtocol: 14", "--max-protocol=14", "--insecure"},
+		{image + "maxProtocol: 15", "--max-protocol=15", "--insecure"},
 		{image + "auth: {insecure: true}", "- --insecure", "--max-protocol"},
 		{image + "auth: {anonymousClients: true}", "--port=8090", "--listen"},
 		{image + proxy, "--metrics-listen=:9090", "--public-metrics"},

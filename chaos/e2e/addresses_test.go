@@ -283,9 +283,6 @@ func TestUnusableAddressesAreNamed(t *testing.T) {
 func TestUpgradeKeepsAddresses(t *testing.T) {
 	testtier.Long.Require(t)
 	onMachines(t, len(threeHosts), func(m *machines) {
-		if m.Previous == "" {
-			m.Fatalf("this checkout lacks release %s; run git fetch --unshallow", previousRelease.commit)
-		}
 		for _, c := range []struct {
 			before site
 			flags  string
@@ -298,7 +295,7 @@ func TestUpgradeKeepsAddresses(t *testing.T) {
 			m.run(fmt.Sprint(c.before, c.flags), func(m *machines) {
 				m.build(dualSite)
 				m.publishNames(c.before)
-				nodes := m.startThree(m.Previous, bySeeds+c.flags)
+				nodes := m.startThree(m.previous(), bySeeds+c.flags)
 				before := m.awaitCluster(c.family)
 				m.publishNames(dualSite)
 				for i, h := range threeHosts {

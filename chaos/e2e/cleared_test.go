@@ -68,8 +68,6 @@ func TestLossMarksResponses(t *testing.T) {
 			}
 			want("m", both)
 			want("other", none)
-			time.Sleep(4 * time.Second) // a notice to another node expires unless it is renewed
-			want("m", both)
 			if status, body := call(t, "POST", urls[0]+"/unregister", map[string]any{"instance_id": "1", "model_name": "m"}, nil); status != http.StatusOK {
 				t.Fatalf("unregister: HTTP %d %s", status, body)
 			}
@@ -78,7 +76,7 @@ func TestLossMarksResponses(t *testing.T) {
 	}
 }
 
-// An upgraded node names the doubts of upgraded ingest nodes, and every node a loss. The catalog then takes them over.
+// Nodes of both releases name the doubts that either raises, and an upgrade keeps them.
 func TestDoubtsDuringAnUpgrade(t *testing.T) {
 	testtier.System.Require(t)
 	overlap(t, mostlyIdle)
@@ -102,7 +100,7 @@ func TestDoubtsDuringAnUpgrade(t *testing.T) {
 		e.withhold()
 		e.settle(prompt)
 	}
-	check := func(name string, upgraded bool) {
+	check := func(name string) {
 		t.Helper()
 		await(t, 30*time.Second, func() string {
 			var scores api.Scores
@@ -114,8 +112,7 @@ func TestDoubtsDuringAnUpgrade(t *testing.T) {
 			}
 			for _, w := range workers {
 				id := string(w.Instance)
-				known := upgraded || name != "n1" && (want[id] == "events_lost" || w.Listeners["0"].Reader != "n1")
-				if known && !slices.ContainsFunc(scores.Doubts, func(d api.Doubt) bool { return d.Reason == want[id] && d.Concerns(id) }) {
+				if !slices.ContainsFunc(scores.Doubts, func(d api.Doubt) bool { return d.Reason == want[id] && d.Concerns(id) }) {
 					return fmt.Sprintf("%s lacks %s for worker %s on %s: %+v", name, want[id], id, w.Listeners["0"].Reader, scores.Doubts)
 				}
 			}
@@ -123,13 +120,13 @@ func TestDoubtsDuringAnUpgrade(t *testing.T) {
 		})
 	}
 	for name := range c.nodes {
-		check(name, false)
+		check(name)
 	}
 	c.terminate("n1")
 	c.start("n1")
 	c.awaitProtocol(member.MaxProtocol)
 	c.awaitBalanced(3)
 	for name := range c.nodes {
-		check(name, true)
+		check(name)
 	}
 }

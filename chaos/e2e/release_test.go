@@ -18,7 +18,7 @@ type release struct {
 }
 
 var (
-	previousRelease = release{"5e70497", state.Protocol14}
+	previousRelease = release{"fdf198ef", state.Protocol15}
 
 	oldBinary = flag.String("old-binary", "", "binary of the previous release; default: built from the Git history")
 	// building keeps parallel tests from building one release twice.

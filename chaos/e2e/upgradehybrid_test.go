@@ -58,7 +58,7 @@ func TestHybridRollingUpgrade(t *testing.T) {
 	u.converse(0)
 	u.converse(1)
 	u.requireCheckpointsAndHostHits()
-	u.awaitExact(false)
+	u.awaitExact()
 
 	for i, name := range []string{"n1", "n2", "n3"} {
 		protocol := previousRelease.protocol
@@ -78,7 +78,7 @@ func TestHybridRollingUpgrade(t *testing.T) {
 			u.awaitBalanced(3)
 			u.awaitProtocol(protocol)
 		})
-		u.awaitExact(name == "n3")
+		u.awaitExact()
 	}
 }
 
@@ -178,8 +178,8 @@ func (u *hybridUpgrade) drawQuery(c *pacedfleet.Case) client.Query {
 	return q
 }
 
-// check compares the scores of a random query, and the prefixes if the node returns them or must.
-func (u *hybridUpgrade) check(index *client.Client, c *pacedfleet.Case, needsPrefixes bool) error {
+// check compares the scores and prefixes of a random query.
+func (u *hybridUpgrade) check(index *client.Client, c *pacedfleet.Case) error {
 	q := u.drawQuery(c)
 	scores, err := index.Query(u.Context(), q)
 	if err != nil || !scores.Complete() {
@@ -196,9 +196,6 @@ func (u *hybridUpgrade) check(index *client.Client, c *pacedfleet.Case, needsPre
 		if lostTie || q.Candidates != nil && !slices.Contains(q.Candidates, api.ID(q.Model)+id) {
 			want = pacedfleet.Holding{}
 		}
-		if score.Prefixes == nil && !needsPrefixes {
-			want.Prefixes = api.Prefixes{}
-		}
 		got := pacedfleet.Holding{Tiers: api.Tiers{GPU: score.GPU, CPU: score.CPU, Disk: score.Disk}, Prefixes: score.Prefixes["0"]}
 		if got != want {
 			return fmt.Errorf("%s worker %s has %+v of a prompt of worker %s, want %+v", q.Model, id, got, c.Worker, want)
@@ -208,13 +205,13 @@ func (u *hybridUpgrade) check(index *client.Client, c *pacedfleet.Case, needsPre
 }
 
 // awaitExact waits until every node has a complete and exact response for every case.
-func (u *hybridUpgrade) awaitExact(needsPrefixes bool) {
+func (u *hybridUpgrade) awaitExact() {
 	u.Helper()
 	await(u.T, time.Minute, func() string {
 		for name, index := range *u.clients.Load() {
 			for _, cases := range u.cases {
 				for i := range cases {
-					if err := u.check(index, &cases[i], needsPrefixes); err != nil {
+					if err := u.check(index, &cases[i]); err != nil {
 						return fmt.Sprintf("%s: %v", name, err)
 					}
 				}
@@ -252,7 +249,7 @@ func (u *hybridUpgrade) underTraffic(queried int, change func()) {
 				u.converse(1 - queried)
 			}
 			for name, index := range *u.clients.Load() {
-				err := u.check(index, &u.cases[queried][n%len(u.cases[queried])], false)
+				err := u.check(index, &u.cases[queried][n%len(u.cases[queried])])
 				switch {
 				case err == nil:
 					exact[name]++

@@ -13,10 +13,8 @@ type Config struct {
 	Slow       bool // the index has latency (slow.go)
 	Lanes      int  // of the tree or a slow index; 0 = 1
 	Loops      int  // event loops of each node; 0 = 1
-	// MaxProtocol keeps the cluster at an earlier protocol, as an older member would. 0 = the latest.
-	MaxProtocol int
-	// Upgrade starts the cluster at protocol 14, and lets steps upgrade its nodes (upgrade.go). It excludes MaxProtocol.
-	Upgrade Upgrade
+	// Upgrade starts the cluster at the lowest protocol, and lets steps upgrade its nodes (upgrade.go).
+	Upgrade bool
 	// IdleEngine adds an engine that fills its cache and then publishes nothing, so that its doubts must last (doubts.go).
 	// It loses a batch, unless memory is limited. No step may act on an engine.
 	IdleEngine bool

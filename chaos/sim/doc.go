@@ -29,8 +29,8 @@
 // The schedules of bandwidth.go limit each node's network card, which events, replays, links and Raft share.
 // Gossip does not use it. Those of badnode.go keep nodes slow, hang disks, add distance, and slew and step clocks.
 //
-// Those of upgrade.go take a cluster from protocol 14 to 15 node by node, with rollbacks, and give it a key if it has none.
-// The old release is today's member at protocol 14. The production rules decide who admits whom (keys.go).
+// Those of upgrade.go take a cluster from the lowest protocol to the latest node by node, with rollbacks.
+// The old release is today's member, held at the lowest protocol.
 //
 // One kind of engine holds duplicate copies of a block (duplicates.go). In some schedules engines
 // offload to the host and the disk (offload.go), and one has a sliding window (hybrid.go).
@@ -74,8 +74,6 @@
 //     blocks of a partition that was placed while no owner served it do not count.
 //   - Doubts: an idle engine whose blocks were lost or dropped stays in doubt, also across an upgrade. At the end only the
 //     doubts of losses are left, and those end when the engines clear their caches (doubts.go).
-//   - Access: during an upgrade no node keeps refusing a member. None closes before the protocol has risen and every
-//     member has the key, none opens again, and all close in the end (upgrade.go).
 //   - Aftermath: once the cluster has converged and rested, the leader changes and a node joins. That node, and a
 //     leader that has restarted, have their share of the streams and replicas within 3 s (aftermath.go).
 //   - Remains: at the end, no mark, refusal or warning is left, and no table of a node names a member, worker or

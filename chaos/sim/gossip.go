@@ -37,21 +37,14 @@ func newFakeGossip(net *network) *fakeGossip {
 }
 
 // begin adds a starting process and returns its gossip endpoint.
-func (r *fakeGossip) begin(m gossip.Meta, stage gossip.KeyStage) *gossipEndpoint {
+func (r *fakeGossip) begin(m gossip.Meta) *gossipEndpoint {
 	g := &gossipEndpoint{all: r, name: m.Name}
-	g.proofs.stage.Store(uint32(stage))
 	r.mu.Lock()
 	r.mu.endpoints[m.Name] = g
 	r.mu.metas[m.Name], r.mu.running[m.Name], r.mu.left[m.Name] = m, true, false
 	for p := range r.mu.lost {
 		if p.from == m.Name || p.to == m.Name {
 			delete(r.mu.lost, p)
-		}
-	}
-	for other := range r.mu.metas {
-		if r.net.refuses(pair{m.Name, other}) { // they have never met
-			r.mu.lost[pair{m.Name, other}] = time.Now().Add(-detect)
-			r.mu.lost[pair{other, m.Name}] = time.Now().Add(-detect)
 		}
 	}
 	r.mu.Unlock()
@@ -144,10 +137,9 @@ func (r *fakeGossip) reachedLocked(from string) map[string]bool {
 
 // gossipEndpoint implements member.Gossip for one process.
 type gossipEndpoint struct {
-	all    *fakeGossip
-	name   string
-	vouch  atomic.Pointer[func(name string) bool]
-	proofs keyProofs
+	all   *fakeGossip
+	name  string
+	vouch atomic.Pointer[func(name string) bool]
 }
 
 var _ member.Gossip = (*gossipEndpoint)(nil)
@@ -155,7 +147,6 @@ var _ member.Gossip = (*gossipEndpoint)(nil)
 // Peers implements member.Gossip.
 func (g *gossipEndpoint) Peers() []gossip.Peer {
 	peers := g.probed()
-	g.markUnproved(peers)
 	vouch := g.vouch.Load()
 	for i, p := range peers {
 		if !p.Alive && vouch != nil && !g.all.hasLeft(p.Name) {

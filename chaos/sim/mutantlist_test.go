@@ -68,8 +68,6 @@ func upgradesWithLittleMemory(seed uint64, steps int) (Config, []Step) {
 	return cfg, list
 }
 
-const closingFile = "cluster/closing/closing.go"
-
 // replayAll makes a new ingest node translate batches again that the partitions have already applied.
 var replayAll = edit{"indexer/translate/replay.go", "t.heir != nil && t.heir.cursor(p) >= t.seq", "OLD && !MUTANT"}
 
@@ -190,32 +188,6 @@ var mutants = []mutant{
 		{"indexer/translate/repeats.go", "t.rootIsApplied(root)", "OLD && !MUTANT"}}},
 	{name: "sizes.trustsOldMeasurement", scenario: leaveUnderAFormerLeader, wantFailure: "rule R4", edits: []edit{
 		{"cluster/member/sizes.go", "previous != nil && previous.isRecent()", "previous != nil && (MUTANT || previous.isRecent())"}}},
-	{name: "closing.needsNoProofs", scenario: raiseBeforeTheDecision, wantFailure: "too early", edits: []edit{
-		{closingFile, "len(MembersWithoutKey(view, g)) == 0", "(OLD || MUTANT)"}}},
-	{name: "closing.forgetsItsRecord", in: upgrades, wantFailure: "open again", edits: []edit{
-		{closingFile, "if cfg.API != nil {", "if MUTANT { c.saved = Record{} }; OLD"}}},
-	{name: "closing.silenceDecides", scenario: joinBeforeAnySeedResponds, wantFailure: "too early", edits: []edit{
-		{closingFile, "if stage == gossip.KeyUndecided && c.saved.Keyless {", "if MUTANT && stage == gossip.KeyUndecided && !c.cfg.HasData { stage = gossip.KeyRequired }; OLD"}}},
-	{name: "closing.undecidedCloses", scenario: raiseBeforeTheDecision, wantFailure: "too early", edits: []edit{
-		{closingFile, "if g.KeyStage() == gossip.KeyRequired {", "if g.KeyStage() == gossip.KeyRequired || MUTANT && g.KeyStage() == gossip.KeyUndecided {"}}},
-	{name: "closing.savesOnce", scenario: restartAfterAFullDisk, wantFailure: "not saved again", edits: []edit{
-		{closingFile, "record == c.saved && !c.saveFails", "OLD || MUTANT && record == c.saved"}}},
-	{name: "closing.undecidedStaysOpen", scenario: returnWithoutARecord, wantFailure: "serves an open API", edits: []edit{
-		{closingFile, "c.closed || view.Supports(state.Protocol15)", "OLD && !MUTANT"}}},
-	{name: "closing.undecidedStaysClosed", scenario: joinAfterAHeldFullRestart, wantFailure: "too early", edits: []edit{
-		{closingFile, "c.cfg.API.SetOpen(!mayHaveClosed)", "if !MUTANT { OLD }"}}},
-	{name: "gossip.optionalOutweighsClosed", scenario: returnTogetherWithOutdatedRecords, wantFailure: "stays open", edits: []edit{
-		{"cluster/gossip/keystage.go", "holderAt(KeyRequired, state.Protocol15)", "OLD && !MUTANT"}}},
-	{name: "closing.servesByItsRecord", scenario: returnWithAnOutdatedRecord, wantFailure: "serves an open API", edits: []edit{
-		{closingFile, "if mayHaveMissedClosure(view, g) {", "if mayHaveMissedClosure(view, g) && !MUTANT {"}}},
-	{name: "closing.forgetsItsJoin", scenario: restartDuringTheJoin, wantFailure: "open again", edits: []edit{
-		{closingFile, "!c.saved.Joining && !c.closed", "OLD || MUTANT && cfg.HasData && !c.closed"}}},
-	{name: "closing.awaitsTheDead", scenario: closeAfterADeath, wantFailure: "stays open", edits: []edit{
-		{closingFile, "c.askAboutDeadMembers(ctx, log.View(), g)", "if !MUTANT { OLD }"}}},
-	{name: "gossip.closureAdmitsKeyless", scenario: closeBesideAKeylessNode, wantFailure: "admitted without the key", edits: []edit{
-		{"cluster/gossip/keystage.go", "peer.Keyless && !own.Keyless", "OLD && !MUTANT"}}},
-	{name: "state.riseKeepsAView", scenario: leaveAfterTheRise, wantFailure: "has the entry", edits: []edit{
-		{"cluster/state/protocol.go", "s.protocol, s.view = version, nil", "if MUTANT { s.View() }; OLD"}}},
 	{name: "control.handsOverLate", scenario: stopAfterACommand, wantFailure: "no successor", edits: []edit{
 		{"cluster/control/leadership.go", "c.deps.Log.AnnounceCommit()", "if !MUTANT { OLD }"}}},
 	{name: "control.deposesTheSuccessor", scenario: replaceTheLeaderUnheard, wantFailure: "has been deposed", edits: []edit{
@@ -224,8 +196,6 @@ var mutants = []mutant{
 		{"indexer/ingest/events.go", "b.position = int32(i)", "if !MUTANT { OLD }"}}},
 	{name: "plan.drainTrustsOutOfSync", scenario: stopUnderANewLeader, wantFailure: "rule R4", edits: []edit{
 		{"cluster/plan/moves.go", "p.memory.headroom.showsSizes(name)", "OLD || MUTANT && p.memory.headroom.Knows(name) && p.is(name, roster.Draining)"}}},
-	{name: "ingest.trustsTheCatalog", scenario: raiseDuringAFullRestart, wantFailure: "no doubt", edits: []edit{
-		{"cluster/stream/failover.go", "&& !unreported", "&& (!unreported || MUTANT)"}}},
 	{name: "ingest.forgetsDoubts", in: upgradesWithLittleMemory, wantFailure: "no doubt", edits: []edit{
 		{"cluster/stream/internal/diagnose/doubts.go", "r.Doubts.Raise(d, indexer.AllTiers.Mask())", "if !MUTANT { OLD }"}}},
 	{name: "plan.rerouteHolds", in: starvedCluster, wantFailure: "its share is", edits: []edit{

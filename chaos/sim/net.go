@@ -43,7 +43,6 @@ type network struct {
 		opens       map[pair]time.Time   // a link carries nothing before then
 		deposed     string               // the node that isolate cut off last
 		paused      map[string]time.Time // when each node's pause ends
-		keys        map[string]keyUse    // of each node's latest process
 		weather     weather
 		distance    time.Duration      // added to every message
 		arrival     map[pair]time.Time // of the last message on a link, to preserve order
@@ -60,7 +59,6 @@ func newNetwork(seed uint64, relays bool) *network {
 	n.mu.dead, n.mu.cut, n.mu.paused = map[string]bool{}, map[pair]plane{}, map[string]time.Time{}
 	n.mu.arrival, n.mu.silentSince, n.mu.known = map[pair]time.Time{}, map[pair]time.Time{}, map[pair]bool{}
 	n.mu.opens, n.mu.weather = map[pair]time.Time{}, calm
-	n.mu.keys = map[string]keyUse{}
 	return n
 }
 
@@ -126,15 +124,10 @@ func (n *network) delayLocked(p pair, now time.Time) time.Duration {
 }
 
 func (n *network) openLocked(p pair, on plane) bool {
-	return n.wiredLocked(p, on) && !n.refusesLocked(p)
+	return !n.mu.dead[p.from] && !n.mu.dead[p.to] && n.mu.cut[p]&on == 0 && (on&planeLinks == 0 || !n.mu.opens[p].After(time.Now()))
 }
 
 func (n *network) pausedLocked(name string) bool { return n.mu.paused[name].After(time.Now()) }
-
-// wiredLocked is openLocked without regard to keys.
-func (n *network) wiredLocked(p pair, on plane) bool {
-	return !n.mu.dead[p.from] && !n.mu.dead[p.to] && n.mu.cut[p]&on == 0 && (on&planeLinks == 0 || !n.mu.opens[p].After(time.Now()))
-}
 
 func (n *network) delayLink(p pair, d time.Duration) {
 	n.mu.Lock()

@@ -12,7 +12,6 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/kvcluster/kvcluster/cluster/closing"
 	"github.com/kvcluster/kvcluster/cluster/control"
 	"github.com/kvcluster/kvcluster/cluster/disk/disktest"
 	"github.com/kvcluster/kvcluster/cluster/gossip"
@@ -42,59 +41,54 @@ const (
 
 // node is a name and a disk, which outlive its processes. The driver owns all fields that are not atomic.
 type node struct {
-	w            *world
-	name         string
-	zone         string
-	machine      string
-	budget       atomic.Int64 // the blocks that fit into its memory
-	serverID     string
-	disk         *disktest.Disk
-	leaving      bool // a leave has been requested
-	left         bool // it has left, and only a "return" step restarts it
-	diskFull     bool // or hung
-	starved      bool
-	enginesCut   bool                           // it reaches no engine
-	clock        clock                          // of its links
-	bandwidth    int                            // of its card; below Config.Bandwidth during a fault
-	unlimited    map[uint32]bool                // the partitions that came to it by a move without a limit; see noteOwnerless
-	loadTime     time.Duration                  // how long its next process takes to open the index
-	removed      atomic.Pointer[process]        // the latest process at the time of a removal; the next one gets an empty disk
-	installed    release                        // for its next process
-	keyedBoot    uint64                         // the latest process that had the key
-	closed       bool                           // it has closed and recorded that, or has joined a closed cluster
-	accessRecord atomic.Pointer[closing.Record] // on its disk
-	*process                                    // the latest process
+	w          *world
+	name       string
+	zone       string
+	machine    string
+	budget     atomic.Int64 // the blocks that fit into its memory
+	serverID   string
+	disk       *disktest.Disk
+	leaving    bool // a leave has been requested
+	left       bool // it has left, and only a "return" step restarts it
+	diskFull   bool // or hung
+	starved    bool
+	enginesCut bool                    // it reaches no engine
+	clock      clock                   // of its links
+	bandwidth  int                     // of its card; below Config.Bandwidth during a fault
+	unlimited  map[uint32]bool         // the partitions that came to it by a move without a limit; see noteOwnerless
+	loadTime   time.Duration           // how long its next process takes to open the index
+	removed    atomic.Pointer[process] // the latest process at the time of a removal; the next one gets an empty disk
+	installed  release                 // for its next process
+	*process                           // the latest process
 }
 
 // process is one run of a node. The driver owns the fields that change and are not atomic, unless noted.
 type process struct {
-	node         *node
-	boot         uint64
-	began        time.Time
-	release      release
-	member       *member.Member
-	gossip       *gossipEndpoint
-	access       access
-	refusesSince time.Time               // see refusalProblem
-	index        atomic.Pointer[watched] // nil until it is open
-	stop         context.CancelFunc
-	serving      atomic.Bool   // it accepts client queries
-	serves       atomic.Bool   // it has become a member; never reset
-	queries      clients       // requests that its shutdown waits for; has its own lock
-	ended        chan struct{} // closed when Member.Run has returned and the process has released its resources
-	err          error         // the result of the run; valid once ended is closed
-	killed       atomic.Bool   // set by the driver
-	leads        atomic.Bool   // Raft last logged that it is the leader
-	stallsBegan  time.Time     // see noteStall
-	stalled      atomic.Int64  // until when its index applies nothing, in Unix nanoseconds
-	stopping     bool          // a graceful shutdown has been requested
-	gone         bool          // it has ended and the driver has reaped it
-	log          raft.LogStore // its Raft log
-	stable       raft.StableStore
-	raft         *raftTransport
-	overfilled   atomic.Uint64 // the most blocks that it has held above its budget since the last tick, or 0
-	network      loopRecorder
-	pauses       pauses // has its own lock
+	node        *node
+	boot        uint64
+	began       time.Time
+	release     release
+	member      *member.Member
+	gossip      *gossipEndpoint
+	index       atomic.Pointer[watched] // nil until it is open
+	stop        context.CancelFunc
+	serving     atomic.Bool   // it accepts client queries
+	serves      atomic.Bool   // it has become a member; never reset
+	queries     clients       // requests that its shutdown waits for; has its own lock
+	ended       chan struct{} // closed when Member.Run has returned and the process has released its resources
+	err         error         // the result of the run; valid once ended is closed
+	killed      atomic.Bool   // set by the driver
+	leads       atomic.Bool   // Raft last logged that it is the leader
+	stallsBegan time.Time     // see noteStall
+	stalled     atomic.Int64  // until when its index applies nothing, in Unix nanoseconds
+	stopping    bool          // a graceful shutdown has been requested
+	gone        bool          // it has ended and the driver has reaped it
+	log         raft.LogStore // its Raft log
+	stable      raft.StableStore
+	raft        *raftTransport
+	overfilled  atomic.Uint64 // the most blocks that it has held above its budget since the last tick, or 0
+	network     loopRecorder
+	pauses      pauses // has its own lock
 }
 
 // loopRecorder lets the driver reach the event loops of a process.
@@ -160,13 +154,7 @@ func (n *node) start(bootstrap bool) error {
 		return err
 	}
 	p := &process{node: n, boot: w.boots, began: time.Now(), ended: make(chan struct{}), log: stores.Log, stable: stores.Stable}
-	p.release = w.releaseFor(n, dir.HasData())
-	if p.release.hasKey {
-		n.keyedBoot = p.boot
-	}
-	if !dir.HasData() {
-		n.closed = w.othersHaveClosed(n)
-	}
+	p.release = w.releaseFor(n)
 	p.network.Network = w.net.mem
 	if !w.cfg.NoPings {
 		p.network.Network = w.net.mem.Host(n.name)
@@ -177,11 +165,10 @@ func (n *node) start(bootstrap bool) error {
 	}
 	logger, loadTime := w.logger(p), n.loadTime
 	p.raft = w.raft.listen(n.name, n.serverID)
-	stage := p.openPorts(dir, logger)
 	p.gossip = w.gossip.begin(gossip.Meta{
 		Name: n.name, ServerID: n.serverID, ClusterID: clusterID, Boot: p.boot, Raft: n.name, Zone: n.zone, Machine: n.machine,
-		Weight: w.cfg.Weights[n.name], Protocol: member.Protocol, HasData: dir.HasData(), Keyless: p.release.upgraded && !p.release.hasKey,
-	}, stage)
+		Weight: w.cfg.Weights[n.name], Protocol: member.Protocol, HasData: dir.HasData(),
+	})
 	m, err := member.New(member.Config{
 		Self:      state.Member{Name: n.name, ServerID: n.serverID, Boot: p.boot, Raft: n.name, Link: "link-" + n.name, Zone: n.zone, Machine: n.machine, Weight: w.cfg.Weights[n.name]},
 		ClusterID: clusterID, Bootstrap: bootstrap, Partitions: w.cfg.Partitions, Replicas: w.cfg.Replicas, MaxProtocol: p.release.maxProtocol,
@@ -208,16 +195,13 @@ func (n *node) start(bootstrap bool) error {
 	n.process = p
 	ctx, cancel := context.WithCancel(context.Background())
 	p.stop = cancel
-	beforeServing, stopClosing := p.followClosing(ctx)
 	go func() {
 		defer close(p.ended)
-		defer stopClosing()
 		p.err = m.Run(ctx, func(ctx context.Context) error {
 			m.Control().Subscribe(func(v *state.View) {
 				w.check(w.ledger.checkMap(n.name, v))
 				p.pauses.note(v)
 			})
-			beforeServing()
 			p.serves.Store(true)
 			p.serving.Store(true)
 			<-ctx.Done()

@@ -29,7 +29,7 @@ func (w *world) finish() {
 	healedAt := time.Now()
 	w.memoryLimit.lifted.Store(true)
 	w.revive()
-	if w.cfg.Upgrade != 0 {
+	if w.cfg.Upgrade {
 		w.completeUpgrade()
 		healedAt = time.Now()
 	}

@@ -53,7 +53,6 @@ type world struct {
 	stalledLong      sync.Map        // the boot IDs of processes whose stalls justify a quarantine
 	quarantined      map[string]bool // in the latest committed shard map
 	neverStuck       bool            // the leader takes no streams from members that are alive in gossip
-	mayClose         bool            // the protocol is 15, and every member has had the key
 	idle             idleEngine
 	inAftermath      bool // see checkAftermath
 	// maintenance means that only planned maintenance happens, so staleness bounds every unmarked response.
@@ -145,7 +144,7 @@ func (w *world) tick(d time.Duration) {
 	w.observe()
 	w.checkPressure()
 	w.checkHeadroom()
-	w.checkAccess()
+	w.endLateRollbacks()
 	w.checkDoubtLasts()
 }
 

@@ -35,9 +35,6 @@ func (c *Control) introduce(ctx context.Context, peers map[string]gossip.Peer) e
 		if !p.Alive || p.Link == "" {
 			continue // dead, or still starting: a node announces its link address when it is ready for admission
 		}
-		if m, _ := c.View().Member(p.Name); p.LacksKey && m.ServerID != p.ServerID {
-			continue // only members may still lack the key; a new node's proof may be under way
-		}
 		if c.awaitsReplacement(p, peers) {
 			continue
 		}

@@ -52,8 +52,7 @@ func (c *Control) commitLowestProtocol(ctx context.Context) error {
 }
 
 // raiseProtocol commits the highest version that all members support. A dead member blocks it,
-// because that member may return with its old binary. So does one that lacks the key, because the
-// raise closes the cluster.
+// because that member may return with its old binary.
 func (c *Control) raiseProtocol(ctx context.Context, peers map[string]gossip.Peer) error {
 	view := c.View()
 	to := c.cfg.MaxProtocol
@@ -62,7 +61,7 @@ func (c *Control) raiseProtocol(ctx context.Context, peers map[string]gossip.Pee
 			continue
 		}
 		p := peers[m.ServerID]
-		if !p.Alive || p.Boot != m.Boot || p.LacksKey {
+		if !p.Alive || p.Boot != m.Boot {
 			return nil
 		}
 		to = min(to, p.HighestProtocol())

@@ -94,58 +94,21 @@ func TestProtocolRisesWithTheLastMember(t *testing.T) {
 		defer w.close()
 		w.cluster(3)
 		for _, name := range []string{"n0", "n1"} {
-			w.install(name, 14, 16)
+			w.install(name, 15, 17)
 			w.settle()
 		}
-		w.wantProtocol("with an old member", 14)
+		w.wantProtocol("with an old member", 15)
 		w.kill("n2")
-		w.wantProtocol("with a dead old member", 14)
-		w.install("n2", 14, 15)
-		w.settle()
-		w.wantProtocol("with all members upgraded", 15)
-
-		w.install("n2", 14, 14)
-		w.await("the downgraded member stops", time.Minute, func() bool { return errors.Is(w.node("n2").p().err, ErrProtocol) })
+		w.wantProtocol("with a dead old member", 15)
 		w.install("n2", 15, 16)
 		w.settle()
-		w.wantProtocol("after the next upgrade", 16)
-	})
-}
+		w.wantProtocol("with all members upgraded", 16)
 
-func TestProtocolWaitsForEveryMembersKey(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
-		defer w.close()
-		w.cluster(3)
-		lackKey := func(lack bool) {
-			for _, n := range w.running() {
-				n.set(func(p *process) { p.lacksKey = lack })
-			}
-		}
-		for _, name := range []string{"n0", "n1", "n2"} {
-			lackKey(true)
-			w.install(name, 14, 16)
-			w.settle()
-		}
-		w.wantProtocol("without proofs of the key", 14)
-		lackKey(false)
-		w.wantProtocol("with them", 16)
-	})
-}
-
-func TestOnlyMembersMayLackTheKey(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
-		defer w.close()
-		w.cluster(3)
-		joiner := w.add("n3")
-		for _, lacksKey := range []bool{true, false} {
-			joiner.set(func(p *process) { p.lacksKey = lacksKey })
-			time.Sleep(10 * time.Second)
-			if _, admitted := w.node("n0").p().ctl.View().Member("n3"); admitted == lacksKey {
-				t.Errorf("lacks the key: %v, admitted: %v", lacksKey, admitted)
-			}
-		}
+		w.install("n2", 15, 15)
+		w.await("the downgraded member stops", time.Minute, func() bool { return errors.Is(w.node("n2").p().err, ErrProtocol) })
+		w.install("n2", 16, 17)
+		w.settle()
+		w.wantProtocol("after the next upgrade", 17)
 	})
 }
 
@@ -155,11 +118,11 @@ func TestNodeOutsideTheProtocolRangeIsRefused(t *testing.T) {
 		defer w.close()
 		w.cluster(3)
 		w.join("x")
-		w.install("x", 15, 16)
+		w.install("x", 16, 17)
 		ctx, cancel := context.WithTimeout(w.ctx, 20*time.Second)
 		defer cancel()
 		err := w.ctl("x").WaitMember(ctx)
-		if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "it supports protocol 15 to 16, but the cluster runs protocol 14: first upgrade") {
+		if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "it supports protocol 16 to 17, but the cluster runs protocol 15: first upgrade") {
 			t.Errorf("a node that skips a release: %v", err)
 		}
 	})
@@ -171,7 +134,7 @@ func TestFormerLeaderForgetsItsRefusals(t *testing.T) {
 		defer w.close()
 		w.cluster(3)
 		w.join("x")
-		w.install("x", 15, 16)
+		w.install("x", 16, 17)
 		leader := w.leader()
 		refusals := func() int {
 			c := leader.p().ctl

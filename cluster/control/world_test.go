@@ -66,7 +66,6 @@ type node struct {
 
 // process is the state of a node's current process, including its gossip metadata and injected faults.
 type process struct {
-	lacksKey        bool // in the gossip of the others
 	clusterID, zone string
 	protocol        int
 	maxProtocol     int
@@ -384,7 +383,7 @@ func (g *testGossip) Peers() (out []gossip.Peer) {
 		}
 		w.mu.Unlock()
 		alive = alive && !p.seemsDead && !p.noGossip && !g.n.p().noGossip
-		out = append(out, gossip.Peer{Alive: alive, LacksKey: p.lacksKey, Address: name + ":7946", Meta: gossip.Meta{
+		out = append(out, gossip.Peer{Alive: alive, Address: name + ":7946", Meta: gossip.Meta{
 			Name: strings.TrimSuffix(name, "'"), ServerID: n.serverID, ClusterID: p.clusterID, Boot: p.boot, Raft: n.name, Link: n.name, Protocol: p.protocol, MaxProtocol: p.maxProtocol, Zone: p.zone,
 			HasData: p.clusterID != "",
 		}})

@@ -47,7 +47,7 @@ func TestJoinRefused(t *testing.T) {
 		"label before key":  {func(c *Config) { c.Label = "prod"; c.Key = keyA }, func(c *Config) { c.Label = "staging"; c.Key = keyB }, ErrOtherLabel, nil},
 		"cluster":           {nil, func(c *Config) { c.Meta.ClusterID = "c2" }, ErrOtherCluster, []string{addrOf(1), "c1", "c2", `"n1"`}},
 		"protocol":          {func(c *Config) { c.Meta.Version = "v9" }, func(c *Config) { c.Meta.Protocol = 2 }, ErrOtherProtocol, []string{addrOf(1), "version 1", "this node 2", "v9"}},
-		"old release":       {func(c *Config) { c.Meta.Protocol, c.Meta.MaxProtocol = 7, 13 }, func(c *Config) { c.Meta.Protocol = 14 }, ErrOtherProtocol, []string{"7 to 13", "release 1.1 first", "stop all nodes"}},
+		"old release":       {func(c *Config) { c.Meta.Protocol, c.Meta.MaxProtocol = 7, 14 }, func(c *Config) { c.Meta.Protocol = 15 }, ErrOtherProtocol, []string{"7 to 14", "release 1.2 first", "stop all nodes"}},
 		"next release":      {func(c *Config) { c.Meta.Protocol = 16 }, func(c *Config) { c.Meta.Protocol = 14 }, ErrOtherProtocol, []string{"version 16", "same release"}},
 		"same name":         {nil, func(c *Config) { c.Meta.Name = "n1" }, ErrNameInUse, []string{addrOf(1), `"n1"`}},
 		"same server id":    {nil, func(c *Config) { c.Meta.ServerID = "server-1" }, ErrIdentityInUse, []string{addrOf(1), "server-1", "copied"}},

@@ -20,7 +20,7 @@ func (m Meta) sharesProtocol(other Meta) bool {
 func (m Meta) protocols() string { return FormatProtocols(m.Protocol, m.HighestProtocol()) }
 
 // OldClusterRemedy tells an operator how to upgrade a cluster that runs a version before state.LowestProtocol.
-const OldClusterRemedy = "upgrade all nodes to release 1.1 first, without --max-protocol, or stop all nodes and start them with this release"
+const OldClusterRemedy = "upgrade all nodes to release 1.2 first, without --max-protocol, or stop all nodes and start them with this release"
 
 // protocolRemedy says what to do about a peer that shares no version with this node.
 func protocolRemedy(peer Meta) string {
@@ -30,7 +30,7 @@ func protocolRemedy(peer Meta) string {
 	return "Run the same release as the cluster or the next one, and check --max-protocol."
 }
 
-// FormatProtocols returns a range of protocol versions as "14" or "14 to 15".
+// FormatProtocols returns a range of protocol versions as "15" or "15 to 16".
 func FormatProtocols(lowest, highest int) string {
 	if highest <= lowest {
 		return strconv.Itoa(lowest)

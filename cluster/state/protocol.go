@@ -24,13 +24,12 @@ const (
 	Protocol11 = 11
 	// Protocol14 adds the fields of a registration that describe or name a pool.
 	Protocol14 = 14
-	// Protocol15 closes the cluster: members that have a key no longer accept peers or clients without credentials.
-	// It also adds the flag of reads that are not counted.
+	// Protocol15 adds doubts, rank limits, the replacement of a rank, and the fields that WithoutProtocol15 clears.
 	Protocol15 = 15
 
 	// LowestProtocol is the lowest version at which this build serves. A leader commits it before it admits any process,
 	// so only the state machine, which replays old logs, checks for earlier versions.
-	LowestProtocol = Protocol14
+	LowestProtocol = Protocol15
 	// LatestProtocol is the highest version that this build can apply.
 	LatestProtocol = Protocol15
 )

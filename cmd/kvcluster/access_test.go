@@ -136,7 +136,7 @@ func TestSecurityFlagErrors(t *testing.T) {
 		"would copy tokens":     {"serve", "--admin-token-file", inputFile(t, "secret-for-admin"), "--trace-id-header", "authorization"},
 		"without a port":        {"serve", "--allow-engines", "engine:5557"},
 		"this release supports": {"serve", "--data", t.TempDir(), "--max-protocol", "6"},
-		"release 1.1 first":     {"serve", "--data", t.TempDir(), "--max-protocol", "13"},
+		"release 1.2 first":     {"serve", "--data", t.TempDir(), "--max-protocol", "14"},
 		"no PEM certificate":    {"status", "--ca-file", junk},
 		"has 6 characters":      {"proxy", "--token-file", junk},
 	} {
