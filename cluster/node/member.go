@@ -219,6 +219,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		cfg.Router.ClusterID = id
 		r := server.New(cfg.Router, b, logger)
 		b.router.Store(r)
+		m.Node().Ingest().FollowRouters(r.RoutersDoubts)
 		b.receiveReports(r)
 		defer b.startLedger(r, dataDir.Dir(), logger)()
 		r.RegisterMetrics(metric.Collector(b, m, g, c.Keys), libraryCollector{libraries, m.Node().View})

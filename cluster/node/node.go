@@ -8,14 +8,12 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/http"
-	"net/url"
 	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/cluster/local"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/cluster/stream"
 	"github.com/kvcluster/kvcluster/indexer/metric"
-	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/server"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
@@ -52,6 +50,7 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	inspector := newInspector()
 	defer inspector.stop()
 	cfg.Ingest.Inspector = inspector
+	cfg.Ingest.Watch = inspector.watch
 	cfg.Ingest.PoolPort = stream.MooncakePort
 	cfg.Ingest.PoolDial = new(net.Dialer).DialContext
 	var network transport.Network = sockets
@@ -102,6 +101,7 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	)()
 	r := server.New(cfg.Router, b, logger)
 	b.router.Store(r)
+	n.Ingest().FollowRouters(r.RoutersDoubts)
 	r.RegisterMetrics(metric.Collector(n))
 
 	nodeCtx, stopNode := context.WithCancel(context.WithoutCancel(ctx))
@@ -126,35 +126,6 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 		stopRouter()
 		return errors.Join(err, <-served)
 	}
-}
-
-// maxInspections limits the responses in memory when a failover connects many streams at once.
-const maxInspections = 8
-
-// inspector implements stream.Inspector. It sends no API key.
-type inspector struct {
-	ctx       context.Context
-	stop      context.CancelFunc
-	turns     chan struct{}
-	transport http.RoundTripper
-}
-
-func newInspector() *inspector {
-	ctx, stop := context.WithCancel(context.Background())
-	return &inspector{ctx: ctx, stop: stop, turns: make(chan struct{}, maxInspections), transport: &http.Transport{DisableKeepAlives: true}}
-}
-
-func (in *inspector) Inspect(server *url.URL, rank uint32) (stream.EngineFacts, error) {
-	ctx, cancel := context.WithTimeout(in.ctx, engineapi.DescribeTimeout)
-	defer cancel()
-	select {
-	case in.turns <- struct{}{}:
-		defer func() { <-in.turns }()
-	case <-ctx.Done():
-		return stream.EngineFacts{}, ctx.Err()
-	}
-	facts, err := engineapi.Engine{URL: server, Transport: in.transport}.Inspect(ctx, rank)
-	return stream.EngineFacts(facts), err
 }
 
 // Local is the API of a node in this process, for client.Options.Handler.

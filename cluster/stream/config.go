@@ -109,6 +109,8 @@ type Config struct {
 	PoolDial func(ctx context.Context, network, address string) (net.Conn, error)
 	// Inspector asks engines at their serving URLs for what their events do not show; nil = none is asked.
 	Inspector Inspector
+	// Watch asks the same servers for changes that no event announces; nil = none is asked.
+	Watch WatchFunc
 
 	// Admission is shared with the node's other components. The default is one for this Manager alone.
 	Admission *admission.Node

@@ -31,7 +31,8 @@ type Manager struct {
 	network transport.Network
 	loops   []*loop
 	// hasWriters is set once Run has given each loop its writer.
-	hasWriters atomic.Bool
+	hasWriters    atomic.Bool
+	routersDoubts atomic.Pointer[func() *catalog.Uncommitted] // see FollowRouters
 
 	bigrams sync.Map            // set of the indexer.GroupID values for which Bigram is true
 	memory  *translate.Memory   // allocator of all translators

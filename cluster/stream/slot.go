@@ -33,6 +33,7 @@ type slot struct {
 	condition  proposal // for Log.SetCondition
 	doubts     doubtReport
 	inspection inspection
+	watch      watch
 	queue      backlog            // batches that wait for a phase that writes
 	catchUpBy  admission.Deadline // Config.CatchUpTimeout of the latest failover
 	renewed    time.Time          // scheduled time of the latest new incarnation; see renewalTime
@@ -164,6 +165,7 @@ func (sl *slot) tick(now time.Time) {
 		sl.src.markDirty()
 	}
 	sl.tickInspection(now)
+	sl.tickWatch(now)
 	sl.tickDoubts(now)
 	sl.TickCursor(now, sl.events.IndexedGroup()) // it waits for the doubts that the review has found
 	sl.tickCondition(now)

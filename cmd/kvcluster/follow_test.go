@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -22,12 +24,16 @@ func TestRegistrationFollowsItsEngine(t *testing.T) {
 	testtier.System.Require(t)
 	cleanEnvironment(t)
 	for name, test := range map[string]func(*testing.T){
-		"another model":       testEngineReturnsWithAnotherModel,
-		"before the index":    testRouterSeesAnotherModelBeforeTheIndex,
-		"alias":               testAliasOutlastsNewWeights,
-		"block size":          testFleetChangesItsBlockSize,
-		"ranks":               testEngineChangesItsRanks,
-		"weights from a disk": testSGLangKeepsItsNameWithNewWeights,
+		"another model":        testEngineReturnsWithAnotherModel,
+		"before the index":     testRouterSeesAnotherModelBeforeTheIndex,
+		"alias":                testAliasOutlastsNewWeights,
+		"block size":           testFleetChangesItsBlockSize,
+		"ranks":                testEngineChangesItsRanks,
+		"weights from a disk":  testSGLangKeepsItsNameWithNewWeights,
+		"sleep, by a node":     func(t *testing.T) { testSleepingEngineIsInDoubt(t, false) },
+		"sleep, by a router":   func(t *testing.T) { testSleepingEngineIsInDoubt(t, true) },
+		"adapter, by a node":   func(t *testing.T) { testAdapterComesFromAnotherPath(t, false) },
+		"adapter, by a router": func(t *testing.T) { testAdapterComesFromAnotherPath(t, true) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -48,12 +54,12 @@ type launch struct {
 // for any model. The header X-Model names the one that has answered.
 type describedEngine struct {
 	launch
-	ranks             []mockEngine
-	reportedRanks     atomic.Int32
-	updatedPath       atomic.Pointer[string] // after SGLang's /update_weights_from_disk
-	adapterPath       atomic.Pointer[string] // of the adapter "sql"; nil = it is not loaded
-	asleep, noMetrics atomic.Bool
-	requests          [2]atomic.Int32 // by rank
+	ranks                     []mockEngine
+	reportedRanks, lists      atomic.Int32
+	updatedPath               atomic.Pointer[string] // after SGLang's /update_weights_from_disk
+	adapterPath               atomic.Pointer[string] // of the adapter "sql"; nil = it is not loaded
+	asleep, noMetrics, locked atomic.Bool            // locked is launch.keyed, from some time on
+	requests                  [2]atomic.Int32        // by rank
 }
 
 // launch replaces the engine, and closes the connections of the previous one as the end of its process would.
@@ -63,6 +69,7 @@ func (s *engineSlot) launch(l launch) *describedEngine {
 		e.ranks = append(e.ranks, startMockEngine(s.t, mockengine.Config{Model: l.name, BlockSize: cmp.Or(l.blockSize, 4), Buffer: 1000}))
 	}
 	e.reportedRanks.Store(1)
+	e.locked.Store(l.keyed)
 	s.kill()
 	s.CloseClientConnections()
 	s.stop = func() {
@@ -78,9 +85,10 @@ func (e *describedEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	rank, _ := strconv.Atoi(r.Header.Get("X-Data-Parallel-Rank"))   // without the header, it is 0
 	reply := func(body any) { _ = json.NewEncoder(w).Encode(body) } // fails only if the client is gone
 	switch path := r.URL.Path; {
-	case path == "/v1/models" && e.keyed && r.Header.Get("Authorization") == "":
+	case path == "/v1/models" && e.locked.Load() && r.Header.Get("Authorization") == "":
 		w.WriteHeader(http.StatusUnauthorized)
 	case path == "/v1/models":
+		defer e.lists.Add(1)
 		reply(map[string]any{"data": e.cards()})
 	case path == "/server_info" && e.sglang:
 		reply(e.serverInfo())
@@ -322,4 +330,89 @@ func testSGLangKeepsItsNameWithNewWeights(t *testing.T) {
 			t.Errorf("workers: %+v", workers)
 		}
 	}
+}
+
+// cachedFleet is two registered engines, each of which has cached a prompt.
+type cachedFleet struct {
+	*runningRouter // the host of their node
+	engines        [2]*describedEngine
+}
+
+func startCachedFleet(t *testing.T, prepare func(*describedEngine)) *cachedFleet {
+	f := &cachedFleet{runningRouter: startRouter(t, "proxy", anyNodePort, "--node-flag=probe-after=200ms", "--group=host", newEngineSlot(t).URL)}
+	for i := range f.engines {
+		s := newEngineSlot(t)
+		f.engines[i] = s.launch(launch{name: "m"})
+		ok(t, "register", fmt.Sprint("e", i), s.URL, "-s", f.node)
+		prepare(f.engines[i])
+		f.engines[i].complete("[1,2,3,4,5]")
+	}
+	await(t, f.doubts, "e0: 4 [], e1: 4 []")
+	return f
+}
+
+func (e *describedEngine) complete(tokens string) {
+	body := fmt.Sprintf(`{"model":%q,"max_tokens":1,"prompt":%s}`, e.name, tokens)
+	e.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/v1/completions", strings.NewReader(body)))
+}
+
+// doubts returns the score of the cached prompt at each engine, and the reasons of its doubts.
+func (f *cachedFleet) doubts() string {
+	scores := parsed[api.Scores](f.t, ok(f.t, "query", "--json", "-m", "m", "-t", "1,2,3,4,5", "-s", f.node))
+	var parts []string
+	for _, id := range []string{"e0", "e1"} {
+		var reasons []string
+		for _, d := range ranksAt(f.t, f.node)[id].Doubts {
+			reasons = append(reasons, d.Reason)
+		}
+		parts = append(parts, fmt.Sprintf("%s: %d %v", id, scores.Instances[id].GPU, reasons))
+	}
+	return strings.Join(parts, ", ")
+}
+
+// The node cannot see the sleep of an engine without metrics.
+func testSleepingEngineIsInDoubt(t *testing.T, router bool) {
+	f := startCachedFleet(t, func(e *describedEngine) { e.noMetrics.Store(router) })
+	if router {
+		startRouter(t, "proxy", "--server", f.node)
+	}
+	f.engines[0].asleep.Store(true)
+	await(t, f.doubts, "e0: 4 [asleep], e1: 4 []")
+	f.engines[0].asleep.Store(false)
+	if !router { // the clear waits for a step, which a router would have the engine run
+		f.awaitLists(f.engines[0])
+		if got := f.doubts(); !strings.Contains(got, "asleep") {
+			t.Errorf("before the engine's next step: %s", got)
+		}
+		f.engines[0].complete("[6,7,8,9,10]")
+	}
+	await(t, f.doubts, "e0: 4 [], e1: 4 []")
+}
+
+// awaitLists returns once an engine's present model list has been read.
+func (f *cachedFleet) awaitLists(e *describedEngine) {
+	before := e.lists.Load()
+	eventually(f.t, "the engine's models are not read", func() bool { return e.lists.Load() >= before+3 })
+}
+
+// The node cannot see the adapters of an engine with an API key.
+func testAdapterComesFromAnotherPath(t *testing.T, router bool) {
+	f := startCachedFleet(t, func(e *describedEngine) {
+		e.locked.Store(router)
+		e.adapterPath.Store(new("/v1"))
+	})
+	if router {
+		key := filepath.Join(t.TempDir(), "key")
+		if err := os.WriteFile(key, []byte("secret"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		startRouter(t, "proxy", "--server", f.node, "--engine-key-file", key)
+	}
+	for _, paths := range [][2]*string{{new("/v1"), new("/v1")}, {nil, nil}, {new("/v2"), new("/v1")}} {
+		for i, e := range f.engines {
+			e.adapterPath.Store(paths[i])
+		}
+		f.awaitLists(f.engines[0])
+	}
+	await(t, f.doubts, "e0: 4 [adapter_unproved], e1: 4 []")
 }

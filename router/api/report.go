@@ -30,10 +30,13 @@ const (
 	OutDecodeOnly  = "decode-only"
 )
 
-// The values of RoutedEngine.Doubt. Only routers see the hits that an engine reports.
+// The values of RoutedEngine.Doubt. Only routers see the hits that an engine reports, and have its API key.
 const (
 	DoubtSilentTier = "silent_tier" // it hits more than it announces, so its scores are too low
 	DoubtPoolUnused = "pool_unused" // it misses what its pool holds, so it has lost that credit
+	DoubtAsleep     = "asleep"      // it sleeps, and has not announced the loss of its cache
+	// DoubtAdapterUnproved says that it has just loaded an adapter's name from another path.
+	DoubtAdapterUnproved = "adapter_unproved"
 )
 
 // RouterReport is the request of POST /routing/report. Its counts cover the time since the router's

@@ -56,6 +56,9 @@ func (r *Router) uncommittedDoubts() *catalog.Uncommitted {
 	return sum
 }
 
+// RoutersDoubts returns the doubts that routers report at the moment, or nil. It takes no lock.
+func (r *Router) RoutersDoubts() *catalog.Uncommitted { return r.reports.Doubts() }
+
 // doubtsOf describes the doubts of one rank, as a query would.
 func (r *Router) doubtsOf(g *catalog.Group, rank *catalog.Rank) []api.Doubt {
 	return query.DescribeDoubts(r.uncommittedDoubts().Doubts(g, rank))

@@ -41,6 +41,7 @@ const (
 	DoubtHashOnlyChunks
 	DoubtAdapterUnproved
 	DoubtSilentTier
+	DoubtAsleep
 	endOfDoubts
 )
 
@@ -90,6 +91,7 @@ var reasons = map[Doubts]Reason{
 	DoubtHashOnlyChunks:   {"hash_only_chunks", TooLow, "a lower tier names only the last block of each chunk"},
 	DoubtAdapterUnproved:  {"adapter_unproved", TooHigh, "an adapter was loaded anew, and no store has shown yet that its weights are the same"},
 	DoubtSilentTier:       {"silent_tier", TooLow, "its engine reports more cached tokens than it announces"},
+	DoubtAsleep:           {"asleep", TooHigh, "its engine has gone to sleep, and has not announced the loss of its cache yet"},
 }
 
 // Each yields the set's doubts one by one. It omits those of a later release.
@@ -166,6 +168,9 @@ func (g *Group) doubts(r *Rank, reported Doubts) Doubts {
 type Uncommitted struct {
 	ByWorker map[string]Doubts
 }
+
+// Has reports whether u has a doubt about a worker.
+func (u *Uncommitted) Has(worker string, d Doubts) bool { return u != nil && u.ByWorker[worker]&d != 0 }
 
 // Doubts is Group.Doubts with those of the rank's worker in u.
 func (u *Uncommitted) Doubts(g *Group, r *Rank) Doubts {

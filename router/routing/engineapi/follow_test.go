@@ -61,3 +61,14 @@ func FuzzRecord(f *testing.F) {
 		}
 	})
 }
+
+// Pod discovery, routers, nodes and kvcluster register all read this description.
+func TestSGLangIsDescribedByItsOwnNameAfterAnUpdateOfItsWeights(t *testing.T) {
+	d, err := canned{
+		"/server_info": `{"served_model_name":"m","model_path":"/step-1","kv_events":{"endpoint_host":"*","endpoint_port_base":5557,"block_size":64}}`,
+		"/v1/models":   `{"data":[{"id":"/step-2","root":"/step-2","owned_by":"sglang"}]}`,
+	}.at("pod").Describe(t.Context())
+	if err != nil || d.Model != "m" || d.OtherNames != nil {
+		t.Errorf("got %+v, %v", d, err)
+	}
+}

@@ -267,9 +267,13 @@ func (h *hiddenHits) add(o *Outcome) {
 
 func (h *hiddenHits) silentTier() bool { return api.HidesHits(h.hits, h.tokens/max(h.prompt, 1)) }
 
-// doubt returns how the rank's responses contradict its scores, or "".
+// doubt returns how the rank's engine or responses contradict its scores, or "".
 func (k *rank) doubt() string {
 	switch {
+	case k.target.Engine.Asleep():
+		return api.DoubtAsleep
+	case k.target.Engine.AdapterMoved():
+		return api.DoubtAdapterUnproved
 	case k.hidden.silentTier():
 		return api.DoubtSilentTier
 	case k.load.PoolUnused():
@@ -279,7 +283,7 @@ func (k *rank) doubt() string {
 }
 
 // Snapshot returns the traffic and load of all ranks, and a row for each rank that is not idle,
-// indexed, in service and free of a silent tier. Take begins a new period of traffic.
+// indexed, in service and free of doubts about its own scores. Take begins a new period of traffic.
 func (s *Scheduler) Snapshot(take bool) (total api.Counts, ranks int, rows []api.EngineReport) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -295,6 +299,7 @@ func (s *Scheduler) Snapshot(take bool) (total api.Counts, ranks int, rows []api
 	for _, t := range s.targets {
 		k := t.state
 		detail := ""
+		doubt := k.doubt()
 		out, _ := k.health.Out(now)
 		if k.health.State() >= health.Failing && !t.Draining {
 			detail = fmt.Sprint(k.cause)
@@ -302,7 +307,7 @@ func (s *Scheduler) Snapshot(take bool) (total api.Counts, ranks int, rows []api
 			out = listed
 			detail = why
 		}
-		if out != "" || k.traffic.Requests+k.traffic.InFlight > 0 || t.Unindexed || k.hidden.silentTier() {
+		if out != "" || k.traffic.Requests+k.traffic.InFlight > 0 || t.Unindexed || doubt != "" && doubt != api.DoubtPoolUnused {
 			rows = append(rows, api.EngineReport{
 				Instance:  t.Worker,
 				Rank:      t.Rank,
@@ -310,7 +315,7 @@ func (s *Scheduler) Snapshot(take bool) (total api.Counts, ranks int, rows []api
 				Out:       out,
 				OutDetail: detail,
 				Unindexed: t.Unindexed,
-				Doubt:     k.doubt(),
+				Doubt:     doubt,
 			})
 		}
 	}

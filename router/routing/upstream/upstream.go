@@ -16,6 +16,7 @@ import (
 	"strconv"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
@@ -180,6 +181,7 @@ func (e *Engine) ListModels() error {
 		e.rememberNames(before)
 	}
 	e.SetModels(cards)
+	e.notePaths(cards)
 	if changed {
 		e.cfg.Relisted(e, len(before) == 0)
 	}
@@ -264,6 +266,9 @@ func (e *Engine) Probe(thorough bool) error {
 		e.DoubtRole() // it may be restarting
 		e.names.own.Store(nil)
 	}
+	if errors.Is(err, syscall.ECONNREFUSED) { // the next process begins with an empty cache
+		e.adapters.paths.Store(nil)
+	}
 	e.Down.Store(err != nil)
 	e.Frozen.Store(errors.Is(err, context.DeadlineExceeded))
 	return err
@@ -339,11 +344,15 @@ func (e *Engine) checkAwake() error {
 	case sleeping:
 		e.slept.Store(true)
 		return errSleeping
-	case e.slept.Swap(false):
+	case e.slept.Load():
 		e.runStep()
+		e.slept.Store(false)
 	}
 	return nil
 }
+
+// Asleep reports whether the engine sleeps, or has yet to publish the loss of its cache.
+func (e *Engine) Asleep() bool { return e.slept.Load() }
 
 // runStep has each rank run a step, because each has its own publisher. After a failure, its first request does that.
 func (e *Engine) runStep() {
@@ -398,12 +407,32 @@ type adapterFacts struct {
 	baseSlot atomic.Bool // see policy.AdapterSlots
 	upToDate atomic.Bool // this router has sent no request for an adapter since the last read
 	read     atomic.Pointer[time.Time]
-	lastUse  atomic.Pointer[map[string]float64] // at that read
+	lastUse  atomic.Pointer[map[string]float64]     // at that read
+	paths    atomic.Pointer[engineapi.AdapterPaths] // immutable
+	movedAt  atomic.Pointer[time.Time]              // when a name last came from another path
 }
 
 // AdapterSlots returns the capacity of each rank for adapters.
 func (e *Engine) AdapterSlots() policy.AdapterSlots {
 	return policy.AdapterSlots{Total: int(e.adapters.slots.Load()), Base: e.adapters.baseSlot.Load()}
+}
+
+// reportMoveFor is how long a moved adapter is reported. The index keeps the doubt, and this outlasts its failovers.
+const reportMoveFor = 30 * time.Second
+
+// notePaths records where the adapters of a model list come from.
+func (e *Engine) notePaths(cards []engineapi.Model) {
+	paths := maps.Clone(*cmp.Or(e.adapters.paths.Load(), &engineapi.AdapterPaths{}))
+	if paths.Update(cards) {
+		e.adapters.movedAt.Store(new(time.Now()))
+	}
+	e.adapters.paths.Store(&paths)
+}
+
+// AdapterMoved reports whether the engine has just loaded an adapter's name from another path.
+func (e *Engine) AdapterMoved() bool {
+	at := e.adapters.movedAt.Load()
+	return at != nil && time.Since(*at) < reportMoveFor
 }
 
 // NoteAdapterRequest makes a later Relist read the engine's use of adapters again.

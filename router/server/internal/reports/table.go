@@ -100,10 +100,9 @@ type rank struct {
 	rows      int    // that point to it
 	inFlight  uint64 // the sum of those rows
 	unindexed bool
-	// The numbers of those rows with each doubt.
-	silentTier, poolUnused int
-	window                 window
-	active                 int64 // the last step in which it had traffic, or -windowSteps
+	doubts    doubtCounts
+	window    window
+	active    int64 // the last step in which it had traffic, or -windowSteps
 }
 
 type sample struct {
@@ -127,8 +126,8 @@ type Table struct {
 	models  modelWindows
 	history []sample
 	ledger  ledger
-	silent  map[*rank]bool                      // those with the doubt of a silent tier
-	doubts  atomic.Pointer[catalog.Uncommitted] // of silent; queries read it without the lock
+	doubted map[*rank]catalog.Doubts            // those whose scores are in doubt
+	doubts  atomic.Pointer[catalog.Uncommitted] // of doubted; queries read it without the lock
 
 	now          time.Time // of the last advance
 	step         int64     // of now
@@ -150,7 +149,7 @@ func New(cutOff func() bool) *Table {
 		routers: map[routerKey]*router{},
 		ranks:   map[rankKey]*rank{},
 		models:  modelWindows{steps: map[catalog.GroupKey]*[windowSteps]ModelTokens{}},
-		silent:  map[*rank]bool{},
+		doubted: map[*rank]catalog.Doubts{},
 	}
 }
 
