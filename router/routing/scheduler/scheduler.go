@@ -268,12 +268,19 @@ func (h *hiddenHits) add(o *Outcome) {
 func (h *hiddenHits) silentTier() bool { return api.HidesHits(h.hits, h.tokens/max(h.prompt, 1)) }
 
 // doubt returns how the rank's engine or responses contradict its scores, or "".
+func (t *Target) doubt() string {
+	switch {
+	case t.Engine.Asleep():
+		return api.DoubtAsleep
+	case t.Engine.AdapterMoved():
+		return api.DoubtAdapterUnproved
+	}
+	return t.state.doubt()
+}
+
+// doubt returns how the rank's responses contradict its scores, or "".
 func (k *rank) doubt() string {
 	switch {
-	case k.target.Engine.Asleep():
-		return api.DoubtAsleep
-	case k.target.Engine.AdapterMoved():
-		return api.DoubtAdapterUnproved
 	case k.hidden.silentTier():
 		return api.DoubtSilentTier
 	case k.load.PoolUnused():
@@ -299,7 +306,7 @@ func (s *Scheduler) Snapshot(take bool) (total api.Counts, ranks int, rows []api
 	for _, t := range s.targets {
 		k := t.state
 		detail := ""
-		doubt := k.doubt()
+		doubt := t.doubt()
 		out, _ := k.health.Out(now)
 		if k.health.State() >= health.Failing && !t.Draining {
 			detail = fmt.Sprint(k.cause)
