@@ -7,13 +7,14 @@ import (
 )
 
 const (
-	// assumedAdapterSlots stands for an unknown number. It is SGLang's default.
+	// assumedAdapterSlots is used for an engine that does not state its number of adapter slots. The value is
+	// SGLang's default.
 	assumedAdapterSlots = 8
 	// maxIdleAdapters bounds the idle adapters that an AdapterSet remembers.
 	maxIdleAdapters = 256
 )
 
-// AdapterKey identifies an adapter's name, equally at all routers. It is 0 for no name.
+// AdapterKey hashes an adapter's name. All routers compute the same key, and only the empty name has the key 0.
 func AdapterKey(name string) uint64 {
 	if name == "" {
 		return 0
@@ -21,10 +22,10 @@ func AdapterKey(name string) uint64 {
 	return xxh3.HashString(name) | 1
 }
 
-// AdapterSlots is what an engine has said about its capacity for adapters. The zero value is nothing.
+// AdapterSlots is an engine's stated capacity for adapters. The zero value means that the capacity is unknown.
 type AdapterSlots struct {
 	Total int
-	Base  bool // the base model keeps one, unless adapters in use need them all
+	Base  bool // the base model keeps one slot, unless adapters in use need all slots
 }
 
 // kept returns how many adapters stay loaded.
@@ -40,34 +41,36 @@ func (s AdapterSlots) kept() int {
 
 // AdapterSet tracks which LoRA adapters a rank has loaded. The zero value is empty.
 //
-// vLLM and SGLang keep a fixed number of adapters on the device, and replace the least recently used
-// one that no request needs. Neither reports that set, so this one repeats their rule on the uses that
-// a router knows: its own requests, its peers', and those in the engine's metrics.
-// A wrong set costs a load, and the request that causes it corrects the set.
+// vLLM and SGLang keep a fixed number of adapters on the device, and replace the least recently used adapter that
+// no request needs. Neither engine reports which adapters are loaded. AdapterSet therefore applies the same rule
+// to the uses that a router knows: its own requests, other routers' requests, and the uses in the engine's
+// metrics. A wrong entry costs one adapter load, and the request that causes the load corrects the entry.
 type AdapterSet struct {
 	entries []loadedAdapter // the most recently used first
-	busy    int             // entries with requests
+	busy    int             // the number of entries with requests in flight
 }
 
 type loadedAdapter struct {
 	key      uint64
 	requests int32 // of this router, in flight
-	used     bool  // the engine is known to have loaded it
+	used     bool  // the engine is known to have loaded the adapter
 }
 
 func (s *AdapterSet) find(key uint64) int {
 	return slices.IndexFunc(s.entries, func(e loadedAdapter) bool { return e.key == key })
 }
 
-// State says what the rank must do to use an adapter. Scored says that the rank has cached a part of
-// the prompt under the adapter. It has then loaded it before, and an assumed number of slots is no
-// evidence that it has unloaded it since.
+// State says what the rank must do to use an adapter.
+//
+// The caller sets scored if the rank has cached a part of the prompt under this adapter, which proves that the
+// rank has loaded the adapter before. If the number of slots is only assumed, there is no evidence of an unload
+// since then, so the adapter counts as ready.
 func (s *AdapterSet) State(key uint64, slots AdapterSlots, scored bool) AdapterState {
 	if slots.Total == 0 && scored {
 		return AdapterReady
 	}
 	capacity := slots.kept()
-	left := capacity - s.busy // for idle adapters
+	left := capacity - s.busy // the slots that remain for idle adapters
 	busy := s.busy
 	for i := 0; i < len(s.entries) && (left > 0 || busy > 0); i++ {
 		e := &s.entries[i]
@@ -91,7 +94,8 @@ func (s *AdapterSet) State(key uint64, slots AdapterSlots, scored bool) AdapterS
 	return AdapterAbsent
 }
 
-// Begin counts a request. Its adapter counts as loaded from now on, so that a burst stays together.
+// Begin counts a request for an adapter. The adapter counts as loaded from now on, so that the other requests of a
+// burst go to the same rank.
 func (s *AdapterSet) Begin(key uint64) {
 	i := s.find(key)
 	if i < 0 {
@@ -104,7 +108,8 @@ func (s *AdapterSet) Begin(key uint64) {
 	s.entries[i].requests++
 }
 
-// End ends a request of Begin. Unless Use was called, the request leaves no trace.
+// End ends a request that Begin counted. Unless Use was called for the adapter, the request leaves no trace in the
+// set.
 func (s *AdapterSet) End(key uint64) {
 	i := s.find(key)
 	e := &s.entries[i]
@@ -139,7 +144,8 @@ func (s *AdapterSet) trim() {
 	}
 }
 
-// Forget drops all uses, as for an engine that has restarted. Requests in flight must still End.
+// Forget drops all recorded uses, for example after the engine has restarted. Requests in flight must still call
+// End.
 func (s *AdapterSet) Forget() {
 	s.entries = slices.DeleteFunc(s.entries, func(e loadedAdapter) bool { return e.requests == 0 })
 	for i := range s.entries {

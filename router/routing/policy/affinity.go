@@ -3,14 +3,16 @@ package policy
 import "github.com/zeebo/xxh3"
 
 const (
-	// maxHomes is small, so that a key which many requests share keeps few ranks at the bound.
+	// maxHomes is the number of ranks that a conversation may call home. The number is small, so that a key which
+	// many requests share fills only a few ranks up to the load bound.
 	maxHomes   = 2
 	loadFactor = 1.25
-	// loadSlack lets a conversation stay in a nearly idle fleet, where one request exceeds the mean.
+	// loadSlack lets a conversation stay at home in a nearly idle fleet, where a single request already exceeds
+	// the mean load.
 	loadSlack = 2
 )
 
-// RankID identifies a rank. Routers of different versions must compute the same value.
+// RankID hashes a worker's ID and rank number. Routers of different versions must compute the same value.
 func RankID(worker string, rank uint32) uint64 { return xxh3.HashStringSeed(worker, uint64(rank)) }
 
 // homeChoice keeps a conversation on one rank when no cache scores are available: set Key, Offer each candidate,
@@ -25,8 +27,8 @@ func RankID(worker string, rank uint32) uint64 { return xxh3.HashStringSeed(work
 // requests in flight. If no home has, the caller routes it by load.
 type homeChoice struct {
 	Key   uint64
-	Known uint64 // the RankID of the only home, in place of Key; 0 = none
-	Even  bool   // lowers the bound to the mean, for a new conversation whose rank will be remembered
+	Known uint64 // the RankID of the only home, which replaces the homes that Key selects; 0 = none
+	Even  bool   // lowers the load bound to the mean, for a new conversation whose rank will be remembered
 
 	homes             [maxHomes]weightedHome // by falling weight
 	offered, requests int
@@ -37,7 +39,8 @@ type weightedHome struct {
 	index, requests int
 }
 
-// Offer adds a candidate with its RankID and its requests in flight. The order does not matter.
+// Offer adds a candidate, given its index, its RankID and its requests in flight. The order of the calls does not
+// matter.
 func (c *homeChoice) Offer(index int, id uint64, requests int) {
 	c.offered++
 	c.requests += requests
@@ -54,7 +57,8 @@ func (c *homeChoice) insert(h weightedHome) {
 	}
 }
 
-// homeWeight is never 0, which marks an unused home. Both inputs are hashes already.
+// homeWeight mixes a conversation's key with a RankID. Both inputs are hashes already, so a cheap mix suffices.
+// The result is never 0, which marks an unused entry of homes.
 func homeWeight(key, id uint64) uint64 {
 	x := (key ^ id) * 0x9e3779b97f4a7c15
 	return (x^x>>32)*0xd6e8feb86659fd93 | 1

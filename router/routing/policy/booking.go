@@ -2,23 +2,24 @@ package policy
 
 import "time"
 
-// Booking is a request in flight. End it with exactly one call of Complete, Finish or Refund.
+// Booking records what one request in flight has added to a rank's Load, and what its response can teach. End a
+// booking with exactly one call of Complete, Finish or Refund.
 type Booking struct {
-	Index      int  // of the chosen candidate
-	Credited   int  // leading tokens that recent requests have brought to the rank, if the index lacks some
-	Unscored   bool // as in Prompt; the caller may set it for the chosen rank
-	Buffered   bool // set before FirstToken if that came late, so that only the whole duration is measured
-	uncertain  bool // like Unscored, but found by the policy: its hit is unknown, or it loads an adapter
-	blocked    bool // it waits for an adapter slot, so its delay shows neither speed nor slots
-	marked     bool // its previous turn is Marked
-	prompt     int  // tokens
+	Index      int  // the position of the chosen candidate
+	Credited   int  // leading tokens that recent requests have brought to the rank, if the index lacks some of them; otherwise 0
+	Unscored   bool // as Prompt.Unscored; the caller may set it for the chosen rank
+	Buffered   bool // set before FirstToken if the stream was held back, so that only the whole duration is measured
+	uncertain  bool // like Unscored, but found by the policy: the cache hit is unknown, or an adapter must be loaded
+	blocked    bool // the request waits for an adapter slot, so its delay says nothing about speed or request slots
+	marked     bool // the previous turn's Evidence is Marked
+	prompt     int  // the prompt's length in tokens
 	proof      int  // see Candidate.proof
-	samples    int  // that it asks for; share.Requests is bounded
+	samples    int  // the sequences that the request asks for; share.Requests is the same number, capped at maxSamples
 	load       *Load
-	share      Work     // its part of the load
-	recent     float32  // its part of Load.recent
-	unstreamed int32    // its part of Load.unstreamed
-	credited   []uint64 // strides
+	share      Work     // the request's part of the load
+	recent     float32  // the request's part of Load.recent
+	unstreamed int32    // the request's part of Load.unstreamed
+	credited   []uint64 // the strides that credits.grant has credited to the rank
 
 	LoadsFromPool bool // the rank is believed to, if it has a pool
 	PoolTrusted   bool // its registration or its responses support that belief
@@ -26,16 +27,17 @@ type Booking struct {
 	poolTest      poolTest
 
 	waiting, decoding bool    // a stream before and after its first token
-	work, ahead       float64 // its prefill, and the backlog that it found; see prefillWork
-	misjudged         float64 // what work lacks; see Counted
-	arrivals          int     // Load.arrivals, including it
-	workMark          float64 // Load.work, including it
-	// The start of the phase under way: the booking, or the first token of a stream.
+	work, ahead       float64 // the request's prefill, and the prefills queued before it; see prefillWork
+	misjudged         float64 // the correction of work for a prompt whose length was estimated; see Counted
+	arrivals          int     // Load.arrivals just after this booking
+	workMark          float64 // Load.work just after this booking
+	// since is the start of the period that is being timed: the booking, or the first token of a stream.
 	since             time.Duration
-	requests, context float64 // of the rank at that time
+	requests, context float64 // the rank's load at that time
 }
 
-// Assign is the last step of Book. It books the request on candidate i.
+// Assign is the last step of Book. It adds the request to the load of candidate i, and credits that candidate with
+// the request's prefixes.
 func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i int) Booking {
 	c := &candidates[i]
 	k := c.Load
@@ -102,28 +104,32 @@ func (b *Booking) release() {
 	b.load.add(Work{}.Minus(b.share))
 }
 
-// expectFirstToken sets the time from which the rank's next first token is overdue.
+// expectFirstToken sets the time after which the rank's next first token counts as overdue. See Load.backlog.
 func (l *Ledger) expectFirstToken(now time.Duration, k *Load) {
 	_, pass := l.seconds(k)
 	k.due = now.Seconds() + lateFactor*(max(k.prefillEnd-now.Seconds(), 0)+firstTokenPasses*pass) + lateSeconds
 }
 
-// workKnown reports whether its prefill can show the rank's speed.
+// workKnown reports whether the size of the request's prefill is known. Only then can the prefill's duration show
+// the rank's speed.
 func (b *Booking) workKnown() bool { return !b.Unscored && !b.uncertain }
 
-// Counted replaces the estimated length of a scored prompt, so that its prefill can show the rank's speed.
+// Counted replaces the estimated length of a scored prompt by the real one, so that the prefill's duration can
+// show the rank's speed.
 func (b *Booking) Counted(tokens int) {
 	b.misjudged = prefillWork(0, tokens) - prefillWork(0, b.prompt)
 	b.Unscored = false
 }
 
-// prefill returns the work before its first token.
+// prefill returns the prefill work that the rank must finish before the request's first token: the backlog at the
+// booking, and the request's own prompt.
 func (b *Booking) prefill() float64 { return b.ahead + max(b.work+b.misjudged, 0) }
 
-// later returns the prefill work that reached the rank after the request.
+// later returns the prefill work that has reached the rank since this request was booked.
 func (b *Booking) later() float64 { return max(b.load.work-b.workMark, 0) }
 
-// FirstToken records the first output of a stream, and learns from its delay.
+// FirstToken records the first output of a stream. The request's prefill is now over, and the delay since the
+// booking is a sample of the rank's prefill speed, unless the request waited for a slot.
 func (l *Ledger) FirstToken(now time.Duration, b *Booking) {
 	if !b.waiting {
 		return
@@ -156,7 +162,7 @@ func (l *Ledger) FirstToken(now time.Duration, b *Booking) {
 // outputTokens is the sum over its samples, or 0 if the response did not tell.
 func (l *Ledger) Complete(now time.Duration, b Booking, outputTokens int) {
 	samples := b.samples
-	if outputTokens < samples { // the engine has generated fewer
+	if outputTokens < samples { // the engine has generated fewer samples than were asked for
 		samples = b.share.Requests
 	}
 	if perSample := outputTokens / samples; perSample > 0 {
@@ -169,13 +175,14 @@ func (l *Ledger) Complete(now time.Duration, b Booking, outputTokens int) {
 	l.Finish(now, b)
 }
 
-// learnFromDuration takes a speed sample from the last phase of a request, unless it waited for a
-// slot. If its work is unknown, the duration can only show an assumed hit.
+// learnFromDuration takes a speed sample from the end of a request. The sample covers the time since the first
+// token for a stream, and since the booking otherwise. A request that waited for a slot gives no sample. If the
+// size of the prefill is unknown, the duration can only confirm or refute an assumed hit.
 func (l *Ledger) learnFromDuration(now time.Duration, b *Booking, outputTokens int) {
 	k := b.load
 	token, _ := l.seconds(k)
 	passes := float64(outputTokens)
-	work := max(b.later()-max(k.prefillEnd-now.Seconds(), 0)/token, 0) // the prefills that stalled it
+	work := max(b.later()-max(k.prefillEnd-now.Seconds(), 0)/token, 0) // the later prefills that stalled this request
 	if b.decoding {
 		passes--
 	} else {
@@ -196,7 +203,8 @@ func (l *Ledger) learnFromDuration(now time.Duration, b *Booking, outputTokens i
 	}
 }
 
-// Finish ends a request that the engine may have computed.
+// Finish ends a request that the engine may have computed, and learns nothing from its duration. The request's
+// credits last for another eventDelay, until the index can report the blocks.
 func (l *Ledger) Finish(now time.Duration, b Booking) {
 	k := b.load
 	if !b.decoding {
@@ -209,7 +217,8 @@ func (l *Ledger) Finish(now time.Duration, b Booking) {
 	l.credits.revokeAt(now+eventDelay, k, b.credited)
 }
 
-// Refund ends a request that the engine did not compute. It leaves no load and no credit.
+// Refund ends a request that the engine did not compute, such as a refused one. The request leaves no load and no
+// credit behind.
 func (l *Ledger) Refund(b Booking) {
 	k := b.load
 	token, _ := l.seconds(k)

@@ -6,14 +6,18 @@ import (
 )
 
 const (
-	// eventDelay is how long a credit outlives its request. It covers the engine's last
-	// events and a query that was sent before they arrived.
+	// eventDelay is how long a credit outlives its request. The delay covers the engine's last events on their way
+	// to the index, and a query that was sent just before those events arrived.
 	eventDelay = 2 * time.Second
-	// maxCredits bounds the credited strides. Further requests get no credit.
+	// maxCredits bounds the number of credited strides. Beyond the bound, requests get no credit.
 	maxCredits = 1 << 17
 )
 
-// credits holds the prefixes that ranks are about to cache and the index cannot report yet.
+// credits holds the prefixes that ranks are about to cache and that the index cannot report yet.
+//
+// Without credits, a burst of requests with the same new prefix would score 0 everywhere, spread over the fleet,
+// and make every rank compute that prefix. So a booking credits its rank with the prompt's strides at once, until
+// eventDelay after the request's end.
 type credits struct {
 	holders  map[uint64][]holder // by the hash of a stride
 	granted  int
@@ -31,8 +35,9 @@ type expiry struct {
 	strides []uint64
 }
 
-// apply raises each candidate to the longest prefix of p that it is credited with, and returns the
-// longest prefix that the index reports. It marks the ranks that have a junction.
+// apply raises each candidate's Cached to the longest prefix of p that the candidate is credited with. It returns
+// the longest prefix that any candidate had before, by its score or its junction. It also marks each rank with a
+// junction as hybrid.
 func (c *credits) apply(p *Prompt, candidates []Candidate) (longest int) {
 	var marked []*Load
 	credit := func(hash uint64, tokens int) {
@@ -46,7 +51,7 @@ func (c *credits) apply(p *Prompt, candidates []Candidate) (longest int) {
 	for i, stride := range p.strides {
 		credit(stride, (i+1)*Stride)
 	}
-	for i, step := range p.Text { // up to one further step follows the last
+	for i, step := range p.Text { // up to one further step of text follows the last hash
 		credit(step, p.Tokens*(i+1)/(len(p.Text)+1))
 	}
 	for i := range candidates {
@@ -57,7 +62,7 @@ func (c *credits) apply(p *Prompt, candidates []Candidate) (longest int) {
 		if c.Junction > 0 {
 			c.Load.hybrid = true
 		}
-		if marked != nil { // otherwise a cache miss for each candidate is spared
+		if marked != nil { // the check spares a CPU cache miss per candidate when no rank has a credit
 			c.Awaited = max(c.Load.credited-c.indexed, 0)
 			c.Cached = max(c.Cached, int(c.Load.credited))
 		}
@@ -68,7 +73,7 @@ func (c *credits) apply(p *Prompt, candidates []Candidate) (longest int) {
 	return longest
 }
 
-// grant returns the strides that it credited.
+// grant credits a rank with strides, as far as maxCredits allows, and returns the credited ones.
 func (c *credits) grant(load *Load, strides []uint64) []uint64 {
 	strides = strides[:min(len(strides), maxCredits-c.granted)]
 	if c.holders == nil {

@@ -6,19 +6,20 @@ import (
 )
 
 const (
-	// overdueShare of a prefill still counts after its first token was due.
+	// overdueShare is the share of a stream's prefill that still counts as backlog after the prefill should have
+	// ended, until the first token arrives.
 	overdueShare = 0.25
-	// More than maxBurst requests at once on an idle rank are the totals of a peer that has just
-	// connected. Most of their prefills are over.
+	// When another router's count on a rank jumps from 0 to more than maxBurst requests, that router has probably
+	// just connected and sent its totals. Most of those prefills are then over already.
 	maxBurst = 4
 )
 
-// Work is the part of a Load that routers share.
+// Work is the part of a Load that routers exchange with each other.
 type Work struct {
-	Requests int `json:"requests"` // each sample counts as one
-	Tokens   int `json:"tokens"`   // prompt tokens that they were charged for
+	Requests int `json:"requests"` // requests in flight, where each sample counts as one
+	Tokens   int `json:"tokens"`   // prompt tokens that the requests were charged for
 	Queued   int `json:"queued"`   // the part of Tokens whose prefill is known to be unfinished
-	Context  int `json:"context"`  // all their prompt tokens
+	Context  int `json:"context"`  // all prompt tokens of the requests, cached or not
 	// Further is the part of Requests that are not the first sample of their request.
 	Further int `json:"further,omitempty"`
 }
@@ -33,37 +34,39 @@ func (w Work) Minus(x Work) Work {
 	return w.Plus(Work{-x.Requests, -x.Tokens, -x.Queued, -x.Context, -x.Further})
 }
 
-// Load is the work on one engine rank, and what its responses have shown. The zero value is idle
-// and as fast as the fleet.
+// Load holds the work in flight on one rank, and what the rank's responses have shown about its speed and its
+// cache. The zero value is an idle rank that is as fast as the fleet's average.
 type Load struct {
-	// Every decision reads the fields up to slots, so they are small and adjacent.
-	prefillEnd                  float64 // when its prefills are expected to be over, in seconds
-	requests, context, queued   float32 // of own and peers
-	responses                   float32 // requests, with all samples of one counted once
-	unstreamed                  int32   // charged tokens of own requests that show no first token
-	recent                      float32 // work of this router in tokens, decaying
-	slowerPrefill, slowerDecode float32 // than the fleet; 1 = it takes twice as long
-	credited                    int32   // scratch of credits.apply; 0 outside it
+	// Every decision reads the fields from prefillEnd to slots for every candidate, so these fields are small and
+	// adjacent.
+	prefillEnd                  float64 // when the queued prefills are expected to be over, in seconds
+	requests, context, queued   float32 // the fields of Work, summed over all routers
+	responses                   float32 // like requests, but all samples of one request count once
+	unstreamed                  int32   // charged tokens of this router's requests that will show no first token
+	recent                      float32 // the tokens that this router has recently sent here, decaying
+	slowerPrefill, slowerDecode float32 // relative to the fleet; 1 = the rank takes twice as long
+	credited                    int32   // scratch space of credits.apply; 0 outside that call
 	slots                       slots
 
-	hybrid bool    // the index has reported a junction
-	held   average // the share of its recent assumed hits that its responses confirmed
-	early  average // the share of its recent assumed hits that responded too early for a miss
+	hybrid bool    // the index has reported a junction for the rank
+	held   average // the share of recent assumed hits that the reported cached tokens confirmed
+	early  average // the share of recent assumed hits whose response came too early for a miss
 	pool   poolUse
 
-	missedUnderMark float64 // the share of its recent assumed hits that missed, since its score was last unmarked
+	missedUnderMark float64 // the share of recent assumed hits that missed, since the rank's score was last unmarked
 
-	waiting int     // streams of this router without a first token
+	waiting int     // this router's streams that await their first token
 	due     float64 // when the next of those tokens is overdue, in seconds
 
 	own, peers Work
-	// Totals of all routers since the start. Their growth tells what arrived after a request.
+	// arrivals and work are totals of all routers since the start. Their growth since a booking tells how much has
+	// arrived after that request.
 	arrivals int
 	work     float64 // see prefillWork
 
 	lastFinish time.Duration
 	speed      speed // relative to the fleet's
-	unsampled  int   // calls of age since its last sample
+	unsampled  int   // calls of age since the last speed sample
 }
 
 // Work returns this router's work in flight.
@@ -72,7 +75,7 @@ func (k *Load) Work() Work { return k.own }
 // Total returns the work in flight of all routers.
 func (k *Load) Total() Work { return k.own.Plus(k.peers) }
 
-// add changes this router's work.
+// add changes this router's work on the rank, and recomputes the totals that decisions read.
 func (k *Load) add(w Work) {
 	k.own = k.own.Plus(w)
 	t := k.Total()
@@ -86,15 +89,15 @@ func (k *Load) add(w Work) {
 	}
 }
 
-// age lets recent work and old evidence fade. Each decision calls it for one candidate, so it
-// costs nothing in an idle fleet and does not grow with a large one.
+// age lets the rank's recent work and its old evidence about speed and slots fade. Each decision ages one
+// candidate. Aging thus costs nothing in an idle fleet, and its cost per decision does not grow with the fleet.
 func (k *Load) age(noise float64) {
 	k.recent = float32(fade(float64(k.recent), 1-1.0/recentWindow))
 	k.slots.age()
 	k.ageSpeed(noise)
 }
 
-// fade returns x × keep, or 0 long before that becomes a subnormal number, which would be slow.
+// fade returns x × keep. It returns 0 for a tiny x, because arithmetic on subnormal numbers is slow.
 func fade(x, keep float64) float64 {
 	if math.Abs(x) < 1e-9 {
 		return 0
@@ -102,8 +105,8 @@ func fade(x, keep float64) float64 {
 	return x * keep
 }
 
-// SetPeers sets the other routers' work on a rank. Peers send only totals, so their arrivals and
-// finishes are inferred from the change.
+// SetPeers sets the other routers' work on a rank. Those routers send only totals, so SetPeers infers the
+// arrivals, first tokens and ends of their requests from the change in the totals.
 func (l *Ledger) SetPeers(now time.Duration, k *Load, peers Work) {
 	peers.Context = max(peers.Context, peers.Tokens)
 	change := peers.Minus(k.peers)
@@ -125,26 +128,28 @@ func (l *Ledger) SetPeers(now time.Duration, k *Load, peers Work) {
 	case k.queued > 0:
 	case change.Queued < 0:
 		k.prefillEnd = min(k.prefillEnd, now.Seconds())
-	case change.Requests < 0: // without first tokens, only this bounds the error of a speed that is too low
+	case change.Requests < 0: // without first tokens, only this bound corrects a speed estimate that is too low
 		token, _ := l.seconds(k)
 		k.prefillEnd = min(k.prefillEnd, now.Seconds()+token*prefillWork(0, k.Total().Context))
 	}
 }
 
-// enqueue adds a prefill behind the others.
+// enqueue adds a prefill behind the rank's other prefills, and postpones their expected end.
 func (l *Ledger) enqueue(now time.Duration, k *Load, work float64) {
 	token, _ := l.seconds(k)
 	k.prefillEnd = max(k.prefillEnd, now.Seconds()) + token*work
 	k.work += work
 }
 
-// backlog returns the seconds of prefill that a new request finds. The estimate runs down with
-// the clock, which also covers responses that are not streamed. A stream that is overdue with its
-// first token keeps counting in part. Whatever holds it up also holds up each stream behind it.
+// backlog returns the seconds of prefill that a new request would wait for on the rank.
+//
+// The estimate runs down with the clock, so it also works for responses that are not streamed. A stream whose
+// first token is overdue keeps counting in part, because whatever delays that stream also delays each request
+// behind it.
 func (k *Load) backlog(now, token float64) float64 {
 	overdue := overdueShare * token * float64(k.queued)
 	if k.waiting > 0 && now > k.due {
-		running := max(float64(k.requests)-float64(k.waiting), assumedSlots) // the more, the sooner one ends
+		running := max(float64(k.requests)-float64(k.waiting), assumedSlots) // the more requests run, the sooner one ends
 		overdue += float64(k.waiting) * (now - k.due) * assumedSlots / running
 	}
 	if left := k.prefillEnd - now; left > overdue {

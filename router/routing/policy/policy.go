@@ -1,28 +1,48 @@
-// Package policy chooses the engine rank for a request from cache overlap, load and speed. It does
-// no I/O, reads no clock and takes no locks: the caller serializes all calls on a Ledger.
+// Package policy chooses the engine rank for a request from cache overlap, load and speed. It does no I/O, reads no
+// clock and takes no locks, so the goodput model runs the same code as a router. The caller serializes all calls on a
+// Ledger.
 //
-// The cheapest candidate wins (Ledger.Cheapest). Its cost is the delay, in seconds, that the
-// request suffers there and causes to the rank's n requests in flight:
+// # Terms
 //
-//	waitWeight × (the prefills ahead of it + its wait for a slot, an adapter slot or a load from its pool)
-//	+ (its prefill + the loading of its adapter) × (prefillWeight + stallWeight × n)
-//	- the prefill up to a checkpoint that it creates × prefillWeight × junctionShare
-//	+ output tokens × (a pass for each sample + n × their addition to a pass)
+// A candidate is a rank that may serve the request. An engine first computes the uncached part of the prompt (the
+// prefill), and then generates one token for each running sequence in every forward pass. A request that asks for
+// several answers has one sequence, or sample, for each. A candidate is charged for the prompt tokens that it would
+// have to compute.
+//
+// # Cost
+//
+// The cheapest candidate wins (Ledger.Cheapest). The cost is a weighted delay in seconds: the delay that the request
+// suffers on the rank, plus the delay that it causes to the rank's n requests in flight.
+//
+//	waitWeight × (the prefills ahead + the wait for a request slot, an adapter slot or a remote prefix)
+//	+ (the request's prefill + the loading of its adapter) × (prefillWeight + stallWeight × n)
+//	- the prefill up to a checkpoint that the request creates × prefillWeight × junctionShare
+//	+ output tokens × (a pass for each sample + n × the time that the samples add to a pass)
 //	+ a weight that grows with the fleet's load × the rank's recent work
 //
-// Each sample takes a slot and lengthens a pass, but n counts a request once. Otherwise long prompts
-// would avoid the ranks with many samples, and stall each other on the rest.
-// The prefills ahead of it weigh more, up to prefillWeight, while requests mostly find their rank idle.
-// The last term spreads new conversations while the fleet is idle, and predicts the next turns
-// while it is busy. It alone leaves out the work of other routers, so that those which decide at
-// the same moment prefer different candidates.
-// Speeds (speed.go), slots (slots.go) and the output length are learned from responses.
+// Each sample takes a request slot and lengthens a pass, but n counts a request only once. Otherwise long prompts
+// would avoid the ranks with many samples, and stall each other on the remaining ranks.
 //
-// A candidate is not charged for tokens that the index reports, for tokens of requests that
-// were just routed to it (credit.go), for the previous turn of a conversation that it served
-// (previous.go), or for a popular prefix that too few candidates hold (popularity.go).
-// Nor is it charged for loading a popular adapter (adapter.go), or in full for tokens in its pool (pool.go).
-// A request without scores goes to its conversation's Home, if it has one (affinity.go).
+// While requests mostly find their rank idle, the prefills ahead weigh more, up to prefillWeight.
+//
+// The last term spreads new conversations while the fleet is idle. In a busy fleet, it predicts the load of the
+// conversations' next turns. Only this term leaves out the work of other routers, so that routers which decide at the
+// same moment prefer different candidates.
+//
+// The ranks' speeds (speed.go), their request slots (slots.go) and the output length are learned from responses.
+//
+// # Discounts
+//
+// A candidate is not charged, or not in full, for:
+//
+//   - the tokens that the index reports for it;
+//   - the tokens of requests that were just routed to it (credit.go);
+//   - the previous turn of a conversation that it served (previous.go);
+//   - the tokens that it can load from its pool (pool.go);
+//   - a popular prefix that too few candidates hold (popularity.go);
+//   - the loading of a popular adapter (adapter.go).
+//
+// A request without scores goes to its conversation's Home, if the conversation has one (affinity.go).
 package policy
 
 import (
@@ -32,40 +52,46 @@ import (
 
 // The weights were tuned on seeds 101 to 103 of `kvcluster bench goodput`.
 const (
-	// waitWeight values a second before the first token above one spread over the later tokens.
+	// waitWeight is the cost of a second before the first token, relative to a second that is spread over the
+	// later tokens.
 	waitWeight = 5
-	// prefillWeight also pays for the capacity that a prefill uses and the cache that it displaces.
+	// prefillWeight is the cost of a second of the request's own prefill. The weight exceeds waitWeight because a
+	// prefill also uses capacity and displaces cached blocks.
 	prefillWeight = 18
-	// stallWeight is below 1 because some requests in flight end before the prefill runs.
+	// stallWeight is the cost of a second of prefill to each request in flight. The weight is below 1 because some
+	// of those requests end before the prefill runs.
 	stallWeight = 0.75
-	// The weight of recent work rises from idleRecentWeight by busyRecentWeight, until requests find
-	// busyBatch others on their rank. A high weight in an idle fleet would fill its slow ranks.
+	// The weight of a rank's recent work is idleRecentWeight in an idle fleet. It rises by up to busyRecentWeight,
+	// which it reaches when requests find busyBatch others on their rank. A high weight in an idle fleet would
+	// send too much to slow ranks.
 	idleRecentWeight = 0.1
 	busyRecentWeight = 2.5
 	busyBatch        = 12
 	// recentWindow is the decay constant of recent work, in requests per candidate.
 	recentWindow = 16
-	// In an idle fleet, each request adds requestShare of a mean prefill to the recent work. Tokens
-	// alone would let one rank collect any number of short prompts.
+	// In an idle fleet, each request adds requestShare of a mean prefill to its rank's recent work. If only tokens
+	// counted, one rank could collect any number of short prompts.
 	requestShare = 0.5
-	// minTokenShare is the least cost of a prompt token, as a share of a pass. It keeps cache reuse
-	// and balance on engines whose timing does not show the prompt.
+	// minTokenShare is the least cost of a prompt token, as a share of a pass. On an engine whose response times
+	// do not depend on the prompt, the learned cost would approach 0, and the policy would stop caring about cache
+	// reuse and balance.
 	minTokenShare = 1.0 / 500
 )
 
 // Candidate is an engine rank that can serve a request.
 type Candidate struct {
 	Load    *Load
-	Cached  int    // leading prompt tokens that it is not charged for
+	Cached  int    // leading prompt tokens that the candidate is not charged for
 	ID      uint64 // see RankID
-	Awaited int32  // the part of Cached that its requests in flight are still to deliver; set by Discount
-	// Junction is its full-attention prefix, if that is longer than the one that it can reuse; otherwise 0.
+	Awaited int32  // the part of Cached that requests in flight have yet to compute; set by Discount
+	// Junction is the length of a hybrid model's cached full-attention prefix, if that is longer than the prefix
+	// that the rank can reuse; otherwise 0. See junctionShare.
 	Junction int32
 	Adapter  AdapterState // of the request's adapter
 
 	assumed int32 // what AssumePrevious or CreditPools added to Cached
 	pooled  int32 // the part of assumed that its pool holds
-	indexed int32 // Cached as the caller gave it
+	indexed int32 // Cached as the index reported it, without assumptions and credits
 }
 
 // Ledger records the requests of one router. The zero value is empty.
@@ -73,18 +99,19 @@ type Ledger struct {
 	credits    credits
 	popularity popularity
 	adapters   adapters
-	fleet      speed    // of a rank without history
+	fleet      speed    // the speed of a rank without history
 	overhead   estimate // a factor on timingNoise
 	misses     misses
-	charged    average // prompt tokens of a request
-	output     average // tokens of a sample
-	samples    average // of a request
+	charged    average // the charged prompt tokens of a request
+	output     average // the output tokens of a sample
+	samples    average // the samples of a request
 	batch      float64 // running mean of the requests in flight that a request finds on its rank
 	turn       uint32  // selects the candidate to age, as a fraction of 1<<32
 }
 
-// Cheapest returns the index of the cheapest of at least one candidate. Among equals it takes
-// the first from position start, cyclically. It changes nothing.
+// Cheapest returns the index of the cheapest candidate, by the cost in the package comment. There must be at least
+// one candidate. Among candidates of equal cost, Cheapest takes the first from position start on, wrapping around.
+// It changes no state.
 func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, start uint64) int {
 	best := 0
 	lowest := math.Inf(1)
@@ -100,16 +127,18 @@ func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, 
 	}
 	recentWeight := l.recentWeight()
 	usual := max(l.batch, assumedSlots)
-	// An idle fleet has capacity to spare, so a prefill ahead of the request then weighs as much as its own.
+	// An idle fleet has capacity to spare, so waiting for another prefill then weighs as much as computing the
+	// request's own.
 	idle := max(1-l.batch, 0)
 	idleWeight := (prefillWeight - waitWeight) * idle
 	queuedLeft, unstreamedLeft := l.unfinishedShares()
-	// One comparison spares most candidates both rare waits.
+	// Waits for an adapter slot and for a remote prefix are both rare. waitsFrom lets most candidates skip both
+	// with one comparison.
 	waitsFrom := AdapterBlocked
 	if p.spill.share > 0 {
 		waitsFrom = AdapterReady
 	}
-	// Most candidates have the same score, so its work is kept.
+	// Most candidates have the same score, so the prefill work of the previous candidate is reused.
 	cached := -1
 	work := 0.0
 	for i := range candidates {
@@ -127,7 +156,7 @@ func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, 
 		if c.Junction > 0 {
 			cost -= token * c.junctionWork() * prefillWeight * junctionShare
 		}
-		if cost+output*emptyPass > lowest { // the other terms can only add to it
+		if cost+output*emptyPass > lowest { // the remaining terms can only raise the cost
 			continue
 		}
 		pass := emptyPass*(1+float64(k.context)*(1.0/contextPerPass)) + token*sequences
@@ -162,14 +191,14 @@ func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, 
 }
 
 func (l *Ledger) recentWeight() float64 {
-	requests := l.batch / max(l.samples.value, 1) // samples bring no further prefills
+	requests := l.batch / max(l.samples.value, 1) // further samples bring no further prefills
 	busy := min(requests/busyBatch, 1)
 	return idleRecentWeight + busyRecentWeight*busy*busy
 }
 
-// Home returns the index of the candidate to which the prompt's conversation belongs. It reports
-// false without a conversation, if the request reads no cache, and if its homes are beyond the
-// load bound.
+// Home returns the index of the candidate to which the prompt's conversation belongs. It reports false if the
+// prompt has no conversation, if the request reads no cache, or if all of the conversation's homes are beyond the
+// load bound. See homeChoice.
 func Home(p *Prompt, candidates []Candidate) (index int, ok bool) {
 	if p.SkipsCache || p.Conversation == 0 && p.Home == 0 {
 		return 0, false
@@ -181,9 +210,9 @@ func Home(p *Prompt, candidates []Candidate) (index int, ok bool) {
 	return choice.Best()
 }
 
-// Book chooses among at least one candidate and books the request in the same step, so that
-// concurrent requests see each other. Cached is the index's score; Book overwrites it. Now
-// is any monotonic time.
+// Book chooses one of the candidates and books the request in the same step, so that each decision sees the load
+// of all earlier ones. There must be at least one candidate. The caller sets each Cached from the index's score,
+// and Book overwrites the field. The time now may come from any monotonic clock.
 func (l *Ledger) Book(now time.Duration, p *Prompt, candidates []Candidate) Booking {
 	start := l.Discount(now, p, candidates)
 	i, atHome := Home(p, candidates)
@@ -193,10 +222,12 @@ func (l *Ledger) Book(now time.Duration, p *Prompt, candidates []Candidate) Book
 	return l.Assign(now, p, candidates, i)
 }
 
-// Discount is the first step of Book. It raises each candidate's Cached by its credits and by
-// popular prefixes, or clears it for a request that reads no cache. It returns the start for Cheapest.
+// Discount is the first step of Book. It raises each candidate's Cached by the candidate's credits and by popular
+// prefixes, or clears Cached for a request that reads no cache. It returns the position at which Cheapest starts
+// to break ties.
 func (l *Ledger) Discount(now time.Duration, p *Prompt, candidates []Candidate) (start uint64) {
-	// Steps of the golden ratio reach every candidate evenly, even if several models take turns.
+	// Age one candidate. Steps of the golden ratio reach every candidate evenly, even if the requests of several
+	// models alternate.
 	l.turn += 0x9e3779b9
 	candidates[uint64(l.turn)*uint64(len(candidates))>>32].Load.age(l.misses.noise.value)
 	l.credits.expire(now)
@@ -215,19 +246,22 @@ func (l *Ledger) Discount(now time.Duration, p *Prompt, candidates []Candidate) 
 	return p.hashBeyond(longest)
 }
 
-// A hybrid model can resume only at a checkpoint. vLLM keeps one where a prompt leaves the cached
-// full-attention blocks, which is its junction. So the second prompt with a shared prefix gains
-// nothing itself, but must reach the first one's engine for the third to gain.
+// A hybrid model can resume a prompt only at a checkpoint of its state. vLLM saves a checkpoint at the junction:
+// the position where a prompt leaves the cached full-attention blocks. So the second prompt with a shared prefix
+// gains nothing itself. But it must reach the first prompt's rank and create the checkpoint there, or the third
+// prompt gains nothing either.
 
-// junctionShare values a checkpoint that a request creates, as a share of the prefill that a hit
-// there saves. Goodput rises with it, but a hit now must be worth more, even one in host memory.
+// junctionShare is the value of a checkpoint that a request creates, as a share of the prefill that a later hit on
+// the checkpoint saves. Goodput rises with the share, but a hit now must stay worth more, even a hit in host
+// memory.
 const junctionShare = 0.75
 
 // junctionWork returns the prefill that the candidate's new checkpoint would save a later request.
 func (c *Candidate) junctionWork() float64 { return prefillWork(c.Cached, int(c.Junction)) }
 
-// hitUnknown reports whether the candidate may reuse more or less than its score and its credit.
-// A hybrid engine need not have a checkpoint where a credit ends.
+// hitUnknown reports whether the candidate may reuse more or fewer tokens than its score and its credits say. That
+// is so for a large assumed hit, for an unconfirmed remote prefix, and for a credit on a hybrid model, which need
+// not have a checkpoint where the credit ends.
 func (c *Candidate) hitUnknown() bool {
 	awaitsCheckpoint := c.Load.hybrid && c.Awaited > 0
 	return awaitsCheckpoint || c.assumed > c.pooled+Stride || c.poolHitUnknown()

@@ -7,35 +7,38 @@ import (
 )
 
 const (
-	// usesPerHolder is how many recent requests justify one more copy of a long prefix. It is half
-	// of a candidate's fair share of the window, and limits the copies' cost to 1/8 of the reuse.
+	// usesPerHolder is how many recent requests justify one more copy of a long prefix. The value is half of a
+	// candidate's fair share of the window, and limits the cost of the copies to 1/8 of the reuse.
 	usesPerHolder = recentWindow / 2
-	// openingTokens identify a shared prefix that is shorter than a stride.
+	// openingTokens is the number of leading tokens that identify a shared prefix which is shorter than a stride.
 	openingTokens = 16
-	// minBranches separates a shared prefix from one conversation with an edited turn.
+	// minBranches is the number of independent requests that must continue a prefix before it counts as shared.
+	// With fewer, the prefix may be one conversation with an edited turn.
 	minBranches = 3
-	// maxPrefixes bounds the tracked strides.
+	// maxPrefixes bounds the number of tracked prefixes.
 	maxPrefixes = 1 << 18
 )
 
-// popularity finds prefixes that many independent requests share. An engine computes such a
-// prefix once, so charging it in every decision would keep all its traffic on the first holder.
+// popularity finds prefixes that many independent requests share, such as a system prompt or a hot document. A
+// rank computes such a prefix only once. If every decision charged the other ranks for the whole prefix, all of
+// its traffic would stay on the first rank that cached it.
 type popularity struct {
 	prefixes *recent.Map[uint64, prefix] // by stride, or by the hash of an opening
 	clock    uint32                      // counts requests; differences survive wrapping
 }
 
 type prefix struct {
-	uses     float32 // requests through it, decayed up to seen
+	uses     float32 // requests that began with the prefix, decayed up to the clock value seen
 	seen     uint32
-	branches uint16 // requests that left the known prefixes here without extending the previous one
-	// The tokens of the last request that ended inside the next stride.
+	branches uint16 // independent requests whose longest known prefix was this one; see branches
+	// tailLength and tailHash describe the last prompt that ended within the stride after this prefix. They cover
+	// the tokens after the prefix.
 	tailLength uint16
 	tailHash   uint64 // without the templateTail
 }
 
-// apply counts the request. If it begins a new branch of a popular prefix with too few
-// holders, other candidates are treated as holders.
+// apply counts the request's prefixes, once per request. If the request begins a new branch of a popular prefix
+// that too few candidates hold, apply raises Cached on other candidates as if they held the prefix too.
 func (t *popularity) apply(p *Prompt, candidates []Candidate) {
 	if p.hashAfter == nil {
 		return
@@ -63,15 +66,16 @@ func (t *popularity) apply(p *Prompt, candidates []Candidate) {
 	p.hashAfter = nil
 }
 
-// prefixKey identifies the first strides of p, or its opening for a depth of 0.
+// prefixKey identifies the first depth strides of p. For a depth of 0, it identifies the first openingTokens.
 func (p *Prompt) prefixKey(depth int) uint64 {
 	if depth == 0 {
-		return ^p.hashAfter(0, openingTokens) // differs from the first stride's, even if the hashes are coarser
+		return ^p.hashAfter(0, openingTokens) // inverted to differ from the first stride's key, even if the hashes are coarser
 	}
 	return p.strides[depth-1]
 }
 
-// leave handles a request whose longest known prefix is fork.
+// leave handles a request whose longest known prefix is fork, with a length of depth strides. If enough
+// independent requests have branched off there, the prefix may spread to further candidates.
 func (t *popularity) leave(p *Prompt, depth int, fork prefix, candidates []Candidate) {
 	h := holdersOf(p, depth*Stride, candidates)
 	if !branches(p, depth, fork, h.busy) {
@@ -106,9 +110,10 @@ func (x *prefix) use(clock uint32, decay float32) {
 	x.seen = clock
 }
 
-// countUses adds a use to each prefix of p. It returns the longest known one, and its depth in strides.
+// countUses adds a use to each prefix of p. It returns the longest prefix that was known before, and its length in
+// strides.
 func (t *popularity) countUses(p *Prompt, window float64) (depth int, fork prefix) {
-	// Neighbors were mostly seen together, so their decay is kept.
+	// Neighboring strides were mostly last seen in the same request, so the previous stride's decay is reused.
 	seen := t.clock
 	decay := float32(1)
 	for i, stride := range p.strides {
@@ -134,11 +139,11 @@ func (t *popularity) countUses(p *Prompt, window float64) (depth int, fork prefi
 // holders describes the candidates that have the blocks of a prefix.
 type holders struct {
 	prompt  *Prompt
-	tokens  int  // of the prefix
-	ready   int  // those that can reuse it
-	pending int  // those that lack only its checkpoint
-	least   int  // the shortest of their prefixes
-	busy    bool // each ready one has a request in flight
+	tokens  int  // the length of the prefix
+	ready   int  // candidates that can reuse the prefix
+	pending int  // candidates that lack only the checkpoint of a hybrid model
+	least   int  // the shortest prefix among those candidates
+	busy    bool // each ready candidate has a request in flight
 }
 
 func (h *holders) covers(score int) bool { return h.prompt.covers(score, h.tokens) }
@@ -159,16 +164,17 @@ func holdersOf(p *Prompt, tokens int, candidates []Candidate) holders {
 	return h
 }
 
-// spread stops charging for a prefix with fewer ready holders than copies. While the pending
-// ones would suffice, it does so only for them. Otherwise the requests would scatter over a large fleet, and
-// no engine would get the second one that its checkpoint needs.
+// spread stops charging for a prefix that has fewer ready holders than the wanted number of copies.
+//
+// If the pending holders suffice to reach that number, only they are exempted. Otherwise a hybrid model's requests
+// would scatter over a large fleet, and no rank would get the second request that creates its checkpoint.
 func (h *holders) spread(copies float32, candidates []Candidate) {
 	if h.ready+h.pending == 0 || copies <= float32(h.ready) {
 		return
 	}
 	everywhere := copies > float32(h.ready+h.pending)
 	if h.ready == 0 && !everywhere {
-		return // their junctions attract the request
+		return // the pending holders' junctions already attract the request
 	}
 	for i := range candidates {
 		if c := &candidates[i]; everywhere || h.covers(int(c.Junction)) {
@@ -177,8 +183,9 @@ func (h *holders) spread(copies float32, candidates []Candidate) {
 	}
 }
 
-// branches reports whether p is independent of the last request that ended after fork. The
-// next turn of a conversation is not. A repeated prompt is, while its holders are busy.
+// branches reports whether p is independent of the last prompt that ended just after fork. The next turn of a
+// conversation extends that prompt, and is not independent. A repetition of that prompt counts as independent only
+// while all holders are busy.
 func branches(p *Prompt, depth int, fork prefix, busy bool) bool {
 	rest := p.hashed - depth*Stride
 	tail := int(fork.tailLength)
@@ -188,8 +195,8 @@ func branches(p *Prompt, depth int, fork prefix, busy bool) bool {
 	case rest == tail:
 		return busy
 	default:
-		// A tail this short matches anything. It stands for a conversation only at a prefix
-		// with few uses, as the end of the previous turn is.
+		// A tail this short matches any prompt. It is taken for a conversation's previous turn only if the prefix
+		// has few uses, as the end of a turn does.
 		return tail <= templateTail && fork.uses > usesPerHolder
 	}
 }

@@ -2,34 +2,38 @@ package policy
 
 import "time"
 
-// A score is a lower bound: engines keep blocks in tiers that publish no events, events get lost,
-// and a hit can end inside a block. So the rank that served a conversation's previous request is
-// assumed to hold what the index does not show of it. But a low score may also be a plain eviction,
-// and only the rank's responses tell the two apart. The assumption is worth what they have confirmed:
-// by their count of cached tokens, or without one by arriving too early for a miss.
+// A score is a lower bound: engines keep blocks in tiers that publish no events (silent tiers), events get lost,
+// and a hit can end inside a block. So the rank that served a conversation's previous turn is assumed to hold the
+// part of that turn which the index does not show. This is an assumed hit.
 //
-// A score that the index has marked, or put in doubt, is no sign of an eviction at all. Responses to
-// such turns are counted apart: they say nothing about silent tiers, nor those about the mark.
+// But a low score may also be a plain eviction, and only the rank's responses tell the two cases apart. An assumed
+// hit is therefore worth as much as the rank's responses have confirmed earlier ones. A response confirms a hit by
+// its count of cached tokens or, without a count, by arriving too early for a miss.
+//
+// A score is marked if the index calls it partial or stale, or doubts that it is high enough. A marked score is no
+// sign of an eviction at all. Responses to marked turns are counted separately, because they say nothing about
+// silent tiers, and the other responses say nothing about the mark.
 
 const (
-	// maxAssumedShare values a token that the index does not report like one in host memory. It
-	// never reaches a known one.
+	// maxAssumedShare is the highest value of an assumed token, relative to a token that the index reports on the
+	// device. It equals the value of a token in host memory.
 	maxAssumedShare = 0.8
-	// minAssumedShare keeps conversations on an idle rank, whose responses can then raise the share.
-	// It also outweighs a few blocks that another rank happens to hold.
+	// minAssumedShare is the lowest value of an assumed token. It keeps conversations on an idle rank, whose
+	// responses can then raise the value again. It also outweighs a few blocks that another rank happens to hold.
 	minAssumedShare = 0.1
 	// heldMemory is the number of responses that Load.held averages over.
 	heldMemory = 4
-	// A rank has shown hidden hits if minEarlyShare of its last earlyMemory assumed ones were early.
-	// In the goodput model, over 70 % are with a silent tier, and under 5 % without one.
+	// A rank without token counts is believed to have a silent tier if minEarlyShare of its last earlyMemory
+	// assumed hits responded early. In the goodput model, over 70 % are early with a silent tier, and under 5 %
+	// without one.
 	minEarlyShare = 0.3
 	earlyMemory   = 16
 )
 
 // Turn is an earlier request that the prompt is known to begin like.
 type Turn struct {
-	Rank     uint64 // the Candidate.ID that served it; 0 = none
-	Tokens   int    // that both requests begin with
+	Rank     uint64 // the Candidate.ID that served the turn; 0 = none
+	Tokens   int    // the number of leading tokens that both requests share
 	Evidence Evidence
 }
 
@@ -37,15 +41,17 @@ type Turn struct {
 type Evidence int
 
 const (
-	// Scored means that the index was asked about all of the turn.
+	// Scored means that the index was asked about all of the turn's tokens.
 	Scored Evidence = iota
-	// Unchecked means that no score covers the turn, or speaks against it. It counts in full.
+	// Unchecked means that no score covers the turn, and none contradicts it. The turn's rank is credited with all
+	// of its tokens.
 	Unchecked
 	// Marked means that the index was asked, and says that the rank's score may be too low.
 	Marked
 )
 
-// AssumePrevious raises Cached on the rank of the previous turn. Call it once, before Book.
+// AssumePrevious raises Cached on the rank that served the conversation's previous turn, by the value of the
+// assumed hit. Call it once, before Book.
 func AssumePrevious(p *Prompt, candidates []Candidate) {
 	turn := p.Previous
 	if turn.Rank == 0 {
@@ -70,7 +76,8 @@ func AssumePrevious(p *Prompt, candidates []Candidate) {
 		home.Cached += int(home.assumed)
 	default:
 		home.Load.missedUnderMark = 0 // the mark has ended
-		// Up to a junction the index sees the blocks, and that they lack a checkpoint.
+		// Up to a junction, the index sees the blocks and knows that they lack a checkpoint, so nothing is assumed
+		// there.
 		unseen := max(tokens-max(home.Cached, int(home.Junction)), 0)
 		outscored := float64(best-home.Cached) > minAssumedShare*float64(unseen)
 		home.assumed = int32(home.Load.assumedShare(outscored) * float64(unseen))
@@ -78,9 +85,12 @@ func AssumePrevious(p *Prompt, candidates []Candidate) {
 	}
 }
 
-// assumedUnderMark returns what a marked score is raised by. The part of the turn that another rank
-// holds counts in full, so that a system prompt does not drive the conversation away. Only a known
-// hit of the whole turn does, or the misses that the rank has reported under the mark.
+// assumedUnderMark returns the tokens to add to the rank's marked score. The argument best is the highest score of
+// any candidate.
+//
+// The part of the previous turn that another rank holds counts in full here too, so that a shared system prompt
+// does not draw the conversation away. The conversation moves only for a known hit of the whole turn elsewhere, or
+// because this rank has reported misses while its score was marked.
 func (k *Load) assumedUnderMark(p *Prompt, scored, best int) float64 {
 	belief := 1 - k.missedUnderMark
 	tokens := min(p.Previous.Tokens, p.Tokens)
@@ -91,9 +101,11 @@ func (k *Load) assumedUnderMark(p *Prompt, scored, best int) float64 {
 	return belief*float64(shared-scored) + max(maxAssumedShare*belief, minAssumedShare)*float64(max(tokens-shared, 0))
 }
 
-// assumedShare returns the value of a token that the rank is assumed to hold. Before its first
-// report, it gets the benefit of the doubt. Against a clearly higher score, that takes early responses.
-// Late ones never end the benefit elsewhere, because much besides a miss can delay a response.
+// assumedShare returns the value of a token that the rank is assumed to hold.
+//
+// Until the rank first reports cached tokens, it gets the highest value. If another rank has a clearly higher
+// score (outscored), that value also requires early responses. Late responses never lower the value in other
+// cases, because much besides a miss can delay a response.
 func (k *Load) assumedShare(outscored bool) float64 {
 	if k.held.samples == 0 && (!outscored || k.early.value >= minEarlyShare) {
 		return maxAssumedShare
@@ -101,11 +113,13 @@ func (k *Load) assumedShare(outscored bool) float64 {
 	return max(maxAssumedShare*k.held.value, minAssumedShare)
 }
 
-// SilentTier reports whether most of the rank's recent assumed hits were confirmed by its counts.
+// SilentTier reports whether the rank seems to have a cache tier that publishes no events: its counts of cached
+// tokens have confirmed most of its recent assumed hits.
 func (k *Load) SilentTier() bool { return k.held.value >= 0.5 }
 
-// Reported takes the engine's count of the request's cached tokens. Some engines count the samples'
-// reuse of their own prompt, so a count for several shows nothing.
+// Reported takes the engine's count of the request's cached tokens, and learns whether an assumed hit or a remote
+// prefix was real. A request with several samples teaches nothing, because some engines count the samples' reuse
+// of their own prompt as cached.
 func (b *Booking) Reported(cached int) {
 	if b.samples > 1 {
 		return
@@ -125,8 +139,9 @@ func (b *Booking) Reported(cached int) {
 	}
 }
 
-// timeAssumedHit records whether a response came as early as a hit up to its proof allows. Work and
-// passes are as in learn, for a miss. A saving within the usual error of a prediction shows nothing.
+// timeAssumedHit judges an assumed hit by the response's timing, for engines that report no cached tokens. It
+// records whether the response came as early as a hit of b.proof tokens would allow. The arguments work and passes
+// describe a miss, as in learn. Nothing is recorded if the hit's saving is within the usual error of a prediction.
 func (l *Ledger) timeAssumedHit(b *Booking, elapsed time.Duration, work, passes float64) {
 	speedKnown := l.fleet.prefill.evidence >= 1
 	if b.proof == 0 || b.marked || b.Unscored || !speedKnown {
@@ -146,8 +161,8 @@ func (l *Ledger) timeAssumedHit(b *Booking, elapsed time.Duration, work, passes 
 	b.load.early.add(early, earlyMemory)
 }
 
-// proof returns the cached tokens that would confirm the candidate's assumed hit, or 0 if a response
-// would show nothing.
+// proof returns the count of cached tokens that would confirm the candidate's assumed hit: halfway between the
+// known prefix and the end of the previous turn. It returns 0 if no count could confirm or refute the hit.
 func (c *Candidate) proof(p *Prompt) int {
 	known := int(c.indexed + c.Awaited)
 	tokens := min(p.Previous.Tokens, p.Tokens)

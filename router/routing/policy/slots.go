@@ -9,45 +9,52 @@ const (
 	// A first token is late after lateFactor times its expected delay, plus lateSeconds.
 	lateFactor  = 1.5
 	lateSeconds = 0.1
-	// A wait with fewer than this share of the requests that a rank has run at once had another cause.
+	// A wait is implausible if fewer requests were running than plausibleShare of the rank's peak. Such a wait had
+	// another cause than full slots.
 	plausibleShare = 0.75
-	// firstConfidence holds after the first wait.
+	// firstConfidence is the confidence in a limit after the first wait.
 	firstConfidence = 0.25
-	// varyingConfidence is the least after waits that disagree on the limit.
+	// varyingConfidence is the lowest confidence after waits that disagree on the limit.
 	varyingConfidence = 0.05
-	// slotFade is the confidence lost per call of age.
+	// slotFade is the share of the confidence that is lost in each call of age.
 	slotFade = 1.0 / 256
-	// minConfidence is the least that counts.
+	// minConfidence is the confidence below which a limit is forgotten.
 	minConfidence = 1.0 / 64
-	// Beyond what a rank has run at once, the fleet's usual batch and assumedSlots, a request is
-	// expected to wait with unprovenConfidence. A response that is not streamed shows a limit only at
-	// its end, and until then a cached prefix would draw a long queue.
+	// Even without an observed wait, a request is expected to wait with unprovenConfidence if the rank would
+	// exceed all of these: its own peak, the fleet's usual batch, and assumedSlots. A response that is not
+	// streamed reveals a limit only at its end, and until then a cached prefix would attract a long queue.
 	assumedSlots       = 4
 	unprovenConfidence = 0.25
 )
 
-// These apply to responses that are not streamed.
+// These constants apply to responses that are not streamed. A limit that is derived from such a response is rough;
+// see endedLate.
 const (
-	// A response is late by more than lateMisses times the mean error of such predictions.
+	// A response is late if its delay exceeds the prediction by more than lateMisses times the mean error of such
+	// predictions.
 	lateMisses = 2
-	// roughShare lowers a rough limit, because one that is too high costs more than one too low.
+	// roughShare lowers a rough limit, because a limit that is too high costs more than one that is too low.
 	roughShare = 0.9
-	// A rough limit within roughAgreement of the known one confirms it, and moves it by roughStep.
+	// A rough limit within roughAgreement of the known limit confirms it, and moves the known limit by roughStep
+	// of the difference.
 	roughAgreement = 0.2
 	roughStep      = 0.25
 )
 
-// slots estimates how many requests a rank runs at once, whether its configuration or its KV
-// memory sets the limit. Engines admit in order of arrival. At a request's first token, the earlier
-// requests that are still in flight are therefore all running, and if it had to wait for one to
-// finish, they fill the rank.
+// slots estimates how many requests a rank runs at once, whether its configuration or its KV memory sets the
+// limit. These request slots are unrelated to the slots of the index.
+//
+// Engines admit requests in order of arrival. So when a request produces its first token, all earlier requests
+// that are still in flight are running. If the request had to wait for another one to finish, the running requests
+// fill the rank, and their number is the limit.
 type slots struct {
-	confidence float32 // that limit holds, from 0 to 1
+	confidence float32 // how sure the limit is, from 0 to 1
 	limit      float32
-	peak       float32 // the most requests that ran at once; each implausible wait lowers it
+	peak       float32 // the most requests that ran at once; each implausible wait lowers the peak
 }
 
-// wait returns the expected seconds until the last of some requests has a slot, if each lasts for duration seconds.
+// wait returns the expected seconds until the last of the given requests gets a slot, if each request runs for
+// duration seconds.
 func (s slots) wait(requests, duration float64) float64 {
 	excess := requests - float64(s.limit)
 	if excess <= 0 {
@@ -56,7 +63,7 @@ func (s slots) wait(requests, duration float64) float64 {
 	return float64(s.confidence) * excess * duration / float64(s.limit)
 }
 
-// unproven returns the limit to assume without a wait, given the fleet's usual batch.
+// unproven returns the limit to assume for a rank that has shown no wait, given the fleet's usual batch.
 func (s slots) unproven(usual float64) slots {
 	return slots{confidence: unprovenConfidence, limit: max(float32(usual), s.peak)}
 }
@@ -77,14 +84,15 @@ func (s *slots) observe(running float32, waited bool) {
 	case math.Abs(float64(running-s.limit)) < 1:
 		s.limit = running
 		s.confidence = (1 + s.confidence) / 2
-	default: // KV memory sets a limit that varies, and a request that leaves its prefix needs more of it
+	default: // KV memory sets a limit that varies, because a request without a shared prefix needs more memory
 		s.limit = running
 		s.confidence = max(s.confidence/2, varyingConfidence)
 	}
 }
 
-// observeRoughWait is observe for a wait whose number of running requests is an estimate. It reports
-// whether the wait is plausible. Without a punctual response, the rank may just be slow.
+// observeRoughWait is observe for a wait whose number of running requests is only an estimate. It reports whether
+// full slots plausibly caused the wait. A rank that has never responded on time may just be slow, so its waits are
+// not believed.
 func (s *slots) observeRoughWait(running float32) bool {
 	switch {
 	case s.confidence > 0 && math.Abs(float64(running/s.limit-1)) <= roughAgreement:
@@ -106,8 +114,10 @@ func (s *slots) age() {
 	}
 }
 
-// waitedForSlot classifies a first token, and updates the rank's slots. The request waited for a slot if
-// it was still without output, long after even an uncached prefill was due, when another finished.
+// waitedForSlot reports whether a stream's first token was delayed by full slots, and updates the estimate of the
+// rank's slots. Two signs together show such a wait: the token came long after even an uncached prefill was due,
+// and it came soon after another request had finished. A request that was booked beyond a known limit also counts
+// as having waited.
 func (l *Ledger) waitedForSlot(now time.Duration, b *Booking) bool {
 	k := b.load
 	token, pass := l.seconds(k)
@@ -120,8 +130,9 @@ func (l *Ledger) waitedForSlot(now time.Duration, b *Booking) bool {
 	return waited || k.slots.confidence > 0 && float32(b.requests) > k.slots.limit
 }
 
-// endedLate is waitedForSlot for a response without a first token, whose work and passes are as in
-// learn. The time that they do not explain is its wait. Solving slots.wait for the limit gives
+// endedLate is waitedForSlot for a response that shows no first token. The arguments work and passes are as in
+// learn. The part of the elapsed time that they do not explain is taken as the wait for a slot. Solving slots.wait for
+// the limit gives
 //
 //	limit = requests / (1 + wait / duration)
 //
