@@ -108,6 +108,12 @@ func (c *call) require(need auth.Role, what string) error {
 
 // requireRightTo refuses a change of a worker that gets prompts, unless the caller has the role route.
 func (c *call) requireRightTo(instance string) error {
+	if c.router.guard.access.check(c.r, c.caller, demand{role: auth.Route}) == nil {
+		return nil
+	}
+	if err := c.router.cluster.CatchUp(c.r.Context()); err != nil { // another node may have just registered the worker
+		return err
+	}
 	w, _ := c.router.cluster.View().Worker(instance)
 	if !getsPrompts(w) {
 		return nil
