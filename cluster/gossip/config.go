@@ -53,6 +53,8 @@ type Config struct {
 
 	// Transport replaces the sockets, for tests and simulations. Nothing listens on Bind then.
 	Transport memberlist.NodeAwareTransport
+	// CheckPeer, if set, refuses a node by its gossip address. It stands in for a key, so Join returns ErrWrongKey.
+	CheckPeer func(netip.AddrPort) error
 	// Resolve replaces the system resolver.
 	Resolve func(ctx context.Context, host string) ([]netip.Addr, error)
 	// Clock replaces the wall clock.

@@ -55,7 +55,7 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 		d.g.stats.refused.Add(1)
 		return fmt.Errorf("%w: node %q at %s speaks version %s, not %s", errNotOurs, m.Name, n.Address(), m.protocols(), own.protocols())
 	}
-	return nil
+	return d.g.checkPeer(n.Address())
 }
 
 // NotifyJoin implements memberlist.EventDelegate.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -327,7 +328,9 @@ func (g *Gossip) greetWith(t target, key []byte) (greeting, error) {
 	if _, err = conn.Write(raw); err == nil {
 		var reply greeting
 		if reply, err = readGreeting(conn); err == nil {
-			err = g.checkResponse(t, &reply, len(key) == 0)
+			if err = g.checkResponse(t, &reply, len(key) == 0); err == nil {
+				err = g.checkPeer(t.address)
+			}
 			return reply, err
 		}
 	}
@@ -341,6 +344,20 @@ func (g *Gossip) greetWith(t target, key []byte) (greeting, error) {
 	// A node that is starting, stopping or overloaded also closes connections, and so does a proxy in front of it.
 	return greeting{}, fault(errors.Join(ErrNoResponse, ErrNotGossip),
 		"%s closed the connection: its node is not ready, or it is not a kvcluster gossip port. %s", t, useGossipPort)
+}
+
+func (g *Gossip) checkPeer(address string) error {
+	if g.cfg.CheckPeer == nil {
+		return nil
+	}
+	at, err := netip.ParseAddrPort(address)
+	if err == nil {
+		err = g.cfg.CheckPeer(at)
+	}
+	if err != nil {
+		return fault(ErrWrongKey, "The node at %s is refused: %v.", address, err)
+	}
+	return nil
 }
 
 const useGossipPort = "Use the node's --gossip port (default 7946), not its HTTP, link or Raft port."

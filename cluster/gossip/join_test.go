@@ -43,6 +43,7 @@ func TestJoinRefused(t *testing.T) {
 		"wrong key":         {func(c *Config) { c.Key = keyA }, func(c *Config) { c.Key = keyB }, ErrWrongKey, []string{addrOf(1), "another gossip key"}},
 		"no key":            {func(c *Config) { c.Key = keyA }, nil, ErrWrongKey, []string{addrOf(1), "is encrypted", "no key"}},
 		"key too many":      {nil, func(c *Config) { c.Key = keyA }, ErrWrongKey, []string{addrOf(1), "has no key"}},
+		"refused address":   {nil, func(c *Config) { c.CheckPeer = refuseAll }, ErrWrongKey, []string{addrOf(1), "another user"}},
 		"label":             {func(c *Config) { c.Label = "prod" }, func(c *Config) { c.Label = "staging" }, ErrOtherLabel, []string{addrOf(1), `"prod"`, `"staging"`}},
 		"label before key":  {func(c *Config) { c.Label = "prod"; c.Key = keyA }, func(c *Config) { c.Label = "staging"; c.Key = keyB }, ErrOtherLabel, nil},
 		"cluster":           {nil, func(c *Config) { c.Meta.ClusterID = "c2" }, ErrOtherCluster, []string{addrOf(1), "c1", "c2", `"n1"`}},
@@ -92,6 +93,21 @@ func TestJoinRefused(t *testing.T) {
 }
 
 // seedFor returns node 1's address as the seed of node i, or none for node 1.
+func refuseAll(netip.AddrPort) error { return errors.New("another user") }
+
+func TestARefusedAddressBecomesNoPeer(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		cfg := w.config(1)
+		cfg.CheckPeer = refuseAll
+		w.startConfig(cfg, addrOf(1))
+		w.startConfig(w.config(2), addrOf(2), addrOf(1))
+		time.Sleep(time.Minute)
+		if peer := w.nodes["n1"].peer("n2"); peer.Name != "" {
+			t.Errorf("n1 has the peer %+v", peer)
+		}
+	})
+}
+
 func seedFor(i int) []string {
 	if i == 1 {
 		return nil

@@ -25,7 +25,7 @@ func (c *ClusterConfig) security() transport.Security {
 	return sameUser{}
 }
 
-// sameUser confines a cluster without a key, which is on loopback, to the nodes of root and of this process's user.
+// sameUser confines a cluster without a key, which is on loopback, to the nodes of this process's user.
 // Any user of the machine could otherwise join it, and register an engine that gets prompts.
 type sameUser struct{}
 
@@ -42,15 +42,29 @@ func (sameUser) Server(conn net.Conn) (net.Conn, error) {
 func keepUnless(refusal error, conn net.Conn) (net.Conn, error) {
 	if refusal != nil {
 		conn.Close()
-		return nil, fmt.Errorf("%w; run all nodes as one user, or give them a --key-file", refusal)
+		return nil, refusal
 	}
 	return conn, nil
+}
+
+// checkGossipUser keeps another user's node from becoming a member, which sameUser would then cut off.
+func checkGossipUser(at netip.AddrPort) error {
+	if !at.Addr().IsLoopback() { // gossip has a better error for that
+		return nil
+	}
+	if err := auth.CheckListenerUser(at); err != nil {
+		return fmt.Errorf("%w; run all nodes as one user, or give them a --key-file", err)
+	}
+	return nil
 }
 
 func tcpAddress(a net.Addr) netip.AddrPort { return a.(*net.TCPAddr).AddrPort() }
 
 // newGossip returns a Gossip that follows the cluster's keys.
 func (c *ClusterConfig) newGossip(cfg gossip.Config) (*gossip.Gossip, error) {
+	if c.keyless() {
+		cfg.CheckPeer = checkGossipUser
+	}
 	if c.Keys == nil {
 		return gossip.New(cfg)
 	}

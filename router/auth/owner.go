@@ -19,35 +19,40 @@ import (
 // CheckPeerUser returns nil if the other end of a TCP connection is an open socket of root or of this process's user,
 // in this network namespace. Those two can read the process's secrets anyway.
 func CheckPeerUser(local, remote netip.AddrPort) error {
-	return checkOwner(tcpSocket{own: unmap(remote), peer: unmap(local)})
+	uid, err := tcpSocket{own: unmap(remote), peer: unmap(local)}.owner()
+	if self := uint32(os.Geteuid()); err == nil && uid != 0 && uid != self {
+		return fmt.Errorf("the caller is user %d, and neither root nor this process's user %d", uid, self)
+	}
+	return err
 }
 
-// CheckListenerUser is CheckPeerUser for the socket that listens at an address. A connection has no owner until it is accepted.
+// CheckListenerUser returns nil if this process's user listens at an address. The two ends then pass each other's
+// CheckPeerUser. A connection has no owner until it is accepted, so a client must check the listener instead.
 func CheckListenerUser(at netip.AddrPort) error {
 	at = unmap(at)
 	unspecified := netip.IPv6Unspecified()
 	if at.Addr().Is4() {
 		unspecified = netip.IPv4Unspecified()
 	}
-	return checkOwner(tcpSocket{own: at, peer: netip.AddrPortFrom(unspecified, 0)})
+	uid, err := tcpSocket{own: at, peer: netip.AddrPortFrom(unspecified, 0)}.owner()
+	if self := uint32(os.Geteuid()); err == nil && uid != self {
+		return fmt.Errorf("the listener belongs to user %d, and this process to user %d", uid, self)
+	}
+	return err
 }
 
-func checkOwner(s tcpSocket) error {
-	uid, err := s.ownerByNetlink()
+func (s tcpSocket) owner() (uid uint32, err error) {
+	uid, err = s.ownerByNetlink()
 	if err != nil { // some kernels and sandboxes lack that interface
 		uid, err = s.ownerByProc()
 	}
+	if err == nil && uid == overflowUID && !mapsAllUsers() {
+		err = errors.New("it may be outside this user namespace")
+	}
 	if err != nil {
-		return fmt.Errorf("the user at the connection's other end is unknown (%w)", err)
+		return 0, fmt.Errorf("the peer's user is unknown (%w)", err)
 	}
-	self := uint32(os.Geteuid())
-	if uid != 0 && uid != self {
-		return fmt.Errorf("the connection's other end belongs to user %d, and neither to root nor to this process's user %d", uid, self)
-	}
-	if uid == overflowUID && !mapsAllUsers() {
-		return errors.New("the user at the connection's other end may be outside this user namespace")
-	}
-	return nil
+	return uid, nil
 }
 
 // overflowUID is what the kernel reports for every user that this process's user namespace does not map.

@@ -75,7 +75,7 @@ func TestOwnerOfASocket(t *testing.T) {
 				t.Errorf("%s by %s: user %d, %v; want %d", name, method, uid, err, c.want)
 			}
 		}
-		if err := checkOwner(c.socket); (err == nil) != (c.want == self) {
+		if err := CheckPeerUser(c.socket.peer, c.socket.own); (err == nil) != (c.want == self) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
