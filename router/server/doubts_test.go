@@ -151,7 +151,7 @@ func TestEveryDialectNamesTheWorkersInDoubt(t *testing.T) {
 			f.setCondition(t, some, catalog.Dead)
 		case 4:
 			silent := f.view.Workers()[round].Name
-			reportDoubts(api.EngineReport{Instance: api.ID(silent), Doubt: api.DoubtSilentTier})
+			reportDoubts(api.EngineReport{Instance: silent, Doubt: api.DoubtSilentTier})
 			uncommitted = &catalog.Uncommitted{ByWorker: map[string]catalog.Doubts{silent: catalog.DoubtSilentTier}}
 		default:
 			f.setDoubts(t, some, reasons[rng.IntN(3)])
