@@ -2,6 +2,16 @@ package policy
 
 import "time"
 
+// phase is what the router has seen of a booked request's progress. A stream moves from awaitingFirstToken to
+// decoding, or to unobserved if it turns out to be buffered. Any other request is unobserved throughout.
+type phase uint8
+
+const (
+	unobserved         phase = iota // only the end of the response will show anything
+	awaitingFirstToken              // the stream counts in Load.waiting
+	decoding                        // the stream's prefill is over, and its first token was timed
+)
+
 // Booking records what one request in flight has added to a rank's Load, and what its response can teach. End a
 // booking with exactly one call of Complete, Finish or Refund.
 type Booking struct {
@@ -26,11 +36,11 @@ type Booking struct {
 	SilentTier    bool // see Load.SilentTier
 	poolTest      poolTest
 
-	waiting, decoding bool    // a stream before and after its first token
-	work, ahead       float64 // the request's prefill, and the prefills queued before it; see prefillWork
-	misjudged         float64 // the correction of work for a prompt whose length was estimated; see Counted
-	arrivals          int     // Load.arrivals just after this booking
-	workMark          float64 // Load.work just after this booking
+	phase       phase
+	work, ahead float64 // the request's prefill, and the prefills queued before it; see prefillWork
+	misjudged   float64 // the correction of work for a prompt whose length was estimated; see Counted
+	arrivals    int     // Load.arrivals just after this booking
+	workMark    float64 // Load.work just after this booking
 	// since is the start of the period that is being timed: the booking, or the first token of a stream.
 	since             time.Duration
 	requests, context float64 // the rank's load at that time
@@ -50,7 +60,6 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 		samples:  max(p.Samples, 1),
 		blocked:  c.Adapter == AdapterBlocked,
 		marked:   p.Previous.Evidence == Marked,
-		waiting:  p.Streamed,
 		Unscored: p.Unscored,
 		work:     prefillWork(int(c.indexed+max(c.Awaited, c.pooled)), p.Tokens),
 		ahead:    max(k.prefillEnd-now.Seconds(), 0) / token,
@@ -74,11 +83,11 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 	l.samples.add(float64(b.share.Requests), fleetMemory)
 	k.add(b.share)
 	l.enqueue(now, k, b.work)
-	if b.waiting {
+	if p.Streamed {
 		if k.waiting == 0 {
 			l.expectFirstToken(now, k)
 		}
-		k.waiting++
+		b.become(awaitingFirstToken)
 	}
 	k.arrivals += b.share.Requests
 	perRequest := requestShare * l.charged.add(float64(b.share.Tokens), outputMemory) * idleRecentWeight / l.recentWeight()
@@ -86,20 +95,30 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 	k.recent += b.recent
 	b.arrivals = k.arrivals
 	b.workMark = k.work
-	b.beginPhase(now)
+	b.startTiming(now)
 	return b
 }
 
-func (b *Booking) beginPhase(now time.Duration) {
+// become changes the booking's phase, and keeps the rank's count of streams without a first token.
+func (b *Booking) become(next phase) {
+	if b.phase == awaitingFirstToken {
+		b.load.waiting--
+	}
+	b.phase = next
+	if next == awaitingFirstToken {
+		b.load.waiting++
+	}
+}
+
+// startTiming notes the time and the rank's load, for the next speed sample.
+func (b *Booking) startTiming(now time.Duration) {
 	b.since = now
 	b.requests = float64(b.load.requests)
 	b.context = float64(b.load.context)
 }
 
 func (b *Booking) release() {
-	if b.waiting {
-		b.load.waiting--
-	}
+	b.become(unobserved)
 	b.load.unstreamed -= b.unstreamed
 	b.load.add(Work{}.Minus(b.share))
 }
@@ -131,19 +150,19 @@ func (b *Booking) later() float64 { return max(b.load.work-b.workMark, 0) }
 // FirstToken records the first output of a stream. The request's prefill is now over, and the delay since the
 // booking is a sample of the rank's prefill speed, unless the request waited for a slot.
 func (l *Ledger) FirstToken(now time.Duration, b *Booking) {
-	if !b.waiting {
+	if b.phase != awaitingFirstToken {
 		return
 	}
 	k := b.load
 	token, _ := l.seconds(k)
 	k.add(Work{Queued: -b.share.Queued})
 	b.share.Queued = 0
-	b.waiting = false
-	k.waiting--
 	defer l.expectFirstToken(now, k)
 	if b.Buffered {
+		b.become(unobserved)
 		return
 	}
+	b.become(decoding)
 	waited := b.blocked || l.waitedForSlot(now, b)
 	passes := firstTokenPasses * (1 + b.context/contextPerPass)
 	switch {
@@ -154,8 +173,7 @@ func (l *Ledger) FirstToken(now time.Duration, b *Booking) {
 		l.timeAssumedHit(b, now-b.since, b.prefill(), passes)
 	}
 	k.prefillEnd = now.Seconds() + token*b.later() // engines prefill in order of arrival
-	b.decoding = true
-	b.beginPhase(now)
+	b.startTiming(now)
 }
 
 // Complete ends a request whose whole response has arrived, and learns from its duration.
@@ -183,7 +201,7 @@ func (l *Ledger) learnFromDuration(now time.Duration, b *Booking, outputTokens i
 	token, _ := l.seconds(k)
 	passes := float64(outputTokens)
 	work := max(b.later()-max(k.prefillEnd-now.Seconds(), 0)/token, 0) // the later prefills that stalled this request
-	if b.decoding {
+	if b.phase == decoding {
 		passes--
 	} else {
 		work += b.prefill()
@@ -194,7 +212,7 @@ func (l *Ledger) learnFromDuration(now time.Duration, b *Booking, outputTokens i
 	passes *= 1 + context/contextPerPass
 	switch {
 	case passes <= 0:
-	case b.decoding:
+	case b.phase == decoding:
 		l.learn(k, now-b.since, work, passes)
 	case !b.workKnown():
 		l.timeAssumedHit(b, now-b.since, work, passes)
@@ -207,7 +225,7 @@ func (l *Ledger) learnFromDuration(now time.Duration, b *Booking, outputTokens i
 // credits last for another eventDelay, until the index can report the blocks.
 func (l *Ledger) Finish(now time.Duration, b Booking) {
 	k := b.load
-	if !b.decoding {
+	if b.phase != decoding {
 		token, _ := l.seconds(k)
 		k.prefillEnd = min(k.prefillEnd, now.Seconds()+token*b.later())
 	}
