@@ -8,7 +8,6 @@
 //	dir/ballast         filler that is released when the disk is full
 //	dir/peers.json      the last known gossip addresses; only a hint
 //	dir/addresses.json  this node's last listen addresses (cluster/node)
-//	dir/access.json     whether the cluster has a key, and has closed (cluster/node)
 //	dir/copies.snap     the index snapshot, which only cluster/snapshot reads and writes
 //	dir/copies.order    the order in which its blocks were used (cluster/internal/recency); optional
 //

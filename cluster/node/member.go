@@ -64,10 +64,6 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	if err := dataDir.SetName(cfg.Name); err != nil {
 		return err
 	}
-	access, err := newClosing(cfg, dataDir.HasData(), logger)
-	if err != nil {
-		return err
-	}
 	// A node receives partitions when it joins, so the steps that can fail at startup come before the join.
 	start := &startup{cfg: cfg, began: time.Now(), stored: storedWorkers(stores, logger)}
 	start.noteLabel(c, dataDir.HasData(), logger)
@@ -127,9 +123,8 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		Meta: gossip.Meta{
 			Name: self.Name, ServerID: self.ServerID, ClusterID: identity.ClusterID, Boot: self.Boot, Raft: self.Raft, HTTP: self.HTTP,
 			Zone: self.Zone, Machine: self.Machine, Weight: self.Weight, Version: self.Version, Protocol: member.Protocol, MaxProtocol: cmp.Or(c.MaxProtocol, member.MaxProtocol), HasData: dataDir.HasData(),
-			Keyless: c.Keys == nil,
 		},
-		Bind: plan.gossip.bound(), Advertise: plan.gossip.reached(), Resolve: plan.resolveSeed, Label: c.Label, Seeds: seeds, KeyStage: access.FirstStage(),
+		Bind: plan.gossip.bound(), Advertise: plan.gossip.reached(), Resolve: plan.resolveSeed, Label: c.Label, Seeds: seeds,
 		Probe: gossip.BeatFor(c.Detection), Logger: logger,
 	})
 	if err != nil {
@@ -138,7 +133,6 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	if err := g.Start(); err != nil {
 		return err
 	}
-	access.Decide(ctx, g)
 	raftNet.SetFinder(func(serverID string) string { return raftAddress(g.Peers(), serverID) })
 	raftNet.SetProtocols(func() (int, int) { own := g.Meta(); return own.Protocol, own.HighestProtocol() })
 	gossiping, stopGossip := context.WithCancel(context.WithoutCancel(ctx))
@@ -152,9 +146,6 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		}
 	}()
 	go func() { _ = dataDir.Run(gossiping) }() // stops together with gossip
-
-	stopDeciding := background(ctx, func(ctx context.Context) { access.KeepDeciding(ctx, g) })
-	defer stopDeciding()
 
 	isNew := !dataDir.HasData()
 	id, bootstrap, err := findCluster(ctx, c, dataDir, g, start.waitReporter(logger), logger)
@@ -190,19 +181,12 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	defer stop()
 	err = m.Run(running, func(ctx context.Context) error {
 		warnOfIgnoredFlags(cfg, m.Node().View(), logger)
-		stopDeciding()
-		if isNew && bootstrap {
-			access.Bootstrapped(g)
-		}
-		access.PrepareToServe(ctx, m.Control().View(), g)
-		describeAccess(cfg, m, g)
 		b := newClusterBackend(cfg, m, dataDir, g)
 		var prompts sampler
 		prompts.attach(&cfg.Router)
 		heal := stream.HealDeps{Prompts: prompts.shared(m, cfg.Name), DumpSlot: b.DumpSlot}
 		defer background(ctx,
 			func(ctx context.Context) { m.Node().Ingest().Heal(ctx, heal) },
-			func(ctx context.Context) { access.Follow(ctx, m.Control(), g) },
 			func(ctx context.Context) { b.paceSnapshots(ctx, logger) },
 			func(ctx context.Context) { b.measureLoad(ctx, m.Fanout().ResyncWaits) },
 			func(ctx context.Context) { b.adaptThreads(ctx, logger) },

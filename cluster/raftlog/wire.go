@@ -188,9 +188,6 @@ func (s *streams) Dial(address raft.ServerAddress, timeout time.Duration) (net.C
 		hello := append([]byte(wireMagic), byte(protocol), byte(len(cluster)), byte(len(server)))
 		hello = append(append(hello, cluster...), server...)
 		conn, v, err := connect(at, hello, timeout, s.security)
-		if errors.Is(err, transport.ErrTryPlaintext) {
-			conn, v, err = connect(at, hello, timeout, nil)
-		}
 		if v != otherVersion || protocol <= lowest {
 			return conn, err
 		}

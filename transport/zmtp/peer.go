@@ -56,10 +56,7 @@ type peer struct {
 func (p *peer) run() {
 	defer p.cancel()
 	for wait := time.Duration(0); p.delay(wait); wait = min(max(2*wait, retryMin), retryMax) {
-		lasted, err := p.connect(p.mesh.security)
-		if errors.Is(err, transport.ErrTryPlaintext) {
-			lasted, err = p.connect(nil)
-		}
+		lasted, err := p.connect()
 		if lasted > stableAfter {
 			wait = 0
 		}
@@ -85,7 +82,7 @@ func (p *peer) delay(wait time.Duration) bool {
 
 // connect establishes a connection and blocks until it ends or p.ctx is canceled. It returns how long the
 // connection lasted and why it ended.
-func (p *peer) connect(security transport.Security) (lasted time.Duration, err error) {
+func (p *peer) connect() (lasted time.Duration, err error) {
 	d := net.Dialer{Timeout: dialTimeout}
 	conn, err := d.DialContext(p.ctx, "tcp", p.address)
 	if err != nil {
@@ -101,9 +98,9 @@ func (p *peer) connect(security transport.Security) (lasted time.Duration, err e
 		return 0, err
 	}
 	var s *sealer
-	if security != nil {
+	if p.mesh.security != nil {
 		s = &sealer{Conn: c}
-		if conn, err = security.Client(s); err != nil {
+		if conn, err = p.mesh.security.Client(s); err != nil {
 			return time.Since(began), err
 		}
 		defer conn.Close()

@@ -12,14 +12,12 @@ import (
 	"io"
 	"log/slog"
 	"net"
-	"os"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/router/auth"
-	"github.com/kvcluster/kvcluster/transport"
 )
 
 // failureLogInterval limits warnings, since a peer with the wrong key keeps reconnecting.
@@ -39,9 +37,6 @@ type Keyring struct {
 		listener   func(keys [][]byte) error
 		failures   uint64
 		lastLog    time.Time
-
-		acceptsPlaintext bool
-		plaintext        map[*peekedConn]struct{}
 	}
 }
 
@@ -49,7 +44,6 @@ type Keyring struct {
 func New(keys [][]byte, log *slog.Logger) (*Keyring, error) {
 	k := &Keyring{log: log}
 	k.mu.open = map[*conn]struct{}{}
-	k.mu.plaintext = map[*peekedConn]struct{}{}
 	return k, k.Replace(keys)
 }
 
@@ -109,31 +103,13 @@ func (k *Keyring) acceptsLocked(peer any) bool {
 }
 
 // Client implements transport.Security.
-func (k *Keyring) Client(raw net.Conn) (net.Conn, error) {
-	c, err := k.handshake(raw, tls.Client)
-	switch {
-	case err == nil:
-		return c, nil
-	case k.acceptsPlaintext() && !errors.Is(err, os.ErrDeadlineExceeded): // a node without the key fails at once
-		return nil, fmt.Errorf("%w: %w", transport.ErrTryPlaintext, err)
-	}
-	k.noteFailure(raw.RemoteAddr(), err)
-	return nil, err
-}
+func (k *Keyring) Client(raw net.Conn) (net.Conn, error) { return k.secure(raw, tls.Client) }
 
 // Server implements transport.Security.
-func (k *Keyring) Server(raw net.Conn) (net.Conn, error) {
-	if k.acceptsPlaintext() {
-		peeked, plaintext, err := k.peek(raw)
-		if err != nil {
-			return nil, err
-		}
-		if plaintext {
-			return peeked, nil
-		}
-		raw = peeked
-	}
-	c, err := k.handshake(raw, tls.Server)
+func (k *Keyring) Server(raw net.Conn) (net.Conn, error) { return k.secure(raw, tls.Server) }
+
+func (k *Keyring) secure(raw net.Conn, side func(net.Conn, *tls.Config) *tls.Conn) (net.Conn, error) {
+	c, err := k.handshake(raw, side)
 	if err != nil {
 		k.noteFailure(raw.RemoteAddr(), err)
 	}
