@@ -3,7 +3,6 @@ package server
 import (
 	"errors"
 	"fmt"
-	"github.com/kvcluster/kvcluster/shard/catalog"
 	"net"
 	"net/http"
 	"strings"
@@ -55,9 +54,6 @@ type Config struct {
 	AccessLog          string
 	TraceIDHeader      string
 	AccessLogLocalTime bool
-
-	// UncommittedDoubts, if set, returns the doubts that the catalog cannot have before protocol 15. Every query calls it.
-	UncommittedDoubts func() *catalog.Uncommitted
 
 	// TestEndpoints mounts the two /test/ routes.
 	TestEndpoints bool

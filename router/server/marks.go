@@ -3,7 +3,6 @@ package server
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"strconv"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -29,31 +28,8 @@ func (c *call) beginSearch(g *catalog.Group, l *query.Limits) error {
 	if c.route.explains {
 		ctx = indexer.WithUncounted(ctx)
 	}
-	c.search.Begin(ctx, backlogs, c.router.uncommittedDoubts())
+	c.search.Begin(ctx, backlogs, c.router.reports.Doubts())
 	return nil
-}
-
-// doubtUnion is the sum of the ingest nodes' and the routers' uncommitted doubts.
-type doubtUnion struct{ ofNodes, ofRouters, sum *catalog.Uncommitted }
-
-// uncommittedDoubts returns the same pointer for as long as the doubts are the same.
-func (r *Router) uncommittedDoubts() *catalog.Uncommitted {
-	u := doubtUnion{ofRouters: r.reports.Doubts()}
-	if r.cfg.UncommittedDoubts != nil {
-		u.ofNodes = r.cfg.UncommittedDoubts()
-	}
-	if u.ofNodes == nil || u.ofRouters == nil {
-		return cmp.Or(u.ofNodes, u.ofRouters)
-	}
-	if kept := r.doubtUnion.Load(); kept != nil && kept.ofNodes == u.ofNodes && kept.ofRouters == u.ofRouters {
-		return kept.sum
-	}
-	sum := &catalog.Uncommitted{ByWorker: maps.Clone(u.ofRouters.ByWorker)}
-	for instance, d := range u.ofNodes.ByWorker {
-		sum.ByWorker[instance] |= d
-	}
-	r.doubtUnion.Store(&doubtUnion{u.ofNodes, u.ofRouters, sum})
-	return sum
 }
 
 // RoutersDoubts returns the doubts that routers report at the moment, or nil. It takes no lock.
@@ -61,7 +37,7 @@ func (r *Router) RoutersDoubts() *catalog.Uncommitted { return r.reports.Doubts(
 
 // doubtsOf describes the doubts of one rank, as a query would.
 func (r *Router) doubtsOf(g *catalog.Group, rank *catalog.Rank) []api.Doubt {
-	return query.DescribeDoubts(r.uncommittedDoubts().Doubts(g, rank))
+	return query.DescribeDoubts(r.reports.Doubts().Doubts(g, rank))
 }
 
 // delays reports whether a backlog can hold events of a query's candidates. It then marks the response whichever

@@ -39,10 +39,8 @@ type Router struct {
 	hints   atomic.Pointer[query.Hints] // from a peer's dump; nil = none
 	shed    shedder                     // closes client connections while the node is impaired
 	reports *reports.Table              // of proxies and pickers
-	// doubtUnion caches a result of uncommittedDoubts.
-	doubtUnion atomic.Pointer[doubtUnion]
-	started    time.Time
-	running    sync.WaitGroup // requests in progress, and the goroutines of Serve
+	started time.Time
+	running sync.WaitGroup // requests in progress, and the goroutines of Serve
 
 	queryTime    atomic.Int64 // see QueryTime
 	streamHealth streamHealthCache
