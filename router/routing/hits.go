@@ -72,8 +72,8 @@ func (a *Attempt) expectPool() {
 	p := &a.predicted
 	if p.Pooled > 0 {
 		marked := p.Basis == scoring.Partial || p.Basis == scoring.Stale
-		a.booking.ExpectPool(a.route.request.Prompt, p.Own, p.Pooled, !marked && p.Tokens >= 0)
-		a.booking.DoubtPool(p.PoolDoubt.TooHigh || p.OwnDoubt.TooHigh)
+		a.booking.ExpectRemote(a.route.request.Prompt, p.Own, p.Pooled, !marked && p.Tokens >= 0)
+		a.booking.DoubtRemote(p.PoolDoubt.TooHigh || p.OwnDoubt.TooHigh)
 	}
 }
 
@@ -88,7 +88,7 @@ func (a *Attempt) compareUsage() {
 	}
 	a.scored.Check(a.predicted, a.scanner.Cached)
 	// A pool scores too low until its hashes are resolved, so it may explain any hit.
-	if a.target.Pool != scheduler.NoPool && a.booking.PoolTrusted {
+	if a.target.Pool != scheduler.NoPool && a.booking.RemoteTrusted {
 		a.outcome.Compared = true
 		return
 	}
@@ -105,7 +105,7 @@ func (a *Attempt) compareUsage() {
 // doubt returns the directions in which the prediction may be wrong for a lasting reason, or "".
 func (a *Attempt) doubt() string {
 	p := &a.predicted
-	usesPool := a.booking.LoadsFromPool
+	usesPool := a.booking.LoadsRemote
 	var directions []string
 	silentTier := p.OwnDoubt.SilentTier || a.booking.SilentTier
 	if p.OwnDoubt.TooLow || usesPool && p.PoolDoubt.TooLow || silentTier {

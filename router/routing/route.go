@@ -268,7 +268,7 @@ func (r *Route) book(targets []*scheduler.Target, confirm bool) *Attempt {
 		booking:   b,
 		target:    t,
 		scored:    scored,
-		predicted: scored.Predict(&r.request, t, b.LoadsFromPool),
+		predicted: scored.Predict(&r.request, t, b.LoadsRemote),
 		scanner:   scan.Response{Dialect: t.Engine.Dialect(), WantID: r.path == request.ResponsesPath},
 	}
 	b.Unscored = !a.predicted.Counted

@@ -149,7 +149,7 @@ func (r *replicas) route(now time.Duration, id int, scores []score) int {
 		c.Adapter = r.adapters[i].State(p.Adapter, r.slots[i], c.Cached > 0)
 	}
 	if r.usesPool && !p.SkipsCache {
-		policy.CreditPools(p, r.candidates, func(i int) int {
+		policy.CreditRemote(p, r.candidates, func(i int) int {
 			together := uint64(max(scores[i].reusable, scores[i].pooled))
 			return int(fleet.Value(api.Tiers{GPU: uint64(scores[i].reusable), CPU: together, Disk: together}))
 		})
@@ -162,7 +162,7 @@ func (r *replicas) route(now time.Duration, id int, scores []score) int {
 	}
 	r.change(now, at, engine, func() { r.tickets[id] = ticket{at, at.Assign(now, p, r.candidates, engine)} })
 	if r.usesPool && !p.SkipsCache {
-		r.tickets[id].booking.ExpectPool(p, int(scores[engine].reusable), int(scores[engine].pooled), !scores[engine].partial)
+		r.tickets[id].booking.ExpectRemote(p, int(scores[engine].reusable), int(scores[engine].pooled), !scores[engine].partial)
 	}
 	if p.Adapter != 0 {
 		r.adapters[engine].Begin(p.Adapter)

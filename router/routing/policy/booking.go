@@ -31,10 +31,10 @@ type Booking struct {
 	unstreamed int32    // the request's part of Load.unstreamed
 	credited   []uint64 // the strides that credits.grant has credited to the rank
 
-	LoadsFromPool bool // the rank is believed to, if it has a pool
-	PoolTrusted   bool // its registration or its responses support that belief
+	LoadsRemote   bool // the rank is believed to, if it has a pool
+	RemoteTrusted bool // its registration or its responses support that belief
 	SilentTier    bool // see Load.SilentTier
-	poolTest      poolTest
+	remoteTest    remoteTest
 
 	phase       phase
 	work, ahead float64 // the request's prefill, and the prefills queued before it; see prefillWork
@@ -61,7 +61,7 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 		blocked:  c.Adapter == AdapterBlocked,
 		marked:   p.Previous.Evidence == Marked,
 		Unscored: p.Unscored,
-		work:     prefillWork(int(c.indexed+max(c.Awaited, c.pooled)), p.Tokens),
+		work:     prefillWork(int(c.indexed+max(c.Awaited, c.remote)), p.Tokens),
 		ahead:    max(k.prefillEnd-now.Seconds(), 0) / token,
 		credited: l.credits.grant(k, p.beyond(int(c.indexed))),
 	}
@@ -70,7 +70,7 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 	}
 	b.share.Further = b.share.Requests - 1
 	b.proof = c.proof(p)
-	b.notePool(p, c)
+	b.noteRemote(p, c)
 	b.SilentTier = k.SilentTier()
 	b.uncertain = c.hitUnknown() || c.Adapter != AdapterReady
 	if p.Streamed {
@@ -230,7 +230,7 @@ func (l *Ledger) Finish(now time.Duration, b Booking) {
 		k.prefillEnd = min(k.prefillEnd, now.Seconds()+token*b.later())
 	}
 	k.lastFinish = now
-	b.finishPoolTest()
+	b.finishRemoteTest()
 	b.release()
 	l.credits.revokeAt(now+eventDelay, k, b.credited)
 }

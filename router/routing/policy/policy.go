@@ -89,8 +89,8 @@ type Candidate struct {
 	Junction int32
 	Adapter  AdapterState // of the request's adapter
 
-	assumed int32 // what AssumePrevious or CreditPools added to Cached
-	pooled  int32 // the part of assumed that its pool holds
+	assumed int32 // what AssumePrevious or CreditRemote added to Cached
+	remote  int32 // the part of assumed that the candidate would load from remoteKind
 	indexed int32 // Cached as the index reported it, without assumptions and credits
 }
 
@@ -264,5 +264,5 @@ func (c *Candidate) junctionWork() float64 { return prefillWork(c.Cached, int(c.
 // not have a checkpoint where the credit ends.
 func (c *Candidate) hitUnknown() bool {
 	awaitsCheckpoint := c.Load.hybrid && c.Awaited > 0
-	return awaitsCheckpoint || c.assumed > c.pooled+Stride || c.poolHitUnknown()
+	return awaitsCheckpoint || c.assumed > c.remote+Stride || c.remoteHitUnknown()
 }

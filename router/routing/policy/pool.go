@@ -4,4 +4,4 @@ package policy
 func (k *Load) PoolUnused() bool { return k.pool.loaded.samples > 0 && k.pool.loaded.value < 0.5 }
 
 // SetPool forgets the rank's use of an earlier pool. Presumed says that its registration names none.
-func (k *Load) SetPool(presumed bool) { k.pool = poolUse{presumed: presumed} }
+func (k *Load) SetPool(presumed bool) { k.pool = remoteUse{presumed: presumed} }

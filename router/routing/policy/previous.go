@@ -124,7 +124,7 @@ func (b *Booking) Reported(cached int) {
 	if b.samples > 1 {
 		return
 	}
-	b.reportPool(cached)
+	b.reportRemote(cached)
 	if b.proof == 0 {
 		return
 	}

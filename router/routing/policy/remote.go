@@ -8,8 +8,8 @@ package policy
 // only a run of misses counts against the rank.
 
 const (
-	// poolMemory is the number of responses that poolUse.loaded averages over.
-	poolMemory = 4
+	// remoteMemory is the number of responses that remoteUse.loaded averages over.
+	remoteMemory = 4
 	// Each of two signs multiplies the misses in a row that count by missesPerSign: the rank has
 	// loaded before, and the index doubts the score of a pool that is more than a guess.
 	missesPerSign = 4
@@ -21,24 +21,24 @@ const (
 	loadWaitWeight   = 3
 )
 
-// poolUse is what is known about a rank's use of its pool.
-type poolUse struct {
+// remoteUse is what is known about a rank's use of its pool.
+type remoteUse struct {
 	presumed   bool    // its registration does not name the pool
 	unreported bool    // the last response that could have shown a load stated no hit count
 	loaded     average // the share of the pool's further tokens that its responses reported
 	// A hit at a conversation's home may come from a silent tier, so it excuses no miss of another request.
-	atHome, away poolRun
+	atHome, away missRun
 }
 
-// poolRun is the latest responses to one kind of request.
-type poolRun struct {
+// missRun is the latest responses to one kind of request.
+type missRun struct {
 	hasLoaded bool
 	misses    int // in a row
 }
 
 // add takes the share of the pool's tokens that a response reported. It returns for how many responses
 // that counts: none while evictions may explain the run, and all of the run once they no longer do.
-func (r *poolRun) add(loaded float64, doubted bool) (responses int) {
+func (r *missRun) add(loaded float64, doubted bool) (responses int) {
 	needed := 1
 	if r.hasLoaded {
 		needed *= missesPerSign
@@ -60,7 +60,7 @@ func (r *poolRun) add(loaded float64, doubted bool) (responses int) {
 
 // share returns the part of the pool's credit that the rank gets. A presumption that no response
 // can refute would last for ever, so it gets none.
-func (u *poolUse) share() float64 {
+func (u *remoteUse) share() float64 {
 	switch {
 	case u.loaded.samples > 0:
 		return u.loaded.value
@@ -71,21 +71,21 @@ func (u *poolUse) share() float64 {
 }
 
 // guessed reports whether neither the registration nor a response has said that the rank uses the pool.
-func (u *poolUse) guessed() bool { return u.presumed && u.loaded.samples == 0 }
+func (u *remoteUse) guessed() bool { return u.presumed && u.loaded.samples == 0 }
 
-// CreditPools raises each candidate toward together(i), the value of the prefix that its own cache and its
+// CreditRemote raises each candidate toward together(i), the value of the prefix that its own cache and its
 // pool hold. Call it once, after AssumePrevious: both stand for the same tokens, so the larger one counts.
-func CreditPools(p *Prompt, candidates []Candidate, together func(i int) int) {
+func CreditRemote(p *Prompt, candidates []Candidate, together func(i int) int) {
 	var bestOwn, best int
 	var context float64
 	for i := range candidates {
 		c := &candidates[i]
 		own := c.Cached - int(c.assumed)
-		c.pooled = int32(c.Load.pool.share() * float64(max(together(i)-own, 0)))
-		c.assumed = max(c.assumed, c.pooled)
+		c.remote = int32(c.Load.pool.share() * float64(max(together(i)-own, 0)))
+		c.assumed = max(c.assumed, c.remote)
 		c.Cached = own + int(c.assumed)
 		bestOwn = max(bestOwn, own)
-		best = max(best, own+int(c.pooled))
+		best = max(best, own+int(c.remote))
 		context += float64(c.Load.context)
 	}
 	p.spill = spill{
@@ -109,24 +109,24 @@ func (s spill) wait(k *Load, token, duration float64) float64 {
 	return s.share * (memory + loads)
 }
 
-// poolHitUnknown reports whether the candidate has a credit that its responses have not always confirmed.
-func (c *Candidate) poolHitUnknown() bool {
+// remoteHitUnknown reports whether the candidate has a credit that its responses have not always confirmed.
+func (c *Candidate) remoteHitUnknown() bool {
 	use := &c.Load.pool
-	return c.pooled > Stride && (use.guessed() || use.share() < reliableShare)
+	return c.remote > Stride && (use.guessed() || use.share() < reliableShare)
 }
 
-// notePool records what is believed about the chosen candidate. For a prediction on a conversation's
+// noteRemote records what is believed about the chosen candidate. For a prediction on a conversation's
 // own rank, it does not matter which tier its confirmed hits came from.
-func (b *Booking) notePool(p *Prompt, c *Candidate) {
-	t := &b.poolTest
+func (b *Booking) noteRemote(p *Prompt, c *Candidate) {
+	t := &b.remoteTest
 	t.credited = c.Load.pool.share() >= 0.5
-	b.PoolTrusted = t.credited && !c.Load.pool.guessed()
+	b.RemoteTrusted = t.credited && !c.Load.pool.guessed()
 	t.home = c.ID == p.Previous.Rank || c.ID == p.Home
-	b.LoadsFromPool = t.credited || t.home && c.Load.SilentTier()
+	b.LoadsRemote = t.credited || t.home && c.Load.SilentTier()
 }
 
-// poolTest is the part of a prompt that the rank can have cached only through its pool.
-type poolTest struct {
+// remoteTest is the part of a prompt that the rank can have cached only through its pool.
+type remoteTest struct {
 	from, to int  // tokens; to is 0 if the response shows nothing
 	credited bool // the rank has most of its credit
 	home     bool // the rank served the conversation, so a tier of its own may hold that part silently
@@ -135,27 +135,27 @@ type poolTest struct {
 	settled  bool // the response has stated its hit
 }
 
-// ExpectPool lets the response show whether the rank loads from its pool. The index has scored its own
+// ExpectRemote lets the response show whether the rank loads from its pool. The index has scored its own
 // cache at own tokens, and the pool at pooled. Reliable says that neither is marked. It changes only the booking.
-func (b *Booking) ExpectPool(p *Prompt, own, pooled int, reliable bool) {
-	if b.poolTest.credited && pooled >= b.proof {
+func (b *Booking) ExpectRemote(p *Prompt, own, pooled int, reliable bool) {
+	if b.remoteTest.credited && pooled >= b.proof {
 		b.proof = 0 // the pool would explain that hit
 	}
 	own = max(own, b.Credited)
 	// Engines skip short loads, and some drop the last block of a hit.
 	if pooled-own > 2*max(Stride, p.BlockSize) {
-		b.poolTest.from = own
-		b.poolTest.to = pooled
-		b.poolTest.reliable = reliable
+		b.remoteTest.from = own
+		b.remoteTest.to = pooled
+		b.remoteTest.reliable = reliable
 	}
 }
 
-// DoubtPool says whether the index doubts that the scores of ExpectPool are still as high.
-func (b *Booking) DoubtPool(doubted bool) { b.poolTest.doubted = doubted }
+// DoubtRemote says whether the index doubts that the scores of ExpectRemote are still as high.
+func (b *Booking) DoubtRemote(doubted bool) { b.remoteTest.doubted = doubted }
 
-// reportPool takes the engine's count of the request's cached tokens.
-func (b *Booking) reportPool(cached int) {
-	t := &b.poolTest
+// reportRemote takes the engine's count of the request's cached tokens.
+func (b *Booking) reportRemote(cached int) {
+	t := &b.remoteTest
 	if !t.reliable {
 		return
 	}
@@ -166,19 +166,19 @@ func (b *Booking) reportPool(cached int) {
 	if t.home {
 		run = &use.atHome
 	} else if loaded >= reliableShare {
-		use.atHome = poolRun{hasLoaded: true}
+		use.atHome = missRun{hasLoaded: true}
 	}
 	responses := run.add(loaded, t.doubted && !use.guessed())
 	if t.home && loaded >= 0.5 {
 		return
 	}
 	for range responses {
-		use.loaded.add(loaded, poolMemory)
+		use.loaded.add(loaded, remoteMemory)
 	}
 }
 
-func (b *Booking) finishPoolTest() {
-	if b.poolTest.to > 0 {
-		b.load.pool.unreported = !b.poolTest.settled
+func (b *Booking) finishRemoteTest() {
+	if b.remoteTest.to > 0 {
+		b.load.pool.unreported = !b.remoteTest.settled
 	}
 }
