@@ -149,7 +149,7 @@ func (r *replicas) route(now time.Duration, id int, scores []score) int {
 		c.Adapter = r.adapters[i].State(p.Adapter, r.slots[i], c.Cached > 0)
 	}
 	if r.usesPool && !p.SkipsCache {
-		policy.CreditRemote(p, r.candidates, func(i int) int {
+		policy.CreditRemote(p, r.candidates, policy.FromPool, func(i int) int {
 			together := uint64(max(scores[i].reusable, scores[i].pooled))
 			return int(fleet.Value(api.Tiers{GPU: uint64(scores[i].reusable), CPU: together, Disk: together}))
 		})

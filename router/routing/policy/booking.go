@@ -31,8 +31,8 @@ type Booking struct {
 	unstreamed int32    // the request's part of Load.unstreamed
 	credited   []uint64 // the strides that credits.grant has credited to the rank
 
-	LoadsRemote   bool // the rank is believed to, if it has a pool
-	RemoteTrusted bool // its registration or its responses support that belief
+	LoadsRemote   bool // the rank is believed to load its remote prefix, if it has one
+	RemoteTrusted bool // the rank's registration or its responses support that belief
 	SilentTier    bool // see Load.SilentTier
 	remoteTest    remoteTest
 

@@ -38,7 +38,7 @@
 //   - the tokens that the index reports for it;
 //   - the tokens of requests that were just routed to it (credit.go);
 //   - the previous turn of a conversation that it served (previous.go);
-//   - the tokens that it can load from its pool (pool.go);
+//   - the tokens that it can load from elsewhere, such as its pool (remote.go);
 //   - a popular prefix that too few candidates hold (popularity.go);
 //   - the loading of a popular adapter (adapter.go).
 //
@@ -89,9 +89,10 @@ type Candidate struct {
 	Junction int32
 	Adapter  AdapterState // of the request's adapter
 
-	assumed int32 // what AssumePrevious or CreditRemote added to Cached
-	remote  int32 // the part of assumed that the candidate would load from remoteKind
-	indexed int32 // Cached as the index reported it, without assumptions and credits
+	remoteKind RemoteKind // the source of the best remote prefix
+	assumed    int32      // what AssumePrevious or CreditRemote added to Cached
+	remote     int32      // the part of assumed that the candidate would load from remoteKind
+	indexed    int32      // Cached as the index reported it, without assumptions and credits
 }
 
 // Ledger records the requests of one router. The zero value is empty.

@@ -188,7 +188,9 @@ func (k *Load) Forget() {
 	k.slots = slots{}
 	k.held = average{}
 	k.early = average{}
-	k.SetPool(k.pool.presumed)
+	for kind, use := range k.remote {
+		k.remote[kind] = remoteUse{presumed: use.presumed}
+	}
 	k.slowerPrefill = 0
 	k.slowerDecode = 0
 }

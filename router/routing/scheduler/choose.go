@@ -60,7 +60,7 @@ func (l *shortlist) build(r *Request, targets []*Target, now time.Duration) {
 	}
 	if r.PoolCredits != nil {
 		l.credit = r.PoolCredits(l.credit)
-		policy.CreditRemote(r.Prompt, l.candidates, func(i int) int { return int(l.credit[l.targets[i].Index].Cached) })
+		policy.CreditRemote(r.Prompt, l.candidates, policy.FromPool, func(i int) int { return int(l.credit[l.targets[i].Index].Cached) })
 	}
 	if failureRates > 0 {
 		l.limitShares(r, failureRates/float64(len(l.candidates)), now)
