@@ -8,24 +8,27 @@ import (
 	"github.com/kvcluster/kvcluster/router/client/prompthash"
 )
 
-// The index explains misses from its queries (api.Misses), so exactly one query of each request must count there.
-// That of a prompt which was scored by its head follows later (head.go).
+// The index explains cache misses from the queries that it receives (api.Misses), so exactly one query of each
+// request must count there. For a prompt that was scored by its head, the query that counts follows later
+// (head.go).
 
-// counting says when the query of a pass's whole prompt counts.
+// counting says when the query for a pass's whole prompt counts in the index's statistics.
 type counting int
 
 const (
 	countNow      counting = iota
-	countIfChosen          // several models serve the name, and the request belongs to the one that gets it
-	countedBefore          // by its remembered prefix
+	countIfChosen          // several models serve the name, and the request counts for the model that gets it
+	countedBefore          // the query for the remembered prefix has already counted
 )
 
-// holdsAll reports whether any rank or pool holds the tokens. Only then does a node count the query of a prefix.
+// holdsAll reports whether any rank or pool holds at least the given tokens. A node counts the query for a
+// remembered prefix only in that case.
 func holdsAll(found *api.RankScores, tokens int) bool {
 	return slices.ContainsFunc(found.Runs, func(run api.Run) bool { return run.Disk >= uint64(tokens) })
 }
 
-// count prepares the query of a whole prompt for the index's counts.
+// count sets the fields of a whole prompt's query that the index's statistics need. If the request counts only
+// under the chosen model, count also prepares the query that Chosen sends.
 func (p *pass) count(q *client.Query) {
 	q.SentBefore = uint32(p.sentBefore(q.Hashed))
 	q.Uncounted = p.counting != countNow
@@ -42,8 +45,9 @@ func (p *pass) count(q *client.Query) {
 	}
 }
 
-// Chosen counts a request under this result's model, unless it has counted already. Call it for the first booking.
-// The query runs beside the request, and arrives long before the events of its prefill.
+// Chosen counts the request under this result's model, unless it has counted already. Call Chosen for the first
+// booking. The query runs beside the request, and reaches the index long before the events of the request's
+// prefill.
 func (r *Result) Chosen() {
 	if q, s := r.uncounted, r.scorer; q != nil {
 		r.uncounted = nil
@@ -51,8 +55,9 @@ func (r *Result) Chosen() {
 	}
 }
 
-// sentBefore returns the leading blocks of a prompt that an engine has computed for its earlier turns. The index
-// has not seen those of the turns that were scored by their prefix. It is 0 unless the template keeps them.
+// sentBefore returns how many leading blocks of the prompt an engine has computed for the conversation's earlier
+// turns. The index needs this number because it never saw the later blocks of a turn that was scored by its
+// prefix. The result is 0 unless the chat template keeps the earlier tokens.
 func (p *pass) sentBefore(now client.Blocks) int {
 	old := p.known.prefix
 	if old == nil || old.blockSize != now.Size || p.known.rank == 0 || p.known.sessionOnly {

@@ -7,18 +7,20 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
 )
 
-// Hit rates refer to whole prompts, so a turn that is scored by its prefix needs estimates for the
-// rest. Routing does not use them.
+// Hit rates refer to whole prompts. A turn that is scored by its remembered prefix is never tokenized as a whole,
+// so this file estimates its length and its hit beyond the prefix. The estimates mainly serve the reported hit
+// rates.
 
-// reply is the place of the model's last reply in a prompt, in tokens. The engine that generated it
-// holds it, unless the template or the client has changed it.
+// reply is the position of the model's last reply in a prompt, in tokens. The rank that generated the reply has it
+// cached, unless the chat template or the client has changed its tokens.
 type reply struct {
 	template uint64 // History.Template
 	from, to int
 	block    int
 }
 
-// estimateWhole sets the length of a prompt with a remembered prefix, and returns the tokens that its home holds.
+// estimateWhole estimates the length of a prompt with a remembered prefix, and stores it in the result. It returns
+// the tokens that the conversation's home is expected to hold.
 func (p *pass) estimateWhole() (cached int) {
 	p.out.tokens = p.q.Prompt.Tokens
 	if p.known.tokens > 0 && p.known.bytes > 0 {
@@ -28,7 +30,8 @@ func (p *pass) estimateWhole() (cached int) {
 	return p.cachedUpTo(p.out.reply)
 }
 
-// cachedUpTo returns the end of the previous prompt, or of the reply if engines have hit those of its template.
+// cachedUpTo returns where a conversation's cached tokens are expected to end. That is the end of the last reply
+// if engines have hit the replies of this chat template before, and otherwise the end of the previous prompt.
 func (s *Scorer) cachedUpTo(at reply) int {
 	if hit, _ := s.replies.Get(at.template); hit {
 		return at.to
@@ -36,7 +39,8 @@ func (s *Scorer) cachedUpTo(at reply) int {
 	return at.from
 }
 
-// findReply divides the tokens after the latest turn of known length by the bytes of their messages.
+// findReply estimates the position of the last reply. It distributes the tokens after the latest turn of known
+// length over the later messages, in proportion to their bytes.
 func (p *pass) findReply() reply {
 	tokens := p.known.tokens
 	bytes := p.known.bytes
@@ -57,7 +61,8 @@ func (p *pass) findReply() reply {
 	}
 }
 
-// learnReply takes a hit of the whole prompt. One that ends before the reply, or a short reply, shows nothing.
+// learnReply takes the cached tokens of a whole prompt, and learns whether engines hit the replies of this chat
+// template. A hit that ends before the reply shows nothing, and neither does a short reply.
 func (r *Result) learnReply(cached int) {
 	at := r.reply
 	if at.to-at.from > 2*at.block && cached >= at.from-at.block-templateTail {
@@ -68,8 +73,8 @@ func (r *Result) learnReply(cached int) {
 // Usage is an engine's count of a stored response's tokens. It is zero if the engine gave none.
 type Usage struct{ Prompt, Output int32 }
 
-// Continue is Score for a request that continues a stored response on its only target. The body lacks
-// the earlier turns, so their length and the hit are estimated from that response's usage.
+// Continue replaces Score for a request that continues a stored response, and so has only one target. The body
+// lacks the earlier turns, so the prompt's length and its hit are estimated from the stored response's usage.
 func (s *Scorer) Continue(in Input, stored Usage, q *scheduler.Request, out *Result) {
 	if stored.Prompt == 0 {
 		return

@@ -13,27 +13,28 @@ import (
 )
 
 const (
-	// minTurnMemory is the least memory for the ranks of turns.
+	// minTurnMemory is the least memory, in bytes, for remembering which rank served each turn.
 	minTurnMemory = 16 << 20
-	// turnSlot bounds the bytes of a slot in a map of turns.
+	// turnSlot is an upper bound of the bytes that one entry takes in a map of turns.
 	turnSlot = 32
 	// prefixOverhead is the memory of a prefix besides its hashes.
 	prefixOverhead = 256
 )
 
-// prefix is a tokenized turn of a conversation, as block hashes.
+// prefix is the remembered prompt of a conversation's turn, as block hashes. The next turns begin with the same
+// tokens, so they can be scored by these hashes without a tokenizer.
 type prefix struct {
 	request.Mark
 	hashes            []uint64
 	rest              uint64 // see restOf
 	blockSize, tokens int
-	ofHead            bool // it has only the hashes of a head and an estimated length, until the whole prompt is tokenized
+	ofHead            bool // hashes covers only the prompt's head, and tokens is an estimate, until the whole prompt is tokenized
 	refreshing        atomic.Bool
-	contradicted      atomic.Bool // an engine reported fewer cached tokens
+	contradicted      atomic.Bool // an engine reported fewer cached tokens than the prefix's score
 }
 
-// restOf hashes the tokens between the prefix's last block and its templateTail. With large blocks,
-// a rewrite may show only there.
+// restOf hashes the tokens between the prefix's last whole block and its templateTail. With large blocks, a chat
+// template's rewrite of earlier tokens may show only in this rest.
 func (p *prefix) restOf(tokens []uint32) (hash uint64) {
 	if rest := tokens[len(p.hashes)*p.blockSize : p.tokens-templateTail]; len(rest) > 0 {
 		hash = blockhash.AppendTokens(nil, rest, len(rest), blockhash.Seed)[0]
@@ -43,9 +44,10 @@ func (p *prefix) restOf(tokens []uint32) (hash uint64) {
 
 func (p *prefix) size() int { return prefixOverhead + 8*cap(p.hashes) }
 
-// memory holds the recent conversations by the digests of their messages. It holds no text or tokens.
+// memory holds the recent conversations, keyed by the digests of their messages. It stores ranks and block hashes,
+// but no text and no tokens.
 type memory struct {
-	limit int // bytes of prefixes
+	limit int // the most bytes that the prefixes may take
 
 	mu       sync.Mutex
 	ranks    *recent.Map[uint64, turn] // by digest, or by a key of shared.go
@@ -54,8 +56,8 @@ type memory struct {
 	used     int
 }
 
-// maxTurns returns the number of turns that fit into some bytes. The
-// slots of a map double when 7/8 of them are full, so the limit stays below that step.
+// maxTurns returns the number of turns that fit into the given bytes. A Go map doubles its slots when 7/8 of them
+// are full, so the limit stays below that point.
 func maxTurns(bytes int) int {
 	slots := 1 << (bits.Len(uint(max(bytes, minTurnMemory)/turnSlot)) - 1)
 	return slots / 5 * 4
@@ -63,18 +65,18 @@ func maxTurns(bytes int) int {
 
 // turn is a request that an engine has served.
 type turn struct {
-	rank   uint64 // policy.RankID; 0 = none
-	tokens int    // of its prompt; 0 = unknown
+	rank   uint64 // the policy.RankID that served the request; 0 = none
+	tokens int    // the length of the prompt; 0 = unknown
 }
 
-// earlierTurns is what a memory holds of a request's conversation.
+// earlierTurns is what the memory holds about a request's conversation.
 type earlierTurns struct {
-	turn                       // the latest known one
-	bytes       int            // of its messages
-	sessionOnly bool           // only a session ID links the turn to the request, which proves no shared token
-	unseen      bool           // later turns went through other replicas, or were edited
-	prefix      *prefix        // the longest; may be nil
-	added       request.Traits // of the messages after it
+	turn                       // the latest known turn
+	bytes       int            // the size of that turn's messages
+	sessionOnly bool           // only a session ID links that turn to the request, so they may share no token
+	unseen      bool           // later turns went through other routers, or were edited
+	prefix      *prefix        // the longest remembered prefix; may be nil
+	added       request.Traits // the traits of the messages after the prefix
 }
 
 func (m *memory) recall(h *request.History) (r earlierTurns) {
@@ -91,7 +93,7 @@ func (m *memory) recall(h *request.History) (r earlierTurns) {
 			r.prefix = e.Value.(*prefix)
 		}
 		if r.prefix == nil {
-			r.added |= mark.Traits &^ request.Reasoning // which matters only once it is in the history
+			r.added |= mark.Traits &^ request.Reasoning // reasoning matters only once it is part of the earlier prompt
 		} else if r.rank != 0 {
 			break
 		}
@@ -111,7 +113,7 @@ func (m *memory) turn(key uint64) (turn, bool) {
 	return m.ranks.Get(key)
 }
 
-// sight records a key, and reports whether it was known.
+// sight records a key, and reports whether the key was known before.
 func (m *memory) sight(key uint64) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -120,7 +122,8 @@ func (m *memory) sight(key uint64) bool {
 	return known
 }
 
-// contradict has the next turn of a prefix tokenized first, which also shows whether it was rewritten.
+// contradict stops trusting a remembered prefix. The conversation's next turn is then tokenized before it is
+// routed, which also shows whether the chat template rewrote the prefix.
 func (m *memory) contradict(digest uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -129,7 +132,8 @@ func (m *memory) contradict(digest uint64) {
 	}
 }
 
-// replace drops old and adds p. Either may be nil.
+// replace drops the prefix old and adds p, evicting the least recently used prefixes as needed. Either argument
+// may be nil.
 func (m *memory) replace(old, p *prefix) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -10,11 +10,12 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
 )
 
-// Each model behind a name has its own tokenizer, block size and scores, so each gets a pass. The
-// policy then decides once, among all their ranks. It knows the prompt as one pass does, the lead.
+// Several models may serve one name. Each of them has its own tokenizer, block size and scores, so each model gets
+// its own pass. The policy then decides once, among the ranks of all these models. It sees the prompt as one of
+// the passes does, which is called the lead.
 
-// maxScoredParts bounds the tokenizers and queries that one request occupies. The ranks of further
-// models count as holding nothing.
+// maxScoredParts bounds the models that one request is tokenized and scored for. The ranks of further models count
+// as holding nothing.
 const maxScoredParts = 8
 
 // part is the result for the targets of one model.
@@ -23,12 +24,12 @@ type part struct {
 	targets []*scheduler.Target
 }
 
-// scoreParts is Score for a name that several models serve. It returns the lead.
+// scoreParts is Score for a name that several models serve. It returns the lead pass.
 func (s *Scorer) scoreParts(ctx context.Context, in Input, q *scheduler.Request, out *Result) *pass {
 	passes := s.passesByModel(in, q, out.Basis)
 	slices.SortStableFunc(passes, leadFirst)
 	first := passes[0]
-	if first.scorable() && first.byPrefix(ctx) { // a later turn still waits for no tokenizer
+	if first.scorable() && first.byPrefix(ctx) { // as with one model, a later turn waits for no tokenizer
 		for _, p := range passes[1:] {
 			p.out.Basis = first.out.Basis
 			p.q.Prompt.Tokens = first.q.Prompt.Tokens
@@ -47,8 +48,8 @@ func (s *Scorer) scoreParts(ctx context.Context, in Input, q *scheduler.Request,
 	lead := passes[0]
 	out.Basis = lead.out.Basis
 	best := 0
-	// If the lead knows where the conversation is, no pass may place it by its hash. That pass would not
-	// remember a turn that moves to its model.
+	// If the lead knows where the conversation is, no other pass may place the conversation by its hash. A pass
+	// that does so remembers nothing, so a turn that moved to its model would be forgotten.
 	located := lead.informed || lead.home() != nil
 	for _, p := range passes {
 		if p == lead || !located {
@@ -87,8 +88,8 @@ func (s *Scorer) passesByModel(in Input, q *scheduler.Request, basis string) (pa
 	return passes
 }
 
-// leadFirst prefers the model that has the conversation's latest turn, then one that has its session, and
-// then one with scores.
+// leadFirst orders passes by their claim to be the lead. It prefers the model that served the conversation's
+// latest turn, then one that served its session, and then one with scores.
 func leadFirst(a, b *pass) int {
 	type claim struct{ home, bytes, tokens, informed int }
 	claimOf := func(p *pass) (c claim) {
@@ -118,9 +119,10 @@ func byTokens(ctx context.Context, passes []*pass) {
 	running.Wait()
 }
 
-// fitting is Fleet.Fitting for all passes together. It leaves each of them its part of the result.
+// fitting is Fleet.Fitting for all passes together: it returns the targets whose context holds the prompt, or else
+// those that come closest. Each pass keeps only its own targets among these.
 func fitting(passes []*pass) (targets []*scheduler.Target) {
-	spare := math.MinInt // of the context that holds the prompt best
+	spare := math.MinInt // the most tokens that any target has left; negative if the prompt fits nowhere
 	for _, p := range passes {
 		needed := p.contextNeeded()
 		for _, t := range p.q.Targets {
@@ -137,7 +139,9 @@ func fitting(passes []*pass) (targets []*scheduler.Target) {
 
 type credits = func(dst []scheduler.Credit) []scheduler.Credit
 
-// mergedCredits gives each rank the share of the lead's prompt that it holds of its own model's.
+// mergedCredits combines the passes' credits into one list. The models count tokens differently, so each credit is
+// scaled to the length of the lead's prompt: a rank that holds half of its own model's prompt gets half of the
+// lead's.
 func mergedCredits(passes []*pass, creditsOf func(*scheduler.Request) credits) credits {
 	lead := passes[0]
 	var merged, own []scheduler.Credit
@@ -163,7 +167,7 @@ func mergedCredits(passes []*pass, creditsOf func(*scheduler.Request) credits) c
 	return func(dst []scheduler.Credit) []scheduler.Credit { return append(dst[:0], merged...) }
 }
 
-// Of returns the result under the model of one of the request's targets.
+// Of returns the result for the model of t, which must be one of the request's targets.
 func (r *Result) Of(t *scheduler.Target) *Result {
 	for _, p := range r.parts {
 		if slices.ContainsFunc(p.targets, func(own *scheduler.Target) bool { return own.Index == t.Index }) {

@@ -14,17 +14,21 @@ import (
 )
 
 const (
-	// MinBytes of messages are tokenized in a few milliseconds, and are not worth an estimate.
+	// MinBytes is the smallest size of messages whose block hashes are remembered. A smaller request is tokenized
+	// in a few milliseconds, which is not worth an estimate.
 	MinBytes = 4 << 10
-	// RefreshBelow is the share of a request's bytes that its prefix must cover, or be refreshed.
+	// RefreshBelow is the share of a request's bytes that its remembered prefix should cover. If the prefix covers
+	// less, the request is tokenized in the background, and replaces the prefix.
 	RefreshBelow = 0.75
-	// refreshMemory bounds the prompts that wait for a tokenizer in the background, or have one.
+	// refreshMemory bounds the bytes of the prompts that are tokenized in the background, or wait for that.
 	refreshMemory = 16 << 20
-	// templateTail is the tokens at the end of a prompt that the next turn may render differently.
+	// templateTail is the number of tokens at the end of a prompt that the chat template may render differently in
+	// the next turn.
 	templateTail = 16
 )
 
-// remembers reports whether the request's hashes can stand for the beginning of its next turn.
+// remembers reports whether the request's block hashes can stand for the beginning of the conversation's next
+// turn.
 func (p *pass) remembers() bool {
 	if p.cfg.Memory <= 0 || p.Model.BlockSize <= 0 {
 		return false
@@ -32,7 +36,8 @@ func (p *pass) remembers() bool {
 	return p.history.Last().Bytes >= MinBytes && !p.Needs.Has(request.Truncates) && !p.Fields.HasAny("input_ids")
 }
 
-// remember returns the prompt's hashes if it has computed them.
+// remember stores the block hashes of a tokenized prompt for the conversation's next turn. It returns the hashes,
+// so that the query need not compute them again, or the zero value if the request is not remembered.
 func (p *pass) remember(tokens engineapi.Tokens) client.Blocks {
 	size := p.Model.BlockSize
 	n := len(tokens.IDs) - templateTail
@@ -51,9 +56,11 @@ func (p *pass) remember(tokens engineapi.Tokens) client.Blocks {
 	return client.Blocks{Size: size, Hashes: hashes}
 }
 
-// byPrefix reports whether the request needs no tokens. It does need them if its template may have
-// rewritten the prefix, or if the prefix leaves open where the rest is cached: after an eviction, on
-// a model that keeps only its latest state, or if another replica may have moved the conversation.
+// byPrefix tries to score a later turn by the remembered block hashes of an earlier one.
+//
+// The request still needs its tokens if the chat template may have rewritten the prefix, or if the prefix's scores
+// leave open where the rest of the conversation is cached. That happens after an eviction, on a model that keeps
+// only its latest state, and if another router may have moved the conversation.
 func (p *pass) byPrefix(ctx context.Context) bool {
 	known := p.known.prefix
 	last := p.history.Last()
@@ -96,12 +103,14 @@ func (p *pass) byPrefix(ctx context.Context) bool {
 	return true
 }
 
-// fitsEqually reports whether the same ranks can hold two lengths. Otherwise only the exact length tells which can.
+// fitsEqually reports whether the same ranks have enough context for both lengths. If not, only the prompt's exact
+// length tells which ranks can serve it.
 func (p *pass) fitsEqually(least, most int) bool {
 	return len(p.Fleet.Fitting(p.q.Targets, most)) == len(p.Fleet.Fitting(p.q.Targets, least))
 }
 
-// confirmsHome reports whether the scores of the remembered prefix show that the conversation is still at home.
+// confirmsHome reports whether the scores of the remembered prefix show that the conversation is still on its
+// home, the rank that served it last.
 func (p *pass) confirmsHome(found *api.RankScores, home *scheduler.Target) bool {
 	whole := len(p.known.prefix.hashes) * p.known.prefix.blockSize
 	scores := p.Fleet.Scores(p.Model.Base, found)
@@ -110,8 +119,9 @@ func (p *pass) confirmsHome(found *api.RankScores, home *scheduler.Target) bool 
 	return !evicted && !mayHaveMoved
 }
 
-// refresh tokenizes the request in the background once an engine serves it, so that the two do not
-// compete. Without memory or an idle tokenizer, a later turn tries again.
+// refresh tokenizes the request in the background, and remembers its block hashes for the next turn. It starts
+// only once an engine serves the request, so that the two do not compete for that engine's tokenizer. Without free
+// memory or an idle tokenizer, refresh gives up, and a later turn tries again.
 func (p *pass) refresh(request context.Context) {
 	old := cmp.Or(p.known.prefix, &prefix{})
 	mediaFailed := p.Media && p.out.Basis == TokenizerFailed
@@ -121,11 +131,11 @@ func (p *pass) refresh(request context.Context) {
 	served := make(chan uint64, 1)
 	job := p.Job
 	p.out.served = served
-	held, _ := p.refreshes.NewBody(0) // only a length can be refused
+	held, _ := p.refreshes.NewBody(0) // NewBody refuses only a length, so 0 cannot fail
 	job.Reserve = held.Charge
 	job.Background = true
 	go func() {
-		replaced := false // a request that has already recalled old must then not refresh it again
+		replaced := false // once old is replaced, a request that has already recalled old must not refresh it again
 		defer func() { old.refreshing.Store(replaced) }()
 		defer held.Release()
 		if !held.Charge(job.Bytes) || awaitRank(request, served, nil) == 0 {
@@ -138,7 +148,8 @@ func (p *pass) refresh(request context.Context) {
 	}()
 }
 
-// awaitRank returns the rank that serves a request, or 0 if the request ends or timeout fires before.
+// awaitRank waits for the RankID of the rank that serves a request. It returns 0 if the request ends or the
+// timeout fires first.
 func awaitRank(request context.Context, served <-chan uint64, timeout <-chan time.Time) uint64 {
 	select {
 	case rank := <-served:

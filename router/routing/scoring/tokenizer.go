@@ -23,18 +23,18 @@ import (
 const (
 	// maxTokenizerAttempts bounds the servers that are asked for one prompt.
 	maxTokenizerAttempts = 3
-	// A second tokenizer is asked after hedgeDelay plus hedgePerByte for each byte of the request.
-	// Tokenizing 32 KB takes vLLM about 25 ms.
+	// If a tokenizer has not responded after hedgeDelay, plus hedgePerByte for each byte of the request, a second
+	// one is asked. Tokenizing 32 KB takes vLLM about 25 ms.
 	hedgeDelay   = 100 * time.Millisecond
 	hedgePerByte = 2 * time.Microsecond
-	// backgroundTimeouts is the number of timeouts given to a job for which no request waits.
+	// backgroundTimeouts multiplies the timeout of a job for which no request waits.
 	backgroundTimeouts = 15
-	// slowFor is how long a slow or failing tokenizer is a last resort.
+	// slowFor is how long a slow or failing tokenizer is used only as a last resort.
 	slowFor = 10 * time.Second
-	// After timeoutsToSkip timeouts in a row, a tokenizer gets one request in each slowFor.
+	// After timeoutsToSkip timeouts in a row, a tokenizer gets only one request in each period of slowFor.
 	timeoutsToSkip = 3
-	// The search for a tokenizer begins at one engine for turnsPerEngine requests, which reuse a
-	// connection. It accepts a busy one after maxSearch engines.
+	// The search for a tokenizer begins at the same engine for turnsPerEngine requests, so that these can reuse a
+	// connection. After maxSearch engines without an idle one, the search accepts a busy one.
 	turnsPerEngine = 16
 	maxSearch      = 128
 	// maxAddedTokens bounds the special tokens before a text. Tokenizers add one or two.
@@ -43,7 +43,8 @@ const (
 	traitsFor = time.Minute
 )
 
-// Tokenizers has a prompt tokenized by an engine or by a dedicated server. It is safe for concurrent use.
+// Tokenizers chooses a server to tokenize each prompt: a dedicated tokenizer, or one of the model's engines. It is
+// safe for concurrent use.
 type Tokenizers struct {
 	Dedicated []*upstream.Engine // preferred to the engines
 	timeout   time.Duration
@@ -73,10 +74,10 @@ func (p *Tokenizers) markSlow(e *tokenizerState) { e.slowUntil.Store(int64(p.now
 type tokenizerState struct {
 	*upstream.Engine
 	dedicated bool
-	slowUntil atomic.Int64 // Tokenizers.now
+	slowUntil atomic.Int64 // a value of Tokenizers.now
 	running   atomic.Int32
 	timeouts  atomic.Int32 // in a row
-	facts     sync.Map     // by a render path, excludesTools, a request.ToolChoice or a release
+	facts     sync.Map     // each fact is keyed by a render path, excludesTools, a request.ToolChoice or a release
 }
 
 func (p *Tokenizers) serverLocked(e *upstream.Engine) *tokenizerState {
@@ -101,7 +102,8 @@ const excludesTools = "excludes tools"
 // release is a minor version of vLLM.
 type release int
 
-// fillsContext is the first release that leaves room for only one token when it cuts a prompt to fit.
+// fillsContext is the first release of vLLM that leaves room for only one output token when it cuts a prompt to
+// fit the context.
 const fillsContext release = 32
 
 func (e *tokenizerState) get(name any) (value, known bool) {
@@ -116,8 +118,9 @@ func (e *tokenizerState) set(name any, value bool) {
 	e.facts.Store(name, fact{value, time.Now().Add(traitsFor)})
 }
 
-// probe returns a fact, and asks the engine unless it is known. An engine that refuses the question has answered no.
-// A refused key or a passing failure says nothing about the engine, and is an error.
+// probe returns a fact about the engine, and calls ask unless the fact is still known. If the engine rejects the
+// request, the fact is false. A refused key or a passing failure says nothing about the engine, and is returned as
+// an error.
 func (e *tokenizerState) probe(name any, ask func() (bool, error)) (bool, error) {
 	value, known := e.get(name)
 	if known {
@@ -147,19 +150,19 @@ func (e *tokenizerState) isFrom(ctx context.Context, job Job, r release) (bool, 
 type Job struct {
 	Path, Authorization string
 	Fields              request.Fields
-	Reserve             func(bytes int) bool // grants the memory of the tokens
-	Bytes               int                  // of the body
+	Reserve             func(bytes int) bool // grants the memory for the tokens
+	Bytes               int                  // the size of the body
 	Model               fleet.Model
-	Needs               request.Dialect            // of the server; the tokens hold only for engines with these traits
-	Media               bool                       // each server would fetch and process it again
-	HasKey              func(context.Context) bool // the engines accept the client; nil = they do
-	Background          bool                       // no request waits for it
-	Required            bool                       // in the background, but no later turn would try again
+	Needs               request.Dialect            // traits that the tokenizer must have; the tokens hold only for engines with these traits
+	Media               bool                       // the prompt has media, which each further server would fetch and process again
+	HasKey              func(context.Context) bool // reports whether the engines accept the client; nil = they do
+	Background          bool                       // no request waits for the job
+	Required            bool                       // a background job that no later turn would repeat, so it may use a busy server
 }
 
 var errNoTokenizer = errors.New("no tokenizer is available")
 
-// Tokenize returns the prompt's tokens, or request.ErrNoPrompt if it cannot be scored.
+// Tokenize returns the prompt's tokens, or request.ErrNoPrompt if the prompt cannot be scored.
 func (p *Tokenizers) Tokenize(ctx context.Context, job Job) (engineapi.Tokens, error) {
 	switch tokens, err := job.Fields.Prompt(job.Path, job.Reserve); {
 	case err != nil || !job.Model.Dialects.Has(job.Needs):
@@ -169,7 +172,8 @@ func (p *Tokenizers) Tokenize(ctx context.Context, job Job) (engineapi.Tokens, e
 			job.Fields = p.fit(ctx, job)
 		}
 		return truncated(job, engineapi.Tokens{IDs: tokens}, request.Added{})
-	// A tokenizer fetches media. vLLM's /tokenize needs no key, and the picker may send its own.
+	// A tokenizer fetches the media URLs in a prompt, so a client without a valid key must not get that far.
+	// vLLM's /tokenize needs no key, and the picker may send its own.
 	case job.HasKey != nil && job.Fields.MayNameURL() && !job.HasKey(ctx):
 		return engineapi.Tokens{}, request.ErrNoPrompt
 	case job.Background:
@@ -181,8 +185,8 @@ func (p *Tokenizers) Tokenize(ctx context.Context, job Job) (engineapi.Tokens, e
 // tokenizingTime returns a time within which an idle server tokenizes a request.
 func tokenizingTime(bytes int) time.Duration { return hedgeDelay + time.Duration(bytes)*hedgePerByte }
 
-// askInBackground asks one server, and gives it time. Unless the job is required, that server must tokenize nothing
-// else for this replica.
+// askInBackground asks one server, with a long timeout. Unless the job is required, the server must not be
+// tokenizing anything else for this router.
 func (p *Tokenizers) askInBackground(ctx context.Context, job Job) (engineapi.Tokens, error) {
 	worst := idle
 	if job.Required {
@@ -198,7 +202,8 @@ func (p *Tokenizers) askInBackground(ctx context.Context, job Job) (engineapi.To
 	return e.tokenize(ctx, job)
 }
 
-// askTokenizers asks another server when one fails or is slow. Tokenizing has no side effects.
+// askTokenizers asks one server, and another if the first fails or is slow. Asking twice is safe, because
+// tokenizing has no side effects.
 func (p *Tokenizers) askTokenizers(ctx context.Context, job Job) (engineapi.Tokens, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, p.timeout, errNoTokenizer)
 	defer cancel()
@@ -213,7 +218,7 @@ func (p *Tokenizers) askTokenizers(ctx context.Context, job Job) (engineapi.Toke
 	hedge := time.NewTimer(time.Hour)
 	defer hedge.Stop()
 	ask := func(worst fitness, dedicated bool) {
-		// The last attempt is kept for an engine.
+		// The last attempt goes to an engine, in case all dedicated tokenizers fail.
 		e := p.nextTokenizer(job, asked, worst, dedicated && len(asked) < maxTokenizerAttempts-1)
 		if e == nil {
 			return
@@ -236,7 +241,8 @@ func (p *Tokenizers) askTokenizers(ctx context.Context, job Job) (engineapi.Toke
 		case <-hedge.C:
 			late := asked[len(asked)-1]
 			p.markSlow(late)
-			// If every engine is slow or busy, asking a second one only adds to their load.
+			// Only an idle server is asked in addition. If every engine is slow or busy, a second request would
+			// only add to their load.
 			ask(idle, true)
 			if late.dedicated && late == asked[len(asked)-1] {
 				ask(slow, false)
@@ -250,7 +256,8 @@ func (p *Tokenizers) askTokenizers(ctx context.Context, job Job) (engineapi.Toke
 				t.timeouts.Store(0)
 				return r.tokens, nil
 			case ctx.Err() != nil:
-				// A render route downloads media, which may be what is slow.
+				// A render route downloads the prompt's media, so a timeout with media may not be the server's
+				// fault.
 				if context.Cause(ctx) == errNoTokenizer && !job.Media {
 					p.markSlow(t)
 					t.timeouts.Add(1)
@@ -260,10 +267,10 @@ func (p *Tokenizers) askTokenizers(ctx context.Context, job Job) (engineapi.Toke
 			case !errors.Is(err, request.ErrNoPrompt) && upstream.Unhealthy(err):
 				p.markSlow(t)
 				ask(slow, true)
-			case t.dedicated: // it may lack a route, a key or a model that the engines have
+			case t.dedicated: // a dedicated tokenizer may lack a route, a key or a model that the engines have
 				ask(slow, false)
 			default:
-				return engineapi.Tokens{}, err // another engine would say the same
+				return engineapi.Tokens{}, err // another engine would give the same error
 			}
 		}
 	}
@@ -275,8 +282,8 @@ type fitness int
 
 const (
 	idle  fitness = iota
-	busy          // tokenizing for this replica
-	short         // its context may be too short, and a render route then rejects the prompt
+	busy          // already tokenizing for this router
+	short         // the server's context may be too short, and a render route would then reject the prompt
 	slow
 	unusable
 )
@@ -296,8 +303,8 @@ func (e *tokenizerState) fitness(job Job, now time.Duration) fitness {
 	return idle
 }
 
-// nextTokenizer returns the fittest server that was not asked yet, and counts a request as
-// running there. It returns nil if none is as fit as worst. A dedicated tokenizer that works is
+// nextTokenizer returns the fittest server that was not asked yet, and counts a request as running there. It
+// returns nil if no server is at least as fit as worst. If dedicated is set, a working dedicated tokenizer is
 // preferred to the engines.
 func (p *Tokenizers) nextTokenizer(job Job, asked []*tokenizerState, worst fitness, dedicated bool) *tokenizerState {
 	if len(asked) == maxTokenizerAttempts {
@@ -344,7 +351,8 @@ func (p *Tokenizers) nextTokenizer(job Job, asked []*tokenizerState, worst fitne
 	return best
 }
 
-// tokenize prefers the engine's render route, which shares the code of its inference route.
+// tokenize has this server tokenize a job. It prefers the engine's render route, which runs the same code as the
+// inference route and so gives the same tokens. Otherwise it falls back on /tokenize.
 func (e *tokenizerState) tokenize(ctx context.Context, job Job) (engineapi.Tokens, error) {
 	server := e.API(job.Authorization)
 	f := job.Fields
@@ -392,8 +400,9 @@ func (e *tokenizerState) tokenize(ctx context.Context, job Job) (engineapi.Token
 	return truncated(job, tokens, added)
 }
 
-// planTokenize returns request.ErrNoPrompt unless /tokenize can give the tokens that the engine computes for the job.
-// It reports whether the request to /tokenize must leave out the tools for that.
+// planTokenize checks that /tokenize can give the tokens that the engine will compute for the job, and returns
+// request.ErrNoPrompt if not. It reports whether the request to /tokenize must leave out the tools to get those
+// tokens.
 func (e *tokenizerState) planTokenize(ctx context.Context, job Job, model string) (withoutTools bool, err error) {
 	d := e.Dialect()
 	switch {
@@ -403,7 +412,7 @@ func (e *tokenizerState) planTokenize(ctx context.Context, job Job, model string
 		return false, nil
 	}
 	if needed := release(job.Fields.TokenizeRelease()); needed > 0 {
-		// A server that states no version is not one of those older releases.
+		// A server that states no version is taken to be recent enough.
 		if recent, err := e.isFrom(ctx, job, needed); err == nil && !recent {
 			return false, request.ErrNoPrompt
 		}
@@ -426,7 +435,8 @@ func (e *tokenizerState) planTokenize(ctx context.Context, job Job, model string
 	return false, err
 }
 
-// addedTokens finds the special tokens of a prompt by tokenizing it without them.
+// addedTokens counts the special tokens before and after a prompt's text, by tokenizing the prompt again without
+// them.
 func addedTokens(tokens []uint32, f request.Fields, tokenize func(request.Fields) (engineapi.Tokens, error)) (request.Added, error) {
 	f = maps.Clone(f)
 	f["add_special_tokens"] = gjson.Parse("false")
@@ -455,7 +465,7 @@ func (job *Job) mayCutToFit(tokens int) bool {
 	return job.Needs.Has(request.Truncates) && job.Fields.MayCutToFit(tokens, job.Model.Context)
 }
 
-// fit is server.fit for a prompt that needs no tokenizer.
+// fit is tokenizerState.fit for a prompt that came as tokens, so that no server has been chosen for it.
 func (p *Tokenizers) fit(ctx context.Context, job Job) request.Fields {
 	e := p.nextTokenizer(job, nil, short, false)
 	if e == nil {
@@ -467,7 +477,8 @@ func (p *Tokenizers) fit(ctx context.Context, job Job) request.Fields {
 	return e.fit(ctx, job)
 }
 
-// fit returns the job's fields with the length that the server's version cuts the prompt to, if it tells its version.
+// fit returns the job's fields, with the length to which this server's release of vLLM cuts the prompt. The fields
+// are unchanged if the server does not state its version.
 func (e *tokenizerState) fit(ctx context.Context, job Job) request.Fields {
 	fills, err := e.isFrom(ctx, job, fillsContext)
 	if err != nil {

@@ -8,28 +8,34 @@ import (
 )
 
 const (
-	// maxKinds bounds the checked kinds, which take up to 1 MiB. A forgotten kind is learned again.
+	// maxKinds bounds the kinds of turn whose checks are remembered, which take up to 1 MiB. A forgotten kind is
+	// learned again.
 	maxKinds = 1 << 14
-	// sampleEvery is the turns of a trusted kind after which one is checked, unless a refresh has done
-	// so. A kind that rewrote its prefix must keep it as many times in a row to be trusted again.
+	// One in sampleEvery turns of a trusted kind is tokenized as a check, unless a refresh has checked the kind
+	// meanwhile. After a kind has rewritten its prefix, it must pass as many checks in a row to be trusted again.
 	sampleEvery = 32
 )
 
-// turnKind is the turns that a chat template is expected to treat alike. Its scope includes the
-// client and the template's options, so that one client cannot mislead the predictions for another.
+// turnKind is a class of turns that a chat template is expected to treat alike.
+//
+// Some templates change the tokens of earlier turns when a certain message follows, for example by dropping old
+// reasoning. A remembered prefix is then useless, so the router learns for each kind of turn whether the earlier
+// tokens stay. The scope includes the client and the template's options, so that one client cannot mislead the
+// predictions for another.
 type turnKind struct {
 	scope uint64         // History.Template
-	open  request.Traits // of the earlier prompt; see Mark.Open
-	added request.Traits // of the messages after it
+	open  request.Traits // the traits of the earlier prompt; see Mark.Open
+	added request.Traits // the traits of the messages after that prompt
 }
 
-// presumed reports whether the kind is trusted before its first check. Templates rewrite reasoning,
-// or at a user or system message. A tool turn without either need not wait once at every replica.
+// presumed reports whether the kind is trusted before its first check. Templates rewrite earlier reasoning, or
+// rewrite when a user or system message follows. A turn that only adds tool results involves neither, so it need
+// not wait for a first check at every router.
 func (k turnKind) presumed() bool { return k.added == request.Tool && k.open&^request.Tool == 0 }
 
 // kindChecks is what the checks of one kind of turn have shown.
 type kindChecks struct {
-	required  uint8 // checks that must still pass; 0 = it keeps the earlier tokens
+	required  uint8 // checks that must still pass; 0 = the kind keeps the earlier tokens
 	unchecked uint8 // turns that were trusted since the last check
 }
 
@@ -40,7 +46,7 @@ type turnChecks struct {
 	kinds *recent.Map[turnKind, kindChecks]
 }
 
-// keeps reports whether the kind is trusted to keep the earlier tokens, and whether it was seen at all.
+// keeps reports whether the kind is trusted to keep the earlier tokens, and whether it has been checked at all.
 func (c *turnChecks) keeps(k turnKind) (keeps, seen bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -78,8 +84,9 @@ func (p *pass) kind() turnKind {
 	return turnKind{p.history.Template, p.known.prefix.Open, p.known.added}
 }
 
-// appends reports whether the request is expected to begin with the remembered prefix. The turns since
-// are credited to their rank too, so it must not be known to rewrite those either.
+// appends reports whether the request's tokens are expected to begin with the remembered prefix. The
+// conversation's rank is also credited with the turns after the prefix, so the request must not be known to
+// rewrite those turns either.
 func (p *pass) appends() bool {
 	k := p.kind()
 	keepsPrefix, _ := p.turnChecks.keeps(k)
@@ -88,7 +95,8 @@ func (p *pass) appends() bool {
 	return keepsPrefix && (keepsRest || !seen)
 }
 
-// learn compares the prefix of a tokenized request with the remembered one.
+// learn compares a newly tokenized prompt with the conversation's remembered prefix, and records whether this kind
+// of turn kept the earlier tokens.
 func (p *pass) learn(now *prefix, tokens []uint32) {
 	old := p.known.prefix
 	if old == nil || old.ofHead {
@@ -102,7 +110,8 @@ func (p *pass) learn(now *prefix, tokens []uint32) {
 		same++
 	}
 	kept := same == len(old.hashes) && len(tokens) >= old.tokens-templateTail && old.rest == old.restOf(tokens)
-	// A single rewrite may be a new date. A client's own template is not the operator's to fix.
+	// Warn only of a repeated rewrite, because a single one may be a new date in the template. A template that the
+	// client sent is not the operator's to fix.
 	distrusted := p.turnChecks.checked(p.kind(), kept)
 	if distrusted && same+1 < len(old.hashes) && !p.Fields.HasAny("chat_template") {
 		p.cfg.Rewritten(p.Model.Base, describe(p.known.added))
