@@ -54,7 +54,7 @@ func (sl *slot) inherit(r catalog.Rank) {
 	switch {
 	case l.m.deps.Failover == nil:
 		sl.startOver("")
-	case !sl.hasReplayEndpoint() && sl.reloader() == nil && !s.hand.phase.Successor():
+	case !sl.hasReplayEndpoint() && !sl.pool.hasMasterURL() && !s.hand.phase.Successor():
 		sl.startOver("no replay endpoint")
 	default:
 		sl.adoption.deadline = admission.NewDeadline(now, l.cfg.AdoptTimeout)
@@ -95,7 +95,7 @@ func (sl *slot) adopt(h *heir) {
 	in := h.Inheritance
 	err := h.err
 	s := sl.src
-	sl.reloader().inheritIdentity()
+	sl.pool.inheritIdentity()
 	handover := s.hand.phase.Successor()
 	empty := len(in.Cursors) == 0 && !slices.ContainsFunc(in.Parts, func(p translate.Inherited) bool { return len(p.Extents) > 0 })
 	if err == nil && handover && empty { // the engine has not published yet
@@ -114,8 +114,8 @@ func (sl *slot) adopt(h *heir) {
 	default:
 		// During a handover the replicas count in scores even while they are unproved.
 		sl.Used = handover && !empty
-		if sl.reloader() != nil && sl.Phase == ingest.SlotUnproved {
-			sl.continuePool()
+		if sl.pool.hasMasterURL() && sl.Phase == ingest.SlotUnproved {
+			sl.pool.continueAdopted()
 		}
 		s.loop.rounds.noteAdoption(h.kept)
 		sl.report.Failover.Owners = s.loop.tl.Now()

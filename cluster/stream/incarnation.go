@@ -77,7 +77,7 @@ func (sl *slot) clear(cause ingest.ClearCause, why string) {
 	now := sl.src.loop.tl.Now()
 	held := sl.Used && sl.Phase.Writes() || sl.Phase == ingest.SlotUnproved
 	switch {
-	case sl.reloader().keepBlocks():
+	case sl.pool.reloadInsteadOfClear():
 		return
 	case cause.Loss() && sl.src.loop.cfg.OnLoss == KeepOnLoss:
 		sl.heal.DropProofs()
@@ -201,7 +201,7 @@ func (sl *slot) proposeIncarnation() {
 func (sl *slot) leave(ended bool) {
 	sl.become(transfer.Left)
 	sl.queue.clear()
-	sl.closePool()
+	sl.pool.close()
 	if ended {
 		sl.Wipe()
 	}

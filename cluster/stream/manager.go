@@ -215,7 +215,7 @@ func (m *Manager) closeLoop(l *loop) {
 	for _, s := range l.sources {
 		m.deps.Succession.Put(s.ordersOfUse()...)
 		for _, sl := range s.slots {
-			sl.closePool()
+			sl.pool.close()
 			sl.SetTranslator(nil)
 		}
 		for _, st := range s.streams {

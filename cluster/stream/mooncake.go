@@ -14,10 +14,6 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// The slot of a Mooncake master passes its events to a pool.Inventory, and healing claims the loadable blocks.
-// All other work on a pool is done in pieces, between the events of the loop's streams. reload.go has the
-// master's list, and masters.go finds the master.
-
 const (
 	// The inventories of a node may take 1/poolShare of its memory budget, which leaves enough for the claims of their blocks.
 	poolShare = 4
@@ -28,17 +24,25 @@ const (
 		catalog.DoubtPoolEvictions | catalog.DoubtPoolUnlisted
 )
 
-// poolState is the part of a slot that only a pool has.
-type poolState struct {
+// mooncakePool is the part of a slot that follows a Mooncake master. The slot passes it each batch (apply) and each
+// tick, and it states the pool's doubts.
+//
+// The master's events name objects by hash, without tokens. They therefore go to a pool.Inventory instead of the
+// interpreter. Healing adds a block to the index once the inventory has all its parts, and its tokens are known.
+// A pool can hold millions of blocks, so all other work is done in pieces, between the events of the loop's streams.
+//
+// The slot of an engine has a nil *mooncakePool. The methods that allow a nil receiver say so.
+type mooncakePool struct {
+	sl         *slot // constant
 	inv        *pool.Inventory
-	registered catalog.Registration // that followMasters has applied
-	view       *catalog.View        // that the inventory has followed
-	doubts     catalog.Doubts       // as of the latest tick
-	scheduled  bool                 // workOnPool will run
-	watching   bool                 // the timer of watchRecentBlocks is set
-	withheld   bool                 // the status has an earlier batch than the acknowledged one
 	ranks      rankPoll
-	reload     *reload // nil without an address to try
+	reload     *reload              // nil while no HTTP address of the master is known
+	registered catalog.Registration // the latest one that followMasters has applied
+	view       *catalog.View        // the latest one that followFleet has applied
+	stated     catalog.Doubts       // the result of doubts at the latest review
+	scheduled  bool                 // a timer will call work
+	watching   bool                 // the timer of watchRecentBlocks is set
+	withheld   bool                 // the status reports an earlier batch as acknowledged, because later ones are unresolved
 }
 
 func (m *Manager) poolLimit() int64 {
@@ -48,46 +52,65 @@ func (m *Manager) poolLimit() int64 {
 	return maxPoolBytes
 }
 
-// openPool makes the slot a pool's.
-func (sl *slot) openPool() {
-	sl.pool = &poolState{inv: pool.NewInventory(&sl.src.loop.m.pools), ranks: rankPoll{loop: sl.src.loop}}
-	sl.followMasters()
-	sl.followFleet()
-	sl.restartPool()
+// openPool gives a slot its mooncakePool.
+func openPool(sl *slot) {
+	l := sl.src.loop
+	p := &mooncakePool{sl: sl, inv: pool.NewInventory(&l.m.pools), ranks: rankPoll{loop: l}}
+	sl.pool = p
+	p.followMasters()
+	p.followFleet()
+	p.restart()
 }
 
-// restartPool empties the inventory for a new or inherited incarnation.
-func (sl *slot) restartPool() {
-	p := sl.pool
-	l := sl.src.loop
-	sl.closePool()
-	sl.heal.SetPool(p.inv, func() { l.tl.Post(sl.workOnPool) })
+// restart empties the inventory for a new or inherited incarnation, and requests the master's list of keys.
+func (p *mooncakePool) restart() {
+	l := p.sl.src.loop
+	p.close()
+	p.sl.heal.SetPool(p.inv, func() { l.tl.Post(p.work) })
 	if p.reload != nil {
 		p.reload.request()
 	}
 }
 
-// closePool ends the pool's requests and frees its memory. The slot need not be a pool's.
-func (sl *slot) closePool() {
-	if p := sl.pool; p != nil {
-		p.inv.Clear(indexer.AllTiers)
-		if p.reload != nil {
-			p.reload.abandon()
-		}
+// close ends the requests to the master, and frees the inventory's memory. p may be nil.
+func (p *mooncakePool) close() {
+	if p == nil {
+		return
+	}
+	p.inv.Clear(indexer.AllTiers)
+	if p.reload != nil {
+		p.reload.abandon()
+	}
+}
+
+// hasMasterURL reports whether the slot is a pool's, and there is an HTTP address at which to ask for its keys.
+// p may be nil.
+func (p *mooncakePool) hasMasterURL() bool { return p != nil && p.reload != nil }
+
+// canReload reports whether the slot is a pool's, and its master responds to requests for its keys. p may be nil.
+func (p *mooncakePool) canReload() bool { return p != nil && p.reload.responds() }
+
+// reloadInsteadOfClear is called when the slot has lost events. If the master's list of keys can correct the slot's
+// blocks, it requests that list and returns true, and the slot keeps its incarnation. p may be nil.
+func (p *mooncakePool) reloadInsteadOfClear() bool { return p != nil && p.reload.keepBlocks() }
+
+// noteBatch records the sequence number of a batch, which may have no events. p may be nil.
+func (p *mooncakePool) noteBatch(seq uint64) {
+	if p.hasMasterURL() {
+		p.reload.noteBatch(seq)
 	}
 }
 
 // followFleet tells the inventory which names the catalog has, and which engines.
-func (sl *slot) followFleet() {
-	p := sl.pool
-	view := sl.src.loop.m.view()
+func (p *mooncakePool) followFleet() {
+	view := p.sl.src.loop.m.view()
 	if view == p.view {
 		return
 	}
 	p.view = view
-	p.ranks.follow(view, sl.Reg.Registration)
+	p.ranks.follow(view, p.sl.Reg.Registration)
 	lacked := p.inv.Lacks()
-	p.inv.Follow(fleetOf(view, sl.Reg.Registration))
+	p.inv.Follow(fleetOf(view, p.sl.Reg.Registration))
 	if p.reload != nil && p.inv.Lacks() && !lacked {
 		p.reload.request()
 	}
@@ -128,9 +151,9 @@ func isPooled(b *event.Batch) bool {
 	return slices.ContainsFunc(b.Objects, func(o event.Object) bool { return b.Events[o.Event].Backend != "" })
 }
 
-// withoutWritten omits the stores with which an engine announces its writes to a pool. No removal ever follows them,
+// withoutPoolWrites omits the stores with which an engine announces its writes to a pool. No removal ever follows them,
 // and routers credit the pool's own score.
-func (sl *slot) withoutWritten(b *event.Batch) []event.Event {
+func withoutPoolWrites(b *event.Batch, counters *RankCounters) []event.Event {
 	if len(b.Objects) == 0 {
 		return b.Events
 	}
@@ -140,14 +163,29 @@ func (sl *slot) withoutWritten(b *event.Batch) []event.Event {
 		if o.Written {
 			own = append(own, b.Events[from:o.Event]...)
 			from = o.Event + 1
-			sl.N.Skipped[event.SkipNotLocal]++
+			counters.Skipped[event.SkipNotLocal]++
 		}
 	}
 	return append(own, b.Events[from:]...)
 }
 
-// applyToPool applies the events of a pool's batch. Those that are no pooled objects take the path of an engine's.
-func (sl *slot) applyToPool(b *event.Batch, now time.Time) {
+// apply writes one batch of the master to the slot.
+func (p *mooncakePool) apply(b *event.Batch, now time.Time) {
+	changed := p.inv.Changed()
+	p.sl.Begin()
+	p.applyEvents(b, now)
+	p.sl.End()
+	if p.inv.Changed() && !changed { // a new part or name can show that indexed blocks are not loadable
+		p.work()
+	}
+	if p.sl.heal.HasCandidates() {
+		p.schedule()
+	}
+}
+
+// applyEvents applies the events of a pool's batch. Those that are no pooled objects take the path of an engine's.
+func (p *mooncakePool) applyEvents(b *event.Batch, now time.Time) {
+	sl := p.sl
 	objects := b.Objects
 	from := 0 // the first event that has not been applied
 	interpret := func(to int) {
@@ -166,56 +204,56 @@ func (sl *slot) applyToPool(b *event.Batch, now time.Time) {
 		switch {
 		case ev.Kind == event.Cleared && o.Tenant != "" && ev.Tier == indexer.AllTiers:
 			interpret(i)
-			if !sl.clearTenant(o.Tenant) {
+			if !p.clearTenant(o.Tenant) {
 				from++
 				sl.N.Events[event.Cleared][Applied]++
 			}
 			interpret(i + 1)
 		case ev.Kind == event.Cleared:
 			interpret(i + 1)
-			sl.clearPool(ev.Tier)
+			p.clear(ev.Tier)
 		case !sl.src.mooncake && ev.Backend == "":
 		case ev.Kind == event.Stored && !ev.Placeholder: // it has tokens, so it needs no healing
 			interpret(i + 1)
-			sl.applyObject(ev, &o, now)
+			p.applyObject(ev, &o, now)
 		default:
 			interpret(i)
 			from++
-			sl.N.Events[ev.Kind][sl.applyObject(ev, &o, now)]++
+			sl.N.Events[ev.Kind][p.applyObject(ev, &o, now)]++
 		}
 	}
 	interpret(len(b.Events))
-	sl.pool.inv.Decide()
-	if sl.pool.inv.Contested() { // the engines' caches have probably changed too
+	p.inv.Decide()
+	if p.inv.Contested() { // the engines' caches have probably changed too
 		sl.heal.WantSurvey()
 	}
 }
 
-func (sl *slot) clearPool(tier indexer.Tier) {
-	sl.pool.inv.Clear(tier)
-	sl.pool.reload.startOver()
+func (p *mooncakePool) clear(tier indexer.Tier) {
+	p.inv.Clear(tier)
+	p.reload.startOver()
 }
 
 // clearTenant reports whether the slot's claims must be cleared too.
-func (sl *slot) clearTenant(tenant string) bool {
+func (p *mooncakePool) clearTenant(tenant string) bool {
 	if tenant == pool.DefaultTenant {
-		defer sl.pool.reload.startOver()
+		defer p.reload.startOver()
 	}
-	return sl.pool.inv.ClearTenant(tenant)
+	return p.inv.ClearTenant(tenant)
 }
 
 // applyObject applies the store or removal of an object. Its key names the block, or else the event's own hashes do.
-func (sl *slot) applyObject(ev *event.Event, o *event.Object, now time.Time) Result {
-	inv := sl.pool.inv
+func (p *mooncakePool) applyObject(ev *event.Event, o *event.Object, now time.Time) Result {
+	inv := p.inv
 	object := inv.Identify(o.Tenant, o.Key)
 	bare := object.Verdict == pool.Unknown || object.Bare()
 	switch {
 	case bare && o.Hashed && len(ev.Hashes) > 0:
 		for _, hash := range ev.Hashes {
-			sl.changeObject(ev, inv.Bare(o.Tenant, hash), now)
+			p.changeObject(ev, inv.Bare(o.Tenant, hash), now)
 		}
 	case object.Verdict != pool.Unknown:
-		sl.changeObject(ev, object, now)
+		p.changeObject(ev, object, now)
 	case ev.Kind == event.Stored:
 		inv.NoteUnknown(o.Key, 1, now)
 		return Rejected
@@ -226,73 +264,67 @@ func (sl *slot) applyObject(ev *event.Event, o *event.Object, now time.Time) Res
 	return Applied
 }
 
-func (sl *slot) changeObject(ev *event.Event, o pool.Object, now time.Time) {
-	inv := sl.pool.inv
+func (p *mooncakePool) changeObject(ev *event.Event, o pool.Object, now time.Time) {
+	inv := p.inv
 	switch {
 	case o.Verdict == pool.Known && ev.Kind == event.Removed:
 		// While the choice changes, a block may still be claimed because of a name that no longer fits.
-		if c := inv.Remove(o, ev.Tier); o.Fits() || c.After != c.Before || inv.Changed() && !sl.awaitsList() {
-			sl.heal.SyncPooled(o.Hash, c.After, sl.removedTiers(c, ev.Tier), now)
+		if c := inv.Remove(o, ev.Tier); o.Fits() || c.After != c.Before || inv.Changed() && !p.awaitsList() {
+			p.sl.heal.SyncPooled(o.Hash, c.After, p.removedTiers(c, ev.Tier), now)
 		}
 	case ev.Kind == event.Stored:
 		c, ok := inv.Store(o, ev.Tier)
 		if !ok || c.Displaced {
 			inv.NoteRefused(now)
-			sl.N.Uncredited++
+			p.sl.N.Uncredited++
 		}
 		if c.After != c.Before {
-			sl.heal.SyncPooled(o.Hash, c.After, c.Before, now)
+			p.sl.heal.SyncPooled(o.Hash, c.After, c.Before, now)
 		}
 	}
 }
 
 // removedTiers returns the tiers that a removal may take from a block's claim. The inventory does not know the tiers
 // of an inherited block, or those of an earlier choice.
-func (sl *slot) removedTiers(c pool.Change, named indexer.Tier) indexer.TierMask {
-	if c.Before == 0 && (sl.pool.reload != nil || sl.pool.inv.Changed()) {
+func (p *mooncakePool) removedTiers(c pool.Change, named indexer.Tier) indexer.TierMask {
+	if c.Before == 0 && (p.reload != nil || p.inv.Changed()) {
 		return indexer.AllTiers.Mask()
 	}
 	return c.Before | named.Mask()
 }
 
-// tickPool drives the pool's timeouts and its work.
-func (sl *slot) tickPool(now time.Time) {
-	p := sl.pool
-	sl.followMasters()
-	sl.followFleet()
+// tick drives the pool's timeouts and its work.
+func (p *mooncakePool) tick(now time.Time) {
+	p.followMasters()
+	p.followFleet()
 	p.ranks.tick(now)
 	p.inv.SetRanks(p.ranks.fewest())
 	p.inv.Tick(now)
 	if p.inv.Disputed() {
-		sl.heal.WantSurvey()
+		p.sl.heal.WantSurvey()
 	}
 	if p.reload != nil {
 		p.reload.tick(now)
 	}
-	sl.workOnPool()
-	sl.reviewPoolDoubts(now)
+	p.work()
+	p.reviewDoubts(now)
 	if p.withheld {
-		sl.src.markFlow()
+		p.sl.src.markFlow()
 	}
 }
 
 // awaitsList reports whether the inventory may lack blocks that the slot has claimed.
-func (sl *slot) awaitsList() bool {
-	r := sl.pool.reload
-	return sl.Inheriting() || r != nil && (r.pausesClaims() || r.awaitsList())
+func (p *mooncakePool) awaitsList() bool {
+	r := p.reload
+	return p.sl.Inheriting() || r != nil && (r.pausesClaims() || r.awaitsList())
 }
 
-// reviewPoolDoubts states the doubts of a pool. Each holds exactly as long as its condition.
-func (sl *slot) reviewPoolDoubts(now time.Time) {
-	p := sl.pool
+// doubts returns the reasons why the pool's scores may be wrong now. Each lasts exactly as long as its condition.
+func (p *mooncakePool) doubts(now time.Time) catalog.Doubts {
 	r := p.reload
-	sl.Listed = r.responds()
-	p.inv.Unlisted = !sl.Listed
 	doubts := p.inv.Doubts()
-	if sl.heal.Overdue(now) {
+	if p.sl.heal.Overdue(now) {
 		doubts |= catalog.DoubtPoolUnresolved
-	} else if !sl.awaitsList() { // the inventory keeps the dropped blocks, and all are claimed again
-		sl.Doubts.Set(catalog.DoubtMemoryLimit, false)
 	}
 	if p.inv.Families()&pool.SGLang != 0 && p.ranks.awaitsFirstResponse() {
 		doubts |= catalog.DoubtPoolAmbiguous
@@ -303,26 +335,40 @@ func (sl *slot) reviewPoolDoubts(now time.Time) {
 	if r != nil && r.evictions != noEvictions {
 		doubts |= catalog.DoubtPoolEvictions
 	}
-	if doubts != p.doubts {
-		p.doubts = doubts
+	return doubts
+}
+
+// reviewDoubts replaces the pool's doubts among those of the slot.
+func (p *mooncakePool) reviewDoubts(now time.Time) {
+	sl := p.sl
+	sl.Listed = p.reload.responds()
+	p.inv.Unlisted = !sl.Listed
+	doubts := p.doubts(now)
+	// The inventory keeps the blocks that a memory limit has dropped from the index. Once no block is overdue, healing
+	// has restored them all.
+	if doubts&catalog.DoubtPoolUnresolved == 0 && !p.awaitsList() {
+		sl.Doubts.Set(catalog.DoubtMemoryLimit, false)
+	}
+	if doubts != p.stated {
+		p.stated = doubts
 		sl.src.markDirty()
 	}
 	sl.Doubts.Set(doubts, true)
 	sl.Doubts.Set(poolDoubts&^doubts, false)
 }
 
-// workOnPool does one piece of the pool's work, and schedules the next.
-func (sl *slot) workOnPool() {
-	p := sl.pool
+// work does one piece of the pool's work, and schedules the next.
+func (p *mooncakePool) work() {
+	sl := p.sl
 	l := sl.src.loop
-	if !sl.mayWorkOnPool() {
+	if !p.mayWork() {
 		return
 	}
 	now := l.tl.Now()
 	p.inv.Decide()
 	more := p.reload != nil && p.reload.work(now)
 	paused := p.reload != nil && p.reload.pausesClaims() // the translator's scan allows no stores
-	if !sl.awaitsList() && p.inv.Reviewing() {
+	if !p.awaitsList() && p.inv.Reviewing() {
 		changed := p.inv.Changed()
 		sl.BeginSynthetic()
 		sl.heal.ReviewPooled(pieceSteps)
@@ -333,53 +379,52 @@ func (sl *slot) workOnPool() {
 		}
 	}
 	more = sl.heal.ClaimPooled(pieceSteps, !paused && sl.heal.MayClaimPooled(now)) || more
-	sl.markPool()
-	sl.watchRecentBlocks(now)
+	p.updateReloading()
+	p.watchRecentBlocks(now)
 	if more {
-		sl.schedulePool()
+		p.schedule()
 	}
 }
 
-func (sl *slot) mayWorkOnPool() bool {
-	return sl.Phase == ingest.SlotActive && sl.Tr != nil && sl.src.hand.phase != transfer.Frozen
+func (p *mooncakePool) mayWork() bool {
+	return p.sl.Phase == ingest.SlotActive && p.sl.Tr != nil && p.sl.src.hand.phase != transfer.Frozen
 }
 
-func (sl *slot) schedulePool() {
-	if p := sl.pool; !p.scheduled {
+func (p *mooncakePool) schedule() {
+	if !p.scheduled {
 		p.scheduled = true
-		sl.src.loop.tl.AfterFunc(pieceEvery, func() {
+		p.sl.src.loop.tl.AfterFunc(pieceEvery, func() {
 			p.scheduled = false
-			sl.workOnPool()
+			p.work()
 		})
 	}
 }
 
 // watchRecentBlocks raises the doubt as soon as a block is overdue. The next tick would exceed the bound on staleness.
-func (sl *slot) watchRecentBlocks(now time.Time) {
-	p := sl.pool
+func (p *mooncakePool) watchRecentBlocks(now time.Time) {
 	if p.watching {
 		return
 	}
-	due := sl.heal.NextOverdue()
+	due := p.sl.heal.NextOverdue()
 	if due.IsZero() {
 		return
 	}
 	p.watching = true
-	tl := sl.src.loop.tl
+	tl := p.sl.src.loop.tl
 	tl.AfterFunc(max(pieceEvery, due.Sub(now)), func() {
-		sl.workOnPool()
+		p.work()
 		p.watching = false
-		if sl.mayWorkOnPool() {
-			sl.reviewPoolDoubts(tl.Now())
-			sl.tickDoubts(tl.Now())
-			sl.watchRecentBlocks(tl.Now())
+		if p.mayWork() {
+			p.reviewDoubts(tl.Now())
+			p.sl.tickDoubts(tl.Now())
+			p.watchRecentBlocks(tl.Now())
 		}
 	})
 }
 
-// markPool records whether the slot's claims may differ from the pool's loadable blocks.
-func (sl *slot) markPool() {
-	p := sl.pool
+// updateReloading records whether the slot's claims may differ from the pool's loadable blocks.
+func (p *mooncakePool) updateReloading() {
+	sl := p.sl
 	reloading := p.inv.Changed() && sl.Used && !sl.Inheriting() || p.reload != nil && p.reload.marks()
 	if reloading != sl.Reloading {
 		sl.Reloading = reloading
@@ -388,21 +433,20 @@ func (sl *slot) markPool() {
 	}
 }
 
-// describePool adds the pool's part to the status of a rank.
-func (sl *slot) describePool(st *RankStatus, now time.Time) {
-	p := sl.pool
+// describe adds the pool's part to the status of a rank.
+func (p *mooncakePool) describe(st *RankStatus, now time.Time) {
 	warnings, unusable := p.inv.Warnings(now)
 	st.Warnings = append(st.Warnings, warnings...)
 	st.Unusable = cmp.Or(st.Unusable, unusable)
 	st.Notes = append(st.Notes, p.inv.Notes()...)
 	st.Translator.Bytes += p.inv.Bytes()
 	st.Translator.HeapBytes += p.inv.Bytes()
-	resolved := sl.heal.Resolved(st.Acknowledged, now)
+	resolved := p.sl.heal.Resolved(st.Acknowledged, now)
 	p.withheld = resolved < st.Acknowledged
 	st.Acknowledged = resolved
 	if p.reload != nil {
 		p.reload.describe(st)
-	} else if sl.Used {
+	} else if p.sl.Used {
 		st.Warnings = append(st.Warnings, "evictions and lost events go unnoticed, so scores may be too high or too low; "+addPoolURL)
 	}
 	if !p.reload.responds() && st.Unresolved > 0 {

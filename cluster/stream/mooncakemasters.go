@@ -70,8 +70,8 @@ func masterAddresses(r catalog.Registration, defaultPort uint16) (all []masterAd
 }
 
 // followMasters applies the addresses of the pool's registration, which can change in place.
-func (sl *slot) followMasters() {
-	p := sl.pool
+func (p *mooncakePool) followMasters() {
+	sl := p.sl
 	if sl.Reg.Registration == p.registered {
 		return
 	}
@@ -81,7 +81,7 @@ func (sl *slot) followMasters() {
 		return
 	}
 	if p.reload == nil {
-		p.reload = &reload{sl: sl}
+		p.reload = &reload{pool: p, sl: sl}
 		sl.Renumber()
 	}
 	p.reload.all = all
@@ -170,15 +170,19 @@ func (r *reload) checkIdentity(state pool.State, received uint64) {
 	case !matches:
 		r.identity = mistaken
 		r.failures = maxReloadFailures
-		r.sl.pool.inv.Clear(indexer.AllTiers)
+		r.pool.inv.Clear(indexer.AllTiers)
 		r.giveUp("the keys were listed by another pool's master")
 	}
 }
 
 // inheritIdentity believes the previous ingest node until the next batch, because an idle master gives no evidence.
-// r may be nil.
-func (r *reload) inheritIdentity() {
-	if r != nil && r.identity == presumed && r.sl.Reg.Reported&(catalog.DoubtPoolUnlisted|catalog.DoubtJoining) == 0 {
+// p may be nil.
+func (p *mooncakePool) inheritIdentity() {
+	if !p.hasMasterURL() {
+		return
+	}
+	r := p.reload
+	if r.identity == presumed && r.sl.Reg.Reported&(catalog.DoubtPoolUnlisted|catalog.DoubtJoining) == 0 {
 		r.identity = inherited
 	}
 }

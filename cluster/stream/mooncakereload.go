@@ -44,7 +44,8 @@ const (
 
 // reload is the state of a pool's requests to its master.
 type reload struct {
-	sl *slot
+	pool *mooncakePool // constant
+	sl   *slot         // that of pool
 	masters
 	evictions evictionStage
 
@@ -100,7 +101,7 @@ func (r *reload) checkFirst() {
 func (r *reload) request() {
 	r.losses.Batches = true
 	r.due = true
-	r.sl.markPool()
+	r.pool.updateReloading()
 }
 
 // startOver replaces an open list, which may be older than a clear. r may be nil.
@@ -123,16 +124,9 @@ func (r *reload) keepBlocks() bool {
 
 func (r *reload) responds() bool { return r != nil && r.failures < maxReloadFailures }
 
-// reloader returns the slot's reload, or nil.
-func (sl *slot) reloader() *reload {
-	if sl.pool == nil {
-		return nil
-	}
-	return sl.pool.reload
-}
-
-// continuePool activates an adopted pool. Its list takes the place of a proof.
-func (sl *slot) continuePool() {
+// continueAdopted activates an adopted pool. Its list takes the place of a proof.
+func (p *mooncakePool) continueAdopted() {
+	sl := p.sl
 	last := sl.adoption.proof.Seq
 	if sl.Inheriting() {
 		last = max(last, uint64(indexer.LastBatch(sl.Tr.InheritedPosition())))
@@ -141,7 +135,7 @@ func (sl *slot) continuePool() {
 	sl.become(transfer.Proved)
 	sl.SkipTo(last + 1)
 	sl.Used = true
-	sl.pool.reload.keepBlocks()
+	p.reload.keepBlocks()
 }
 
 // abandon ends the open request, and the stages.

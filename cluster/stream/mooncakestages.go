@@ -41,15 +41,15 @@ func (r *reload) list(now time.Time) {
 		r.evictions = evictionsListed
 	}
 	r.enter(reloadListing)
-	sl.pool.inv.BeginListing()
+	r.pool.inv.BeginListing()
 	master := r.master()
 	r.send(func(ctx context.Context) func() {
 		state, err := master.State(ctx)
 		if err == nil {
 			err = master.List(ctx, func(lines []byte) {
 				r.onLoop(ctx, func() {
-					sl.N.Uncredited += uint64(sl.pool.inv.List(lines, sl.src.loop.tl.Now()))
-					sl.markPool()
+					sl.N.Uncredited += uint64(r.pool.inv.List(lines, sl.src.loop.tl.Now()))
+					r.pool.updateReloading()
 					sl.src.markFlow() // the budget reads the inventory's size from the status
 				})
 			})
@@ -74,7 +74,7 @@ func (r *reload) probe(ctx context.Context, master pool.Master, state pool.State
 			steps := make(chan step, 1) // an abandoned request does not wait for the loop
 			answered := asked
 			r.onLoop(ctx, func() {
-				inv := r.sl.pool.inv
+				inv := r.pool.inv
 				requests := inv.NextRequests(answered)
 				steps <- step{requests, !inv.Probing()}
 			})
@@ -101,7 +101,7 @@ func (r *reload) onList(state pool.State, err, probeErr error, repairs bool) {
 	if err == nil {
 		r.losses.Evictions = r.evictions != noEvictions || state.Evicted != r.state.Evicted
 		r.losses.Clients = r.losses.Clients || r.state.Segments != nil && state.ClientsChanged(r.state)
-		sl.pool.inv.EndListing(state, r.losses, probeErr)
+		r.pool.inv.EndListing(state, r.losses, probeErr)
 		r.losses = pool.Losses{Batches: r.losses.Batches && r.due}
 		r.failures = 0
 		r.marked = repairs
@@ -111,7 +111,7 @@ func (r *reload) onList(state pool.State, err, probeErr error, repairs bool) {
 		r.took = now.Sub(r.requested)
 		r.notUntil = now.Add(max(minReloadDelay, r.took))
 		r.refresh = now.Add(max(refreshEvery, refreshDuty*r.took))
-		sl.workOnPool()
+		r.pool.work()
 		return
 	}
 	s.logWarning("reloading the pool's keys failed", "error", err)
@@ -125,7 +125,7 @@ func (r *reload) onList(state pool.State, err, probeErr error, repairs bool) {
 	if !r.responds() && r.stale {
 		r.giveUp(fmt.Sprintf("events may be lost, and the pool's keys cannot be reloaded: %v", err))
 	}
-	sl.workOnPool()
+	r.pool.work()
 }
 
 // giveUp clears a pool whose claims no list will correct.
@@ -143,7 +143,7 @@ func (r *reload) endListing(complete bool) {
 // work does one piece of the stages after the list, and reports whether the next can follow at once.
 func (r *reload) work(now time.Time) (more bool) {
 	sl := r.sl
-	inv := sl.pool.inv
+	inv := r.pool.inv
 	surveyed := func() bool { return !r.marked || !sl.heal.Surveying() || now.Sub(r.began) >= maxSurvey }
 	switch r.stage {
 	case reloadIdle, reloadListing:
@@ -191,7 +191,7 @@ func (r *reload) work(now time.Time) (more bool) {
 // retain drops the next claims whose blocks are not loadable. The others get their tiers from the review.
 func (r *reload) retain() {
 	sl := r.sl
-	inv := sl.pool.inv
+	inv := r.pool.inv
 	sl.BeginSynthetic()
 	left, _, out := sl.Tr.Retain(r.uncompared, pieceSteps, func(hash uint64, _ indexer.TierMask) indexer.TierMask { return inv.Tiers(hash) })
 	sl.Flush()

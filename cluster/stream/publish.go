@@ -125,7 +125,7 @@ func (sl *slot) status(now time.Time) RankStatus {
 		Translator:      d.Translator,
 	}
 	if sl.pool != nil {
-		sl.describePool(&status, now)
+		sl.pool.describe(&status, now)
 	}
 	return status
 }

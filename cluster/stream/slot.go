@@ -24,7 +24,7 @@ type slot struct {
 	ingest.SlotWriter
 	events    ingest.Interpreter
 	heal      ingest.Healing
-	pool      *poolState         // nil unless the publisher is a Mooncake master
+	pool      *mooncakePool      // nil unless the publisher is a Mooncake master
 	adoption  adoption           // reset at every phase change
 	footprint cpucache.Footprint // see noteFootprint
 	report    diagnose.Rank      // Prefetch omits most of it and all later fields, which an in-order batch does not use
@@ -75,9 +75,9 @@ func (sl *slot) setIncarnation(r catalog.Rank, own bool) {
 	sl.report.Failover.Kept = nil
 	switch {
 	case sl.pool != nil:
-		sl.restartPool()
+		sl.pool.restart()
 	case r.IsPool():
-		sl.openPool()
+		openPool(sl)
 	}
 }
 
@@ -156,7 +156,7 @@ func (sl *slot) tick(now time.Time) {
 	sl.advanceDiscards()
 	sl.heal.Tick(now)
 	if sl.pool != nil {
-		sl.tickPool(now)
+		sl.pool.tick(now)
 	}
 	if sl.heal.Restored() {
 		sl.src.markDirty()
@@ -191,9 +191,7 @@ func (sl *slot) apply(seq uint64, b *event.Batch) {
 	if b.LostStores != [indexer.NumTiers]uint32{} {
 		sl.events.NoteSkipped(b, now)
 	}
-	if r := sl.reloader(); r != nil {
-		r.noteBatch(seq)
-	}
+	sl.pool.noteBatch(seq)
 	if len(b.Events) > 0 {
 		sl.report.LastEvent = now
 		before := l.w.Written()
@@ -219,24 +217,15 @@ func (sl *slot) apply(seq uint64, b *event.Batch) {
 func (sl *slot) applyEvents(b *event.Batch, now time.Time) {
 	if sl.pool == nil && !isPooled(b) {
 		sl.Begin()
-		sl.announce(sl.events.Apply(sl.withoutWritten(b), now), now)
+		sl.announce(sl.events.Apply(withoutPoolWrites(b, &sl.N), now), now)
 		sl.End()
 		sl.advanceDiscards()
 		return
 	}
 	if sl.pool == nil {
-		sl.openPool()
+		openPool(sl)
 	}
-	changed := sl.pool.inv.Changed()
-	sl.Begin()
-	sl.applyToPool(b, now)
-	sl.End()
-	if sl.pool.inv.Changed() && !changed { // a new part or name can disprove claims
-		sl.workOnPool()
-	}
-	if sl.heal.HasCandidates() {
-		sl.schedulePool()
-	}
+	sl.pool.apply(b, now)
 }
 
 // advanceDiscards drops the blocks of a reloaded adapter once their chains are salvaged.

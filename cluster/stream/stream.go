@@ -378,7 +378,7 @@ func (st *stream) rebase(step ingest.Step) {
 		defer s.open()
 	}
 	switch {
-	case st.hasSlot(func(sl *slot) bool { return sl.reloader().responds() }):
+	case st.hasSlot(func(sl *slot) bool { return sl.pool.canReload() }):
 		s.lastNote = s.message("%s; the pool's keys are reloaded", why)
 	case cause.Loss():
 		s.n.Losses++

@@ -33,7 +33,7 @@ var defects = []defect{
 	// The blocks of an engine's earlier run stay indexed.
 	{check.TooHigh, "engine-restart", "cluster/stream/stream.go", "sl.clear(cause, why)", "if !MUTANT || cause.Loss() || cause == ingest.CauseRefill { OLD }"},
 	// A handover drops the blocks of a worker without replay.
-	{check.TooLow, "rolling-restart", "cluster/stream/failover.go", "!sl.hasReplayEndpoint() && sl.reloader() == nil && !s.hand.phase.Successor()", "OLD || MUTANT && !sl.hasReplayEndpoint()"},
+	{check.TooLow, "rolling-restart", "cluster/stream/failover.go", "!sl.hasReplayEndpoint() && !sl.pool.hasMasterURL() && !s.hand.phase.Successor()", "OLD || MUTANT && !sl.hasReplayEndpoint()"},
 	// Some registrations are acknowledged without a Raft commit.
 	{check.LostRegistration, "kill-one", "cluster/node/clusterbackend.go", "r catalog.Registration) error {", "OLD; if MUTANT && len(r.Worker) == 4 && r.Worker[3] % 2 == 0 { return nil }"},
 	// A cleared worker never regains the system prompt.
