@@ -29,13 +29,14 @@ const (
 	maxPieceDelay = 250 * time.Millisecond
 )
 
-// loader is a loop's queue of dumps.
-type loader struct {
-	queue     []*replay // each has a load
-	scheduled bool      // loadNext will run
-	spent     int       // steps since the latest delay
-	began     time.Time // of the latest piece
-	marks     []uint64  // the writer's Written count after each recent piece
+// dumpLoader is a loop's queue of dumps.
+type dumpLoader struct {
+	loop      *loop           // constant
+	queue     []*dumpRecovery // each has a load
+	scheduled bool            // loadNext will run
+	spent     int             // steps since the latest delay
+	began     time.Time       // of the latest piece
+	marks     []uint64        // the writer's Written count after each recent piece
 	piece     dump.Piece
 	headroom  dump.Headroom
 }
@@ -49,9 +50,22 @@ type load struct {
 	uncompared int                   // see translate.Translator.Retain
 }
 
-// onCache queues a dump, unless the stream has all of it.
-func (r *replay) onCache(reply replayReply) {
-	st := r.st
+// measureHeadroom returns the current memory of this node and the other owners.
+func (q *dumpLoader) measureHeadroom(now time.Time) *dump.Headroom {
+	l := q.loop
+	var owners []budget.Usage
+	known := true
+	if l.m.deps.OwnersUsage != nil {
+		owners, known = l.m.deps.OwnersUsage()
+	}
+	q.headroom.Observe(now, l.m.Usage(), owners, known)
+	return &q.headroom
+}
+
+// receive queues a dump, unless the stream has all of it.
+func (d *dumpRecovery) receive(reply replayReply) {
+	st := d.st
+	r := st.rep
 	l := st.src.loop
 	r.bytes += int64(reply.Cache.Blocks() * dump.BlockBytes)
 	if !st.OnCache(reply.Seq) {
@@ -61,12 +75,12 @@ func (r *replay) onCache(reply replayReply) {
 	}
 	st.acceptRun()
 	r.ended = true
-	r.load = &load{rawBatch: reply.rawBatch, cache: reply.Cache}
+	d.load = &load{rawBatch: reply.rawBatch, cache: reply.Cache}
 	if len(l.loader.queue) == 0 {
 		l.m.loadingLoops.Add(1)
 	}
-	l.loader.queue = append(l.loader.queue, r)
-	l.scheduleLoad(0)
+	l.loader.queue = append(l.loader.queue, d)
+	l.loader.schedule(0)
 }
 
 // loadingFor is how long after its latest progress a node counts as Loading.
@@ -79,62 +93,62 @@ func (m *Manager) Loading() bool {
 	return at != nil && time.Since(*at) < loadingFor
 }
 
-func (r *replay) noteLoading(now time.Time) {
-	if r.st.Phase == ingest.StreamJoining || r.refills {
-		r.st.src.loop.m.loadedAt.Store(new(now))
+func (d *dumpRecovery) noteLoading(now time.Time) {
+	if d.st.Phase == ingest.StreamJoining || d.refills {
+		d.st.src.loop.m.loadedAt.Store(new(now))
 	}
 }
 
-// tickLoader resumes dumps that have waited for their slots, and frees the buffer of an idle loader.
-func (l *loop) tickLoader(now time.Time) {
-	if now.Sub(l.loader.began) > loadingFor {
-		l.loader.piece = dump.Piece{}
+// tick resumes dumps that have waited for their slots, and frees the buffer of an idle loader.
+func (q *dumpLoader) tick(now time.Time) {
+	if now.Sub(q.began) > loadingFor {
+		q.piece = dump.Piece{}
 	}
-	l.scheduleLoad(0)
+	q.schedule(0)
 }
 
 // loadable reports whether the replay has a dump, and a slot that can take it.
-func (r *replay) loadable() bool {
-	sl := r.st.src.sole
-	return r.load != nil && sl != nil && sl.Phase.Writes()
+func (d *dumpRecovery) loadable() bool {
+	sl := d.st.src.sole
+	return d.load != nil && sl != nil && sl.Phase.Writes()
 }
 
-func (l *loop) scheduleLoad(after time.Duration) {
-	if q := &l.loader; !q.scheduled && len(q.queue) > 0 {
+func (q *dumpLoader) schedule(after time.Duration) {
+	if !q.scheduled && len(q.queue) > 0 {
 		q.scheduled = true
-		l.tl.AfterFunc(after, l.loadNext)
+		q.loop.tl.AfterFunc(after, q.loadNext)
 	}
 }
 
-func (l *loop) loadNext() {
-	q := &l.loader
+func (q *dumpLoader) loadNext() {
+	l := q.loop
 	now := l.tl.Now()
 	q.scheduled = false
-	i := slices.IndexFunc(q.queue, (*replay).loadable)
+	i := slices.IndexFunc(q.queue, (*dumpRecovery).loadable)
 	if i < 0 { // the tick tries again
 		return
 	}
 	if q.spent >= pieceSteps {
-		if l.delaysPiece(now) {
-			l.scheduleLoad(pieceEvery / 2)
+		if q.delaysPiece(now) {
+			q.schedule(pieceEvery / 2)
 			return
 		}
 		q.spent = 0
 		q.marks = append(q.marks[max(0, len(q.marks)+1-piecesAhead):], l.w.Written())
 	}
-	r := q.queue[i]
+	d := q.queue[i]
 	q.began = now
-	q.spent += r.loadPiece(now)
-	r.st.settle()
-	l.scheduleLoad(time.Microsecond) // not within this round of timers
+	q.spent += d.applyPiece(now)
+	d.st.settle()
+	q.schedule(time.Microsecond) // not within this round of timers
 }
 
 // delaysPiece reports whether the next piece must wait. The loops share one rate unless memory is plentiful.
-func (l *loop) delaysPiece(now time.Time) bool {
-	q := &l.loader
+func (q *dumpLoader) delaysPiece(now time.Time) bool {
+	l := q.loop
 	delay := pieceEvery
 	loops := time.Duration(l.m.loadingLoops.Load())
-	switch fill := l.headroom(now).Fill(); {
+	switch fill := q.measureHeadroom(now).Fill(); {
 	case fill > 1, len(q.marks) == piecesAhead && l.w.Applied() < q.marks[0]:
 		delay = maxPieceDelay
 	case fill >= budget.FullUtilization, l.cfg.Admission.Pressure().Unread:
@@ -145,82 +159,82 @@ func (l *loop) delaysPiece(now time.Time) bool {
 	return now.Sub(q.began) < delay
 }
 
-// loadPiece applies the next piece of the dump, and returns its steps.
-func (r *replay) loadPiece(now time.Time) (steps int) {
-	st := r.st
+// applyPiece applies the next piece of the dump, and returns its steps.
+func (d *dumpRecovery) applyPiece(now time.Time) (steps int) {
+	st := d.st
 	sl := st.src.sole
-	d := r.load
+	ld := d.load
 	piece := &st.src.loop.loader.piece
 	switch {
-	case d.tr == sl.Tr:
+	case ld.tr == sl.Tr:
 		sl.Begin()
-	case d.tr != nil: // the incarnation has been replaced
+	case ld.tr != nil: // the incarnation has been replaced
 		st.do(st.Become(ingest.EventAbandoned))
 		return 0
-	case st.Phase == ingest.StreamFetching && !r.admitFetched(now):
+	case st.Phase == ingest.StreamFetching && !d.admitFetched(now):
 		st.do(st.Become(ingest.EventDismissed))
 		return 0
 	default:
-		r.beginLoad(now)
+		d.beginLoad(now)
 	}
-	if d.uncompared > 0 {
+	if ld.uncompared > 0 {
 		var out translate.Outcome
-		d.uncompared, steps, out = sl.Tr.Retain(d.uncompared, pieceSteps, d.cache.Keep)
+		ld.uncompared, steps, out = sl.Tr.Retain(ld.uncompared, pieceSteps, ld.cache.Keep)
 		sl.N.Dropped += uint64(out.Dropped)
 	}
-	unused := d.cache.Next(piece, pieceSteps-steps, st.src.spec.Group.BlockSize)
+	unused := ld.cache.Next(piece, pieceSteps-steps, st.src.spec.Group.BlockSize)
 	sl.announce(sl.events.Apply(piece.Events, now), now)
 	if unused == 0 {
 		sl.ContinueLoad()
 	}
-	if unused == 0 || r.refills {
-		r.noteLoading(now)
+	if unused == 0 || d.refills {
+		d.noteLoading(now)
 	}
 	sl.End()
 	st.src.markDirty()
 	if unused > 0 {
 		st.src.account()
-		sl.report.NoteLoaded(d.cache.Blocks(), now)
+		sl.report.NoteLoaded(ld.cache.Blocks(), now)
 		st.do(st.OnLoaded(st.facts()))
 	}
 	return pieceSteps - unused
 }
 
 // beginLoad moves the stream to the dump's batch, and begins the first piece.
-func (r *replay) beginLoad(now time.Time) {
-	st := r.st
+func (d *dumpRecovery) beginLoad(now time.Time) {
+	st := d.st
 	sl := st.src.sole
-	d := r.load
-	st.OnLoad(d.Seq, d.Digest)
-	st.seen.Add(d.Seq, d.Digest)
-	st.dropHeldBefore(d.Seq + 1)
-	st.fetch.size = d.cache.Blocks()
-	st.fetch.failures = 0
-	d.tr = sl.Tr
+	ld := d.load
+	st.OnLoad(ld.Seq, ld.Digest)
+	st.seen.Add(ld.Seq, ld.Digest)
+	st.dropHeldBefore(ld.Seq + 1)
+	d.fetch.size = ld.cache.Blocks()
+	d.fetch.failures = 0
+	ld.tr = sl.Tr
 	st.src.n.ReplayedBatches++
-	sl.countBatch(d.cache.Skipped, now)
+	sl.countBatch(ld.cache.Skipped, now)
 	sl.report.LastEvent = now
 	sl.N.Events[event.Cleared][Applied]++
-	sl.N.Shed += d.cache.Omitted
-	sl.BeginLoad(d.Seq)
-	sl.Lacks = d.cache.Omitted > 0 || d.restricted
+	sl.N.Shed += ld.cache.Omitted
+	sl.BeginLoad(ld.Seq)
+	sl.Lacks = ld.cache.Omitted > 0 || ld.restricted
 	if sl.Lacks {
 		sl.Doubts.Raise(catalog.DoubtMemoryLimit, indexer.AllTiers.Mask())
 	}
-	sl.doubtSkipped(d.cache.Skipped)
+	sl.doubtSkipped(ld.cache.Skipped)
 	sl.heal.Demand = dump.Demand{}
-	d.uncompared = sl.Tr.BeginRetain()
+	ld.uncompared = sl.Tr.BeginRetain()
 }
 
 // endLoad releases the dump of a replay that has ended, complete or not.
-func (r *replay) endLoad() {
-	q := &r.st.src.loop.loader
-	q.queue = slices.DeleteFunc(q.queue, func(o *replay) bool { return o == r })
+func (d *dumpRecovery) endLoad() {
+	q := &d.st.src.loop.loader
+	q.queue = slices.DeleteFunc(q.queue, func(o *dumpRecovery) bool { return o == d })
 	if len(q.queue) == 0 {
-		r.st.src.loop.m.loadingLoops.Add(-1)
+		d.st.src.loop.m.loadingLoops.Add(-1)
 	}
-	if sl := r.st.src.sole; sl != nil && r.load.tr != nil && r.load.tr == sl.Tr {
+	if sl := d.st.src.sole; sl != nil && d.load.tr != nil && d.load.tr == sl.Tr {
 		sl.EndLoad()
 	}
-	r.load = nil
+	d.load = nil
 }

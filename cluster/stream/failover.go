@@ -277,6 +277,15 @@ func (st *stream) verify(seq, digest uint64) {
 	}
 }
 
+// acceptRun activates the inherited slots of a source that is one engine run, without their proof batch.
+func (st *stream) acceptRun() {
+	for _, sl := range st.slots {
+		if p := sl.adoption.proof; p.Set {
+			st.verify(p.Seq, p.Digest)
+		}
+	}
+}
+
 // After a failover, a slot may lack batches that only the previous ingest node had applied, or it may start
 // over empty. The catalog marks its rank as catching up, and responses are partial, until the owners
 // have everything that the engine can replay. Config.CatchUpTimeout limits the wait for an unresponsive engine.
@@ -331,7 +340,7 @@ func (sl *slot) historyReplayed(overdue bool) bool {
 		return false
 	case !sl.hasReplayEndpoint():
 		return true
-	case st != nil && st.Phase.Replays() && st.rep.load != nil:
+	case st != nil && st.Phase.Replays() && st.dumps.arrived():
 		return false
 	case overdue:
 		return st == nil || !st.replayAdvances()

@@ -43,7 +43,7 @@ type loop struct {
 	purges   []*purge          // retired slots whose Purged command has not succeeded yet
 	buffers  bufferLimit       // memory limit of all backlogs
 	replays  replayQueue       // admission of replays
-	loader   loader            // of dumps
+	loader   dumpLoader
 	intake   *intakeLoop       // admission of late streams
 	lag      diagnose.LagMeter // lag histogram
 	lagTick  bool              // settleLag is scheduled
@@ -113,7 +113,7 @@ func (l *loop) tick() {
 	l.stalled = !l.tickDue.IsZero() && now.Sub(l.tickDue) >= l.cfg.Tick
 	l.intake.Tick(now)
 	l.replays.next()
-	l.tickLoader(now)
+	l.loader.tick(now)
 	l.out.NextCursors = now.Add(transport.UntilTogether(now, l.cfg.CursorEvery))
 	l.visitDue(now)
 	l.lag.Settle(l.w.Applied(), now)

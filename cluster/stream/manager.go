@@ -169,6 +169,7 @@ func (m *Manager) newLoop(index int, tl transport.Loop) *loop {
 	l.schedule.sources = map[int64][]*source{}
 	l.intake = l.newIntake()
 	l.engines = &engineKind{Loop: tl, Decoder: l.dec}
+	l.loader.loop = l
 	l.dynamo.Loop = tl
 	l.dynamo.Caller = cfg.DynamoCaller
 	l.dynamo.Pool = &m.dumps

@@ -37,5 +37,5 @@ func (st *stream) checkForOrphans() {
 // batches that it no longer has.
 func (st *stream) measuresBuffer() bool {
 	checksOffer := st.Phase == ingest.StreamChecking && st.src.hand.phase == transfer.Offering
-	return checksOffer && !st.NeedsCheck() && !st.src.dumps()
+	return checksOffer && !st.NeedsCheck() && !st.dumps.available()
 }

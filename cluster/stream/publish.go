@@ -177,7 +177,7 @@ func (s *source) state(sl *slot) State {
 		case sl != nil && x != sl.stream:
 		case x.Phase == ingest.StreamConflicted:
 			return Failed
-		case x.Phase.Replays() || x.Phase == ingest.StreamWaiting || x.awaitsDump():
+		case x.Phase.Replays() || x.Phase == ingest.StreamWaiting || x.dumps.awaited():
 			st = CatchingUp
 		case x.Phase.Current() && st == Pending:
 			st = Active

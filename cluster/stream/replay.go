@@ -12,7 +12,6 @@ import (
 // replay is one replay request and its response. Each request has its own socket, because replies do not
 // identify their request. The loop's tick drives its timeouts.
 type replay struct {
-	refills  bool // it asks only for blocks that a memory limit has dropped
 	measures bool // the request only checks that the engine still has batch start; see orphanReach
 
 	st          *stream                // the replay is abandoned once st.rep differs from it
@@ -27,8 +26,6 @@ type replay struct {
 	ended       bool                   // the end marker has arrived
 	stuck       bool                   // the latest reply made no progress
 	busy        bool                   // the engine has refused the request because of its load
-	applied     backlog                // Fetching: the live batches since the request
-	load        *load                  // the dump that has arrived; nil = none
 }
 
 // ReplayedBytes returns the payload bytes that this node has replayed while a stream joined, or caught up after a
@@ -45,7 +42,6 @@ func (st *stream) begin() {
 		start:       st.RequestFrom(),
 		connCounts:  s.connCounts(),
 		requestedAt: l.tl.Now(),
-		applied:     l.newBacklog(),
 	}
 	if r.measures {
 		r.start -= min(r.start, orphanReach)
@@ -130,10 +126,10 @@ func (r *replay) tick(now time.Time) {
 	if r.turn == waitsForTurn {
 		return
 	}
-	if r.loadable() || r.dumpArriving() {
+	if st.dumps.inProgress() {
 		r.extend(now)
-		r.noteLoading(now)
-		if r.load != nil {
+		st.dumps.noteLoading(now)
+		if st.dumps.arrived() {
 			return
 		}
 	}
@@ -147,8 +143,6 @@ func (r *replay) tick(now time.Time) {
 		l.replays.release(r) // the replay continues, but a slow or silent engine must not block other replays
 	}
 }
-
-func (r *replay) dumpArriving() bool { return r.st.src.kind.Dumps() && r.err == nil && !r.sock.Idle() }
 
 // turnExpired reports whether the replay must give up its turn: its response has lasted for maxTurn, or has stalled for
 // a quarter of ReplayTimeout.
@@ -172,7 +166,7 @@ func (r *replay) expire() {
 	}
 	st.do(st.OnTimeout(f, r.err != nil))
 	if fetching && !r.busy {
-		st.fetchFailed()
+		st.dumps.fetchFailed()
 	}
 	st.settle()
 }
@@ -184,10 +178,7 @@ func (st *stream) dropReplay() {
 	if r == nil {
 		return
 	}
-	r.applied.clear()
-	if r.load != nil {
-		r.endLoad()
-	}
+	st.dumps.endRequest()
 	if r.sock != nil {
 		r.sock.Close()
 		st.src.loop.replays.release(r)
@@ -237,7 +228,7 @@ func (r *replay) OnReply(reply replayReply) {
 		st.OnBusy()
 		s.lastNote = s.message("%v", reply.Err)
 	case reply.Cache != nil:
-		r.onCache(reply)
+		st.dumps.receive(reply)
 	case reply.Type == replyTooLarge:
 		st.noteOversize(reply.Limit)
 		st.do(st.OnOversize(st.facts(), reply.Seq))

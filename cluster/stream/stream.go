@@ -23,6 +23,7 @@ type stream struct {
 	seen  ingest.Digests // of the latest applied batches
 	held  backlog        // live batches that wait for a replay, an adoption or a handover
 	rep   *replay        // the open replay request; nil = none
+	dumps *dumpRecovery  // nil unless the engine can dump its cache
 
 	flow flow // the lag of the current connection
 
@@ -47,12 +48,12 @@ type stream struct {
 	probeDelay   time.Duration // until the next probe; 0 = not scheduled
 	checkWait    time.Duration // backoff of the checks of a failed replay endpoint
 	checkAt      time.Time     // time of the next check; zero = not scheduled
-	fetch        fetchState
 }
 
 func (s *source) addStream(rank int64) *stream {
 	st := &stream{src: s, rank: rank, held: s.loop.newBacklog()}
 	st.flow = s.loop.intake.NewFlow(st)
+	st.dumps = newDumpRecovery(st)
 	s.streams = append(s.streams, st)
 	s.setSlots(s.slots)
 	return st
@@ -69,7 +70,7 @@ func (st *stream) facts() ingest.StreamFacts {
 		Endpoint: s.replayEndpoint(st.rank) != "",
 		Attempts: cfg.ReplayAttempts,
 		Keep:     cfg.OnLoss == KeepOnLoss,
-		Dumps:    s.dumps(),
+		Dumps:    st.dumps.available(),
 		Hurried:  s.loop.tl.Now().Sub(st.rebased) < cfg.RestartBackoff,
 		Pushed:   s.bound != nil,
 		Opened:   s.connCounts().connects > st.cursorConns.connects,
@@ -227,7 +228,7 @@ func (st *stream) onLive(in rawBatch, b *event.Batch) {
 		// and would be mistaken for the history of those batches.
 		st.held.clear()
 	}
-	if st.Phase.Replays() && s.dumps() {
+	if st.Phase.Replays() && st.dumps.available() {
 		st.acceptRun()
 		if st.rep.turn == waitsForTurn { // the replay has not been requested yet, so its response will include these batches
 			st.held.clear()
@@ -346,8 +347,8 @@ func (st *stream) process(in rawBatch, b *event.Batch, fromReplay bool) {
 		}
 	}
 	st.advance(seq, in.Digest)
-	if st.Phase == ingest.StreamFetching && st.rep.turn != waitsForTurn {
-		st.rep.applied.push(bufferedBatch{rawBatch: in})
+	if st.Phase == ingest.StreamFetching {
+		st.dumps.noteApplied(in)
 	}
 	if sl != nil {
 		sl.deliver(in, b)

@@ -81,10 +81,10 @@ func (r *replay) responded(since time.Time) {
 // due returns when the stream next needs a tick. The zero time means that it has no timer.
 func (st *stream) due(now time.Time) time.Time {
 	due := st.requestDue(now)
-	if st.Phase != ingest.StreamLive || !st.wantsDump() {
+	if st.Phase != ingest.StreamLive || !st.dumps.wanted() {
 		return due
 	}
-	if at := cmp.Or(st.fetch.at, now); due.IsZero() || at.Before(due) {
+	if at := cmp.Or(st.dumps.fetch.at, now); due.IsZero() || at.Before(due) {
 		return at
 	}
 	return due
@@ -98,7 +98,7 @@ func (st *stream) requestDue(now time.Time) time.Time {
 		return now
 	case st.Phase != ingest.StreamLive || !s.engineMayBeUp() || s.replayEndpoint(st.rank) == "":
 		return time.Time{}
-	case s.dumps() && st.NeedsDump(): // see tickFetch
+	case st.dumps.available() && st.NeedsDump(): // see dumpRecovery.tick
 		return time.Time{}
 	case st.NeedsCheck():
 		return cmp.Or(st.checkAt, now)
@@ -119,8 +119,8 @@ func (st *stream) tick(now time.Time) {
 		st.checkWait = 0
 		st.checkAt = time.Time{}
 	}
-	if st.Phase == ingest.StreamLive && st.wantsDump() {
-		st.tickFetch(now)
+	if st.Phase == ingest.StreamLive && st.dumps.wanted() {
+		st.dumps.tick(now)
 	}
 	switch due := st.requestDue(now); {
 	case due.IsZero() || now.Before(due):
