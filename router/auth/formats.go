@@ -96,7 +96,7 @@ func ParseKeys(raw []byte) ([][]byte, error) {
 	if isKeySize(raw) && !isText(raw) {
 		return [][]byte{raw}, nil
 	}
-	return nil, fmt.Errorf("%w; write one key of 16, 24 or 32 bytes per line, as hex or base64, not wrapped (create one with: openssl rand -hex 32)", err)
+	return nil, fmt.Errorf("%w; the file has %d bytes, and needs one key of 16, 24 or 32 bytes per line, as hex or base64, not wrapped (create one with: openssl rand -hex 32)", err, len(raw))
 }
 
 // isText tells a comment, a placeholder or a damaged key from the random bytes of a raw key. A comment counts in
