@@ -103,16 +103,19 @@ type Config struct {
 	DynamoCaller DynamoCaller
 	// PoolTransport reaches the HTTP addresses of Mooncake masters; nil = direct connections.
 	PoolTransport http.RoundTripper
-	// PoolPort is tried on the host of a master that is registered without its HTTP address; 0 = none is.
+	// PoolPort is the HTTP port to try on the host of a master that is registered without its HTTP address; 0 = try
+	// none.
 	PoolPort uint16
-	// PoolDial reaches the RPC ports of masters, which know the tenants that their HTTP API omits; nil = none is tried.
+	// PoolDial connects to a master's RPC port, which can confirm the objects of the tenants that its HTTP API does not
+	// list; nil = those objects are not confirmed.
 	PoolDial func(ctx context.Context, network, address string) (net.Conn, error)
 	// Inspector asks engines at their serving URLs for what their events do not show; nil = none is asked.
 	Inspector Inspector
 	// Watch asks the same servers for changes that no event announces; nil = none is asked.
 	Watch WatchFunc
 
-	// Admission is shared with the node's other components. The default is one for this Manager alone.
+	// Admission has the node's pressure, and is shared with the node's other components. The default is a new one that
+	// only this Manager uses.
 	Admission *admission.Node
 }
 

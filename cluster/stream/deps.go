@@ -18,7 +18,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// The other parts of a node exchange these with a Manager, and need nothing else of package ingest.
+// These aliases let the other parts of a node use a Manager without importing package ingest.
 type (
 	Cursor       = ingest.Cursor
 	Prompt       = ingest.Prompt
@@ -73,7 +73,8 @@ type Inheritance struct {
 	Parts []translate.Inherited
 }
 
-// HealDeps are the sources from which a Manager learns what engine hashes mean.
+// HealDeps supplies healing with prompts and with other slots' blocks, from which it learns the tokens behind engine
+// hashes.
 type HealDeps struct {
 	// Prompts returns a bounded sample of the prompts queried in the groups since its last call.
 	Prompts func(ctx context.Context, groups []indexer.GroupID) []Prompt
@@ -113,14 +114,15 @@ type Deps struct {
 	// it covers. It must deliver the cursor to every owner in order with the frames. A failover cannot continue
 	// a slot whose owners have no cursor.
 	Cursor func(Cursor)
-	// Succession lets continued slots keep their order of use.
+	// Succession lets a slot that this node continues keep the order in which its blocks were last used.
 	Succession Succession
 	// AwaitsOwners reports whether Failover is waiting for owners that have shut down. Config.AdoptTimeout
 	// does not apply meanwhile, so Failover must bound that wait.
 	AwaitsOwners func() bool
 	// Ready reports whether this node can reach the owners. Until it can, it accepts no handover.
 	Ready func() bool
-	// Urgent reports whether a member's streams should leave it even if their pauses mark responses.
+	// Urgent reports whether a member must lose its streams at once. Their handovers then do not wait for a round
+	// (rounds.go), even though the simultaneous pauses may mark responses.
 	Urgent func(member string) bool
 	// OwnersUsage returns the recent memory of the other owners, and whether each has reported it.
 	OwnersUsage func() (_ []budget.Usage, known bool)

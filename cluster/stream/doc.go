@@ -24,13 +24,19 @@
 //
 // Beside the path:
 //
-//	reconcile.go, source.go         open and close the sources that the view assigns to this node
-//	incarnation.go                  ends and begins a slot's incarnations
-//	failover.go, handover.go        continue another node's slots
-//	intakeloop.go, flow.go          measure how late each stream is, and pause those that the node cannot read
-//	fetch.go, load.go               request and load the dumps of Dynamo's workers
-//	pool.go, reload.go, masters.go  follow a Mooncake master, whose events bypass the interpreter
-//	doubts.go, publish.go           report doubts, conditions and the status, which internal/diagnose derives
+//	reconcile.go, source.go   open and close the sources that the view assigns to this node
+//	bound.go, senders.go      receive the events that engines push to this node
+//	incarnation.go            ends and begins a slot's incarnations
+//	failover.go, handover.go  continue another node's slots
+//	intakeloop.go, flow.go    measure how late each stream is, and pause those that the node cannot read
+//	memory.go, recency.go     drop the least recently used blocks when a node is full
+//	inspect.go, watch.go      ask an engine's HTTP server for what its events do not show
+//	doubts.go, publish.go     report doubts, conditions and the status, which internal/diagnose derives
+//
+// Two kinds of publisher have their own files, each with one type that the general code calls:
+//
+//	dynamo*.go    dumpRecovery  requests and loads the dumps of Dynamo's workers
+//	mooncake*.go  mooncakePool  follows a Mooncake master, whose events bypass the interpreter
 //
 // # Locking
 //

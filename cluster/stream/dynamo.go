@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// Dynamo's own indexer makes dumpAttempts attempts of dumpTimeout each.
+	// A dump gets dumpAttempts attempts of dumpTimeout each, as in Dynamo's own indexer.
 	dumpTimeout  = 30 * time.Second
 	dumpAttempts = 8
 	// refillsPerTick limits a loop's requests for dropped blocks, so that few are open when the memory runs out.
@@ -102,7 +102,8 @@ func (d *dumpRecovery) endRequest() {
 	}
 }
 
-// tick requests a dump for a live stream that wants one. The delays double up to RetryMax.
+// tick requests a dump when one is due. The caller has checked that the stream is live and wants one. The delays
+// between requests double up to RetryMax.
 func (d *dumpRecovery) tick(now time.Time) {
 	st := d.st
 	f := &d.fetch
@@ -129,7 +130,9 @@ func (d *dumpRecovery) tick(now time.Time) {
 	}
 }
 
-// mayRefill reports whether dropped blocks can be requested now. Every other replay goes first.
+// mayRefill reports whether to request a dump only to restore blocks that a memory limit has dropped. Every other
+// replay goes first. Either the owners must have memory for the blocks, or the slot's orphans must show that some of
+// them are in demand.
 func (d *dumpRecovery) mayRefill(now time.Time) bool {
 	st := d.st
 	l := st.src.loop
@@ -144,7 +147,7 @@ func (d *dumpRecovery) mayRefill(now time.Time) bool {
 	return st.src.sole.heal.Demand.Shared() && now.Sub(d.fetch.last) >= dump.DemandEvery && headroom.GrantsDemand(size)
 }
 
-// lacking estimates the blocks of the engine, and how many of them the index lacks.
+// lacking estimates the number of blocks that the worker holds, and how many of them the index lacks.
 func (d *dumpRecovery) lacking() (size, lacking uint64) {
 	var mapped uint64
 	if tr := d.st.src.sole.Tr; tr != nil {
@@ -154,8 +157,12 @@ func (d *dumpRecovery) lacking() (size, lacking uint64) {
 	return size, size - mapped
 }
 
-// admitFetched adds the batches to a dump that the stream has applied since. It returns false if some are missing,
-// or if the dump is only for dropped blocks that neither fit nor are in demand.
+// admitFetched prepares a fetched dump, and reports whether to load it. The stream has stayed live during the fetch, so
+// the batches that it has applied after the dump's last one are added to the dump first. If any of those is missing,
+// the dump is rejected.
+//
+// A dump that was fetched only for dropped blocks is loaded whole if they fit into memory. Otherwise it is restricted
+// to the blocks in demand, or rejected if there are none.
 func (d *dumpRecovery) admitFetched(now time.Time) bool {
 	st := d.st
 	ld := d.load
@@ -193,7 +200,8 @@ func (d *dumpRecovery) admitFetched(now time.Time) bool {
 	return false
 }
 
-// fetchFailed counts a failed request. In the end, a gap that no dump has closed is a loss.
+// fetchFailed counts a failed request for a dump. After dumpAttempts failures, a gap that no dump has closed counts as
+// a loss, and the slot is cleared.
 func (d *dumpRecovery) fetchFailed() {
 	st := d.st
 	d.fetch.failures++

@@ -70,9 +70,10 @@ type dynamoKind struct {
 	rank, blockSize   uint32
 	path              string // of the recovery endpoint
 
-	published, stamped float64 // the time of the latest message, and that of its latest batch
+	published, stamped float64 // the timestamp of the latest message, and the result of stamp for its latest batch
 }
 
+// batchOf returns the batch of one event, with a digest of the publisher ID and the event ID.
 func (k *dynamoKind) batchOf(id uint64, payload []byte) rawBatch {
 	var b [8]byte
 	binary.LittleEndian.PutUint64(b[:], id)
@@ -84,7 +85,8 @@ var dynamoTopic = []byte(dynamo.Topic)
 // Dumps implements streamKind.
 func (*dynamoKind) Dumps() bool { return true }
 
-// Split implements streamKind. It rejects a message whole, so that the next one shows a gap.
+// Split implements streamKind. If any event of a message cannot be decoded, it rejects the whole message. The next
+// message then shows a gap, and the events are recovered.
 func (k *dynamoKind) Split(dst []rawBatch, frames [][]byte) ([]byte, []rawBatch, error) {
 	m, err := dynamo.ParseMessage(frames)
 	if err != nil {
@@ -111,8 +113,9 @@ func (k *dynamoKind) Split(dst []rawBatch, frames [][]byte) ([]byte, []rawBatch,
 	return dynamoTopic, dst, nil
 }
 
-// stamp returns the time of a batch. Admission takes equal times for a clock that has stopped, and would then ping
-// the worker. The events of one millisecond are therefore a microsecond apart.
+// stamp returns the timestamp for the next batch of a message that was published at the given time. Dynamo's timestamps
+// have a resolution of a millisecond, and admission takes equal ones for a stopped clock, and pings the worker. stamp
+// therefore puts the events of one millisecond a microsecond apart.
 func (k *dynamoKind) stamp(published float64) float64 {
 	if published == k.published && published != 0 {
 		k.stamped += 1e-6

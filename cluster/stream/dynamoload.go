@@ -13,14 +13,15 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// A loop loads one dump at a time, in pieces between the events of its other streams. It first drops the slot's
-// blocks that the dump lacks, and then stores those that the slot lacks, so a block that stays always scores.
+// A dump can have millions of blocks, so a loop loads one at a time, in pieces between the events of its other streams.
+// It first drops the slot's blocks that the dump lacks, and then stores those that the slot lacks. A block that is in
+// both therefore scores throughout.
 
 const (
 	// pieceSteps bounds a piece. Comparing a block is one step, and storing it two.
 	pieceSteps = 32 << 10
-	// pieceEvery bounds the growth of the index between two samples of the memory budget. It is multiplied by
-	// pressureFactor while a node is full, or this one has unread events.
+	// pieceEvery is the least time between two pieces. It bounds the growth of the index between two measurements of
+	// the memory. It is multiplied by pressureFactor while any owner is full, or this node has unread events.
 	pieceEvery     = 4 * time.Millisecond
 	pressureFactor = 4
 	// piecesAhead is how many pieces the replicas may have yet to apply.
@@ -29,7 +30,7 @@ const (
 	maxPieceDelay = 250 * time.Millisecond
 )
 
-// dumpLoader is a loop's queue of dumps.
+// dumpLoader is a loop's queue of the dumps that have arrived. It paces their pieces.
 type dumpLoader struct {
 	loop      *loop           // constant
 	queue     []*dumpRecovery // each has a load
@@ -45,7 +46,7 @@ type dumpLoader struct {
 type load struct {
 	rawBatch   // without a payload
 	cache      *dump.Cache
-	tr         *translate.Translator // that it is being loaded into; nil = not begun
+	tr         *translate.Translator // the translator that the dump is being loaded into; nil = not begun
 	restricted bool                  // only the blocks in demand are loaded
 	uncompared int                   // see translate.Translator.Retain
 }
@@ -62,7 +63,8 @@ func (q *dumpLoader) measureHeadroom(now time.Time) *dump.Headroom {
 	return &q.headroom
 }
 
-// receive queues a dump, unless the stream has all of it.
+// receive queues the dump in a reply for loading. If the stream has already applied all that the dump covers, the reply
+// only ends the replay.
 func (d *dumpRecovery) receive(reply replayReply) {
 	st := d.st
 	r := st.rep
@@ -86,13 +88,14 @@ func (d *dumpRecovery) receive(reply replayReply) {
 // loadingFor is how long after its latest progress a node counts as Loading.
 const loadingFor = 5 * time.Second
 
-// Loading reports whether the node is reading or applying the first dumps of warm workers, or those that return dropped
-// blocks. That load passes, unlike the dumps for gaps, which a slow node causes itself.
+// Loading reports whether the node is reading or applying the first dumps of warm workers, or dumps that restore
+// dropped blocks. That work ends by itself. Dumps for gaps do not count, because a slow node causes its own gaps.
 func (m *Manager) Loading() bool {
 	at := m.loadedAt.Load()
 	return at != nil && time.Since(*at) < loadingFor
 }
 
+// noteLoading records the progress of a dump for Manager.Loading.
 func (d *dumpRecovery) noteLoading(now time.Time) {
 	if d.st.Phase == ingest.StreamJoining || d.refills {
 		d.st.src.loop.m.loadedAt.Store(new(now))
@@ -107,7 +110,7 @@ func (q *dumpLoader) tick(now time.Time) {
 	q.schedule(0)
 }
 
-// loadable reports whether the replay has a dump, and a slot that can take it.
+// loadable reports whether a dump has arrived, and the stream's slot can write.
 func (d *dumpRecovery) loadable() bool {
 	sl := d.st.src.sole
 	return d.load != nil && sl != nil && sl.Phase.Writes()
@@ -120,6 +123,8 @@ func (q *dumpLoader) schedule(after time.Duration) {
 	}
 }
 
+// loadNext applies one piece of the oldest loadable dump, and schedules itself again. Small dumps follow each other
+// without a delay until they add up to pieceSteps.
 func (q *dumpLoader) loadNext() {
 	l := q.loop
 	now := l.tl.Now()
@@ -143,7 +148,8 @@ func (q *dumpLoader) loadNext() {
 	q.schedule(time.Microsecond) // not within this round of timers
 }
 
-// delaysPiece reports whether the next piece must wait. The loops share one rate unless memory is plentiful.
+// delaysPiece reports whether the next piece must wait. The wait is longest while an owner is over its budget, or the
+// replicas are piecesAhead behind. Unless memory is plentiful, the loops that are loading share one rate.
 func (q *dumpLoader) delaysPiece(now time.Time) bool {
 	l := q.loop
 	delay := pieceEvery
@@ -159,7 +165,8 @@ func (q *dumpLoader) delaysPiece(now time.Time) bool {
 	return now.Sub(q.began) < delay
 }
 
-// applyPiece applies the next piece of the dump, and returns its steps.
+// applyPiece applies the next piece of the dump, and returns the steps that it took. After the last piece, the stream
+// continues with its live batches.
 func (d *dumpRecovery) applyPiece(now time.Time) (steps int) {
 	st := d.st
 	sl := st.src.sole

@@ -21,7 +21,8 @@ const (
 	deliverBytes = 1 << 20
 )
 
-// dynamoRecovery is one request to a rank's recovery endpoint.
+// dynamoRecovery is one request to a rank's recovery endpoint, in the form of a transport.ReplaySocket. The request
+// runs in its own goroutine, which posts the replies to the loop.
 type dynamoRecovery struct {
 	kind     *dynamoKind // its constant fields may be read by any goroutine
 	address  string
@@ -29,7 +30,7 @@ type dynamoRecovery struct {
 	ctx      context.Context // ends with Close
 	cancel   context.CancelFunc
 	progress atomic.Bool // bytes have arrived since the last call of Idle
-	delayed  atomic.Bool // the response waits for this node
+	delayed  atomic.Bool // the response waits for memory or for its turn to be parsed, so the worker is not to blame
 }
 
 // OpenReplay implements streamKind. The message limit does not apply, because a response is read while it arrives.
@@ -48,6 +49,7 @@ func (r *dynamoRecovery) Close() { r.cancel() }
 // Idle reports a response that is still arriving as pending, so that a large dump does not time out.
 func (r *dynamoRecovery) Idle() bool { return !r.progress.Swap(false) && !r.delayed.Load() }
 
+// post runs fn on the loop, unless the request is closed by then.
 func (r *dynamoRecovery) post(fn func()) {
 	posted := r.kind.Loop.Post(func() {
 		if r.ctx.Err() == nil {
@@ -59,6 +61,7 @@ func (r *dynamoRecovery) post(fn func()) {
 	}
 }
 
+// Request asks for the events from start on. If the response does not continue the stream, it asks for a dump instead.
 func (r *dynamoRecovery) Request(start uint64) error {
 	go func() {
 		defer time.AfterFunc(maxRecovery, r.cancel).Stop()
@@ -97,7 +100,8 @@ func (r *dynamoRecovery) deliver(replies []replayReply) {
 // errIncomplete means that the worker's events do not continue the stream, so that only a dump can.
 var errIncomplete = errors.New("the events are not consecutive")
 
-// fetch makes a request, and returns the replies that it has not delivered yet.
+// fetch makes one call to the worker, and returns the replies that have not been delivered yet. A start of 0 requests a
+// dump.
 func (r *dynamoRecovery) fetch(start uint64) ([]replayReply, error) {
 	k := r.kind
 	x := recoveryResponse{dynamoRecovery: r, next: start}
@@ -131,7 +135,7 @@ type recoveryResponse struct {
 	replies    []replayReply
 	bytes      int    // of those replies
 	next, last uint64 // the expected event ID, and the worker's latest
-	parsing    bool   // it holds dynamoLoop.parsing
+	parsing    bool   // this goroutine holds dynamoLoop.parsing
 }
 
 func (x *recoveryResponse) read(from *dynamo.Response) (err error) {
@@ -141,6 +145,7 @@ func (x *recoveryResponse) read(from *dynamo.Response) (err error) {
 	return err
 }
 
+// yield lets another response be parsed while this one waits for the network or for the loop.
 func (x *recoveryResponse) yield() {
 	if x.parsing {
 		x.parsing = false
@@ -148,6 +153,7 @@ func (x *recoveryResponse) yield() {
 	}
 }
 
+// onDump waits until the node has memory for a dump of the given size.
 func (x *recoveryResponse) onDump(blocks uint64) (err error) {
 	x.delayed.Store(true)
 	defer x.delayed.Store(false)
@@ -155,6 +161,8 @@ func (x *recoveryResponse) onDump(blocks uint64) (err error) {
 	return err
 }
 
+// onEvent adds an event to the dump, or turns it into a reply. Once the replies reach deliverBytes, it passes them to
+// the loop and waits until they are applied, which bounds their memory.
 func (x *recoveryResponse) onEvent(ev *dynamo.Event) error {
 	if !x.parsing {
 		x.delayed.Store(true)

@@ -18,8 +18,15 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// An incarnation that is older than the assignment epoch was written by another ingest node. The slot
-// adopts the owners' replicas, and continues if the engine proves the same run (rules T1 to T4).
+// An incarnation that is older than the assignment epoch was written by an earlier ingest node. This node continues it
+// in three steps (rules T1 to T4):
+//
+//   - Adopting: the owners fence the earlier node and dump their replicas, from which a translator is built.
+//   - Unproved: the engine may have restarted meanwhile. It must replay the batch at the owners' cursor with the same
+//     digest. That batch is the proof.
+//   - Active: the replay continues with the batches that the owners lack.
+//
+// If a step fails, the slot starts over with a new, empty incarnation.
 
 // adoption is the state of a slot in the phases Adopting and Unproved. Every phase change resets it.
 type adoption struct {
@@ -27,7 +34,7 @@ type adoption struct {
 	proof    ingest.StreamCursor   // Unproved: the batch that the engine must send again to prove the same run
 	base     uint64                // Unproved: the handover's Loss.Base, because the stream may resume after its end
 	dump     []translate.Inherited // Unproved: the replicas, for healing if the proof fails
-	memory   *buffers.Buffer       // Unproved: of dump
+	memory   *buffers.Buffer       // Unproved: the memory that dump takes from the node's buffers
 }
 
 // noteResumed marks the source's slots as resumed when a stream goes live. Each newly resumed slot saves the
@@ -90,7 +97,8 @@ func (sl *slot) tickAdoption(now time.Time) {
 	}
 }
 
-// adopt ends the phase Adopting with the owners' response.
+// adopt ends the phase Adopting with the owners' response. If the response cannot be used, a handover becomes a
+// failover, and in a failover the slot starts over.
 func (sl *slot) adopt(h *heir) {
 	in := h.Inheritance
 	err := h.err
@@ -123,7 +131,8 @@ func (sl *slot) adopt(h *heir) {
 	}
 }
 
-// startOver replaces an inherited incarnation to which this node has written nothing.
+// startOver gives up an inherited incarnation to which this node has written nothing, and proposes a new one. why is
+// the reason that the status shows.
 func (sl *slot) startOver(why string) {
 	s := sl.src
 	now := s.loop.tl.Now()
@@ -277,7 +286,8 @@ func (st *stream) verify(seq, digest uint64) {
 	}
 }
 
-// acceptRun activates the inherited slots of a source that is one engine run, without their proof batch.
+// acceptRun activates the unproved slots of a stream with dumps, without waiting for their proof batch. Such a source
+// ends when its engine restarts, so any batch or dump from it proves the same engine run.
 func (st *stream) acceptRun() {
 	for _, sl := range st.slots {
 		if p := sl.adoption.proof; p.Set {
@@ -332,8 +342,11 @@ func (sl *slot) appliedBarrier() func() bool {
 	return sl.src.loop.w.Reach(sl.src.group(), indexer.Slot(sl.Reg.Slot))
 }
 
-// historyReplayed reports whether no more old batches are expected: the replay is done, is impossible, or is
-// not making progress after Config.CatchUpTimeout.
+// historyReplayed reports whether no more old batches are expected after a failover: the replay is complete or
+// impossible, or overdue is true and the replay makes no progress.
+//
+// A slot that waits for a pool's reload or for a dump must first have the condition Gap in the catalog. That condition
+// then keeps responses marked after CaughtUp.
 func (sl *slot) historyReplayed(overdue bool) bool {
 	switch st := sl.stream; {
 	case sl.Reloading && sl.Used && sl.Reg.Condition.Follows(): // one mark must begin before the other ends
@@ -362,8 +375,8 @@ func (st *stream) replayAdvances() bool {
 // hasReplayEndpoint reports whether the slot's stream, which need not exist yet, can be replayed.
 func (sl *slot) hasReplayEndpoint() bool { return sl.src.replayEndpoint(int64(sl.rank)) != "" }
 
-// heir is the response to an adoption. Its translator is built outside the loop, whose other streams would
-// otherwise wait for millions of blocks.
+// heir is the result of an adoption: the owners' replicas, and the translator that was built from them. That translator
+// is built outside the loop, whose other streams would otherwise wait while millions of blocks are read.
 type heir struct {
 	Inheritance
 	translator  *translate.Translator // use heirs.take
@@ -372,13 +385,15 @@ type heir struct {
 	kept, loose int                   // see translate.Translator.Inherit
 }
 
-// heirs holds the translators that are on their way to a loop, which may stop first. It is safe for concurrent use.
+// heirs holds the translators that have been built and posted to a loop, but not taken yet. A translator's memory must
+// be freed explicitly, and the loop may stop before it runs the task. It is safe for concurrent use.
 type heirs struct {
 	building sync.RWMutex // read-locked by newHeir; guards closed
 	closed   bool
 	untaken  sync.Map // set of *heir
 }
 
+// newHeir builds the translator for the result of Failover.Adopt, on the goroutine that delivers that result.
 func (m *Manager) newHeir(cfg translate.Config, in Inheritance, err error) *heir {
 	h := &heir{Inheritance: in, err: err, invalid: translate.ErrInherit}
 	m.heirs.building.RLock()
@@ -407,6 +422,8 @@ func (all *heirs) discard(h *heir) {
 	}
 }
 
+// close frees the translators that no loop has taken. It waits for those that are being built, and prevents further
+// ones.
 func (all *heirs) close() {
 	all.building.Lock()
 	defer all.building.Unlock()

@@ -47,7 +47,7 @@ type Manager struct {
 	usage         atomic.Pointer[budget.Usage] // see Usage
 	usageMeasured chan struct{}                // wakes SampleUses
 	loadedAt      atomic.Pointer[time.Time]    // see Loading
-	loadingLoops  atomic.Int32                 // those with a dump in their queue
+	loadingLoops  atomic.Int32                 // the number of loops with a dump in their queue
 	replayedBytes atomic.Uint64                // see ReplayedBytes
 	unconnected   atomic.Uint64                // see UnconnectedVersion
 	behindChanged chan struct{}                // see BehindChanged
@@ -233,6 +233,7 @@ func (m *Manager) Heal(ctx context.Context, deps HealDeps) {
 	m.healer.Run(ctx, ingest.HealDeps{Prompts: deps.Prompts, DumpSlot: deps.DumpSlot, View: m.view})
 }
 
+// view returns the latest view that Follow has applied, or nil.
 func (m *Manager) view() *catalog.View {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -265,6 +266,8 @@ func (m *Manager) leave(e *entry) {
 	}
 }
 
+// forgetLeft removes the incarnations for which forget returns true from a worker's entry in m.mu.left. The caller
+// holds m.mu.
 func (m *Manager) forgetLeft(worker string, forget func(catalog.Retired) bool) {
 	if rest := slices.DeleteFunc(m.mu.left[worker], forget); len(rest) > 0 {
 		m.mu.left[worker] = rest
@@ -318,6 +321,7 @@ func (m *Manager) disown(r catalog.Retired) bool {
 	return true
 }
 
+// reported ends the duty to report an incarnation, after Log.Purged has succeeded.
 func (m *Manager) reported(r catalog.Retired) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -382,10 +386,12 @@ func feeds(view *catalog.View, spec catalog.Source) bool {
 	})
 }
 
+// sameSource reports whether two versions of a source are equal in all fields that source.update applies.
 func sameSource(a, b catalog.Source) bool {
 	return a.Group.ID == b.Group.ID && a.ReplayEndpoint == b.ReplayEndpoint && slices.Equal(a.Ranks, b.Ranks)
 }
 
+// setBigram records that a group uses EAGLE pages, and calls Deps.Bigram the first time.
 func (m *Manager) setBigram(g indexer.GroupID) {
 	if _, known := m.bigrams.LoadOrStore(g, struct{}{}); !known {
 		m.deps.Bigram(g)

@@ -15,11 +15,12 @@ import (
 )
 
 const (
-	// The inventories of a node may take 1/poolShare of its memory budget, which leaves enough for the claims of their blocks.
+	// The inventories of a node may take 1/poolShare of its memory budget, which leaves enough to index their blocks.
 	poolShare = 4
 	// maxPoolBytes applies without a budget. It is enough for the most blocks that a slot can hold.
 	maxPoolBytes = 2 << 30
 
+	// poolDoubts are the doubts that only mooncakePool.doubts raises and ends.
 	poolDoubts = catalog.DoubtPoolName | catalog.DoubtPoolAmbiguous | catalog.DoubtPoolKeys | catalog.DoubtPoolUnresolved |
 		catalog.DoubtPoolEvictions | catalog.DoubtPoolUnlisted
 )
@@ -45,6 +46,7 @@ type mooncakePool struct {
 	withheld   bool                 // the status reports an earlier batch as acknowledged, because later ones are unresolved
 }
 
+// poolLimit returns the bytes that the inventories of all pools on this node may take.
 func (m *Manager) poolLimit() int64 {
 	if u := m.Usage(); u.Budget > 0 {
 		return int64(u.Budget / poolShare)
@@ -101,7 +103,9 @@ func (p *mooncakePool) noteBatch(seq uint64) {
 	}
 }
 
-// followFleet tells the inventory which names the catalog has, and which engines.
+// followFleet passes a changed catalog to the inventory, which needs the models' names and the running engines. If a
+// name now fits whose objects the inventory has been skipping, only the master's list can supply them, so a reload is
+// requested.
 func (p *mooncakePool) followFleet() {
 	view := p.sl.src.loop.m.view()
 	if view == p.view {
@@ -116,6 +120,8 @@ func (p *mooncakePool) followFleet() {
 	}
 }
 
+// fleetOf returns what a view says about the pool with the registration own, the engines of its group, and the other
+// models.
 func fleetOf(view *catalog.View, own catalog.Registration) pool.Fleet {
 	if w, ok := view.Worker(own.Worker); ok { // the slot may not have followed this view yet
 		if i := slices.IndexFunc(w.Ranks, func(r catalog.Rank) bool { return r.Rank == own.Rank }); i >= 0 {
@@ -151,8 +157,8 @@ func isPooled(b *event.Batch) bool {
 	return slices.ContainsFunc(b.Objects, func(o event.Object) bool { return b.Events[o.Event].Backend != "" })
 }
 
-// withoutPoolWrites omits the stores with which an engine announces its writes to a pool. No removal ever follows them,
-// and routers credit the pool's own score.
+// withoutPoolWrites returns an engine's events without the stores that announce its writes to a pool. No removal ever
+// follows such a store, and routers credit the pool's own score instead.
 func withoutPoolWrites(b *event.Batch, counters *RankCounters) []event.Event {
 	if len(b.Objects) == 0 {
 		return b.Events
@@ -183,7 +189,8 @@ func (p *mooncakePool) apply(b *event.Batch, now time.Time) {
 	}
 }
 
-// applyEvents applies the events of a pool's batch. Those that are no pooled objects take the path of an engine's.
+// applyEvents applies the events of a batch in order. The store or removal of a pooled object goes to the inventory.
+// Any other event goes to the interpreter, as an engine's would. A clear, and a store that has tokens, go to both.
 func (p *mooncakePool) applyEvents(b *event.Batch, now time.Time) {
 	sl := p.sl
 	objects := b.Objects
@@ -213,7 +220,7 @@ func (p *mooncakePool) applyEvents(b *event.Batch, now time.Time) {
 			interpret(i + 1)
 			p.clear(ev.Tier)
 		case !sl.src.mooncake && ev.Backend == "":
-		case ev.Kind == event.Stored && !ev.Placeholder: // it has tokens, so it needs no healing
+		case ev.Kind == event.Stored && !ev.Placeholder: // the store has tokens, so it needs no healing
 			interpret(i + 1)
 			p.applyObject(ev, &o, now)
 		default:
@@ -229,12 +236,14 @@ func (p *mooncakePool) applyEvents(b *event.Batch, now time.Time) {
 	}
 }
 
+// clear applies the master's clear of one tier, or of all tiers.
 func (p *mooncakePool) clear(tier indexer.Tier) {
 	p.inv.Clear(tier)
 	p.reload.startOver()
 }
 
-// clearTenant reports whether the slot's claims must be cleared too.
+// clearTenant removes a tenant's objects from the inventory. It reports whether blocks may have been indexed because of
+// them, so that the slot must be cleared too.
 func (p *mooncakePool) clearTenant(tenant string) bool {
 	if tenant == pool.DefaultTenant {
 		defer p.reload.startOver()
@@ -242,7 +251,8 @@ func (p *mooncakePool) clearTenant(tenant string) bool {
 	return p.inv.ClearTenant(tenant)
 }
 
-// applyObject applies the store or removal of an object. Its key names the block, or else the event's own hashes do.
+// applyObject applies the store or removal of an object. Normally the object's key names the block. If the key is
+// missing or has an unknown form, the event's own hashes are used, if it has any.
 func (p *mooncakePool) applyObject(ev *event.Event, o *event.Object, now time.Time) Result {
 	inv := p.inv
 	object := inv.Identify(o.Tenant, o.Key)
@@ -264,6 +274,8 @@ func (p *mooncakePool) applyObject(ev *event.Event, o *event.Object, now time.Ti
 	return Applied
 }
 
+// changeObject stores or removes an object in the inventory, and tells healing if its block may have gained or lost a
+// tier.
 func (p *mooncakePool) changeObject(ev *event.Event, o pool.Object, now time.Time) {
 	inv := p.inv
 	switch {
@@ -284,8 +296,9 @@ func (p *mooncakePool) changeObject(ev *event.Event, o pool.Object, now time.Tim
 	}
 }
 
-// removedTiers returns the tiers that a removal may take from a block's claim. The inventory does not know the tiers
-// of an inherited block, or those of an earlier choice.
+// removedTiers returns the tiers in which the index may have a block whose object is being removed. If the inventory
+// had no tier for the block, the block may be inherited, or indexed under an earlier choice of the layout, and so be in
+// any tier.
 func (p *mooncakePool) removedTiers(c pool.Change, named indexer.Tier) indexer.TierMask {
 	if c.Before == 0 && (p.reload != nil || p.inv.Changed()) {
 		return indexer.AllTiers.Mask()
@@ -293,7 +306,7 @@ func (p *mooncakePool) removedTiers(c pool.Change, named indexer.Tier) indexer.T
 	return c.Before | named.Mask()
 }
 
-// tick drives the pool's timeouts and its work.
+// tick follows the catalog, sends the requests that are due, does a piece of work and reviews the doubts.
 func (p *mooncakePool) tick(now time.Time) {
 	p.followMasters()
 	p.followFleet()
@@ -313,7 +326,8 @@ func (p *mooncakePool) tick(now time.Time) {
 	}
 }
 
-// awaitsList reports whether the inventory may lack blocks that the slot has claimed.
+// awaitsList reports whether the inventory may lack blocks that the index has, as after a failover or during a reload.
+// The index must not be corrected from the inventory meanwhile.
 func (p *mooncakePool) awaitsList() bool {
 	r := p.reload
 	return p.sl.Inheriting() || r != nil && (r.pausesClaims() || r.awaitsList())
@@ -357,7 +371,11 @@ func (p *mooncakePool) reviewDoubts(now time.Time) {
 	sl.Doubts.Set(poolDoubts&^doubts, false)
 }
 
-// work does one piece of the pool's work, and schedules the next.
+// work does one piece of each pending job, and schedules the next piece if any is left. The jobs are:
+//
+//   - the stages of a reload;
+//   - a review, which compares all rows of the inventory with the index after other parts or names have begun to count;
+//   - adding the loadable blocks whose tokens healing has found.
 func (p *mooncakePool) work() {
 	sl := p.sl
 	l := sl.src.loop
@@ -367,7 +385,7 @@ func (p *mooncakePool) work() {
 	now := l.tl.Now()
 	p.inv.Decide()
 	more := p.reload != nil && p.reload.work(now)
-	paused := p.reload != nil && p.reload.pausesClaims() // the translator's scan allows no stores
+	paused := p.reload != nil && p.reload.pausesClaims() // the translator allows no stores while a reload scans it
 	if !p.awaitsList() && p.inv.Reviewing() {
 		changed := p.inv.Changed()
 		sl.BeginSynthetic()
@@ -386,10 +404,12 @@ func (p *mooncakePool) work() {
 	}
 }
 
+// mayWork reports whether the slot can write frames now.
 func (p *mooncakePool) mayWork() bool {
 	return p.sl.Phase == ingest.SlotActive && p.sl.Tr != nil && p.sl.src.hand.phase != transfer.Frozen
 }
 
+// schedule calls work after pieceEvery, unless a call is already scheduled.
 func (p *mooncakePool) schedule() {
 	if !p.scheduled {
 		p.scheduled = true
@@ -400,7 +420,8 @@ func (p *mooncakePool) schedule() {
 	}
 }
 
-// watchRecentBlocks raises the doubt as soon as a block is overdue. The next tick would exceed the bound on staleness.
+// watchRecentBlocks sets a timer for the moment at which a new block will have waited too long for its tokens. The
+// doubt pool_unresolved is then raised at once, because waiting for the next tick would exceed the staleness bound.
 func (p *mooncakePool) watchRecentBlocks(now time.Time) {
 	if p.watching {
 		return
@@ -422,7 +443,8 @@ func (p *mooncakePool) watchRecentBlocks(now time.Time) {
 	})
 }
 
-// updateReloading records whether the slot's claims may differ from the pool's loadable blocks.
+// updateReloading records whether the index may differ from the pool's loadable blocks because a reload or a review is
+// unfinished. The rank then has the condition Gap, which marks responses.
 func (p *mooncakePool) updateReloading() {
 	sl := p.sl
 	reloading := p.inv.Changed() && sl.Used && !sl.Inheriting() || p.reload != nil && p.reload.marks()

@@ -15,8 +15,8 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// A pool has one master, or several of which one leads. A standby publishes nothing and refuses the requests for its
-// state, so the source follows the master that answers them.
+// A pool has one master, or several of which one is the leader. A standby publishes nothing, and refuses requests for
+// its state. The source therefore subscribes to the master that answers those requests.
 
 // MooncakePort is a master's HTTP port by default.
 const MooncakePort = 9003
@@ -26,14 +26,15 @@ const addPoolURL = "register the pool again with --pool-url, which is its master
 // masterAddress has the event endpoint and the HTTP address of one master.
 type masterAddress struct{ endpoint, url string }
 
-// identity says whether the server at an HTTP address is the master that publishes the events.
+// identity says whether the server at an HTTP address is the master that publishes the events. An address that is not
+// registered is a guess, and on a host with several pools it may reach another pool's master.
 type identity uint8
 
 const (
-	certain   identity = iota // it is registered, or its count of batches has matched the stream
-	presumed                  // it is the default port of the publisher's host
-	inherited                 // likewise, and the previous ingest node did not doubt it
-	mistaken                  // its count has differed, so it is another pool's master
+	certain   identity = iota // the address is registered, or the server's count of batches has matched the stream
+	presumed                  // the address is the default port of the publisher's host
+	inherited                 // as presumed, and the previous ingest node did not doubt the address
+	mistaken                  // the server's count has differed, so it is another pool's master
 )
 
 // masters is the part of a reload that knows where the master is.
@@ -44,8 +45,9 @@ type masters struct {
 	seek     time.Time // the earliest next search for the leader
 }
 
-// masterAddresses returns nil if no HTTP address is known. Those that are not registered have the host of an event
-// endpoint, so that they are allowed whenever that is.
+// masterAddresses returns the addresses of a pool's master and standbys, or nil if no HTTP address is known. An HTTP
+// address that is not registered has the host of the master's event endpoint, so it needs no permission beyond that
+// endpoint's.
 func masterAddresses(r catalog.Registration, defaultPort uint16) (all []masterAddress) {
 	base, err := url.Parse(r.PoolURL)
 	if r.PoolURL == "" && defaultPort != 0 && r.MayBeReloaded() {
@@ -88,7 +90,8 @@ func (p *mooncakePool) followMasters() {
 	p.reload.follow(max(0, slices.IndexFunc(all, func(a masterAddress) bool { return a.endpoint == sl.src.master })))
 }
 
-// follow turns to one of the masters, and requests its list.
+// follow makes one of the masters the current one, and requests its list. If the source was subscribed to another
+// master, it subscribes to this one instead.
 func (r *reload) follow(master int) {
 	s := r.sl.src
 	r.current = master
@@ -98,7 +101,7 @@ func (r *reload) follow(master int) {
 	r.notUntil = time.Time{}
 	if r.sl.Reg.PoolURL == "" {
 		r.identity = presumed
-		r.failures = maxReloadFailures - 1 // responses are not marked for long because of a guess
+		r.failures = maxReloadFailures - 1 // a guessed address gets one attempt, so that it marks responses only briefly
 	}
 	r.sl.Listed = true
 	r.startOver()
@@ -118,7 +121,8 @@ func (r *reload) masterAt(i int) pool.Master {
 	return pool.Master{URL: r.all[i].url, Transport: cfg.PoolTransport, Dial: cfg.PoolDial}
 }
 
-// leaderInDoubt reports whether it is time to ask the other masters.
+// leaderInDoubt reports whether it is time to ask the other masters, because the current one is disconnected or its
+// latest request has failed.
 func (r *reload) leaderInDoubt(now time.Time) bool {
 	s := r.sl.src
 	if len(r.all) == 1 || s.paused || now.Before(r.seek) {
@@ -127,7 +131,7 @@ func (r *reload) leaderInDoubt(now time.Time) bool {
 	return !s.connected || r.err != nil
 }
 
-// seekLeader follows another master if that one answers.
+// seekLeader asks the other masters for their state, and follows the first that answers.
 func (r *reload) seekLeader() {
 	others := map[int]pool.Master{}
 	for i := range r.all {
@@ -152,8 +156,10 @@ func (r *reload) seekLeader() {
 	})
 }
 
-// checkIdentity compares the stream with the master's count of batches, which is the last one's number. The batch that
-// was received between two requests lies between their counts, unless the stream is behind.
+// checkIdentity tests a guessed HTTP address. A master reports how many batches it has published, which is also the
+// number of its last batch. received is the last batch that arrived between the previous request and this one. If the
+// server is the publisher, that number lies between the two counts, unless this node reads the stream late. If the
+// server is another master, the pool is cleared, because it was loaded from the wrong list.
 func (r *reload) checkIdentity(state pool.State, received uint64) {
 	s := r.sl.src
 	matches := r.state.Published <= received && received <= state.Published
@@ -175,8 +181,8 @@ func (r *reload) checkIdentity(state pool.State, received uint64) {
 	}
 }
 
-// inheritIdentity believes the previous ingest node until the next batch, because an idle master gives no evidence.
-// p may be nil.
+// inheritIdentity is called after an adoption. If the previous ingest node did not doubt the guessed HTTP address, this
+// node trusts it until checkIdentity has evidence, which an idle master does not give. p may be nil.
 func (p *mooncakePool) inheritIdentity() {
 	if !p.hasMasterURL() {
 		return

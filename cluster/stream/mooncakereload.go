@@ -10,21 +10,27 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/ingest/pool"
 )
 
-// A pool whose master lists its keys keeps its claims across gaps, restarts of the master and failovers, because
-// only they know the tokens of old blocks. The master's list of keys then corrects them, as a worker's dump does under
-// Dynamo. The stream stays live meanwhile, and responses are marked. This file decides when a reload is due, and
-// reloadstages.go carries it out.
+// A master cannot replay events, but it can list its keys. A reload reads that list, and corrects the inventory and the
+// index by it.
+//
+// A pool that can be reloaded is not cleared after a gap, a restart of the master or a failover. The list has only
+// hashes, and nothing but the index knows the tokens of old blocks. The stream stays live during the reload, and
+// responses are marked.
+//
+// This file decides when a reload is due, and mooncakestages.go carries it out.
 
 const (
 	// checkEvery is the interval at which the master is asked for its pool.State.
 	checkEvery = 2 * time.Second
-	// The list is also read, unmarked, after refreshEvery. That takes at most 1/refreshDuty of the time.
+	// Without any sign of a loss, the list is still read after refreshEvery, and responses are not marked. A list that
+	// takes long is read less often, so that it takes at most 1/refreshDuty of the time.
 	refreshEvery = 5 * time.Minute
 	refreshDuty  = 100
-	// After evictions it is read at once, for at most 1/evictionDuty of the time. A full pool evicts all
-	// the time, so those reloads are not marked either: the pool is in doubt meanwhile.
+	// After evictions the list is read at once, but for at most 1/evictionDuty of the time. A full pool evicts all the
+	// time, so those reloads do not mark responses either. The pool has the doubt pool_evictions instead.
 	evictionDuty = 10
-	// After maxReloadFailures the pool is treated as one without an address, until a further attempt succeeds.
+	// After maxReloadFailures consecutive failures, a loss clears the pool as if its master had no HTTP address, until
+	// a further attempt succeeds.
 	maxReloadFailures = 5
 	// The delay between attempts doubles from minReloadDelay to maxReloadDelay.
 	minReloadDelay = time.Second
@@ -39,10 +45,11 @@ type evictionStage uint8
 const (
 	noEvictions      evictionStage = iota
 	evictionsNoticed               // a list is due
-	evictionsListed                // one has been requested since; the next state shows whether the evictions have stopped
+	evictionsListed                // a list has been requested; the master's next state shows whether the evictions have stopped
 )
 
-// reload is the state of a pool's requests to its master.
+// reload is the state of a pool's requests to its master. At most one request is open at a time. It runs in its own
+// goroutine, and all fields belong to the loop.
 type reload struct {
 	pool *mooncakePool // constant
 	sl   *slot         // that of pool
@@ -53,31 +60,30 @@ type reload struct {
 	stale  bool        // the claims may include blocks that left the pool meanwhile
 	losses pool.Losses // since the latest complete list
 	stage  reloadStage
-	marked bool // the stages repair a loss, and are no routine refresh
+	marked bool // the running reload repairs a loss, so responses are marked
 	failed bool // the list is incomplete
 
 	cancel     context.CancelFunc // of the open request; nil = none
-	connects   uint64             // of the source, at the latest tick
-	began      time.Time          // the stage
-	requested  time.Time          // the latest list
+	connects   uint64             // the source's count of connections at the latest tick
+	began      time.Time          // when the current stage began
+	requested  time.Time          // when the latest list was requested
 	uncompared int                // see translate.Translator.Retain
 
-	failures int // consecutive
+	failures int // consecutive failed requests for the list
 	err      error
 	notUntil time.Time // the earliest next request for the list
 	refresh  time.Time // when the list is read without a cause
 	check    time.Time // when the state is next requested
 
-	state    pool.State    // the latest
-	listed   pool.State    // the one before the latest list
-	took     time.Duration // by that list
-	messages uint64        // of the source when state arrived
+	state    pool.State    // the latest that the master has reported
+	listed   pool.State    // the master's state just before the latest list
+	took     time.Duration // the duration of that list
+	messages uint64        // the source's count of messages when state arrived
 	// The batches from first to last have arrived without a gap. first is 0 once it has been compared with the list.
 	first, last uint64
 }
 
-// noteBatch looks for batches that were published after the list and before the first one that arrived. The stream
-// cannot see that gap.
+// noteBatch records the number of each batch, so that checkFirst can examine the first of a sequence.
 func (r *reload) noteBatch(seq uint64) {
 	if seq != r.last+1 {
 		r.first = seq
@@ -86,6 +92,8 @@ func (r *reload) noteBatch(seq uint64) {
 	r.checkFirst()
 }
 
+// checkFirst requests another reload if the master has published batches after the latest list, and before the first
+// batch that has arrived. The stream cannot see that gap, because it has no earlier batch.
 func (r *reload) checkFirst() {
 	if r.first == 0 || r.due || r.stage == reloadListing {
 		return
@@ -97,14 +105,16 @@ func (r *reload) checkFirst() {
 	r.first = 0
 }
 
-// request makes a reload due. One that is in progress continues, so that frequent gaps cannot keep every list from ending.
+// request makes a reload due. A reload that is in progress continues first. Otherwise frequent gaps could keep every
+// list from ending.
 func (r *reload) request() {
 	r.losses.Batches = true
 	r.due = true
 	r.pool.updateReloading()
 }
 
-// startOver replaces an open list, which may be older than a clear. r may be nil.
+// startOver abandons the running reload and requests another. It is for cases in which the open list may be outdated,
+// as after a clear. r may be nil.
 func (r *reload) startOver() {
 	if r != nil {
 		r.abandon()
@@ -112,7 +122,8 @@ func (r *reload) startOver() {
 	}
 }
 
-// keepBlocks requests a reload in place of a clear, unless the master does not respond. r may be nil.
+// keepBlocks requests a reload in place of a clear, and returns true. It returns false if the master does not respond,
+// or the slot is not active. r may be nil.
 func (r *reload) keepBlocks() bool {
 	if !r.responds() || r.sl.Phase != ingest.SlotActive {
 		return false
@@ -122,9 +133,11 @@ func (r *reload) keepBlocks() bool {
 	return true
 }
 
+// responds reports whether the master can be expected to list its keys. r may be nil.
 func (r *reload) responds() bool { return r != nil && r.failures < maxReloadFailures }
 
-// continueAdopted activates an adopted pool. Its list takes the place of a proof.
+// continueAdopted activates a pool's slot after its adoption in a failover. The master cannot replay a proof batch, so
+// a reload corrects the adopted blocks instead.
 func (p *mooncakePool) continueAdopted() {
 	sl := p.sl
 	last := sl.adoption.proof.Seq
@@ -138,7 +151,8 @@ func (p *mooncakePool) continueAdopted() {
 	p.reload.keepBlocks()
 }
 
-// abandon ends the open request, and the stages.
+// abandon cancels the open request and the running reload. If that reload was to repair a loss, another one becomes
+// due. An incomplete list must still be settled, because the inventory holds marks for it.
 func (r *reload) abandon() {
 	if r.cancel != nil {
 		r.cancel()
@@ -152,14 +166,20 @@ func (r *reload) abandon() {
 	}
 }
 
-func (r *reload) marks() bool      { return r.due && r.responds() || r.marked && r.stage != reloadIdle }
+// marks reports whether responses must be marked, because the repair of a loss is due or running.
+func (r *reload) marks() bool { return r.due && r.responds() || r.marked && r.stage != reloadIdle }
+
+// awaitsList reports whether a reload is due, and no earlier one has reached its review.
 func (r *reload) awaitsList() bool { return r.due && r.responds() && r.stage < reloadReviewing }
 
+// pausesClaims reports whether no pooled block may be added to the index now. That is so while the translator is
+// scanned, and before that scan in the repair of a loss.
 func (r *reload) pausesClaims() bool {
 	return r.stage == reloadRetaining || r.marked && r.stage != reloadIdle && r.stage < reloadRetaining
 }
 
-// tick sends the request that is due. The subscription must precede the list, or events between them would be missed.
+// tick sends the request that is due: a search for the leading master, the list of keys, or the master's state. The
+// list is requested only once the subscription is in effect, or the events between the two would be missed.
 func (r *reload) tick(now time.Time) {
 	sl := r.sl
 	s := sl.src
@@ -187,7 +207,8 @@ func (r *reload) tick(now time.Time) {
 	}
 }
 
-// send runs a request in a goroutine, and the function that it returns on the loop, unless the request is abandoned.
+// send runs request in a goroutine. The function that request returns then runs on the loop, unless the request has
+// been abandoned.
 func (r *reload) send(request func(context.Context) (done func())) {
 	ctx, cancel := context.WithCancel(context.Background())
 	r.cancel = cancel
@@ -218,8 +239,13 @@ func (r *reload) onLoop(ctx context.Context, f func()) {
 	}
 }
 
-// onState looks for the losses that no later batch reveals: a client's objects, the last batches before a silence,
-// and evictions. received is the last batch that preceded the request.
+// onState compares the master's state with the previous one, to find the losses that no later batch would reveal:
+//
+//   - A client has left or fallen silent, and its objects with it.
+//   - The master has published batches that have not arrived, and the stream has been silent since.
+//   - The master has evicted objects.
+//
+// received is the last batch that arrived before the request was sent.
 func (r *reload) onState(state pool.State, err error, received uint64) {
 	s := r.sl.src
 	r.err = err
@@ -241,7 +267,7 @@ func (r *reload) onState(state pool.State, err error, received uint64) {
 		s.n.Gaps++
 		s.lastNote = s.message("batch %d has not arrived; the pool's keys are reloaded", expected)
 		r.keepBlocks()
-	case state.Evicted != r.state.Evicted: // no event says whether it is an eviction, so removals explain none
+	case state.Evicted != r.state.Evicted: // removal events cannot be told from evictions, so any change counts
 		r.evictions = evictionsNoticed
 		r.refresh = r.requested.Add(evictionDuty * r.took)
 	case r.evictions == evictionsListed && r.failures == 0:
@@ -251,6 +277,8 @@ func (r *reload) onState(state pool.State, err error, received uint64) {
 	r.messages = s.n.Messages
 }
 
+// describe adds the reload's part to the status of the pool's rank. The slot numbers a pool's batches itself, so the
+// positions are converted back to the master's numbers.
 func (r *reload) describe(st *RankStatus) {
 	st.HasSequence, st.Sequence = r.sl.Original(st.HasSequence, st.Sequence)
 	st.HasAcknowledged, st.Acknowledged = r.sl.Original(st.HasAcknowledged && !r.sl.Reloading, st.Acknowledged)

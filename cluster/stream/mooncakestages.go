@@ -10,7 +10,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/ingest/pool"
 )
 
-// This file carries out a reload. reload.go decides when one is due.
+// This file carries out a reload. mooncakereload.go decides when one is due.
 
 // reloadStage is a step of a reload. They follow each other in this order.
 type reloadStage uint8
@@ -19,10 +19,10 @@ const (
 	reloadIdle      reloadStage = iota
 	reloadListing               // the list is being requested or read
 	reloadSettling              // the inventory drops what the list lacks
-	reloadNaming                // the engines' dumps decide which layout is the model's
+	reloadNaming                // samples of the engines' blocks decide which layout of keys is the model's
 	reloadRetaining             // the translator drops what the inventory lacks
-	reloadReviewing             // it gains what the inventory has and the directory knows
-	reloadSurveying             // it gains what the engines hold
+	reloadReviewing             // the translator gains the loadable blocks whose tokens healing already knows
+	reloadSurveying             // the translator gains those whose tokens are found in the engines' slots
 )
 
 func (r *reload) enter(stage reloadStage) {
@@ -30,7 +30,8 @@ func (r *reload) enter(stage reloadStage) {
 	r.began = r.sl.src.loop.tl.Now()
 }
 
-// list requests the master's keys. Each piece is applied before the next is read.
+// list begins a reload. It requests the master's state and keys, and then probes the objects that the list omits. The
+// loop applies each piece of the list before the next is read, which bounds the memory.
 func (r *reload) list(now time.Time) {
 	sl := r.sl
 	repairs := r.due
@@ -62,7 +63,8 @@ func (r *reload) list(now time.Time) {
 	})
 }
 
-// probe runs in the request's goroutine, and asks for the known objects that the list omits.
+// probe asks the master's RPC port which of the known objects of other tenants still exist, because the list has only
+// the default tenant. It runs in the request's goroutine, and gets each batch of keys from the inventory on the loop.
 func (r *reload) probe(ctx context.Context, master pool.Master, state pool.State) error {
 	type step struct {
 		requests []*pool.KeyRequest
@@ -90,6 +92,8 @@ func (r *reload) probe(ctx context.Context, master pool.Master, state pool.State
 	})
 }
 
+// onList ends the stage Listing. After a success it schedules the next routine refresh, and after a failure the next
+// attempt. repairs is true if the list was requested because of a loss.
 func (r *reload) onList(state pool.State, err, probeErr error, repairs bool) {
 	sl := r.sl
 	s := sl.src
@@ -118,7 +122,7 @@ func (r *reload) onList(state pool.State, err, probeErr error, repairs bool) {
 	r.due = r.due || repairs
 	delay := min(minReloadDelay<<min(r.failures, maxReloadFailures), maxReloadDelay)
 	r.failures++
-	if !r.responds() { // no mark waits for the next attempt, and the master may still be building this list
+	if !r.responds() { // responses are no longer marked, and the master may still be building this list
 		delay = max(delay, min(evictionDuty*now.Sub(r.requested), refreshEvery))
 	}
 	r.notUntil = now.Add(delay)
@@ -128,7 +132,7 @@ func (r *reload) onList(state pool.State, err, probeErr error, repairs bool) {
 	r.pool.work()
 }
 
-// giveUp clears a pool whose claims no list will correct.
+// giveUp clears a pool whose blocks may be wrong, and that no list will correct.
 func (r *reload) giveUp(why string) {
 	r.stale = false
 	r.sl.Missed = true
@@ -188,7 +192,8 @@ func (r *reload) work(now time.Time) (more bool) {
 	return true
 }
 
-// retain drops the next claims whose blocks are not loadable. The others get their tiers from the review.
+// retain compares the next piece of the translator's blocks with the inventory, and drops those that are not loadable.
+// The other blocks get their tiers from the review that follows.
 func (r *reload) retain() {
 	sl := r.sl
 	inv := r.pool.inv

@@ -20,7 +20,7 @@ import (
 type slot struct {
 	src    *source // constant
 	rank   uint32  // constant
-	stream *stream // that feeds the slot; nil until its engine has pushed something
+	stream *stream // the stream that feeds the slot; nil until a pushing engine has sent a batch
 	ingest.SlotWriter
 	events    ingest.Interpreter
 	heal      ingest.Healing
@@ -42,13 +42,13 @@ type slot struct {
 
 // incarnation is the part of a slot's own state that setIncarnation replaces.
 type incarnation struct {
-	own               bool     // this node must report its purge
+	own               bool     // this node must report when the incarnation's slot can be purged
 	renewal, caughtUp proposal // for Log.NewIncarnation or Log.Discover, and for Log.CaughtUp
 	// catchUpApplied is the appliedBarrier from when the slot caught up after a failover. currentApplied is
 	// the one from when its stream became current again. Each is nil while that condition does not hold.
 	catchUpApplied, currentApplied func() bool
 
-	dropFrom time.Time // no blocks are dropped before; see awaitsMemoryDoubt
+	dropFrom time.Time // the earliest time at which a memory limit may drop blocks; see awaitsMemoryDoubt
 }
 
 func newSlot(s *source, rank uint32) *slot {
@@ -85,7 +85,8 @@ func (sl *slot) openTranslator() {
 	sl.SetTranslator(translate.New(sl.translatorConfig()))
 }
 
-// translatorConfig returns a configuration whose functions any goroutine may call.
+// translatorConfig returns the configuration of a translator for the slot's current incarnation. Any goroutine may call
+// its functions, because an adoption builds the translator outside the loop.
 func (sl *slot) translatorConfig() translate.Config {
 	s := sl.src
 	l := s.loop
@@ -167,13 +168,14 @@ func (sl *slot) tick(now time.Time) {
 	sl.tickInspection(now)
 	sl.tickWatch(now)
 	sl.tickDoubts(now)
-	sl.TickCursor(now, sl.events.IndexedGroup()) // it waits for the doubts that the review has found
+	sl.TickCursor(now, sl.events.IndexedGroup()) // after tickDoubts, because the cursor waits for new doubts to be committed
 	sl.tickCondition(now)
 	if sl.Phase.Proposes() {
 		sl.proposeIncarnation()
 	}
 }
 
+// fail records an error for the rank's status.
 func (sl *slot) fail(format string, args ...any) {
 	sl.report.Error = sl.src.message(format, args...)
 }
@@ -182,7 +184,7 @@ func (sl *slot) fail(format string, args ...any) {
 func (sl *slot) apply(seq uint64, b *event.Batch) {
 	l := sl.src.loop
 	now := l.tl.Now()
-	if sl.Facts.Unused { // the first batch shows whether earlier ones were missed
+	if sl.Facts.Unused { // from now on, the sequence numbers show whether batches were missed
 		sl.Facts.Unused = false
 		sl.src.markDirty()
 	}
@@ -214,6 +216,8 @@ func (sl *slot) apply(seq uint64, b *event.Batch) {
 	sl.hastenDoubts()
 }
 
+// applyEvents writes the events of one batch. An engine's events go through the interpreter, and a Mooncake master's to
+// the slot's mooncakePool. A worker that was not registered as a pool becomes one at its first batch from a master.
 func (sl *slot) applyEvents(b *event.Batch, now time.Time) {
 	if sl.pool == nil && !isPooled(b) {
 		sl.Begin()
@@ -228,7 +232,8 @@ func (sl *slot) applyEvents(b *event.Batch, now time.Time) {
 	sl.pool.apply(b, now)
 }
 
-// advanceDiscards drops the blocks of a reloaded adapter once their chains are salvaged.
+// advanceDiscards continues the removal of the blocks of a LoRA adapter that the engine has loaded anew. The blocks are
+// dropped once healing has salvaged their chains.
 func (sl *slot) advanceDiscards() {
 	if !sl.heal.Discarding() {
 		return
@@ -239,6 +244,7 @@ func (sl *slot) advanceDiscards() {
 	}
 }
 
+// countBatch counts a batch or a dump, and the events in it that the decoder has skipped.
 func (sl *slot) countBatch(skipped event.SkipCounts, now time.Time) {
 	sl.report.LastBatch = now
 	sl.N.Batches++
