@@ -29,8 +29,6 @@ type Config struct {
 	// Key encrypts and authenticates gossip with AES-GCM. It has 16, 24 or 32 bytes and is the same on all
 	// nodes. An empty key disables encryption. Gossip.SetKeys rotates it.
 	Key []byte
-	// KeyStage is the stage at the start. Without a key, it must be KeyRequired.
-	KeyStage KeyStage
 	// Seeds are addresses (host:port) that Run keeps trying to join while no live peer has them. A host name
 	// may resolve to several addresses.
 	Seeds []string
@@ -133,9 +131,6 @@ func (c Config) Validate() error {
 	case 0, 16, 24, 32:
 	default:
 		bad("the key has %d bytes; it must have 16, 24 or 32", len(c.Key))
-	}
-	if c.KeyStage != KeyRequired && len(c.Key) == 0 {
-		bad("key stage %d needs a key", c.KeyStage)
 	}
 	if len(c.Label) > maxLabel {
 		bad("the label has %d bytes; at most %d", len(c.Label), maxLabel)

@@ -39,11 +39,6 @@
 // node after 25 probe intervals, so the two sides of a longer network partition would otherwise never
 // reconnect.
 //
-// # Adding a key
-//
-// A running cluster gets its key node by node. Until all have proved it by a sealed greeting, a node with the key
-// uses plaintext with the others (keystage.go, mixed.go).
-//
 // # Locking and invariants
 //
 //   - Gossip.mu guards the lifecycle and this node's settings, and table.mu the known nodes. table.mu may be

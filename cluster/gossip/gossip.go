@@ -35,8 +35,7 @@ type Gossip struct {
 		address string                 // the advertised host:port; empty before Start
 		rivals  []Peer                 // confirmed name or ID conflicts; see Conflicts
 	}
-	stats  stats // atomic counters
-	proofs keyProofs
+	stats stats // atomic counters
 
 	incompatible atomic.Pointer[incompatibility] // the latest incompatible greeting; nil = none
 }
@@ -54,7 +53,6 @@ func New(cfg Config) (*Gossip, error) {
 	}
 	g := &Gossip{cfg: cfg, log: log, keys: keys, wake: make(chan struct{}, 1)}
 	g.table = newTable(g.nodeName())
-	g.proofs.stage.Store(uint32(cfg.KeyStage))
 	g.mu.meta, g.mu.cluster = cfg.Meta, cfg.Meta.ClusterID
 	// A greeting may arrive as soon as the port is open, so the table needs the metadata before Start.
 	g.table.setMeta(g.mu.meta, g.mu.cluster)
@@ -82,10 +80,6 @@ func (g *Gossip) Start() error {
 	m := newMux(transport, g.cfg.DialTimeout, g.serveGreeting)
 	mc := g.cfg.memberlist()
 	mc.Name, mc.Transport, mc.Keyring = g.nodeName(), m, g.keys
-	if g.cfg.KeyStage != KeyRequired {
-		mc.Transport = newMixedTransport(m, g)
-		mc.GossipVerifyIncoming = false
-	}
 	mc.AdvertiseAddr, mc.AdvertisePort = ip, port
 	mc.Logger = log.New(g.log, "", 0)
 	d := &delegate{g}
@@ -107,7 +101,7 @@ func (g *Gossip) Run(ctx context.Context) error {
 		return err
 	}
 	var wg sync.WaitGroup
-	for _, loop := range []func(context.Context){g.notifyChanges, g.publishMeta, g.rejoin, g.lifelines, g.askForProofs} {
+	for _, loop := range []func(context.Context){g.notifyChanges, g.publishMeta, g.rejoin, g.lifelines} {
 		wg.Go(func() { loop(ctx) })
 	}
 	wg.Wait()

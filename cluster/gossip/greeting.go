@@ -18,7 +18,7 @@ import (
 //	| "KVGOSSIP" | version u8 | verdict u8 | flags u8 | label length u8 | body length u16 |  14 bytes
 //	| label | body | CR LF CR LF |
 //
-//	flags    bit 0: the body is sealed, bit 1: this is a response, bits 2 and 3: the sender's KeyStage
+//	flags    bit 0: the body is sealed, bit 1: this is a response; bits 2 and 3 are ignored (release 1.2 sets them)
 //	body     nonce (12 bytes) and AES-GCM with the header and the label as additional data, if sealed;
 //	         time i64 (Unix ns) | count u8 | count x (address length u8, address, Meta length u16, Meta)
 //
@@ -41,8 +41,6 @@ const (
 const (
 	flagSealed = 1 << iota
 	flagResponse
-	stageShift = iota
-	stageMask  = 3
 )
 
 // verdict is the responder's decision on a greeting.
@@ -67,7 +65,6 @@ type greeting struct {
 	verdict    verdict
 	isResponse bool
 	sealed     bool
-	stage      KeyStage // authentic only if sealed
 	label      string
 	body       []byte // the received header, label and body; set by readGreeting
 
@@ -85,7 +82,7 @@ type rival struct {
 
 // append encodes g, and seals it if key is not empty. Only a message with the verdict welcome has a body.
 func (g greeting) append(key []byte) ([]byte, error) {
-	flags := byte(g.stage) << stageShift
+	var flags byte
 	var body []byte
 	if g.isResponse {
 		flags |= flagResponse
@@ -172,7 +169,7 @@ func readGreeting(r io.Reader) (g greeting, err error) {
 	}
 	return greeting{
 		version: head[8], verdict: verdict(head[9]), isResponse: flags&flagResponse != 0, sealed: flags&flagSealed != 0,
-		stage: KeyStage(flags >> stageShift & stageMask), label: string(rest[:label]), body: append(head[:], rest...),
+		label: string(rest[:label]), body: append(head[:], rest...),
 	}, nil
 }
 
@@ -245,7 +242,7 @@ func (g *Gossip) serveGreeting(conn net.Conn) {
 		return
 	}
 	g.stats.greetings.Add(1)
-	reply := greeting{isResponse: true, stage: g.KeyStage(), label: g.cfg.Label, time: g.cfg.Clock(), verdict: malformed}
+	reply := greeting{isResponse: true, label: g.cfg.Label, time: g.cfg.Clock(), verdict: malformed}
 	switch {
 	case err != nil || request.isResponse:
 	case request.version != greetingVersion:
@@ -253,10 +250,7 @@ func (g *Gossip) serveGreeting(conn net.Conn) {
 	case request.label != g.cfg.Label:
 		reply.verdict = otherLabel
 	default:
-		reply.verdict = g.open(&request, reply.stage == KeyOptional)
-	}
-	if reply.verdict == welcome && reply.stage == KeyOptional && !request.sealed && request.self.ClusterID == "" {
-		reply.verdict = needsKey // only members may still lack it
+		reply.verdict = g.open(&request)
 	}
 	if reply.verdict == welcome {
 		var cluster string

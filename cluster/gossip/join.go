@@ -297,17 +297,8 @@ func (g *Gossip) confirmRival(own Meta, r rival) error {
 	return nil
 }
 
-// greet sends a greeting and reads the response. While the key is optional, it tries again without it.
+// greet sends a greeting and reads the response.
 func (g *Gossip) greet(t target) (greeting, error) {
-	reply, err := g.greetWith(t, g.keys.GetPrimaryKey())
-	if errors.Is(err, ErrWrongKey) && g.KeyStage() == KeyOptional {
-		return g.greetWith(t, nil)
-	}
-	return reply, err
-}
-
-// greetWith is one exchange of greet. key may be empty.
-func (g *Gossip) greetWith(t target, key []byte) (greeting, error) {
 	conn, err := g.dial(t.address)
 	if errors.Is(err, ErrStopped) {
 		return greeting{}, err
@@ -318,17 +309,14 @@ func (g *Gossip) greetWith(t target, key []byte) (greeting, error) {
 	defer conn.Close()
 	_ = conn.SetDeadline(time.Now().Add(g.cfg.DialTimeout))
 	own, _ := g.table.own()
-	if len(key) == 0 && g.KeyStage() == KeyUndecided {
-		own.ClusterID = "" // the response counts as evidence, so it must not be able to repeat this
-	}
-	raw, err := greeting{label: g.cfg.Label, time: g.cfg.Clock(), self: own}.append(key)
+	raw, err := greeting{label: g.cfg.Label, time: g.cfg.Clock(), self: own}.append(g.keys.GetPrimaryKey())
 	if err != nil {
 		return greeting{}, err
 	}
 	if _, err = conn.Write(raw); err == nil {
 		var reply greeting
 		if reply, err = readGreeting(conn); err == nil {
-			if err = g.checkResponse(t, &reply, len(key) == 0); err == nil {
+			if err = g.checkResponse(t, &reply); err == nil {
 				err = g.checkPeer(t.address)
 			}
 			return reply, err
@@ -375,7 +363,7 @@ func unreachable(t target, err error, waited time.Duration) error {
 }
 
 // checkResponse decodes the body of a response, or converts a refusal into an error.
-func (g *Gossip) checkResponse(t target, reply *greeting, acceptPlaintext bool) error {
+func (g *Gossip) checkResponse(t target, reply *greeting) error {
 	if reply.version != greetingVersion || reply.verdict == otherVersion {
 		return fault(ErrOtherProtocol, "The node at %s speaks version %d of the gossip, and this node %d. Run the same release on all nodes.", t, reply.version, greetingVersion)
 	}
@@ -388,7 +376,7 @@ func (g *Gossip) checkResponse(t target, reply *greeting, acceptPlaintext bool) 
 	}
 	if v == welcome {
 		// The peer could decrypt the greeting, but may have replied with a newer key that this node lacks.
-		if v = g.open(reply, acceptPlaintext); v != welcome && v != wrongKey {
+		if v = g.open(reply); v != welcome && v != wrongKey {
 			v = malformed
 		}
 	}
@@ -400,7 +388,7 @@ func (g *Gossip) checkResponse(t target, reply *greeting, acceptPlaintext bool) 
 	case needsKey:
 		return fault(ErrWrongKey, "The gossip at %s is encrypted, and this node has no key. Copy the key of the cluster, and set --key-file.", t)
 	case hasNoKey:
-		return fault(ErrWrongKey, "This node encrypts its gossip, and the node at %s has no key. Join through a member that has the key; if none has, restart them with the same --key-file, one at a time.", t)
+		return fault(ErrWrongKey, "This node encrypts its gossip, and the node at %s has no key. To add a key, stop all nodes, and start them with the same --key-file.", t)
 	case wrongKey:
 		return fault(ErrWrongKey, "The node at %s has another gossip key than this node. Use the same key on all nodes.", t)
 	}

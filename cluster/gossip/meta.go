@@ -31,8 +31,6 @@ type Meta struct {
 	Started int64
 	// HasData is set if the node's Raft log is not empty. A node that sees such a peer does not bootstrap.
 	HasData bool
-	// Keyless is set if the node has no key. Release 1.1 never sets it.
-	Keyless bool
 }
 
 // MetaMaxSize bounds a packed Meta, in bytes. memberlist sends several of them in one packet.
@@ -47,7 +45,7 @@ var ErrMeta = errors.New("gossip meta damaged")
 
 // Pack returns the wire form, at most MetaMaxSize bytes:
 //
-//	| version u8 | flags u8 (bit 0: HasData, bit 1: Keyless) | Protocol uvarint | Boot u64 | Started u64 | Weight f64 |
+//	| version u8 | flags u8 (bit 0: HasData; bit 1 is ignored) | Protocol uvarint | Boot u64 | Started u64 | Weight f64 |
 //	| Name | ServerID | ClusterID | Raft | Link | HTTP | Zone | Version |     each: length u8, bytes
 //	| MaxProtocol uvarint |                                                  absent in release 0.1
 //	| Machine |                                                              length u8, bytes; absent before release 0.7
@@ -58,9 +56,6 @@ func (m Meta) Pack() ([]byte, error) {
 	b = append(b, metaVersion, 0)
 	if m.HasData {
 		b[1] |= 1
-	}
-	if m.Keyless {
-		b[1] |= 2
 	}
 	b = binary.AppendUvarint(b, uint64(max(m.Protocol, 0)))
 	b = binary.LittleEndian.AppendUint64(b, m.Boot)
@@ -117,7 +112,7 @@ func UnpackMeta(b []byte) (Meta, error) {
 	if b[0] != metaVersion {
 		return bad(fmt.Sprintf("version %d, not %d", b[0], metaVersion))
 	}
-	m := Meta{HasData: b[1]&1 != 0, Keyless: b[1]&2 != 0}
+	m := Meta{HasData: b[1]&1 != 0}
 	b = b[2:]
 	protocol, n := binary.Uvarint(b)
 	if n <= 0 || protocol > math.MaxInt32 {

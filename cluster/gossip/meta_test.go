@@ -26,8 +26,7 @@ func TestMetaPack(t *testing.T) {
 		m := Meta{Name: text.Draw(t, "name"), ServerID: text.Draw(t, "id"), ClusterID: rapid.StringN(0, 20, 60).Draw(t, "cluster"),
 			Boot: rapid.Uint64().Draw(t, "boot"), Raft: text.Draw(t, "raft"), Zone: rapid.StringN(0, 20, 60).Draw(t, "zone"),
 			Weight: rapid.Float64Range(0, 1e9).Draw(t, "weight"), Protocol: rapid.IntRange(0, 1<<30).Draw(t, "protocol"), MaxProtocol: rapid.IntRange(0, 1<<30).Draw(t, "highest"),
-			Machine: rapid.StringN(0, 20, 60).Draw(t, "machine"), Started: rapid.Int64().Draw(t, "started"), HasData: rapid.Bool().Draw(t, "data"),
-			Keyless: rapid.Bool().Draw(t, "keyless")}
+			Machine: rapid.StringN(0, 20, 60).Draw(t, "machine"), Started: rapid.Int64().Draw(t, "started"), HasData: rapid.Bool().Draw(t, "data")}
 		raw, err := m.Pack()
 		if err != nil {
 			t.Fatal(err)

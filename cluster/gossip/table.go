@@ -15,8 +15,6 @@ type Peer struct {
 	Address string // host:port of its gossip port
 	Alive   bool
 	Since   time.Time // when Alive last changed
-	// LacksKey is set if the process may lack this node's key. See the function LacksKey.
-	LacksKey bool
 
 	exited bool // its port refuses connections, so it is not merely slow
 }
@@ -238,12 +236,6 @@ func (t *table) rivals(m Meta) []Peer {
 // dead nodes stay in the list.
 func (g *Gossip) Peers() []Peer {
 	peers := g.table.peers()
-	own, _ := g.table.own()
-	stage := g.KeyStage()
-	for i, p := range peers {
-		hasProved := stage != KeyRequired && g.hasProvedKey(nodeName(p.Meta))
-		peers[i].LacksKey = LacksKey(own, p.Meta, stage, hasProved)
-	}
 	if vouch := g.table.vouch.Load(); vouch != nil {
 		for i, p := range peers {
 			peers[i].Alive = p.Alive || !p.exited && (*vouch)(p.Name)
