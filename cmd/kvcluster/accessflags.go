@@ -53,9 +53,7 @@ type accessFlags struct {
 
 // access loads all files but the key's.
 func (f *accessFlags) access(files *auth.Files) (a server.Access, err error) {
-	if !f.Insecure {
-		a.Closure = &server.Closure{}
-	}
+	a.Closed = !f.Insecure
 	var errs [8]error
 	a.TLS, errs[0] = f.serverTLS(files)
 	a.Query, errs[1] = loadTokenSet(files, "--query-token-file", f.QueryTokenFile)

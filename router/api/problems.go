@@ -47,7 +47,6 @@ func Diagnose(s *Status, members []Member, workers []Worker) []Problem {
 	if s.Cluster != nil {
 		d.cluster(s.Cluster, members)
 	}
-	d.access(s.OpenAccess)
 	d.secrets(members, s.Routing)
 	d.backlogs(s.Backlogs, members)
 	d.refusals(members, s.Backlogs)

@@ -66,7 +66,7 @@ type Status struct {
 	Routing *RoutingSummary `json:"routing,omitempty"` // nil without routers
 	// RefusedWorkers names the entries of this node's --workers that are not registered, and the cause.
 	RefusedWorkers string `json:"refused_workers,omitempty"`
-	// OpenAccess is nil once the cluster has closed, and with --insecure.
+	// OpenAccess comes only from nodes of release 1.2.
 	OpenAccess *OpenAccess `json:"open_access,omitempty"`
 	// Deployments has those of Dynamo, by name.
 	Deployments []Deployment `json:"deployments,omitempty"`

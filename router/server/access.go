@@ -16,9 +16,9 @@ import (
 
 // Access protects the HTTP API. The zero value serves plain HTTP to every client.
 type Access struct {
-	// Closure, once closed, admits only local callers without a token. nil leaves that to the sets below.
-	Closure *Closure
-	// AnonymousAPIs exempts anonymousOperations from Closure.
+	// Closed admits only local callers without a token. Otherwise the sets below decide alone (--insecure).
+	Closed bool
+	// AnonymousAPIs exempts anonymousOperations from Closed.
 	AnonymousAPIs bool
 	// Derived holds the tokens that the cluster's keys yield, and Own those of a router in this process, which have
 	// the role route. Neither makes a route require a token.
@@ -99,11 +99,8 @@ func (a *Access) check(r *http.Request, who caller, d demand) *apiError {
 	if a.admitsWhenClosed(r, who, d) {
 		return nil
 	}
-	if a.Closure.IsClosed() || !a.admitsWhenOpen(who, d) {
+	if a.Closed || !a.admitsWhenOpen(who, d) {
 		return a.refusal(r, who, d)
-	}
-	if a.Closure != nil {
-		a.Closure.notePending(pendingCaller{auth.Address(r), d.role}, d.route)
 	}
 	return nil
 }

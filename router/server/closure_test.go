@@ -1,14 +1,12 @@
 package server
 
 import (
-	"context"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
 
-	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -16,7 +14,7 @@ import (
 var oldKey, newKey = []byte("the sixteen-byte"), []byte("key of a cluster")
 
 func closedAccess(keys ...[]byte) Access {
-	a := Access{Closure: &Closure{}, Derived: &DerivedTokens{}}
+	a := Access{Closed: true, Derived: &DerivedTokens{}}
 	a.Derived.Replace(keys)
 	return a
 }
@@ -61,36 +59,6 @@ func TestTokenFilesEndTheExceptions(t *testing.T) {
 	}
 }
 
-func TestAnOpenNodeListsTheCallersThatItWouldRefuse(t *testing.T) {
-	a := closedAccess(newKey)
-	a.Register = tokenSet(auth.Register)
-	a.Closure.SetOpen(true)
-	a.Closure.Describe = func(context.Context) *api.OpenAccess { return &api.OpenAccess{Callers: a.Closure.PendingCallers()} }
-	f, _ := guarded(t, a)
-	status := func() string {
-		return f.do("GET", "/status", "", "", "Authorization", "Bearer "+auth.Token(newKey, auth.Query)).body
-	}
-	register := func() int {
-		const body = `{"instance_id":"w","model_name":"m","block_size":4,"endpoint":"tcp://127.0.0.1:1","serving_url":"http://127.0.0.1:2"}`
-		return f.do("POST", "/register", "application/json", body, "Authorization", "Bearer "+testTokens[auth.Register]).status
-	}
-	f.do("GET", "/metrics", "", "")
-	if got := status(); !strings.Contains(got, `"open_access":{}`) || !strings.Contains(got, `"access_open"`) {
-		t.Errorf("without such callers: %s", got)
-	}
-	if f.do("GET", "/dump", "", "").status != 200 || register() != 201 {
-		t.Error("the open node refuses a caller")
-	}
-	const callers = `"callers":[{"address":"192.0.2.1","role":"route","route":"/register"},{"address":"192.0.2.1","role":"query","route":"/dump"}]`
-	if got := status(); !strings.Contains(got, callers) {
-		t.Errorf("with two at one address: %s", got)
-	}
-	a.Closure.SetOpen(false)
-	if got := register(); got != 403 || strings.Contains(status(), "open_access") {
-		t.Errorf("closed: HTTP %d, %s", got, status())
-	}
-}
-
 func TestAStartingNodeListsItsStoredWorkers(t *testing.T) {
 	stored := catalog.New()
 	r := catalog.Registration{Worker: "w1", Group: catalog.GroupKey{Model: "m", RoutingGroup: "default"}, BlockSize: 16, Endpoint: "tcp://engine:5557"}
@@ -120,10 +88,5 @@ func TestAStartingNodeKeepsItsStoredWorkersFromAnonymousCallers(t *testing.T) {
 		if handler(w, r); w.Code != c.want {
 			t.Errorf("%+v: HTTP %d", c, w.Code)
 		}
-	}
-	a.Closure.SetOpen(true) // as for a member whose record of the closing is missing
-	w := httptest.NewRecorder()
-	if handler(w, httptest.NewRequest("GET", "/workers", nil)); w.Code != 503 {
-		t.Errorf("an open node: HTTP %d", w.Code)
 	}
 }

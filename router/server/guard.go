@@ -1,20 +1,14 @@
 package server
 
 import (
-	"cmp"
-	"context"
 	"log/slog"
-	"maps"
 	"net"
 	"net/http"
-	"net/netip"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer/metric"
-	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -144,8 +138,7 @@ func (g *guard) protect(d demand, next http.Handler) http.HandlerFunc {
 // protectStarting guards a starting node, whose responses disclose its status and change nothing.
 func (g *guard) protectStarting(now func() Starting) http.HandlerFunc {
 	whole := startingHandler(now)
-	// The stored workers have salts, and only the log can tell whether the cluster has closed meanwhile.
-	// A caller who could not query a closed one therefore gets 503 instead.
+	// The stored workers have salts, so a client of the anonymous APIs gets 503 instead.
 	limited := startingHandler(func() Starting {
 		s := now()
 		s.StoredWorkers = nil
@@ -159,7 +152,7 @@ func (g *guard) protectStarting(now func() Starting) http.HandlerFunc {
 			d.role = auth.Public
 		}
 		next := whole
-		if a := &g.access; a.Closure != nil && !a.admitsWhenClosed(r, a.identify(r), demand{role: auth.Query}) {
+		if a := &g.access; a.Closed && !a.admitsWhenClosed(r, a.identify(r), demand{role: auth.Query}) {
 			next = limited
 		}
 		g.protect(d, next)(w, r)
@@ -172,7 +165,7 @@ func (g *guard) warnIfExposed(addr net.Addr) {
 		return
 	}
 	switch a := &g.access; {
-	case a.Closure != nil:
+	case a.Closed:
 		if a.AnonymousAPIs && !a.protects(auth.Register) {
 			g.log.Warn("with --port, any client can query and register event sources through the APIs of Dynamo and the conductor", "address", addr.String())
 		}
@@ -205,77 +198,4 @@ func (c *call) audit(need auth.Role) {
 	} else {
 		c.router.log.Info("worker call", args...)
 	}
-}
-
-// maxPendingCallers bounds the callers that an open node remembers.
-const maxPendingCallers = 256
-
-// Closure says whether a node has closed: only local callers then go without a token. The zero value is closed.
-// A cluster stays open while it is upgraded or gets its key, and meanwhile notes the callers that it would refuse.
-type Closure struct {
-	// Describe, if set, returns Status.OpenAccess while the node is open. Set it before New.
-	Describe func(context.Context) *api.OpenAccess
-
-	open atomic.Bool
-	mu   struct {
-		sync.Mutex
-		pending map[pendingCaller]pendingCall
-	}
-}
-
-type pendingCaller struct {
-	address netip.Addr
-	need    auth.Role
-}
-
-type pendingCall struct {
-	route string
-	at    time.Time
-}
-
-// SetOpen opens or closes the node.
-func (c *Closure) SetOpen(open bool) { c.open.Store(open) }
-
-// IsClosed reports whether remote callers need tokens. A nil Closure never closes.
-func (c *Closure) IsClosed() bool { return c != nil && !c.open.Load() }
-
-func (c *Closure) notePending(who pendingCaller, route string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.mu.pending == nil {
-		c.mu.pending = map[pendingCaller]pendingCall{}
-	}
-	if _, known := c.mu.pending[who]; known || len(c.mu.pending) < maxPendingCallers {
-		c.mu.pending[who] = pendingCall{route, time.Now()}
-	}
-}
-
-// PendingCallers returns the callers that this node would have refused, had it been closed. It forgets them
-// after the same time as other past problems.
-func (c *Closure) PendingCallers() (callers []api.Caller) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	maps.DeleteFunc(c.mu.pending, func(_ pendingCaller, call pendingCall) bool { return time.Since(call.at) > lossReportedFor })
-	for who, call := range c.mu.pending {
-		callers = append(callers, api.Caller{Address: who.address.String(), Role: who.need.String(), Route: call.route})
-	}
-	return callers
-}
-
-// describe returns Status.OpenAccess, with one entry for each address and role, because clients can share an address.
-func (c *Closure) describe(ctx context.Context) *api.OpenAccess {
-	if c == nil || c.IsClosed() || c.Describe == nil {
-		return nil
-	}
-	open := c.Describe(ctx)
-	if open == nil {
-		return nil
-	}
-	slices.SortFunc(open.Callers, func(a, b api.Caller) int {
-		roleA, _ := auth.ParseRole(a.Role) // an unknown role sorts last
-		roleB, _ := auth.ParseRole(b.Role)
-		return cmp.Or(cmp.Compare(a.Address, b.Address), cmp.Compare(roleB, roleA), cmp.Compare(a.Route, b.Route))
-	})
-	open.Callers = slices.CompactFunc(open.Callers, func(a, b api.Caller) bool { return a.Address == b.Address && a.Role == b.Role })
-	return open
 }

@@ -83,7 +83,6 @@ func (c *call) status() error {
 	out.Routing = r.describeRouting()
 	out.Queries = r.metrics.Latency("/query", "/query_by_hash")
 	out.Features = []string{api.FeatureNoFullReports, api.FeatureDynamo, api.FeaturePools, api.FeaturePoolStandbys, api.FeatureModelPath}
-	out.OpenAccess = r.cfg.Access.Closure.describe(c.r.Context())
 	out.Deployments = r.describeDeployments()
 	out.QueryServersMissing = slices.ContainsFunc(out.Deployments, api.Deployment.Abandoned)
 	if withActivity {

@@ -59,7 +59,7 @@ func (c *call) workers() error {
 // mayQuery reports whether an admitted caller has the role query, unlike a scraper or a client of the anonymous APIs.
 func (c *call) mayQuery() bool {
 	a := &c.router.guard.access
-	return !a.Closure.IsClosed() || a.admitsWhenClosed(c.r, c.caller, demand{role: auth.Query})
+	return !a.Closed || a.admitsWhenClosed(c.r, c.caller, demand{role: auth.Query})
 }
 
 func (c *call) respondWorkers(workers []api.Worker) error {
