@@ -243,8 +243,8 @@ func TestUnknownKindOfEventIsReported(t *testing.T) {
 		frames := d.Record(evicted(indexer.Device, 1, 4, 5))
 		frames[3] = bytes.Replace(frames[3], []byte("removed"), []byte("demoted"), 1)
 		d.e.sendRaw(frames...)
-		equal(t, "warning", d.warns("unknown kind"), true)
+		equal(t, "warning", d.warns("unknown type"), true)
 		f.wait(11 * time.Minute)
-		equal(t, "warning later", d.warns("unknown kind"), false)
+		equal(t, "warning later", d.warns("unknown type"), false)
 	})
 }

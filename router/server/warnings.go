@@ -15,10 +15,15 @@ type warning struct{ kind, text string }
 
 // warningKinds lists the values of the "kind" label of kvcluster_stream_warnings.
 var warningKinds = []string{
-	"silent", "idle_rank", "block_size", "orphans", "never_matched", "degraded", "events_lost", "refused", "shared_endpoint", "unknown_pool",
-	"memory_limit", "slow_replay", "replay_silent", "oversized_batch", "unknown_events", "awaits_dump",
-	"unusable_stores", "stream",
+	"silent", "idle_rank", "block_size", "orphans", "never_matched", "refused", "shared_endpoint", "unknown_pool",
+	"slow_replay", "replay_silent", "oversized_batch", "awaits_dump",
+	"stream",
+	warningKind(catalog.DoubtDegraded), warningKind(catalog.DoubtEventsLost), warningKind(catalog.DoubtMemoryLimit),
+	warningKind(catalog.DoubtUnknownEvents), warningKind(catalog.DoubtUnusableStores),
 }
+
+// warningKind returns the kind of the warning that repeats a doubt.
+func warningKind(d catalog.Doubts) string { return d.Reason().Name }
 
 // orphansAfter is how long a stream is ingested before orphan blocks cause a warning. Healing needs a few
 // queries or another worker's dump.
@@ -41,6 +46,9 @@ func recent(age time.Duration) bool { return age > 0 && age < lossReportedFor }
 // warnings returns the warnings for a stream of streamsByRank.
 func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) (out []warning) {
 	add := func(kind, format string, a ...any) { out = append(out, warning{kind, fmt.Sprintf(format, a...)}) }
+	addDoubt := func(d catalog.Doubts, detail string) {
+		out = append(out, warning{warningKind(d), d.Reason().Warning(detail)})
+	}
 	var held uint64
 	for _, n := range s.Held {
 		held += n
@@ -70,11 +78,10 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 			s.BlockSizeMismatches, s.SeenBlockSize, rank.BlockSize)
 	}
 	if s.Degraded != "" {
-		add("degraded", "events were lost and --on-loss=keep retained this rank's blocks; scores may be too high or too low: %s", s.Degraded)
+		addDoubt(catalog.DoubtDegraded, "with --on-loss=keep: "+s.Degraded)
 	}
 	if recent(s.SinceCleared) {
-		add("events_lost", "this rank's blocks were cleared %s ago because events were or may have been lost; scores may be too low until the engine stores them again",
-			round(s.SinceCleared))
+		addDoubt(catalog.DoubtEventsLost, fmt.Sprintf("%s ago", round(s.SinceCleared)))
 	}
 	if s.Refused {
 		add("refused", "the engine's hashes do not name prefixes: nothing of it is credited")
@@ -91,7 +98,7 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 		}
 	}
 	if n := max(s.RejectedBlocks[RejectedShed], s.Lacking); n > 0 && recent(s.SinceShed) {
-		add("memory_limit", "%d blocks were dropped to stay within the memory budget or --memory-limit: the engine holds more than is credited", n)
+		addDoubt(catalog.DoubtMemoryLimit, fmt.Sprintf("%d blocks were dropped", n))
 	}
 	if problem := poolProblem(r.cluster.View(), &rank); problem != "" {
 		add("unknown_pool", "%s", problem)
@@ -111,9 +118,9 @@ func (s *StreamStatus) kindOf(text string) string {
 	case s.ReplaySilent:
 		return "replay_silent"
 	case s.UnknownEvents:
-		return "unknown_events"
+		return warningKind(catalog.DoubtUnknownEvents)
 	case s.Unusable:
-		return "unusable_stores"
+		return warningKind(catalog.DoubtUnusableStores)
 	case s.Gapped:
 		return "awaits_dump"
 	case s.Oversized:

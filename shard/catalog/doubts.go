@@ -54,44 +54,71 @@ const (
 	TooHigh
 )
 
+// String completes "scores may be".
+func (d Direction) String() string {
+	switch d {
+	case TooLow:
+		return "too low"
+	case TooHigh:
+		return "too high"
+	}
+	return "too high or too low"
+}
+
 // Reason describes one doubt.
 type Reason struct {
 	Name      string // in responses
 	Direction Direction
 	Text      string // completes "the score may be too low, because"
+	Remedy    string // what an operator does about a warning; empty if the doubt is no warning, or its cause decides
+}
+
+// NameNoFullAttention is the name of DoubtNoFullAttention, which routers look for in responses.
+const NameNoFullAttention = "no_full_attention"
+
+// Warning returns the text of a rank's warning that repeats the doubt. detail may be empty.
+func (r Reason) Warning(detail string) string {
+	text := fmt.Sprintf("scores may be %s, because %s", r.Direction, r.Text)
+	if detail != "" {
+		text += " (" + detail + ")"
+	}
+	if r.Remedy != "" {
+		text += "; " + r.Remedy
+	}
+	return text
 }
 
 var reasons = map[Doubts]Reason{
-	DoubtJoining:          {"joining", TooLow, "its engine's earlier events have not arrived yet"},
-	DoubtBehind:           {"behind", TooLow | TooHigh, "its stream is disconnected, paused or fetching missed events"},
-	DoubtDead:             {"dead", TooLow, "its engine is unreachable, so its blocks are not credited"},
-	DoubtEventsLost:       {"events_lost", TooLow, "it was cleared after events were lost"},
-	DoubtMissedStores:     {"missed_stores", TooLow, "its engine may hold blocks whose stores were missed"},
-	DoubtMemoryLimit:      {"memory_limit", TooLow, "a full node has dropped some of its blocks"},
-	DoubtDegraded:         {"degraded", TooLow | TooHigh, "events were lost, and its blocks were kept"},
-	DoubtUnknownEvents:    {"unknown_events", TooLow | TooHigh, "events of an unknown type were skipped"},
-	DoubtUnusableStores:   {"unusable_stores", TooLow, "some of its stores could not be indexed"},
-	DoubtNoRemovals:       {"no_removals", TooHigh, "one of its lower tiers announces no removals"},
-	DoubtExpired:          {"expired", TooLow, "blocks of a tier without removals have expired in the index"},
-	DoubtClearedTiers:     {"cleared_tiers", TooLow, "a clear named no tier, so lower tiers may have kept their blocks"},
-	DoubtUntrackedGroup:   {"untracked_group", TooHigh, "a hit also depends on a cache group that is not tracked"},
-	DoubtNoFullAttention:  {"no_full_attention", TooLow, "its model has no full attention, so its events omit block positions"},
-	DoubtChunkedAttention: {"chunked_attention", TooLow, "its engine does not publish the size of its attention chunks"},
-	DoubtPartialBlocks:    {"partial_blocks", TooLow, "its engine can resume inside a block"},
-	DoubtUncertainCopies:  {"uncertain_copies", TooLow, "a second copy of a block could not be told from a full report"},
-	DoubtOverCapacity:     {"over_capacity", TooHigh, "the index has more of its blocks than its engine can hold"},
-	DoubtPoolName:         {"pool_name", TooLow, "no name in the pool's keys fits the model"},
-	DoubtPoolKeys:         {"pool_keys", TooLow, "some of the pool's keys cannot be used"},
-	DoubtPoolUnresolved:   {"pool_unresolved", TooLow, "the pool holds blocks whose tokens are not known yet"},
-	DoubtPoolEvictions:    {"pool_evictions", TooHigh, "the pool may have evicted blocks without announcing it"},
-	DoubtHoles:            {"holes", TooLow, "another node took its stream over while it held blocks below an evicted one"},
-	DoubtPoolAmbiguous:    {"pool_ambiguous", TooLow | TooHigh, "its engines' blocks do not show which of the pool's names or parts are theirs"},
-	DoubtPoolUnlisted:     {"pool_unlisted", TooLow | TooHigh, "the master does not list the keys that may have come or gone without an event"},
-	DoubtAdapterReloaded:  {"adapter_reloaded", TooLow, "an adapter was loaded anew, and some of its dropped blocks may be valid"},
-	DoubtHashOnlyChunks:   {"hash_only_chunks", TooLow, "a lower tier names only the last block of each chunk"},
-	DoubtAdapterUnproved:  {"adapter_unproved", TooHigh, "an adapter was loaded anew, and no store has shown yet that its weights are the same"},
-	DoubtSilentTier:       {"silent_tier", TooLow, "its engine reports more cached tokens than it announces"},
-	DoubtAsleep:           {"asleep", TooHigh, "its engine has gone to sleep, and has not announced the loss of its cache yet"},
+	DoubtJoining:          {"joining", TooLow, "its engine's earlier events have not arrived yet", ""},
+	DoubtBehind:           {"behind", TooLow | TooHigh, "its stream is disconnected, paused or fetching missed events", ""},
+	DoubtDead:             {"dead", TooLow, "its engine is unreachable, so its blocks are not credited", ""},
+	DoubtEventsLost:       {"events_lost", TooLow, "it was cleared after events were lost", "restart any dead nodes, or check the replay endpoint and buffer"},
+	DoubtMissedStores:     {"missed_stores", TooLow, "its engine may hold blocks whose stores were missed", ""},
+	DoubtMemoryLimit:      {"memory_limit", TooLow, "a full node has dropped some of its blocks", "raise the memory budget or --memory-limit"},
+	DoubtDegraded:         {"degraded", TooLow | TooHigh, "events were lost, and its blocks were kept", "reset the engine's cache"},
+	DoubtUnknownEvents:    {"unknown_events", TooLow | TooHigh, "events of an unknown type were skipped", "upgrade kvcluster"},
+	DoubtUnusableStores:   {"unusable_stores", TooLow, "some of its stores could not be indexed", ""},
+	DoubtNoRemovals:       {"no_removals", TooHigh, "one of its lower tiers announces no removals", ""},
+	DoubtExpired:          {"expired", TooLow, "blocks of a tier without removals have expired in the index", ""},
+	DoubtClearedTiers:     {"cleared_tiers", TooLow, "a clear named no tier, so lower tiers may have kept their blocks", ""},
+	DoubtUntrackedGroup:   {"untracked_group", TooHigh, "a hit also depends on a cache group that is not tracked", ""},
+	DoubtNoFullAttention:  {NameNoFullAttention, TooLow, "its model has no full attention, so its events omit block positions", ""},
+	DoubtChunkedAttention: {"chunked_attention", TooLow, "its engine does not publish the size of its attention chunks", ""},
+	DoubtPartialBlocks:    {"partial_blocks", TooLow, "its engine can resume inside a block", ""},
+	DoubtUncertainCopies:  {"uncertain_copies", TooLow, "a second copy of a block could not be told from a full report", ""},
+	DoubtOverCapacity:     {"over_capacity", TooHigh, "the index has more of its blocks than its engine can hold", ""},
+	DoubtPoolName:         {"pool_name", TooLow, "no name in the pool's keys fits the model", ""},
+	DoubtPoolKeys:         {"pool_keys", TooLow, "some of the pool's keys cannot be used", ""},
+	DoubtPoolUnresolved:   {"pool_unresolved", TooLow, "the pool holds blocks whose tokens are not known yet", ""},
+	DoubtPoolEvictions:    {"pool_evictions", TooHigh, "the pool may have evicted blocks without announcing it", ""},
+	DoubtHoles:            {"holes", TooLow, "another node took its stream over while it held blocks below an evicted one", ""},
+	DoubtPoolAmbiguous:    {"pool_ambiguous", TooLow | TooHigh, "its engines' blocks do not show which of the pool's names or parts are theirs", ""},
+	DoubtPoolUnlisted:     {"pool_unlisted", TooLow | TooHigh, "the master does not list the keys that may have come or gone without an event", ""},
+	DoubtAdapterReloaded:  {"adapter_reloaded", TooLow, "an adapter was loaded anew, and some of its dropped blocks may be valid", ""},
+	DoubtHashOnlyChunks:   {"hash_only_chunks", TooLow, "a lower tier names only the last block of each chunk", ""},
+	DoubtAdapterUnproved:  {"adapter_unproved", TooHigh, "an adapter was loaded anew, and no store has shown yet that its weights are the same", ""},
+	DoubtSilentTier:       {"silent_tier", TooLow, "its engine reports more cached tokens than it announces", ""},
+	DoubtAsleep:           {"asleep", TooHigh, "its engine has gone to sleep, and has not announced the loss of its cache yet", ""},
 }
 
 // Each yields the set's doubts one by one. It omits those of a later release.

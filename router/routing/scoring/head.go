@@ -18,6 +18,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/policy"
 	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // A long first turn waits only for the tokens of its head (request.Fields.Head). If every cache ends well inside the
@@ -40,8 +41,6 @@ const (
 	minOmitted = 32 << 10
 	// headTurn is no trait of a message, and stands for the step from a head to its whole prompt.
 	headTurn = ^request.Traits(0)
-	// noFullAttention is the reason of an api.Doubt. The index shows no blocks before such a model's last window.
-	noFullAttention = "no_full_attention"
 )
 
 // readText remembers the request's text at lengths that double, and returns the first of them that is new.
@@ -137,7 +136,8 @@ func (p *pass) scoreHead(ctx context.Context, tokens []uint32, omitted int) bool
 	})
 	if found != nil {
 		marked := found.Partial || found.Stale
-		hidden := slices.ContainsFunc(found.Doubts, func(d api.RankDoubt) bool { return d.Reason == noFullAttention })
+		// The index shows no blocks before the last window of a model without full attention.
+		hidden := slices.ContainsFunc(found.Doubts, func(d api.RankDoubt) bool { return d.Reason == catalog.NameNoFullAttention })
 		if marked || hidden || deepest(found) > len(p.head)-p.margin() {
 			return false
 		}

@@ -56,7 +56,7 @@ func (r *Rank) addWarnings(d *Diagnosis, f *Facts, now time.Time) {
 		warn(d.Gapped)
 	}
 	if now.Sub(r.UnknownAt) < ReportedFor {
-		d.UnknownEvents = "events of an unknown kind or tier were skipped, so scores may be too high or too low; upgrade kvcluster"
+		d.UnknownEvents = catalog.DoubtUnknownEvents.Reason().Warning("")
 		warn(d.UnknownEvents)
 	}
 	if r.Short() {
