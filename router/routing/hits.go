@@ -19,7 +19,8 @@ func (a *Attempt) countHits(c *api.Counts) {
 	c.PromptTokens = uint64(prompt)
 	c.BestTokens = ofPrompt(a.predicted.Best)
 	c.PredictedTokens = ofPrompt(a.predicted.Expected)
-	// Some engines omit a count of 0 from the usage. Only their first hit tells them from those that never report one.
+	// Some engines omit the count of cached tokens when it is 0. Until such an engine's first hit, it looks like
+	// one that never reports the count, so its predicted misses are set aside in EarlyMisses and added later.
 	engine := a.target.Engine
 	switch {
 	case !a.route.work.ReportsItsHit():
@@ -28,18 +29,19 @@ func (a *Attempt) countHits(c *api.Counts) {
 		c.ReportedPromptTokens = c.PromptTokens + engine.EarlyMisses.Swap(0)
 		c.ReportedPredictedTokens = c.PredictedTokens
 		c.ReportedTokens = ofPrompt(s.Cached)
-		if a.predicted.Tokens < 0 { // without a score, the hit is all that shows what was possible
+		if a.predicted.Tokens < 0 { // without a score, only the reported hit shows what was possible
 			c.BestTokens = max(c.BestTokens, c.ReportedTokens)
 		}
-	case s.Generated == 0: // no usage
+	case s.Generated == 0: // the response has no usage
 	case a.predicted.Expected == 0:
 		engine.EarlyMisses.Add(c.PromptTokens)
-	default: // it may not report hits, and may be restarted to do so
+	default: // a predicted hit went unreported, so the earlier responses may not have been misses either
 		engine.EarlyMisses.Store(0)
 	}
 }
 
-// promptTokens prefers the engine's count to an estimate.
+// promptTokens returns the prompt's length. It prefers the router's exact count, then the engine's count, and then
+// an estimate.
 func (a *Attempt) promptTokens() int {
 	if a.predicted.Counted {
 		return a.predicted.Prompt
@@ -55,8 +57,9 @@ func (a *Attempt) correctLength() {
 	}
 }
 
-// heldElsewhere returns the tokens that the model's best rank held, and the chosen one lacked. The engine's own count
-// shows that of a rank without a score, and of one whose events were still under way.
+// heldElsewhere returns the tokens that the model's best rank held and the chosen rank lacked. The engine's own
+// count of cached tokens is used too, because the chosen rank may have had no score, or its events may still have
+// been under way.
 func (a *Attempt) heldElsewhere() uint64 {
 	c := &a.outcome.Counts
 	if a.predicted.Expected < 0 && c.ReportedPromptTokens == 0 {
@@ -66,8 +69,9 @@ func (a *Attempt) heldElsewhere() uint64 {
 	return best - min(best, max(c.PredictedTokens, c.ReportedTokens))
 }
 
-// expectPool lets the response show whether its rank loads from its pool. A marked score may be too high
-// or too low, so the response to it shows nothing. Nor does a response without a prediction.
+// expectPool lets the policy learn from the response whether the rank loads from its pool. A partial or stale
+// score may be too high or too low, so the response then shows nothing. Neither does a response without a
+// prediction.
 func (a *Attempt) expectPool() {
 	p := &a.predicted
 	if p.Pooled > 0 {
@@ -77,7 +81,8 @@ func (a *Attempt) expectPool() {
 	}
 }
 
-// compareUsage corrects the conversation's memory by the engine's counts, and records a hit that the index lacked.
+// compareUsage corrects the conversation's memory by the engine's token counts. It also records a hit that the
+// index did not know of, which suggests a silent tier.
 func (a *Attempt) compareUsage() {
 	c := &a.outcome.Counts
 	if c.PromptTokens > 0 && a.scanner.PromptTokens() > 0 {
@@ -87,12 +92,13 @@ func (a *Attempt) compareUsage() {
 		return
 	}
 	a.scored.Check(a.predicted, a.scanner.Cached)
-	// A pool scores too low until its hashes are resolved, so it may explain any hit.
+	// A pool scores too low until its hashes are resolved, so a rank's pool may explain any excess.
 	if a.target.Pool != scheduler.NoPool && a.booking.RemoteTrusted {
 		a.outcome.Compared = true
 		return
 	}
-	// The events of a recent request may still have been under way. Its credit is rounded down to a stride.
+	// The events of a recent request may still have been under way, so its credit counts as known. That credit is
+	// rounded down to a stride, hence the tolerance below.
 	excess := int(c.ReportedTokens) - max(a.predicted.Tokens, a.predicted.Pooled, a.booking.Credited)
 	trusted := a.predicted.Exact && a.predicted.Basis == scoring.Cache && !a.predicted.OwnDoubt.TooLow
 	a.outcome.Compared = trusted
@@ -102,7 +108,8 @@ func (a *Attempt) compareUsage() {
 	}
 }
 
-// doubt returns the directions in which the prediction may be wrong for a lasting reason, or "".
+// doubt returns the value of the header X-Kvcluster-Doubt: the directions in which the prediction may be wrong for
+// a lasting reason, or "".
 func (a *Attempt) doubt() string {
 	p := &a.predicted
 	usesPool := a.booking.LoadsRemote

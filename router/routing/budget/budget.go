@@ -1,5 +1,5 @@
-// Package budget holds request bodies, and what routing derives from them, within a memory limit. Package quota has
-// the rule of admission.
+// Package budget holds request bodies within a memory limit, together with what routing derives from them, such as
+// tokens. Package quota decides which body gets memory when there is not enough for all.
 package budget
 
 import (
@@ -18,22 +18,26 @@ const (
 	MaxBody = 32 << 20
 	// MinMemory is the smallest budget that admits a body of MaxBody bytes.
 	MinMemory = 48 << 20
-	// Larger bodies may fill less of the budget, so that uploads of images cannot starve text.
+	// Bodies above these sizes may fill only a part of the budget (limitFor), so that uploads of images cannot
+	// starve text requests.
 	smallBody  = 256 << 10
 	mediumBody = 1 << 20
 	// bodyWait is how long a request waits for memory.
 	bodyWait = 10 * time.Second
-	// undeclaredWait is longer, because bodies without a length must leave room for MaxBody, and pass more slowly.
+	// undeclaredWait replaces bodyWait for a body without a declared length. Such bodies must each leave room for
+	// MaxBody, so their queue moves more slowly.
 	undeclaredWait = time.Minute
 )
 
-// openingSteps are the allowances for the beginning of a body without a declared length, in addition to the budget.
-// In the budget it would have to count as MaxBody, and wait behind images. An image that waits for a later allowance
-// keeps its beginning, so each step holds a queue of them: 384 and 144 with the default budget. A body waits only for
-// a later allowance than the one that it holds, which excludes deadlocks.
+// openingSteps are allowances, in addition to the budget, for the beginning of a body without a declared length.
+//
+// In the budget itself, such a body would have to count as MaxBody, so a short chat would wait behind images. A
+// large body keeps its beginning while it waits for the next step, so each step holds a queue of bodies: 384 and
+// 144 with the default budget. A body waits only for a later allowance than the one that it holds, which excludes
+// deadlocks.
 var openingSteps = [...]struct {
 	size    int
-	eighths int64 // of the budget
+	eighths int64 // the allowance, in eighths of the budget
 }{{32 << 10, 1}, {smallBody, 3}}
 
 var (
@@ -47,8 +51,8 @@ var (
 
 // Memory bounds the bytes of all bodies, and of what routing derives from them.
 type Memory struct {
-	// OnLongQueue, if set before the first use, is told when the beginnings of uploads without a length
-	// pile up, and when they have drained. It must not call the Memory.
+	// OnLongQueue is called when the beginnings of uploads without a length pile up, and again when they have
+	// drained. Set it before the first use. It must not call the Memory.
 	OnLongQueue func(long bool)
 
 	limit    int
@@ -60,18 +64,18 @@ type Memory struct {
 	longQueue bool
 }
 
-// Body is a request body within a Memory. One goroutine appends to it; the
-// other methods are safe for concurrent use. Release it in the end.
+// Body is a request body within a Memory. Only one goroutine may append to a Body; the other methods are safe for
+// concurrent use. Call Release when the body is no longer needed.
 type Body struct {
 	budget   *Memory
-	length   int // as declared; not positive if unknown
+	length   int // the declared length; not positive if unknown
 	upload   quota.Upload
 	grant    *quota.Grant
-	openings [len(openingSteps)]*quota.Grant // nil unless a client sends it without a length
+	openings [len(openingSteps)]*quota.Grant // nil unless a client sends the body without a length
 
 	// Only for the goroutine that appends.
-	capacity int          // that is reserved for data
-	holder   *quota.Grant // the one that covers it
+	capacity int          // the bytes that are reserved for data
+	holder   *quota.Grant // the grant that covers capacity
 
 	mu       sync.Mutex // never held during a call of grant, which may call discard
 	data     []byte
@@ -88,10 +92,11 @@ type Process interface {
 	Add(bytes int64)
 }
 
-// processShares is the part of a Process for bodies of all sizes.
+// processShares is how many times Process.Share the bodies may take.
 const processShares = 2
 
-// NewWithin is New for a budget that shrinks to MinMemory as the node in its process fills. process may be nil.
+// NewWithin is New for a process that also runs a node. The budget shrinks toward MinMemory as the node's index
+// fills the memory. The process may be nil.
 func NewWithin(limit int, process Process) *Memory {
 	m := &Memory{limit: limit, process: process}
 	if process != nil {
@@ -104,7 +109,8 @@ func NewWithin(limit int, process Process) *Memory {
 	return m
 }
 
-// countQueued follows the last opening step. A long queue begins at an eighth of the budget, and ends at half of that.
+// countQueued tracks the bytes in the last opening step, for OnLongQueue. A queue becomes long above an eighth of
+// the budget, and stays long until it falls to half of that.
 func (m *Memory) countQueued(bytes int64) {
 	if m.process != nil {
 		m.process.Add(bytes)
@@ -159,7 +165,8 @@ func (m *Memory) NewBody(length int64) (*Body, *request.Error) {
 	return b, nil
 }
 
-// newBody returns a body without openings. Without a length it must not wait for memory, since its full size may rise.
+// newBody returns a body that does not use the opening steps. If its length is unknown, the body must not wait for
+// memory, because its final size may still rise.
 func (m *Memory) newBody(length int) *Body {
 	b := &Body{budget: m, length: length}
 	b.grant = m.quota.NewGrant(&b.upload, b.discard)
@@ -178,8 +185,8 @@ func (b *Body) maxWait() time.Duration {
 	return bodyWait
 }
 
-// Reserve waits for the memory of a chunk that has not been read yet. bytes may be somewhat too high. last is set if
-// the chunk is known to end the body.
+// Reserve waits for the memory of a chunk that has not been read yet. The size in bytes may be somewhat too high.
+// The caller sets last if the chunk is known to end the body.
 func (b *Body) Reserve(ctx context.Context, bytes int, last bool) *request.Error {
 	data, held := b.content()
 	if !held {
@@ -192,7 +199,7 @@ func (b *Body) Reserve(ctx context.Context, bytes int, last bool) *request.Error
 		size = min(size, b.length)
 	}
 	refusal := b.reserve(ctx, size, b.maxWait())
-	if refusal == nil && last { // its client has sent it all, so it is no slow upload
+	if refusal == nil && last { // the client has sent the whole body, so it must not be dropped as a slow upload
 		b.Complete()
 	}
 	return refusal
@@ -275,7 +282,8 @@ func (b *Body) grow(ctx context.Context, size, present int, wait time.Duration) 
 	if grant == b.holder {
 		need.Bytes -= int64(present)
 	} else if b.length <= 0 && full == MaxBody {
-		// It leaves room for those ahead of it to grow. Otherwise beginnings fill the budget, and finish one at a time.
+		// Leave room for the bodies ahead of this one to grow. Otherwise the beginnings of many bodies would fill
+		// the budget, and the bodies would finish only one at a time.
 		need.Full += (need.Limit - MaxBody) / 4
 	}
 	if err := grant.Grow(ctx, need, wait); err != nil {
@@ -298,7 +306,8 @@ func (b *Body) openingStep(size int) (step int, ok bool) {
 	return 0, false
 }
 
-// growth returns the capacity for size bytes, and the most that the body can take of the same quota.
+// growth returns the capacity to reserve for size bytes, and the most that the body can ever take from the same
+// quota.
 func (b *Body) growth(size int) (capacity, full int) {
 	if size <= b.length {
 		return int(quota.Capacity(int64(size), int64(b.length))), b.length
@@ -318,13 +327,13 @@ func (b *Body) Complete() {
 	b.grant.Complete()
 }
 
-// Charge reserves memory for what routing derives from the body, such as its tokens, until the
-// request is routed. It reports false instead of waiting. A nil Body has no limit.
+// Charge reserves memory for what routing derives from the body, such as its tokens, until Discharge. It reports
+// false instead of waiting for memory. A nil Body has no limit.
 func (b *Body) Charge(bytes int) bool {
 	if b == nil {
 		return true
 	}
-	b.Complete() // or it would count as a slow upload
+	b.Complete() // otherwise the body could be dropped as a slow upload
 	if b.grant.Grow(context.Background(), quota.Need{Bytes: int64(bytes), Limit: b.budget.limitFor(bytes)}, 0) != nil {
 		return false
 	}
@@ -345,7 +354,7 @@ func (b *Body) Replace(data []byte) *request.Error {
 	return nil
 }
 
-// Discharge ends all charges.
+// Discharge releases the memory of all calls of Charge.
 func (b *Body) Discharge() {
 	b.mu.Lock()
 	charged := b.charged
@@ -367,8 +376,8 @@ func (b *Body) content() ([]byte, bool) {
 	return b.data, !b.released
 }
 
-// Sent allows the body's eviction when others need its memory. It is then useful only for a
-// retry, and an engine that does not stream responds only after the whole generation.
+// Sent allows the body to be evicted when other requests need its memory. A sent body is useful only for a retry,
+// and a response that is not streamed would keep the body for the whole generation.
 func (b *Body) Sent() { b.grant.Offer() }
 
 // Release frees the body. It may be called more than once.

@@ -28,8 +28,8 @@ const (
 	maxModelName = 1 << 10
 )
 
-// ModelView returns a request that names only a model, or nil without a name. It stands for a
-// request in routing.
+// ModelView returns a small JSON body that names only a model, or nil for an empty name. Routing reads this view
+// in place of a request whose own body it cannot parse, such as a form.
 func (m *Memory) ModelView(ctx context.Context, name string) (*Body, *request.Error) {
 	if name == "" {
 		return nil, nil
@@ -60,13 +60,14 @@ func ModelInForm(contentType string, data []byte) string {
 	return ""
 }
 
-// Decode returns the content of compressed data, all of which it also writes to observer. If the
-// content finds no memory, the view is not whole, and at most names its model: waiting for memory
-// while holding the original could deadlock.
+// Decode decompresses data into a new body, and also writes all of the content to observer.
+//
+// If there is no memory for the content, whole is false, and the view names at most the request's model. Decode
+// does not wait for that memory, because waiting while the compressed body is held could deadlock.
 func (m *Memory) Decode(ctx context.Context, encoding string, data []byte, observer io.Writer) (view *Body, whole bool, refusal *request.Error) {
 	workspace := m.quota.NewGrant(nil, nil)
 	defer workspace.Release()
-	// Large bodies cannot fill the last quarter of the budget.
+	// The decoder may use the last quarter of the budget, which large bodies cannot fill.
 	need := quota.Need{Bytes: int64(decoderBytes + zstdWindow(data)), Limit: int64(m.limit)}
 	if workspace.Grow(ctx, need, bodyWait) != nil {
 		return nil, false, request.UnlessCanceled(ctx, ErrOverloaded)
@@ -106,7 +107,8 @@ func (m *Memory) Decode(ctx context.Context, encoding string, data []byte, obser
 	return view, false, refusal
 }
 
-// undecodable refuses a body of which an engine might read more than the router has.
+// undecodable refuses a body that the router cannot decode completely. An engine might read fields from it that
+// the router has not screened.
 func undecodable(encoding string, cause error) *request.Error {
 	return request.NewError(http.StatusUnsupportedMediaType, "unreadable_body",
 		"cannot decode the request body as %.40q: %v; send it uncompressed, or compress it once with gzip, deflate or zstd with a window of at most %d MiB",

@@ -9,17 +9,17 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/upstream"
 )
 
-// Model is what a request's names select: one cache namespace, and the ranks that serve it. If the
-// engines of several models serve the name, as during an upgrade, it is the union of its Parts.
+// Model is what a request's model and adapter names select: one cache namespace, and the ranks that serve it. If
+// the engines of several models serve the name, as during an upgrade, the Model is the union of its Parts.
 type Model struct {
 	Base, Lora string // Base is "" if it is unknown; the request is then not scored
 	Targets    []*scheduler.Target
 	Serving    []*scheduler.Target // the targets that are not draining
 	Context    int                 // the longest context of the targets; 0 = unknown
-	Unlisted   bool                // no engine lists it, but one may have loaded it since, or load it now
+	Unlisted   bool                // no engine lists the adapter, but an engine may have loaded it since, or may load it on demand
 	Dialects   request.Dialect     // the traits that any of its engines has
 	BlockSize  int                 // in the index; 0 = unknown
-	Parts      []Model             // nil, or at least two without a common rank; Base is then ""
+	Parts      []Model             // nil, or at least two models without a common rank; Base is then ""
 	card       engineapi.Model
 }
 
@@ -44,7 +44,7 @@ func (m Model) withUnlisted(adapter string) Model {
 	return m
 }
 
-// union returns one model for at least one part. It has an adapter only if all parts have the same.
+// union combines one or more parts into one Model. The result has an adapter only if all parts have the same one.
 func union(parts []Model) Model {
 	if len(parts) == 1 {
 		return parts[0]
@@ -62,10 +62,11 @@ func union(parts []Model) Model {
 	return m
 }
 
-// meanings is what a name selects at the engines of each model, in the order of the worker list.
+// meanings lists the models that one name selects, in the order of the worker list. A name has several meanings if
+// the engines of different models serve it.
 type meanings []*Model
 
-// with lets t serve the name as its model, or as an adapter of that.
+// with adds t to the meaning for t's base model, or for its adapter lora if that is not empty.
 func (all meanings) with(lora string, card engineapi.Model, t *scheduler.Target) meanings {
 	i := slices.IndexFunc(all, func(m *Model) bool { return m.Base == t.Model && m.Lora == lora })
 	if i < 0 {
@@ -80,8 +81,8 @@ func (all meanings) with(lora string, card engineapi.Model, t *scheduler.Target)
 	return all
 }
 
-// withoutRepeatedRanks keeps a rank that is registered under several models in only one of them,
-// where it does not drain. It would otherwise be two candidates.
+// withoutRepeatedRanks handles a rank that is registered under several models, which would otherwise be two
+// candidates for one request. The rank stays in only one meaning, preferably one in which it is not draining.
 func (all meanings) withoutRepeatedRanks() (kept meanings) {
 	type rank struct {
 		engine *upstream.Engine

@@ -20,11 +20,11 @@ const (
 	// maxAdapterName bounds an unlisted name that is sent to the index.
 	maxAdapterName = 256
 	maxRetired     = 1024
-	// missedFor is how long a retired model is reported without a request for it.
+	// missedFor is how long a model without workers is still reported after the last request for it.
 	missedFor = 5 * time.Minute
 )
 
-// family is the ranks of one base model, by the way in which their engines read names.
+// family holds the ranks of one base model, divided by how their engines read model names.
 type family struct {
 	all, sglang, others Model
 	adapters            map[string]meanings // of the SGLang ranks
@@ -43,13 +43,14 @@ type Catalog struct {
 	families map[string]*family
 	only     *family // nil unless there is exactly one
 	All      Model
-	others   Model // all ranks but SGLang's
-	// retired holds base models that have lost their last worker, with the time of that or of their
-	// last request. SGLang would answer such a request with another model.
+	others   Model // all ranks except those of SGLang
+	// retired holds the base models that have lost their last worker, with the time of that loss or of the last
+	// request for them. Such a request must be refused, because SGLang would answer it with another model.
 	retired map[string]*atomic.Pointer[time.Time]
 }
 
-// newCatalog keeps the order of the targets. Old is the catalog that it replaces, or nil.
+// newCatalog builds the catalog for the targets, and keeps their order. The argument old is the catalog that the
+// new one replaces, or nil.
 func newCatalog(targets []*scheduler.Target, old *Catalog) *Catalog {
 	c := &Catalog{listed: map[string]meanings{}, families: map[string]*family{}, retired: map[string]*atomic.Pointer[time.Time]{}}
 	for _, t := range targets {
@@ -122,7 +123,8 @@ func (c *Catalog) retire(old *Catalog) {
 	}
 }
 
-// Miss reports whether a name selects a model that has lost its last worker, and notes the time.
+// Miss reports whether a name selects a model that has lost its last worker. If so, Miss notes the time of the
+// request for WithoutWorkers.
 func (c *Catalog) Miss(name string) bool {
 	missed := cmp.Or(c.retired[name], c.retired[name[:max(strings.LastIndexByte(name, ':'), 0)]])
 	if missed == nil || c.listed[name] != nil {
@@ -132,7 +134,8 @@ func (c *Catalog) Miss(name string) bool {
 	return true
 }
 
-// WithoutWorkers returns the models whose workers all drain, and those that were missed lately.
+// WithoutWorkers returns the models whose workers are all draining, and the models that have lost their last
+// worker and were recently asked for.
 func (c *Catalog) WithoutWorkers() (names []string) {
 	for name, f := range c.families {
 		if len(f.all.Serving) == 0 && !Disaggregated(f.all.Targets) {
@@ -157,7 +160,7 @@ func (c *Catalog) Card(name string) json.RawMessage {
 	if all == nil {
 		return nil
 	}
-	// An entry of an engine that takes requests describes best what a client gets.
+	// Prefer the entry of an engine that takes requests, because it describes what a client really gets.
 	described := func(m *Model) bool { return len(m.Serving) > 0 && m.card.JSON != nil }
 	m := all[max(slices.IndexFunc(all, described), 0)]
 	if m.card.ID == name {
@@ -181,13 +184,13 @@ func (c *Catalog) Resolve(path string, f request.Fields) (Model, bool) {
 	loraPath := f.LoraPath(path)
 	var parts, adapters []Model
 	for _, m := range found {
-		if path == request.GeneratePath && m.Base != "" { // it reads no model name
+		if path == request.GeneratePath && m.Base != "" { // /generate reads no model name
 			m = c.families[m.Base].native()
 		}
 		if m.Base != "" && m.Lora == "" && loraPath != "" {
 			adapters = c.families[m.Base].appendAdapter(adapters, loraPath)
 		}
-		if path == request.ResponsesPath && m.Lora != "" && m.Dialects.Has(request.ColonAdapters) { // it applies no adapter there
+		if path == request.ResponsesPath && m.Lora != "" && m.Dialects.Has(request.ColonAdapters) { // SGLang applies no adapter on this route
 			m.Lora = ""
 		}
 		if path != request.GeneratePath || !slices.ContainsFunc(parts, func(part Model) bool { return part.Base == m.Base }) {
@@ -215,7 +218,7 @@ func preferListed(models []Model) []Model {
 	return prefer(models, func(m Model) bool { return !m.Unlisted })
 }
 
-// resolveName returns at least one model.
+// resolveName returns the models that a name selects. It returns at least one model, even if ok is false.
 func (c *Catalog) resolveName(name string) (found []Model, ok bool) {
 	for _, m := range c.listed[name] {
 		found = append(found, *m)
@@ -245,7 +248,8 @@ func (c *Catalog) resolveName(name string) (found []Model, ok bool) {
 	return []Model{others.withUnlisted(name)}, name != "" && len(others.Targets) > 0
 }
 
-// split reads a name as SGLang does. A base model's own name may contain colons.
+// split reads a name as SGLang does, as BASE:ADAPTER, and returns the families that BASE may mean. A base model's
+// own name may contain colons.
 func (c *Catalog) split(name string) (families []*family, base, adapter string) {
 	if i := strings.LastIndexByte(name, ':'); i >= 0 {
 		for _, m := range c.listed[name[:i]] {
@@ -272,7 +276,8 @@ func (f *family) native() Model {
 	return f.sglang
 }
 
-// appendAdapter resolves an adapter in SGLang's syntax. It appends nothing if no engine reads that.
+// appendAdapter appends the model for an adapter that a request names in SGLang's syntax. It appends nothing if
+// none of the family's engines reads that syntax.
 func (f *family) appendAdapter(found []Model, name string) []Model {
 	switch {
 	case f.adapters[name] != nil:

@@ -7,18 +7,19 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
 )
 
-// A pool is a worker without a serving URL, and has its own entry in the index's scores. An engine
-// that uses it continues there where its own cache ends. Without a pool, a request runs none of this.
+// A pool is registered as a worker without a serving URL, and has its own entry in the index's scores. An engine
+// that uses a pool loads from it where the engine's own cached prefix ends. In a fleet without pools, a request
+// runs none of this file.
 
-// workerOfModel is a worker in the index, where the workers of two models may have one ID.
+// workerOfModel identifies a worker in the index, where the workers of two models may have the same ID.
 type workerOfModel struct {
 	model string
 	id    api.ID
 }
 
-// assignPools gives each indexed target the pool that its registration names. If a model has one pool,
-// and none of its workers names any, all those that state nothing are presumed to use it.
-// A pool whose master is unreachable has no users, although the index keeps its score for a while.
+// assignPools gives each indexed target the pool that its registration names. If a model has exactly one pool, and
+// none of its workers names a pool, all workers that state nothing are presumed to use that pool. A pool whose
+// master is unreachable gets no users, although the index keeps its score for a while.
 func (f *Fleet) assignPools(workers []api.Worker, group string) {
 	stated := map[workerOfModel]api.ID{}
 	named := map[string]bool{} // by model
@@ -67,8 +68,8 @@ func hasStreamFault(w api.Worker) bool {
 
 // numberedPool is one of a model's pools in a rank table.
 type numberedPool struct {
-	numbers []int   // of its ranks
-	users   []int32 // by Target.Index
+	numbers []int   // the numbers of the pool's ranks in the table
+	users   []int32 // the Target.Index of each rank that uses the pool
 }
 
 // numberPools returns the model's pools in the order of Fleet.pools, or nil.
@@ -92,7 +93,7 @@ func (f *Fleet) numberPools(model string, table *api.RankTable) []numberedPool {
 	return pools
 }
 
-// readPools returns what each pool holds, or nil if those with users hold nothing.
+// readPools returns what each pool holds of the prompt. It returns nil if no pool with users holds anything.
 func (s Scores) readPools() (held []api.Tiers) {
 	for i, pool := range s.pools {
 		var tiers api.Tiers
@@ -110,7 +111,8 @@ func (s Scores) readPools() (held []api.Tiers) {
 	return held
 }
 
-// continued returns what an engine holds together with its pool. All of a pool's tokens must be loaded.
+// continued returns what an engine holds together with its pool. A pool never adds to the device tier, because the
+// engine must first load the pool's tokens.
 func continued(own, pool api.Tiers) api.Tiers {
 	return api.Tiers{GPU: own.GPU, CPU: max(own.CPU, pool.CPU), Disk: max(own.Disk, pool.Disk)}
 }
@@ -126,8 +128,8 @@ func (s Scores) InPool(t *scheduler.Target) int {
 	return int(s.pooled[s.poolOf[t.Index]].Disk)
 }
 
-// Beyond returns the scores of a prompt whose first tokens were queried. A pool that holds them all is
-// assumed to hold the prompt up to end, in the tier of the last one.
+// Beyond extends the pools' scores for a prompt of which only the first queried tokens were scored. A pool that
+// holds all of those tokens is assumed to hold the prompt up to end, in the same tier as the last of them.
 func (s Scores) Beyond(queried, end int) Scores {
 	s.pooled = slices.Clone(s.pooled)
 	for i := range s.pooled {
@@ -142,7 +144,8 @@ func (s Scores) Beyond(queried, end int) Scores {
 	return s
 }
 
-// PoolCredits is Credits for what each rank holds together with its pool. It is 0 for a rank without one.
+// PoolCredits is Credits for what each rank holds together with its pool. The credit is 0 for a rank without a
+// pool.
 func (s Scores) PoolCredits(dst []scheduler.Credit) []scheduler.Credit {
 	dst = s.noCredits(dst)
 	for p, held := range s.pooled {
@@ -162,7 +165,7 @@ func (s Scores) PoolCredits(dst []scheduler.Credit) []scheduler.Credit {
 	return dst
 }
 
-// engines returns how many ranks of a run are no pool.
+// engines returns how many ranks of a run belong to engines, as opposed to pools.
 func (s Scores) engines(run api.Run) int {
 	n := run.End - run.First
 	for _, pool := range s.pools {

@@ -9,18 +9,20 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
 )
 
-// hostCredit and diskCredit discount offloaded tokens, which must be loaded first.
+// hostCredit and diskCredit are the values of a token in host memory and on disk, relative to one on the device.
+// Such tokens are worth less because the engine must load them first.
 const (
 	hostCredit = 0.8
 	diskCredit = 0.3
 )
 
-// Value returns the tokens that the policy does not charge for.
+// Value turns a score by tier into the number of tokens that the policy does not charge for.
 func Value(t api.Tiers) int32 {
 	return int32(min(float64(t.GPU)+hostCredit*float64(t.CPU-t.GPU)+diskCredit*float64(t.Disk-t.CPU), math.MaxInt32))
 }
 
-// numbering translates between the index's rank table and a fleet. It is immutable.
+// numbering translates between the rank numbers in the index's responses (its rank table) and the targets of a
+// fleet. It is immutable.
 type numbering struct {
 	table  *api.RankTable
 	index  []int32 // by number in the table: Target.Index, or -1
@@ -29,7 +31,8 @@ type numbering struct {
 	poolOf []int32 // see Fleet
 }
 
-// Scores translates a response of the index. The numbering is computed once for each table of a model.
+// Scores translates a response of the index for this fleet. The numbering is cached, and computed again only when
+// the model's rank table changes.
 func (f *Fleet) Scores(model string, found *api.RankScores) Scores {
 	s := Scores{numbering: f.numbering(model, found.Table), runs: found.Runs, prefixes: found.Prefixes}
 	s.marked = found.Partial || found.Stale
@@ -64,15 +67,16 @@ type Scores struct {
 	*numbering
 	runs     []api.Run
 	prefixes []api.Prefixes // of each run; may be nil
-	pooled   []api.Tiers    // of each pool; see readPools
-	marked   bool           // as partial or stale
+	pooled   []api.Tiers    // what each pool holds; see readPools
+	marked   bool           // the index has marked the response as partial or stale
 	doubts   []api.RankDoubt
 }
 
 // Doubt says in which directions a score may be wrong.
 type Doubt struct {
 	TooLow, TooHigh bool
-	// SilentTier is kept apart from TooLow. The routers are its source, and must go on testing it.
+	// SilentTier is kept apart from TooLow. The index has this doubt only from the routers' reports, so a router
+	// must go on testing it instead of believing it.
 	SilentTier bool
 }
 
@@ -90,7 +94,7 @@ func (s Scores) DoubtOfPool(t *scheduler.Target) (d Doubt) {
 	return d
 }
 
-// doubtAt adds the doubts about a rank of the table to d. Number is -1 for a rank outside it.
+// doubtAt adds the doubts about one rank of the table to d. The number is -1 for a rank that the table lacks.
 func (s Scores) doubtAt(number int, d Doubt) Doubt {
 	for i := range s.doubts {
 		if found := &s.doubts[i]; found.All || number >= 0 && found.Has(number) {

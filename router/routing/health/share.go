@@ -18,12 +18,12 @@ const (
 	rememberFor = 30 * time.Second
 )
 
-// Share limits a rank that fails more requests than the other candidates, whatever the cause.
-// A failed request leaves no load, so the rank would otherwise look cheapest and attract more.
-// Requests that fail everywhere raise the mean as well, and so limit no rank for long.
+// Share limits the traffic of a rank that fails more requests than the other candidates, whatever the cause. A
+// failed request leaves no load, so such a rank would otherwise look cheapest and attract ever more requests.
+// Requests that fail everywhere raise the mean failure rate too, and so limit no rank for long.
 type Share struct {
-	passedOver  int // decisions since its last request; counted only while failureRate > 0
-	streak      int // different requests in a row that it failed
+	passedOver  int // decisions since the rank's last request; counted only while failureRate > 0
+	streak      int // different requests in a row that the rank has failed
 	failed      [suspectAfter + 1]failedRequest
 	failureRate float64
 }
@@ -33,7 +33,8 @@ type failedRequest struct {
 	until       time.Duration
 }
 
-// record reports whether the event is an error response to a request that is new to the rank.
+// record updates the failure rate. It reports whether the event is an error response to a request that the rank
+// has not recently failed already.
 func (s *Share) record(e Event, fingerprint uint64, now time.Duration) (isNew bool) {
 	switch e {
 	case Booked:
@@ -59,7 +60,8 @@ func (s *Share) record(e Event, fingerprint uint64, now time.Duration) (isNew bo
 // FailureRate returns the weighted share of the recent requests that the rank did not serve.
 func (s *Share) FailureRate() float64 { return s.failureRate }
 
-// KeepsFailing reports whether the limit also applies to the prompts that the rank caches.
+// KeepsFailing reports whether the rank has failed several different requests in a row. The limit then also
+// applies to the prompts that the rank has cached.
 func (s *Share) KeepsFailing() bool { return s.streak >= suspectAfter }
 
 // PassOver counts a decision in which the rank was a candidate.
@@ -70,8 +72,8 @@ func (s *Share) HasFailed(now time.Duration, fingerprint uint64) bool {
 	return slices.ContainsFunc(s.failed[:], func(f failedRequest) bool { return f.fingerprint == fingerprint && now < f.until })
 }
 
-// Spent reports whether the rank has had its share of the requests, which is at most what round
-// robin over the candidates would give it.
+// Spent reports whether a failing rank has had its share of the requests for now. That share is at most what round
+// robin over the candidates would give the rank, and shrinks as its failure rate exceeds the mean.
 func (s *Share) Spent(meanFailureRate float64, candidates int) bool {
 	excess := s.failureRate - meanFailureRate
 	return excess > tolerance && float64(s.passedOver+1) < float64(candidates)*(1+shareSlope*excess)

@@ -24,13 +24,13 @@ const (
 	// retryInterval separates two lookups of a name, and two connections to an address.
 	retryInterval = time.Second
 	warnInterval  = time.Minute
-	// The limits of one stream. maxWork keeps the sum over maxPeers within 32 bits.
+	// These limits apply to one peer's stream. maxWork keeps the sum over maxPeers within 32 bits.
 	maxLine  = 4 << 10
 	maxRanks = 1 << 16
 	maxWork  = 1 << 24
 )
 
-// errKnown means that an address leads to this router, or to one that it already follows.
+// errKnown means that an address leads to this router itself, or to a router that is already followed.
 var errKnown = errors.New("known replica")
 
 // Address is a peer, or a DNS name with the addresses of several.
@@ -56,8 +56,9 @@ func ParseAddresses(list string) (addresses []Address, err error) {
 	return addresses, nil
 }
 
-// Follow counts the work of the routers at the addresses until ctx ends. The addresses may
-// include this router. A stream outlives its DNS record, since a draining peer still has work.
+// Follow reads the streams of the routers at the addresses, and counts their work, until ctx ends. The addresses
+// may include this router. A stream stays open after its DNS record is gone, because a draining router still has
+// work.
 func (s *Set) Follow(ctx context.Context, addresses []Address) {
 	transport := &http.Transport{DisableKeepAlives: true, DisableCompression: true, MaxResponseHeaderBytes: maxLine}
 	var running sync.WaitGroup
@@ -210,7 +211,8 @@ func (s *Set) leave(peer hello, counted map[Rank]policy.Work) {
 	}
 }
 
-// replaceLocked sets one peer's work on a rank, in its own map and in the sum.
+// replaceLocked sets one peer's work on a rank, both in counted, which holds that peer's work, and in the sum over
+// all peers.
 func (s *Set) replaceLocked(counted map[Rank]policy.Work, rank Rank, work policy.Work) {
 	store(s.others, rank, s.others[rank].Minus(counted[rank]).Plus(work))
 	store(counted, rank, work)

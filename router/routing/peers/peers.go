@@ -65,9 +65,9 @@ type update struct {
 
 // Turn says which rank has served a request of a conversation.
 type Turn struct {
-	Key    uint64 `json:"key"`    // by which the next turn finds it
+	Key    uint64 `json:"key"`    // the key by which the conversation's next turn finds this one
 	Rank   uint64 `json:"rank"`   // policy.RankID
-	Tokens uint32 `json:"tokens"` // of its prompt; 0 = unknown
+	Tokens uint32 `json:"tokens"` // the length of the prompt; 0 = unknown
 }
 
 // AdapterUse says that a rank has got or finished a request for a LoRA adapter.
@@ -76,7 +76,7 @@ type AdapterUse struct {
 	Key uint64 `json:"key"` // policy.AdapterKey
 }
 
-// news is a line that is no total. One of its fields is set.
+// news is a line of the stream that announces an event instead of a rank's totals. Exactly one field is set.
 type news struct {
 	Turn    *Turn       `json:"turn,omitempty"`
 	Adapter *AdapterUse `json:"adapter,omitempty"`
@@ -97,8 +97,8 @@ type Set struct {
 	own         map[Rank]policy.Work // without idle ranks
 	subscribers map[*subscriber]struct{}
 	followed    map[string]bool          // by replica ID
-	others      map[Rank]policy.Work     // the sum over followed, without idle ranks
-	changed     map[Rank]struct{}        // in others, since the last call of Changes
+	others      map[Rank]policy.Work     // the sum over the followed peers, without idle ranks
+	changed     map[Rank]struct{}        // the ranks whose entry in others has changed since the last call of Changes
 	resolved    map[Address][]netip.Addr // the latest addresses of each peer; only they may read the stream
 }
 
@@ -178,8 +178,8 @@ func (s *Set) Work(rank Rank) policy.Work {
 	return s.others[rank]
 }
 
-// Changes calls f with the peers' total work on each rank for which it has changed since the last
-// call. It must be called regularly, to bound the changes that wait. f must not call the set.
+// Changes calls f with the peers' total work on each rank whose total has changed since the last call. Call
+// Changes regularly, to bound the changes that wait. The function f must not call the set.
 func (s *Set) Changes(f func(Rank, policy.Work)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -273,10 +273,12 @@ func (s *Set) take(sub *subscriber) (map[Rank]policy.Work, []news) {
 	return pending, announced
 }
 
-// proofHeader shows that a reader has the same token as the stream's router. A mesh or NAT hides the reader's address.
+// proofHeader lets a reader prove that it has the same token as the router whose stream it asks for. The reader's
+// address is not enough, because a service mesh or NAT may hide it.
 const proofHeader = "X-Kvcluster-Peer"
 
-// proof returns the value of proofHeader, or "" without a token. It does not disclose the token, nor stand in for it.
+// proof returns the value of proofHeader, or "" without a token. The value is a hash, so it neither discloses the
+// token nor works in its place.
 func (s *Set) proof() string {
 	if s.Token == nil {
 		return ""
@@ -292,7 +294,8 @@ func (s *Set) admits(r *http.Request) bool {
 	return proved || auth.Unprivileged(r) == "" || s.isPeer(auth.Address(r))
 }
 
-// isPeer refuses loopback, because such a caller has already failed the rules for local ones.
+// isPeer reports whether the caller has the address of a configured peer. A loopback address never counts, because
+// such a caller has already failed the rules for local callers.
 func (s *Set) isPeer(caller netip.Addr) bool {
 	if caller == netip.IPv6Loopback() || caller == netip.AddrFrom4([4]byte{127, 0, 0, 1}) {
 		return false

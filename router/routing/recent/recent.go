@@ -3,9 +3,9 @@ package recent
 
 import "sync"
 
-// Map keeps between half of its limit and its limit of the last written keys. It holds two
-// generations instead of a list, so entries without pointers cost the garbage collector
-// nothing. It is not safe for concurrent use.
+// Map remembers the most recently written keys: at least half of its limit, and at most its limit. It keeps two
+// generations of entries instead of a linked list, so entries without pointers cost the garbage collector nothing.
+// A Map is not safe for concurrent use.
 type Map[K comparable, V any] struct {
 	limit      int
 	young, old map[K]V

@@ -87,13 +87,14 @@ type Visitor interface {
 // It does not allocate, because every byte of every response passes through it. It does not validate: malformed JSON
 // yields unspecified values, but the same ones for any chunking.
 type JSON struct {
-	// Key maps a key, as it is written and cut like a value, to its name in paths; nil = it is that name.
+	// Key translates a key in the JSON to its name in the paths. It receives the key as written, cut like a value.
+	// If Key is nil, the written key is the name.
 	Key func(written []byte) string
 
 	open    [maxDepth]container // the open containers that a path leads through
-	depth   int                 // of open
-	skipped int                 // open containers inside those
-	next    *Paths              // where the next value is; nil = on no path
+	depth   int                 // the used entries of open
+	skipped int                 // further open containers inside those, which no path leads through
+	next    *Paths              // the position of the next value in the paths; nil = on no path
 	wantKey bool
 
 	inString, escaped bool

@@ -9,18 +9,18 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/request"
 )
 
-// Opening says how a response with a successful status begins. An engine sends that status
-// before it admits a streamed request, so it can only refuse one in the body.
+// Opening says how a response with a successful status begins. An engine sends that status before it admits a
+// streamed request, so a refusal of such a request can only appear in the body.
 type Opening int
 
 const (
 	// Pending means that nothing but keep-alive comments has arrived.
 	Pending Opening = iota
-	// Announced means that events have arrived, but only such as precede the prefill.
+	// Announced means that events have arrived, but only those that an engine sends before the prefill.
 	Announced
-	// Refused means that the body reported 429 or 503 before any output. It is final.
+	// Refused means that the body reported 429 or 503 before any output. This state is final.
 	Refused
-	// Served means that output or another error came first. It is final.
+	// Served means that output, or an error other than a refusal, came first. This state is final.
 	Served
 )
 
@@ -42,8 +42,8 @@ const (
 	labelToolCall
 )
 
-// responsePaths are the only places that the scanner reads. Elsewhere a response holds what the
-// model or the client chose, such as the input of a tool call.
+// responsePaths are the only places that the scanner reads. Elsewhere, a response may hold JSON that the model or
+// the client chose, such as the input of a tool call, which must not be taken for usage or an error.
 var responsePaths = NewPaths(map[string]int{
 	"id":          labelID,
 	"response.id": labelID,
@@ -101,7 +101,8 @@ var errorStatuses = map[string]int{
 	"InternalServerError": http.StatusInternalServerError,
 }
 
-// queueFull is all that tells SGLang's refusal from a failure in the Responses API.
+// queueFull is SGLang's message for a refusal. In the Responses API, only this text tells a refusal from a
+// failure.
 const queueFull = "The request queue is full."
 
 // framing is the scanner's position in the body.
@@ -128,12 +129,12 @@ type Response struct {
 	Generated int  // the last count of output tokens
 	Finished  bool // an event has marked the end of the output
 
-	Events  int // with output; the first ends the prefill
+	Events  int // events with output; the first one ends the prefill
 	Status  int // of the first error that the body reports; 0 = none
 	Opening Opening
 
 	input int // the last count of prompt tokens
-	// The Messages API counts these apart from its input tokens.
+	// The Messages API counts tokens that were read from the cache or written to it apart from its input tokens.
 	cacheRead, cacheWritten int
 
 	text     int // bytes of output
@@ -147,10 +148,10 @@ type Response struct {
 
 // event is what the scanner has found in the current JSON document.
 type event struct {
-	begun        bool // its data has begun, but has not ended
+	begun        bool // the event's data has begun, but has not ended
 	announcement bool
 	isError      bool
-	stored       bool // a response object, whose error may be an old one that a client polls
+	stored       bool // the document is a response object, whose error may be an old one that a client polls for
 	aborted      bool
 	text         int // bytes of output
 	code         int // a top-level code, which is a status only in an error
@@ -160,12 +161,12 @@ type event struct {
 
 const (
 	bytesPerToken = 4
-	// More than maxFirstText bytes are not the output of one forward pass.
+	// A first event with more than maxFirstText bytes of text cannot be the output of one forward pass.
 	maxFirstText = 64
 )
 
-// OutputTokens returns the length of the output, or 0 if it is unknown. Without usage it measures
-// the text, which unlike the number of events does not depend on the engine.
+// OutputTokens returns the length of the output, or 0 if it is unknown. Without usage, it estimates the length
+// from the bytes of text. The number of events would not do, because it depends on the engine.
 func (s *Response) OutputTokens() int {
 	return cmp.Or(s.Generated, (s.text+bytesPerToken-1)/bytesPerToken)
 }
@@ -178,7 +179,8 @@ func (s *Response) PromptTokens() int {
 	return s.input + s.cacheRead + s.cacheWritten
 }
 
-// Buffered reports, at the first output, whether a parser or a gateway has held earlier tokens back.
+// Buffered reports whether a parser in the engine or a gateway has held earlier tokens back, so that the first
+// output came later than the first token. Call it at the first output.
 func (s *Response) Buffered() bool { return s.text > maxFirstText || s.toolCall }
 
 // Write reads the next chunk.
@@ -228,7 +230,7 @@ func (s *Response) readName(c byte) {
 	switch {
 	case c == '\r':
 	case c == '\n':
-		if s.nameSize == 0 && s.event.begun { // its data was not JSON
+		if s.nameSize == 0 && s.event.begun { // the event's data was not JSON
 			s.json = JSON{}
 			s.event = event{}
 			s.produced()
@@ -331,7 +333,7 @@ func (s *Response) End() {
 	}
 }
 
-// produced ignores the events that close a stream after an error.
+// produced counts an event with output. The events that close a stream after an error do not count.
 func (s *Response) produced() {
 	if s.Status == 0 {
 		s.Opening = Served

@@ -10,7 +10,8 @@ import (
 	"github.com/tidwall/gjson"
 )
 
-// peerFields make an engine connect to an address, or join a transfer that belongs to another request.
+// peerFields are the request fields that make an engine connect to an address, or join a transfer that belongs to
+// another request.
 var peerFields = []string{
 	"bootstrap_host", "bootstrap_port", "bootstrap_room", // SGLang's prefill engine
 	"encoder_urls", "encoder_handoff", // SGLang's encoders
@@ -19,8 +20,8 @@ var peerFields = []string{
 	"disaggregated_params", // TensorRT-LLM
 }
 
-// connectorFields are objects that vLLM hands to a connector. Each connector has its own keys for
-// addresses and files, so only localOptions pass.
+// connectorFields are objects that vLLM passes to a KV connector. Each connector has its own keys for addresses
+// and files, so every key is refused except localOptions.
 var connectorFields = []string{"kv_transfer_params", "ec_transfer_params"}
 
 // lmcacheOption stands for all keys that begin with it and a dot.
@@ -31,7 +32,7 @@ var localOptions = []string{lmcacheOption, "cached_token_stats", "max_load_token
 // requestObjects hold the fields of a request. The second is that of SGLang's /vertex_generate.
 var requestObjects = []string{"", "parameters."}
 
-// optionObjects are the objects within a request whose members engines read as they read its own.
+// optionObjects are the objects within a request whose members engines read like top-level fields.
 var optionObjects = []string{
 	"", "vllm_xargs.", "sampling_params.extra_args.",
 	"custom_params.", "sampling_params.custom_params.", "sampling_params.[].custom_params.",
@@ -81,7 +82,8 @@ func compileRules() (*Paths, []rule) {
 	return NewPaths(labels), rules
 }
 
-// canonicalKey undoes escapes, and ignores case as Go's parser in a sidecar does.
+// canonicalKey returns a key without escapes and in lower case. Case is ignored because Go's JSON parser, which a
+// sidecar uses, ignores it too.
 func canonicalKey(written []byte) string {
 	key := string(written)
 	if strings.Contains(key, `\`) {
@@ -97,15 +99,15 @@ func canonicalKey(written []byte) string {
 // Findings is what a body has shown so far.
 type Findings struct {
 	Peer     string // the first field that names a peer; "" = none
-	ExtraKey bool   // it has SGLang's extra_key
-	Wide     bool   // it is JSON in UTF-16 or UTF-32, which Python reads and Screen does not
+	ExtraKey bool   // the body has SGLang's extra_key
+	Wide     bool   // the body is JSON in UTF-16 or UTF-32, which Python reads and Screen does not
 }
 
 // Screen reads a request body that is written to it in chunks. It finds the fields by which a client could make an
 // engine call a peer, or use a cache namespace that the engine's events do not name.
 //
-// It accepts more than JSON, because Python's parser does, and it reads every repeated key. So
-// whatever an engine can read, it has seen.
+// Screen accepts more than strict JSON, because Python's parser does, and it reads every occurrence of a repeated
+// key. An engine therefore cannot read a field that Screen has missed.
 type Screen struct {
 	Findings
 	format  format
@@ -134,7 +136,7 @@ func (b *Screen) Write(chunk []byte) (int, error) {
 	return len(chunk), nil
 }
 
-// readOpening reads one byte of those that decide on the format. In UTF-16 and UTF-32, a zero
+// readOpening reads one of the first bytes, which decide on the body's format. In UTF-16 and UTF-32, a zero byte
 // precedes or follows the first brace.
 func (b *Screen) readOpening(text []byte) (rest []byte) {
 	c := text[0]
@@ -177,7 +179,7 @@ func (b *Screen) Form(contentType string, data []byte) error {
 	chunk := make([]byte, 4<<10)
 	for {
 		part, err := form.NextRawPart()
-		if err == io.EOF { // a wrapped one means that the form is cut off
+		if err == io.EOF { // a wrapped io.EOF means that the form is cut off
 			return nil
 		} else if err != nil {
 			return err
@@ -185,7 +187,7 @@ func (b *Screen) Form(contentType string, data []byte) error {
 		if part.FileName() != "" {
 			continue
 		}
-		_, disposition, _ := mime.ParseMediaType(part.Header.Get("Content-Disposition")) // Python reads the name of any type
+		_, disposition, _ := mime.ParseMediaType(part.Header.Get("Content-Disposition")) // Python reads the name from any type of disposition
 		field := Screen{Findings: b.Findings}
 		_, _ = field.Write(append(gjson.AppendJSONString([]byte("{"), disposition["name"]), ':'))
 		if _, err := io.CopyBuffer(&field, part, chunk); err != nil {

@@ -11,26 +11,26 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/upstream"
 )
 
-// maxChoices bounds the silent engines for whose probes one booking waits.
+// maxChoices bounds how often one booking waits for the probe of a silent engine and chooses again.
 const maxChoices = 3
 
-// Request is what a decision needs to know.
+// Request is what the scheduler needs to know to choose a rank for a request.
 type Request struct {
 	Targets     []*Target
 	Prompt      *policy.Prompt
-	Credits     func(dst []Credit) []Credit // by Target.Index; nil = unknown
+	Credits     func(dst []Credit) []Credit // returns each rank's cached tokens, by Target.Index; nil = unknown
 	PoolCredits func(dst []Credit) []Credit // the same together with each rank's pool; nil = no pool holds the prompt
-	Mixed       uint64                      // the conversation of a scored request with unindexed targets; otherwise 0
-	Fingerprint uint64                      // equal for a client's retries
-	Generation  bool                        // it asks for generated tokens
-	Unlisted    bool                        // no engine lists its adapter, which may be a mistyped name
+	Mixed       uint64                      // the conversation's key if the request has scores but some targets have none; otherwise 0
+	Fingerprint uint64                      // a hash of the body, which is equal for a client's retries
+	Generation  bool                        // the request asks for generated tokens
+	Unlisted    bool                        // no engine lists the request's adapter, so the name may be mistyped
 	Canceled    <-chan struct{}
 }
 
-// Credit is what the index reports of a request on one rank. The fields are those of policy.Candidate.
+// Credit is what the index reports for a request on one rank. The fields mean the same as in policy.Candidate.
 type Credit struct{ Cached, Junction int32 }
 
-// Booking is a request in flight on one rank. End it exactly once.
+// Booking is a request in flight on one rank. Pass it to Scheduler.End exactly once.
 type Booking struct {
 	Target Target // a copy, because a long request must not keep the fleet's array alive
 	policy.Booking
@@ -38,29 +38,30 @@ type Booking struct {
 	began   time.Duration
 }
 
-// Outcome is the one classification of an attempt. Health, learning, metrics and reports read it.
+// Outcome is the one classification of how an attempt ended. Health, learning, metrics and reports all read it.
 type Outcome struct {
 	Event        health.Event
 	Cause        error
-	Label        string // in metrics: the status of the response or of an error in its body, or a word
-	Status       int    // that the attempt amounts to for its client; 0 = none
+	Label        string // for metrics: the status of the response or of an error in its body, or a word
+	Status       int    // the HTTP status that the attempt amounts to for its client; 0 = none
 	Computed     bool   // the engine may have computed the prompt
-	OutputTokens int    // of a whole response; 0 = unknown
+	OutputTokens int    // the length of a complete response; 0 = unknown
 	Counts       api.Counts
-	// Compared is true if the engine's hit was compared with a complete score, or a pool explains it.
-	// Unannounced is its excess, in tokens.
+	// Compared is true if the engine's reported hit was compared with a complete score, or if a pool may explain
+	// the hit. Unannounced is the number of tokens by which the hit exceeded that score.
 	Compared    bool
 	Unannounced int
 }
 
-// Available reports whether health allows the request on a target that passes a filter.
+// Available reports whether any target that passes the filter is healthy enough to take the request.
 func (s *Scheduler) Available(r *Request, passes func(*Target) bool) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return r.available(s.now(), passes)
 }
 
-// Fallbacks returns up to n available engines among the targets that pass, best first. It books nothing.
+// Fallbacks returns up to n available engines among the targets that pass the filter, best first. It books
+// nothing.
 func (s *Scheduler) Fallbacks(r *Request, n int, passes func(*Target) bool) (engines []*upstream.Engine) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -101,7 +102,7 @@ func (s *Scheduler) Book(r *Request, targets []*Target, confirm bool) *Booking {
 	}
 }
 
-// syncPeers brings the other replicas' work up to date, and returns the time.
+// syncPeers passes the changes in the other routers' work to the policy, and returns the current time.
 func (s *Scheduler) syncPeers() time.Duration {
 	now := s.now()
 	s.cfg.Peers.Changes(func(key Key, work policy.Work) {
@@ -112,7 +113,8 @@ func (s *Scheduler) syncPeers() time.Duration {
 	return now
 }
 
-// count adds n to the requests in flight, and tells the peers the rank's load.
+// count adds n to the requests in flight on the booking's rank, and publishes the rank's load to the other
+// routers.
 func (s *Scheduler) count(b *Booking, n int) {
 	r := b.request
 	k := b.Target.state
@@ -131,7 +133,8 @@ func (s *Scheduler) count(b *Booking, n int) {
 	s.cfg.Peers.Publish(b.Target.Key, k.load.Work())
 }
 
-// Progress records output, without the lock. A model list, for example, proves nothing about generation.
+// Progress records that the booking's rank has produced output. It takes no lock. Only a generation counts,
+// because a response such as a model list does not show that the rank can generate.
 func (s *Scheduler) Progress(b *Booking) {
 	if b.request.Generation {
 		now := s.now()
@@ -140,8 +143,8 @@ func (s *Scheduler) Progress(b *Booking) {
 	}
 }
 
-// Progressed reports whether the rank has had any output since the booking, and in the last probe
-// interval. It takes no lock.
+// Progressed reports whether the rank has had output for any request since the booking, and whether it has had any
+// within the last probe interval. It takes no lock.
 func (s *Scheduler) Progressed(b *Booking) (since, lately bool) {
 	last := b.Target.state.progress.get()
 	return last > b.began, s.now()-last < s.cfg.ProbeInterval
@@ -224,8 +227,8 @@ var warnings = map[health.Event]string{
 	health.Rejected: "engine keeps rejecting requests; sending it fewer unless the others reject as many",
 }
 
-// EngineUsedAdapters takes an engine's own account, the latest use last. That of a server with several
-// ranks does not say which one had the adapter.
+// EngineUsedAdapters records the adapters that an engine's metrics show as used, with the latest use last. The
+// report of a server with several ranks is ignored, because it does not say which rank used an adapter.
 func (s *Scheduler) EngineUsedAdapters(e *upstream.Engine, names []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -239,7 +242,7 @@ func (s *Scheduler) EngineUsedAdapters(e *upstream.Engine, names []string) {
 	}
 }
 
-// PeerUsedAdapter takes another router's request.
+// PeerUsedAdapter records that another router has sent a rank a request for an adapter.
 func (s *Scheduler) PeerUsedAdapter(use peers.AdapterUse) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -248,7 +251,7 @@ func (s *Scheduler) PeerUsedAdapter(use peers.AdapterUse) {
 	}
 }
 
-// beginAdapter and endAdapter enclose each booking.
+// beginAdapter counts a booking in its rank's set of loaded adapters, until endAdapter.
 func (s *Scheduler) beginAdapter(b *Booking) {
 	if key := b.request.Prompt.Adapter; key != 0 {
 		b.Target.state.adapters.Begin(key)

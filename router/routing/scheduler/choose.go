@@ -9,13 +9,13 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/policy"
 )
 
-// shortlist holds the ranks among which the policy decides. It is reused, so a decision allocates
-// nothing in proportion to the fleet.
+// shortlist holds the ranks among which the policy decides. The scheduler reuses one shortlist, so a decision
+// allocates nothing in proportion to the fleet.
 type shortlist struct {
 	targets    []*Target
-	candidates []policy.Candidate // of each target
+	candidates []policy.Candidate // one for each of targets
 	credit     []Credit           // by Target.Index
-	failing    []*health.Share    // of the best condition with recent failures, listed or not
+	failing    []*health.Share    // the ranks of the best condition that have recent failures, even if they were dropped from targets
 }
 
 func (t *Target) condition(now time.Duration) health.Condition {
@@ -29,7 +29,7 @@ func (t *Target) condition(now time.Duration) health.Condition {
 	}
 }
 
-// available reports whether a target that passes a filter may take the request.
+// available reports whether any target that passes the filter is healthy enough to take the request.
 func (r *Request) available(now time.Duration, passes func(*Target) bool) bool {
 	best := health.Frozen
 	passing := health.Frozen + 1
@@ -45,7 +45,7 @@ func (r *Request) available(now time.Duration, passes func(*Target) bool) bool {
 	return passing.Available(best)
 }
 
-// build lists the healthiest of targets with their scores and load. It changes no rank.
+// build lists the healthiest of the targets, with their scores and load. It changes no rank.
 func (l *shortlist) build(r *Request, targets []*Target, now time.Duration) {
 	if r.Credits != nil {
 		l.credit = r.Credits(l.credit)
@@ -70,9 +70,12 @@ func (l *shortlist) build(r *Request, targets []*Target, now time.Duration) {
 	}
 }
 
-// shareWithUnindexed decides between the unindexed ranks and the others, because the former would lose every
-// comparison of cached tokens. Each gets the new conversations that it would get in a fleet without any scores,
-// within the same load bound. A known conversation keeps its side, so a stream that fails or returns moves none.
+// shareWithUnindexed decides whether a request goes to a rank without scores, or to the ranks with scores.
+//
+// The policy cannot decide that, because an unindexed rank would lose every comparison of cached tokens. Instead,
+// each unindexed rank gets the new conversations that it would get in a fleet without any scores, within the same
+// load bound. A known conversation stays on its side, so an event stream that fails or recovers moves no
+// conversation.
 func (l *shortlist) shareWithUnindexed(r *Request) {
 	conversation := policy.Prompt{Conversation: r.Mixed}
 	known := cmp.Or(r.Prompt.Previous.Rank, r.Prompt.Home)
@@ -85,7 +88,7 @@ func (l *shortlist) shareWithUnindexed(r *Request) {
 	}
 }
 
-// listHealthiest lists the targets of the best condition, and returns the sum of their failure rates.
+// listHealthiest lists the targets with the best health condition, and returns the sum of their failure rates.
 func (l *shortlist) listHealthiest(r *Request, targets []*Target, now time.Duration) (failureRates float64) {
 	listed := slices.Grow(l.targets[:0], len(targets))[:len(targets)]
 	candidates := slices.Grow(l.candidates[:0], len(targets))[:len(targets)]
@@ -127,8 +130,9 @@ func (l *shortlist) listHealthiest(r *Request, targets []*Target, now time.Durat
 	return failureRates
 }
 
-// limitShares drops the ranks that have failed this very request, and those that have had their
-// share. A few failures may be the clients' fault, so they do not cost a conversation its cache.
+// limitShares drops the ranks that have recently failed this very request, and the failing ranks that have had
+// their share of requests (health.Share). A few failures may be the clients' fault, so a rank still gets the
+// requests that it caches best, until it keeps failing.
 func (l *shortlist) limitShares(r *Request, meanFailureRate float64, now time.Duration) {
 	n := len(l.targets)
 	elsewhere := 0
@@ -151,7 +155,7 @@ func (l *shortlist) limitShares(r *Request, meanFailureRate float64, now time.Du
 	})
 }
 
-// keep drops the other ranks, unless none would remain.
+// keep drops the ranks that are not wanted, unless no rank would remain.
 func (l *shortlist) keep(wanted func(int, *Target) bool) {
 	kept := 0
 	for i, t := range l.targets {

@@ -19,22 +19,22 @@ import (
 //
 // Otherwise the request waits for a new list. A busy engine is therefore never asked.
 
-// identity is what a scheduler knows about the process behind an engine's URL.
+// identity is what the scheduler knows about the process behind an engine's URL.
 type identity struct {
-	listedAt, doubtedAt atomicTime // when the read of the list began, and the last sign of a restart
-	until               atomicTime // of the signs of life since then
+	listedAt, doubtedAt atomicTime // when the last successful read of the model list began, and the last sign of a restart
+	until               atomicTime // the list is trusted until this time, which each sign of life extends
 
-	wasDown bool          // since the last list, so a restart is likely
+	wasDown bool          // the engine has been down since the last list, so a restart is likely
 	reading chan struct{} // closed when the read under way ends; nil = none
-	err     error         // of the last read
+	err     error         // the error of the last read
 }
 
-// trustFor is the silence after which an engine may have changed.
+// trustFor returns the longest silence after which an engine is still taken to be the same process.
 func (s *Scheduler) trustFor() time.Duration {
 	return s.cfg.ProbeInterval + s.cfg.ProbeInterval/ticksPerInterval
 }
 
-// noteAlive records output or a passed probe. It needs no lock.
+// noteAlive records an engine's output or passed probe. It needs no lock.
 func (s *Scheduler) noteAlive(e *server, now time.Duration) {
 	e.lastAlive.set(now)
 	if id := &e.identity; now < id.until.get() {
@@ -42,7 +42,8 @@ func (s *Scheduler) noteAlive(e *server, now time.Duration) {
 	}
 }
 
-// doubtIdentity records an event that a restart would cause. A frozen engine is more likely overloaded than gone.
+// doubtIdentity distrusts the engine's model list after an event that a restart would cause. A probe that timed
+// out does not count, because a frozen engine is more likely overloaded than gone.
 func (s *Scheduler) doubtIdentity(e *server, event health.Event) {
 	down := event == health.Unreachable || event == health.ProbeFailed && !e.Frozen.Load()
 	if down || event == health.Failed {
@@ -73,12 +74,14 @@ func (s *Scheduler) Identify(b *Booking, closure time.Time) bool {
 	return !id.wasDown || len(e.Models()) == 0 || !late && isGone(id.err)
 }
 
-// isGone reports whether no process serves the engine's URL, so that none can answer a request either.
+// isGone reports whether an error shows that no process serves the engine's URL. No other model can then answer a
+// request either.
 func isGone(err error) bool {
 	return errors.Is(err, engineapi.ErrNoResponse) && !errors.Is(err, context.DeadlineExceeded)
 }
 
-// readIdentity reads an engine's model list, unless that is under way. It takes the lock.
+// readIdentity starts to read an engine's model list, unless a read is under way. The returned channel is closed
+// when the read ends. readIdentity takes the lock.
 func (s *Scheduler) readIdentity(e *server) (done <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -25,12 +25,14 @@ import (
 // interval only delays the log, the metrics and the reports.
 const (
 	idleIntervals = 5
-	// idleProbes bounds the probes of idle engines per probe interval, in a fleet of any size.
+	// idleProbes bounds the probes of idle engines per probe interval. A large fleet gets a longer idle interval
+	// instead.
 	idleProbes = 64
 	// ticksPerInterval is the resolution of the schedule.
 	ticksPerInterval = 4
 	maxProbeWait     = 500 * time.Millisecond
-	// The probe intervals without output after which a rank with requests in flight is tested.
+	// A rank with generations in flight is tested after this many probe intervals without output. The limit is
+	// longer if none of the responses is streamed.
 	streamSilence   = 5
 	responseSilence = 15
 )
@@ -39,7 +41,8 @@ func (s *Scheduler) idleInterval(engines int) time.Duration {
 	return s.cfg.ProbeInterval * time.Duration(max(idleIntervals, engines/idleProbes))
 }
 
-// newServer reads an engine's models, and spreads the first probes of a large fleet over the idle interval.
+// newServer starts to read a new engine's models, and schedules its first probe. The first probes of a large fleet
+// are spread over the idle interval.
 func (s *Scheduler) newServer(e *upstream.Engine, engines int) *server {
 	e.Relist()
 	spread := s.cfg.ProbeInterval * time.Duration(max(engines/idleProbes-1, 0))
@@ -76,12 +79,12 @@ func (s *Scheduler) supervise(e *server, now time.Duration) {
 	idle := s.idleInterval(len(s.servers))
 	lastAlive := e.lastAlive.get()
 	interval := idle
-	if e.requests > 0 || down || e.targets == nil { // no request waits for the probe of a tokenizer
+	if e.requests > 0 || down || e.targets == nil { // a dedicated tokenizer is probed often, because no request waits for its probe
 		interval = s.cfg.ProbeInterval
 	}
 	switch silent := lastAlive == 0 || now-lastAlive >= interval || down; {
 	case silent && now-e.probed >= interval:
-		s.probe(e, now-e.listed >= idle*3/2) // the model list can use the same connection
+		s.probe(e, now-e.listed >= idle*3/2) // read the model list early, while the probe's connection is open
 	case now-e.listed >= idle*5/2:
 		e.listed = now
 		e.Relist()
@@ -111,7 +114,7 @@ func (s *Scheduler) confirm(b *Booking) bool {
 	h := &b.Target.state.health
 	lastAlive := e.lastAlive.get()
 	trusted := b.began-lastAlive <= s.trustFor()
-	if lastAlive == 0 && b.Target.StreamErr != "" { // a router that has just started knows only of the dead stream
+	if lastAlive == 0 && b.Target.StreamErr != "" { // a router that has just started knows only that the rank's event stream is dead
 		trusted = false
 	}
 	if trusted || h.State() >= health.Silent {
@@ -156,17 +159,17 @@ func (s *Scheduler) probe(e *server, thenList bool) {
 		if returned {
 			s.cfg.Returned(e.Engine)
 			for _, t := range e.targets {
-				t.state.hidden = hiddenHits{} // it may have restarted with other tiers
+				t.state.hidden = hiddenHits{} // the engine may have restarted with other tiers
 			}
 		}
-		if thenList || returned || len(e.Models()) == 0 { // it may have restarted with other adapters
+		if thenList || returned || len(e.Models()) == 0 { // the engine may have restarted with other adapters
 			e.listed = s.now()
 			e.Relist()
 		}
 	}()
 }
 
-// test has a rank generate one token, which tells its own fault from a request's, and a stall from
+// test has a rank generate one token. The result tells a fault of the rank from a faulty request, and a stall from
 // a long generation.
 func (s *Scheduler) test(t *Target) {
 	k := t.state
@@ -205,7 +208,7 @@ func (s *Scheduler) applyTestResult(t *Target, began time.Duration, err error) {
 		s.apply(t, health.TestPassed, 0, nil)
 	case dial != nil && dial.Op == "dial":
 		s.apply(t, health.Unreachable, 0, err)
-	case timedOut && k.progress.get() <= began: // otherwise it is only busy
+	case timedOut && k.progress.get() <= began: // a rank with other output is only busy
 		s.apply(t, health.TestTimedOut, 0, errors.New("no output, and no token for a probe"))
 	case !timedOut && applies && scan.ServerError(cmp.Or(engineapi.StatusOf(err), http.StatusBadGateway)):
 		s.apply(t, health.TestFailed, 0, err)
@@ -214,9 +217,10 @@ func (s *Scheduler) applyTestResult(t *Target, began time.Duration, err error) {
 	}
 }
 
-// apply gives an event to a rank's health, unless the rank has left or has another engine by now.
+// apply passes an event to a rank's health, unless the rank has left the fleet or belongs to another engine by
+// now. An unreachable engine affects all of its ranks.
 func (s *Scheduler) apply(t *Target, event health.Event, fingerprint uint64, cause error) {
-	if event == health.Rejected { // as an engine does after a restart with a role
+	if event == health.Rejected { // an engine rejects requests after a restart as a prefill or decode engine
 		t.Engine.DoubtRole()
 	}
 	s.doubtIdentity(t.server, event)
@@ -231,7 +235,8 @@ func (s *Scheduler) apply(t *Target, event health.Event, fingerprint uint64, cau
 	}
 }
 
-// applyToEngine gives an event to all ranks of an engine, and reports whether one left or returned.
+// applyToEngine passes an event to all ranks of an engine, and reports whether any rank was ejected or returned to
+// service.
 func (s *Scheduler) applyToEngine(e *server, event health.Event, cause error) (changed bool) {
 	if e.targets == nil && cause != nil && e.Context.Err() == nil {
 		s.cfg.Warn("tokenizer is out of service", "engine", e.URL.String(), "error", cause)
@@ -245,7 +250,8 @@ func (s *Scheduler) applyToEngine(e *server, event health.Event, cause error) (c
 	return changed
 }
 
-// step reports whether the event ejected the rank or returned it.
+// step applies an event to one rank, and starts a test if the rank needs one. It reports whether the rank was
+// ejected or returned to service.
 func (s *Scheduler) step(t *Target, event health.Event, fingerprint uint64, cause error) bool {
 	if t.Engine.Context.Err() != nil {
 		return false
@@ -258,7 +264,7 @@ func (s *Scheduler) step(t *Target, event health.Event, fingerprint uint64, caus
 		t.state.cause = cause
 	}
 	if h.WantsTest(event, now) {
-		if event == health.Abandoned && t.state.testing { // the test has outlasted a client's timeout
+		if event == health.Abandoned && t.state.testing { // the running test has already outlasted a client's timeout
 			h.Apply(health.TestLate, 0, now, s.cfg.ProbeInterval)
 		}
 		s.test(t)

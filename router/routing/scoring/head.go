@@ -21,29 +21,35 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// A long first turn waits only for the tokens of its head (request.Fields.Head). If every cache ends well inside the
-// head, its scores are those of the whole prompt. Otherwise the whole prompt is tokenized, because the choice and the
-// prediction depend on how much is held.
+// Tokenizing a long first turn would delay the request, so the request waits only for the tokens of the prompt's
+// beginning, its head (request.Fields.Head). If every rank's cached prefix ends well inside the head, the head's
+// scores are also those of the whole prompt. Otherwise the whole prompt is tokenized, because the choice and the
+// prediction depend on how much is cached.
 //
-// The head reaches beyond the text that the routers have seen before, such as a system prompt. So it covers what the
-// index cannot show: requests in flight, and earlier prompts in a silent tier.
+// The head reaches beyond any text that the routers have seen before, such as a system prompt. The head thus also
+// covers what the index cannot show: requests in flight, and earlier prompts in a silent tier.
 //
-// The whole prompt is tokenized while the engine computes it. That gives the conversation's memory, the exact
-// length, the query that counts, and a check of the head. A template may read the omitted text, so heads decide only
-// after one has passed that check.
+// The whole prompt is tokenized later, while the engine computes it (deferredPrompt). That yields the block hashes
+// for the conversation's next turn, the exact length, the query that counts, and a check of the head. A chat
+// template may depend on the omitted text, so a template's heads are used only after one has passed that check.
 
 const (
-	// minStep tokens cover a block's lookahead, and the usual chunks before the worker list shows them.
+	// minStep is the least margin, in tokens. It covers the tokens after a block that the block's hash may depend
+	// on. It also covers the usual chunk sizes of lower tiers, before the worker list shows them.
 	minStep = 1024
-	// maxTokenBytes is more than most texts have for each token.
+	// maxTokenBytes is more bytes per token than most texts have.
 	maxTokenBytes = 8
-	// minOmitted bytes take vLLM about 25 ms, which is worth a further request.
+	// minOmitted is the least text, in bytes, that a head must leave out. vLLM takes about 25 ms to tokenize that
+	// much, which is worth a further request.
 	minOmitted = 32 << 10
-	// headTurn is no trait of a message, and stands for the step from a head to its whole prompt.
+	// headTurn is a value that no message's traits have. In turnChecks, it stands for the step from a head to its
+	// whole prompt.
 	headTurn = ^request.Traits(0)
 )
 
-// readText remembers the request's text at lengths that double, and returns the first of them that is new.
+// readText remembers hashes of the request's leading text, at lengths that double. It returns the shortest of
+// those lengths, in bytes, that no earlier request began with. The head must be at least that long. The result is
+// math.MaxInt32 if no head can be used, as for a known conversation.
 func (p *pass) readText() (newBytes int) {
 	if p.cfg.Memory <= 0 || p.Media {
 		return math.MaxInt32
@@ -66,25 +72,28 @@ func (p *pass) namespace() uint64 {
 	return blockhash.NamespaceSeed(p.Model.Base+"\x00"+p.Model.Lora, p.Fields.Salt())
 }
 
-// margin returns the tokens by which the score of a rank that holds all of a head may fall short of it.
+// margin returns the tokens by which a score may fall short of the head's length although the rank holds all of
+// the head.
 func (p *pass) margin() int {
 	return max(minStep, p.Fleet.PrefixStep(p.Model.Base)) + p.Model.BlockSize
 }
 
-// headMayDecide reports whether only the scores depend on the rest of the prompt, and a head can show them.
+// headMayDecide reports whether a head can stand for the whole prompt. The index must be able to score a partial
+// prompt, and nothing but the scores may depend on the rest, such as which ranks have enough context.
 func (p *pass) headMayDecide() bool {
 	switch {
 	case p.Model.BlockSize <= 0 || p.Needs != 0 || p.readable < p.Bytes:
 		return false
 	case p.hidesAdapter() || p.Fleet.PrefixStep(p.Model.Base) == 0:
 		return false
-	case p.refreshes.Used() > refreshMemory/2: // the prompts that wait there need the rest for their tokens
+	case p.refreshes.Used() > refreshMemory/2: // the prompts that already wait in the background need the other half for their tokens
 		return false
 	}
 	return p.fitsEqually(0, p.Bytes+p.Fields.OutputTokens())
 }
 
-// byHead reports whether the request needs no further tokens.
+// byHead tries to score a long first turn by the tokens of its head. If that works, the whole prompt is tokenized
+// in the background.
 func (p *pass) byHead(ctx context.Context) bool {
 	keep := p.readText()
 	if keep >= p.Bytes || !p.headMayDecide() {
@@ -96,7 +105,7 @@ func (p *pass) byHead(ctx context.Context) bool {
 	if job.Fields == nil {
 		return false
 	}
-	held, _ := p.refreshes.NewBody(0) // only a length can be refused
+	held, _ := p.refreshes.NewBody(0) // NewBody refuses only a length, so 0 cannot fail
 	if !held.Charge(p.Bytes) {
 		held.Release()
 		return false
@@ -111,11 +120,12 @@ func (p *pass) byHead(ctx context.Context) bool {
 	if err == nil || refused {
 		return false
 	}
-	p.tokenizerFailed(ctx, err) // the request must not wait for a second timeout
+	p.tokenizerFailed(ctx, err) // the request must not wait for a second timeout of the tokenizer
 	return true
 }
 
-// scoreHead reports whether the head has decided, which it also does if the index fails.
+// scoreHead queries the index for a tokenized head, from which omitted bytes of the request were left out. The
+// whole prompt is needed if the head is too short or not yet trusted, or if a cached prefix may reach beyond it.
 func (p *pass) scoreHead(ctx context.Context, tokens []uint32, omitted int) bool {
 	before := request.BeforeMarker(tokens)
 	if len(before)-templateTail <= p.margin() {
@@ -130,7 +140,8 @@ func (p *pass) scoreHead(ctx context.Context, tokens []uint32, omitted int) bool
 		Lora:     p.Model.Lora,
 		Salt:     p.Fields.Salt(),
 		Prefixes: true,
-		// A node does not count a beginning that no rank holds in full, and none holds this last block.
+		// This query must not count in the index's statistics. A node does not count the beginning of a prompt
+		// unless some rank holds all of it, so the query ends with a block that no rank holds.
 		Tokens: slices.Concat(p.head, slices.Repeat([]uint32{math.MaxUint32}, p.Model.BlockSize)),
 		Whole:  api.WholePrompt{Blocks: uint32(length / p.Model.BlockSize)},
 	})
@@ -152,7 +163,7 @@ func (p *pass) scoreHead(ctx context.Context, tokens []uint32, omitted int) bool
 	p.q.Prompt.Extend(length)
 	keys := p.out.keys
 	p.recallByTokens(p.head)
-	p.out.keys = keys // the further ones must be those of the whole prompt
+	p.out.keys = keys // the keys that recallByTokens adds must come from the whole prompt, not from the head
 	return true
 }
 
@@ -161,14 +172,16 @@ func (p *pass) headKind() turnKind {
 	return turnKind{scope: cmp.Or(p.history.Template, plain), added: headTurn}
 }
 
-// checkHead compares the head, if there was one, with the whole prompt.
+// checkHead records whether the head's tokens were really the beginning of the whole prompt. It does nothing
+// without a head.
 func (p *pass) checkHead(tokens []uint32) {
 	if n := len(p.head); n > 0 {
 		p.turnChecks.checked(p.headKind(), slices.Equal(p.head, tokens[:min(n, len(tokens))]))
 	}
 }
 
-// deepest returns the longest prefix of which any rank or pool has blocks, even if it cannot resume there.
+// deepest returns the longest prefix of which any rank or pool has blocks, even if a hybrid model cannot resume
+// there.
 func deepest(found *api.RankScores) int {
 	var tokens uint64
 	for _, run := range found.Runs {
@@ -189,7 +202,8 @@ func heldBefore(found *api.RankScores, own api.Tiers, blockSize int) api.HeldBef
 	return api.HeldBefore{blocks(own.GPU), blocks(own.CPU), blocks(own.Disk), blocks(pooled)}
 }
 
-// rememberHead spares a turn that follows at once the wait for a tokenizer. It may return nil.
+// rememberHead stores the block hashes of the prompt's head. If the next turn arrives before the whole prompt is
+// tokenized, that turn is scored by these hashes. The result is nil if the request is not remembered.
 func (p *pass) rememberHead() *prefix {
 	if !p.remembers() {
 		return nil
@@ -246,7 +260,8 @@ func (p *pass) finishLater(request context.Context, held *budget.Body) {
 	}()
 }
 
-// finish does for the whole prompt what byTokens does besides scoring. It returns nil if the tokenizer fails.
+// finish tokenizes the whole prompt, and does what byTokens does besides scoring: it checks the head, remembers
+// the block hashes, and has the request counted. It returns nil if the tokenizer fails.
 func (p *pass) finish() *Result {
 	tokens, err := p.cfg.Tokenize(p.ctx, p.Job)
 	if err != nil {
@@ -259,19 +274,19 @@ func (p *pass) finish() *Result {
 	p.out.tokens = len(ids)
 	p.out.counted.Store(int64(len(ids)))
 	p.countLate(client.Query{Tokens: ids[:len(ids)-1], Hashed: hashed})
-	if len(p.history.Marks) == 0 { // only a plain prompt is found by its strides
+	if len(p.history.Marks) == 0 { // only a prompt without messages is recalled by its strides
 		p.q.Prompt = policy.NewPrompt(ids, p.namespace())
 	}
 	p.recallByTokens(ids)
 	return p.out
 }
 
-// countHead counts a prompt that will not be tokenized, with its estimated length.
+// countHead counts a request whose whole prompt will not be tokenized, with its estimated length.
 func (p *pass) countHead() {
 	p.countLate(client.Query{Tokens: p.head, Whole: api.WholePrompt{Blocks: uint32(p.out.tokens / p.Model.BlockSize)}})
 }
 
-// countLate sends the query that counts, unless the index has failed for the head.
+// countLate sends the query that counts in the index's statistics, unless the index has failed for the head.
 func (p *pass) countLate(q client.Query) {
 	if p.held == nil {
 		return
@@ -279,7 +294,7 @@ func (p *pass) countLate(q client.Query) {
 	q.Model = p.Model.Base
 	q.Lora = p.Model.Lora
 	q.Salt = p.Fields.Salt()
-	q.Candidates = []api.ID{} // the engine may hold the prompt by now
+	q.Candidates = []api.ID{} // the engine may hold the prompt by now, so HeldBefore replaces the scores
 	q.HeldBefore = p.held
 	_, _ = p.cfg.Query(p.ctx, q) // a failure loses only the count
 }
