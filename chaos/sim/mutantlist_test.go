@@ -194,6 +194,8 @@ var mutants = []mutant{
 		{"cluster/control/succession.go", "slices.ContainsFunc(statuses, leads)", "OLD && !MUTANT"}}},
 	{name: "interpret.offloadReturns", scenario: evictAnOffloadInItsBatch, wantFailure: "is too much", edits: []edit{
 		{"indexer/ingest/events.go", "b.position = int32(i)", "if !MUTANT { OLD }"}}},
+	{name: "plan.deadOwnerIsEmpty", in: leaverSeemsDead, wantFailure: "rule R4", edits: []edit{
+		{"cluster/plan/units.go", "!slices.ContainsFunc(u.owners, mayResume)", "OLD || MUTANT && !p.served(u)"}}},
 	{name: "plan.drainTrustsOutOfSync", scenario: stopUnderANewLeader, wantFailure: "rule R4", edits: []edit{
 		{"cluster/plan/moves.go", "p.memory.headroom.showsSizes(name)", "OLD || MUTANT && p.memory.headroom.Knows(name) && p.is(name, roster.Draining)"}}},
 	{name: "ingest.forgetsDoubts", in: upgradesWithLittleMemory, wantFailure: "no doubt", edits: []edit{
