@@ -14,11 +14,12 @@ import (
 // maxRanks bounds the ranks that one engine may report.
 const maxRanks = 1024
 
-// Description is what an engine reports about itself. Model, ModelPath and BlockSize are zero if unreported.
+// Description is what an engine reports about itself. Model, ModelPath and BlockSize are zero if the engine does
+// not report them.
 type Description struct {
 	Model      string
-	OtherNames []string // of the same model
-	ModelPath  string   // of the weights
+	OtherNames []string // further names of the same model
+	ModelPath  string   // the path of the weights
 	BlockSize  uint32
 	Sources    []Source // by rank; at least one
 	// UntrackedGroups and Capacity are as in api.Registration.
@@ -106,8 +107,8 @@ func (e Engine) describeVLLM(ctx context.Context) (d Description, err error) {
 	return d, nil
 }
 
-// setCache takes the block size and the capacity from vLLM's metrics, or the reason why they could not be read.
-// That is no error of Describe, because the caller may know the block size.
+// setCache sets the block size and the capacity from vLLM's metrics, or records why the metrics could not be read.
+// Unreadable metrics do not fail Describe, because the caller may know the block size.
 func (d *Description) setCache(c cacheConfig, err error) {
 	d.BlockSize = cmp.Or(c.effectiveSize, c.blockSize)
 	d.Capacity = c.capacity
@@ -127,7 +128,7 @@ func (d Description) WhyNoBlockSize() string {
 // sglangCache is what SGLang's /server_info says about state besides the full-attention pages.
 type sglangCache struct {
 	Mamba      bool   `json:"uses_mamba_radix_cache"`
-	Tokens     uint32 `json:"max_total_num_tokens"` // of one rank's device
+	Tokens     uint32 `json:"max_total_num_tokens"` // the capacity of one rank's device
 	Schedulers []struct {
 		Memory struct {
 			WindowTokens int64 `json:"token_capacity_swa"` // null without sliding-window layers
@@ -139,7 +140,7 @@ func (c sglangCache) hybrid() bool {
 	return c.Mamba || len(c.Schedulers) > 0 && c.Schedulers[0].Memory.WindowTokens > 0
 }
 
-// capacity is 0 if the engine does not say.
+// capacity returns the blocks that one rank's device holds, or 0 if the engine does not say.
 func (c sglangCache) capacity(pageSize uint16) uint32 { return c.Tokens / uint32(max(pageSize, 1)) }
 
 func (e Engine) describeSGLang(ctx context.Context) (d Description, err error) {
@@ -149,7 +150,7 @@ func (e Engine) describeSGLang(ctx context.Context) (d Description, err error) {
 		Name   string          `json:"served_model_name"` // see OwnName
 		Path   string          `json:"model_path"`
 		Events sglangPublisher `json:"kv_events"`
-		VLLM   json.RawMessage `json:"vllm_config"` // its development mode has a route of this name
+		VLLM   json.RawMessage `json:"vllm_config"` // vLLM's development mode has a route of the same name
 	}
 	if err := e.call(ctx, "/server_info", nil, &info); err != nil {
 		return d, err
@@ -174,7 +175,7 @@ func (e Engine) describeSGLang(ctx context.Context) (d Description, err error) {
 	return d, nil
 }
 
-// reachable replaces a wildcard host by the host of the engine's URL.
+// reachable replaces a wildcard host in an endpoint by the host of the engine's URL.
 func (e Engine) reachable(endpoint string) string {
 	address, tcp := strings.CutPrefix(endpoint, "tcp://")
 	host, port, err := net.SplitHostPort(address)

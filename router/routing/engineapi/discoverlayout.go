@@ -20,20 +20,20 @@ var errLayout = errors.New("unusable KV event endpoint")
 
 const probeTimeout = 3 * time.Second
 
-// origin says what an engine does with the endpoint that it reports.
+// origin says whether an engine binds the endpoint that it reports, or connects to it.
 type origin uint8
 
 const (
-	wildcard origin = iota // it binds, on a host that it does not name
-	address                // it connects, or has bound vLLM's tcp://*:0
-	remote                 // it connects
+	wildcard origin = iota // the engine binds, on a host that it does not name
+	address                // the engine connects, or has bound vLLM's tcp://*:0 and reports the real address
+	remote                 // the engine connects
 )
 
 // peer is what a probe found at an endpoint.
 type peer uint8
 
 const (
-	unknown peer = iota // a firewall, for example
+	unknown peer = iota // no answer, for example because of a firewall
 	closed
 	publisher
 	subscriber
@@ -57,9 +57,9 @@ func originOf(endpoint string, vllm bool) origin {
 	return remote
 }
 
-// checkLayout refuses sources whose streams would never arrive. An engine binds its publishers
-// before it serves HTTP, so a closed port is evidence. No response is none, because the nodes may
-// reach what this process cannot.
+// checkLayout probes the reported endpoints, and refuses sources whose streams would never arrive. An engine binds
+// its publishers before it serves HTTP, so a closed port proves a fault. A probe without a response proves
+// nothing, because the nodes may reach an address that this process cannot.
 func (e Engine) checkLayout(ctx context.Context, sources []Source, origins map[uint32]origin) error {
 	ipv6 := strings.Contains(e.URL.Hostname(), ":")
 	if len(sources) == 1 && origins[sources[0].Rank] == wildcard && !ipv6 {
@@ -115,7 +115,7 @@ func (e Engine) probe(ctx context.Context, endpoint string) peer {
 	return readSocketType(conn)
 }
 
-// readSocketType begins a ZMTP 3.0 handshake, which it does not complete.
+// readSocketType finds the type of a ZMQ socket. It begins a ZMTP 3.0 handshake, but does not complete it.
 func readSocketType(conn net.Conn) peer {
 	var greeting [64]byte
 	copy(greeting[:], "\xff\x00\x00\x00\x00\x00\x00\x00\x00\x7f\x03\x00NULL")

@@ -20,7 +20,7 @@ var ErrUnreported = errors.New("serves neither /kv_event_sources (vLLM 0.31 or l
 const PortFlagsAdvice = "add --events-port 5557 --replay-port 6557, or the fixed ports of its --kv-events-config; " +
 	"engines on one host need one port per URL, separated by commas"
 
-// Ports are those of an engine's --kv-events-config; 0 = none. Rank r adds r to each.
+// Ports are the ports in an engine's --kv-events-config; 0 = none. Rank r publishes on each port plus r.
 type Ports struct{ Events, Replay uint16 }
 
 func (p Ports) source(host string, rank uint32, topic string) Source {
@@ -33,14 +33,15 @@ func (p Ports) source(host string, rank uint32, topic string) Source {
 	return Source{rank, at(p.Events), at(p.Replay), topic}
 }
 
-// describeByPorts is for vLLM before 0.31, whose metrics name its ranks. It never guesses a port,
-// because another engine of the host may publish there.
+// describeByPorts describes a vLLM before 0.31, which does not report its publishers. The ports come from the
+// operator, and the ranks from the engine's metrics. A port is never guessed, because another engine on the host
+// may publish there.
 func (e Engine) describeByPorts(ctx context.Context) (d Description, err error) {
 	if e.Ports.Events == 0 {
 		return d, fmt.Errorf("%s %w", e.URL, ErrUnreported)
 	}
 	cache, err := e.cacheConfig(ctx)
-	denied := StatusOf(err) == http.StatusUnauthorized || StatusOf(err) == http.StatusForbidden // lasts, like disabled metrics
+	denied := StatusOf(err) == http.StatusUnauthorized || StatusOf(err) == http.StatusForbidden // a refusal is lasting, so it is treated like disabled metrics
 	if err != nil && !denied {
 		return d, fmt.Errorf("read the engine's ranks: %w", err)
 	}
@@ -76,8 +77,9 @@ type sglangArguments struct {
 	Ranks        uint32 `json:"dp_size"`
 }
 
-// complete adds what older versions leave out of p: 0.5.12 all of it, and those before 0.5.22 the
-// replay port. 0.5.17 also omits the factor of decode context parallelism from the block size.
+// complete fills in what older versions of SGLang leave out of p. Version 0.5.12 reports no publisher at all, and
+// versions before 0.5.22 report no replay port. Version 0.5.17 also omits the factor of decode context parallelism
+// from the block size.
 func (a sglangArguments) complete(p sglangPublisher) sglangPublisher {
 	config := struct {
 		Publisher string `json:"publisher"`

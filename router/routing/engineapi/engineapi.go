@@ -44,9 +44,10 @@ type Engine struct {
 	Reserve func(bytes int) bool
 	// Ports is for Describe, if the engine reports no publishers.
 	Ports Ports
-	// Server receives the Server header of each response; nil = it is not needed.
+	// Server receives the Server header of each response; nil = the header is not needed.
 	Server *string
-	// RenderRefused is told of a route whose requests then have no scores; nil = it is not needed.
+	// RenderRefused is called when the engine refuses a render route without which requests have no scores. It may
+	// be nil.
 	RenderRefused func(path string, engine *url.URL)
 }
 
@@ -61,7 +62,7 @@ func Bearer(key func() string) string {
 // StatusError is an engine's error response.
 type StatusError struct {
 	Status int
-	Body   []byte // may quote a prompt, so it stays out of the message
+	Body   []byte // may quote a prompt, so it is kept out of the error's message
 }
 
 func (e *StatusError) Error() string {
@@ -140,7 +141,7 @@ func (e Engine) Settings(ctx context.Context) (Settings, error) {
 	return info.Settings, err
 }
 
-// Sleeping reads vLLM's /is_sleeping, which exists wherever /sleep does. It reports whether the
+// Sleeping reads vLLM's /is_sleeping, which exists wherever /sleep does. The result maySleep says whether the
 // engine has that route.
 func (e Engine) Sleeping(ctx context.Context) (sleeping, maySleep bool, err error) {
 	text, err := e.Fetch(ctx, "/is_sleeping", nil)
@@ -176,7 +177,7 @@ func (e Engine) call(ctx context.Context, path string, body, out any) error {
 	})
 }
 
-// send is exchange with a JSON body, or nil for a GET.
+// send calls exchange with body encoded as JSON. A nil body sends a GET.
 func (e Engine) send(ctx context.Context, path string, body any, read func(io.Reader) error) error {
 	var parts []string
 	if body != nil {
@@ -189,8 +190,8 @@ func (e Engine) send(ctx context.Context, path string, body any, read func(io.Re
 	return e.exchange(ctx, path, parts, read)
 }
 
-// exchange sends a GET, or a POST of the concatenated parts, and reads a successful response.
-// ctx bounds the time, and read must bound its own memory.
+// exchange sends a GET, or a POST of the concatenated parts, and passes a successful response to read. The context
+// bounds the time, and read must bound its own memory.
 func (e Engine) exchange(ctx context.Context, path string, parts []string, read func(io.Reader) error) error {
 	method := http.MethodGet
 	address := e.URL.String() + path

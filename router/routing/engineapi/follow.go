@@ -13,13 +13,17 @@ import (
 )
 
 // A registration by URL follows its engine: what the engine says now replaces what it said before, and only the
-// operator's choices stay. Nodes, routers, pod discovery and kvcluster register all get their ranks from this file.
+// operator's choices stay. Nodes, routers, pod discovery and kvcluster register all build their registrations with
+// this file.
 //
-// A worker's model may be an alias, which the engine never lists. The path of the weights cannot tell an alias from a
-// model that has left: new weights keep their name, and containers mount different models at one path. An operator's
-// registration therefore records the engine's own name, in an entry of its maintainers.
+// A worker's model may be an alias, which the engine never lists. So a name that is missing from the engine's list
+// may be an alias, or a model that the engine no longer serves. The path of the weights cannot tell these cases
+// apart: new weights keep their name, and containers mount different models at one path. An operator's
+// registration therefore records the engine's own name for the model, in an entry of the registration's
+// maintainers.
 
-// Choices are what an operator has set in place of the engine's word. A zero field follows the engine.
+// Choices are the values that an operator has set in place of what the engine reports. A zero field follows the
+// engine.
 type Choices struct {
 	Model     string
 	ModelPath string
@@ -33,7 +37,8 @@ type record struct {
 	blockSize   uint32
 }
 
-// readRecord also returns the other maintainers. It ignores what it cannot parse.
+// readRecord returns the record in a registration's maintainers, and the other maintainers. It ignores fields that
+// it cannot parse.
 func readRecord(maintainers string) (r record, others string) {
 	var entries []string
 	for entry := range strings.SplitSeq(maintainers, ",") {
@@ -68,19 +73,20 @@ func RecordedName(maintainers string) string {
 	return r.engineModel
 }
 
-// Serves reports whether an engine with some names serves a worker's model, which may be an alias of the recorded name.
+// Serves reports whether an engine that lists the given names serves a worker's model. That model may be an alias
+// of the recorded name.
 func Serves(names []string, model, recordedName string) bool {
 	return slices.Contains(names, model) || recordedName != "" && slices.Contains(names, recordedName)
 }
 
-// Apply returns r with the engine's model, weights and block size, unless the operator has chosen others.
-// Model and BlockSize are zero if neither says.
+// Apply returns r with the engine's model, weights and block size, unless the operator has chosen other values.
+// Model and BlockSize are zero if neither the engine nor the operator gives them.
 func (d Description) Apply(r client.Registration, chosen Choices) client.Registration {
 	r.Model = cmp.Or(chosen.Model, d.Model)
 	r.ModelPath = cmp.Or(chosen.ModelPath, d.ModelPath)
 	r.BlockSize = cmp.Or(chosen.BlockSize, d.BlockSize)
 	r.UntrackedGroups = d.UntrackedGroups
-	if r.CountCopies || r.NoFullReports { // only a wrong one of these lets the index outgrow the cache
+	if r.CountCopies || r.NoFullReports { // the index can outgrow the cache only if one of these options is wrong
 		r.Capacity = cmp.Or(d.Capacity, r.Capacity)
 	}
 	if d.Model == "" || !catalog.HasMaintainer(r.Maintainers, catalog.OperatorMaintainer) {
@@ -98,10 +104,11 @@ func (d Description) Apply(r client.Registration, chosen Choices) client.Registr
 	return r
 }
 
-// Follow returns what a registration must be now. Its BlockSize is 0 if the engine has another model, and reports none.
+// Follow returns an existing registration, updated to what the engine says now. The result's BlockSize is 0 if the
+// engine has changed its model, and neither the engine nor the operator gives a block size.
 func (d Description) Follow(registered client.Registration) client.Registration {
 	chosen, sameModel := d.choicesIn(registered)
-	if !sameModel { // a chosen block size only fills a gap, because it was that of another model
+	if !sameModel { // a chosen block size belonged to the old model, so it is used only if the engine reports none
 		registered.Capacity = 0
 		return d.Apply(registered, Choices{BlockSize: cmp.Or(d.BlockSize, chosen.BlockSize)})
 	}
@@ -118,7 +125,8 @@ func unlessChosen[T comparable](registered, chosen T) (reported T) {
 	return registered
 }
 
-// choicesIn returns the operator's choices in a registration, and whether the engine still serves its model.
+// choicesIn returns the operator's choices in a registration, and whether the engine still serves the registered
+// model.
 func (d Description) choicesIn(r client.Registration) (chosen Choices, sameModel bool) {
 	then, _ := readRecord(r.Maintainers)
 	served := d.Model == "" || Serves(append([]string{d.Model}, d.OtherNames...), r.Model, then.engineModel)
@@ -128,7 +136,8 @@ func (d Description) choicesIn(r client.Registration) (chosen Choices, sameModel
 	case then.engineModel != "":
 		return Choices{r.Model, then.modelPath, then.blockSize}, served
 	}
-	// Release 1.2 recorded nothing. Only the path can tell an alias then, and any other difference may be a choice.
+	// Release 1.2 stored no record. Only the path of the weights can then tell an alias from another model, and
+	// any other difference may be the operator's choice.
 	otherWeights := r.ModelPath != "" && d.ModelPath != "" && r.ModelPath != d.ModelPath
 	if !served && otherWeights {
 		return Choices{}, false

@@ -12,14 +12,15 @@ import (
 // DescribeTimeout bounds a call of Describe or Inspect.
 const DescribeTimeout = 10 * time.Second
 
-// Facts is what an engine says about its cache. The zero value says nothing.
+// Facts is what an engine says about its cache. The zero value means that nothing is known.
 type Facts struct {
 	Unused bool // the rank has served no prompt
 	// UntrackedGroups and Capacity are as in api.Registration.
 	UntrackedGroups bool
 	Capacity        uint32
-	// TensorRanks share the attention heads of one data-parallel rank, and Stages its layers. Each stores its own part
-	// of a block in a pool. Both are 0 unless the engine states them, which vLLM does not.
+	// TensorRanks is the number of processes among which one data-parallel rank divides its attention heads, and
+	// Stages the number among which it divides its layers. Each process stores its own part of a block in a pool.
+	// Both are 0 unless the engine states them, which vLLM does not.
 	TensorRanks, Stages uint16
 }
 
@@ -42,8 +43,9 @@ func (p sglangParallelism) attentionRanks(dataRanks uint32) uint16 {
 	return uint16(uint32(p.Tensor) / groups / uint32(max(p.AttentionContext, 1)))
 }
 
-// usageMetrics show every use of a vLLM. A prompt queries the cache only unless it asks for logprobs, and its tokens
-// count only once it is computed. They are read in the order in which a prompt changes them.
+// usageMetrics together show any use of a vLLM. No single metric does: a prompt that asks for logprobs does not
+// query the cache, and a prompt's tokens count only once they are computed. The metrics are read in the order in
+// which a prompt changes them, so that none slips through.
 var usageMetrics = []string{"vllm:prefix_cache_queries_total", "vllm:num_requests_running", "vllm:prompt_tokens_total"}
 
 // Inspect reads vLLM's metrics, or else SGLang's /server_info. It fails only if a later attempt may learn more.
@@ -75,11 +77,12 @@ func (e Engine) Inspect(ctx context.Context, rank uint32) (Facts, error) {
 	return facts, nil
 }
 
-// covers reports whether the metrics include a rank. With external or hybrid load balancing, each of vLLM's servers
-// has only its own.
+// covers reports whether the metrics include a rank. With external or hybrid load balancing, each of vLLM's
+// servers reports only its own ranks.
 func (c cacheConfig) covers(rank uint32) bool { return c.ranks[rank] || len(c.ranks) == 0 && rank == 0 }
 
-// passing reports whether the response was missing or cut off, or the server was not ready.
+// passing reports whether an error may be temporary: the response was missing or cut off, or the server was not
+// ready.
 func passing(err error) bool {
 	_, interrupted := errors.AsType[net.Error](err) // timeouts too
 	if interrupted || errors.Is(err, io.ErrUnexpectedEOF) {

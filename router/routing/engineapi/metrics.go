@@ -18,17 +18,19 @@ const (
 	maxMetricLine = 1 << 20
 )
 
-// cacheConfig is what the series of cacheMetric say. There is one for each rank.
+// cacheConfig is what the series of cacheMetric say. vLLM has one series for each rank.
 type cacheConfig struct {
-	// Events of full attention use the effective size, which is larger beside smaller window blocks and with
-	// decode context parallelism. Older versions, and models without full attention, report only blockSize.
+	// Events of full-attention layers use effectiveSize. That is larger than blockSize if sliding-window layers
+	// have smaller blocks, and with decode context parallelism. Older versions, and models without full attention,
+	// report only blockSize.
 	blockSize, effectiveSize uint32
-	// capacity is that of the largest rank. It counts the blocks of all cache groups, so it bounds those of the indexed one.
+	// capacity is the number of blocks of the largest rank. It includes the blocks of all cache groups, so it is
+	// an upper bound for the indexed group.
 	capacity uint32
 	ranks    map[uint32]bool // at most maxRanks+1
 }
 
-// cacheConfig reads vLLM's /metrics. The result is empty if they are disabled, and after an error.
+// cacheConfig reads vLLM's /metrics. The result is empty if the metrics are disabled, and after an error.
 func (e Engine) cacheConfig(ctx context.Context) (cacheConfig, error) {
 	c := cacheConfig{ranks: map[uint32]bool{}}
 	err := e.exchange(ctx, "/metrics", nil, func(response io.Reader) error { return scanMetric(response, cacheMetric, c.add) })
@@ -88,7 +90,8 @@ func scanMetric(metrics io.Reader, name string, visit func(labels map[string]str
 	}
 }
 
-// readSeries reads a line of Prometheus's text format from its first label on. It returns no labels for a malformed one.
+// readSeries parses a line of Prometheus's text format, from its first label on. It returns nil labels for a
+// malformed line.
 func readSeries(text string) (labels map[string]string, value float64) {
 	labels = map[string]string{}
 	for !strings.HasPrefix(text, "}") {
@@ -114,7 +117,7 @@ const adapterMetric = "vllm:lora_requests_info"
 // together keeps its series, whose value is the time at which it last ran.
 type AdapterUse struct {
 	Slots int                // --max-loras; 0 = unknown
-	Last  map[string]float64 // by adapter, on the engine's clock
+	Last  map[string]float64 // by adapter: when it last ran, on the engine's clock
 }
 
 // AdapterUse reads /metrics. It keeps only the adapters that are wanted.
@@ -133,7 +136,7 @@ func readAdapterUse(metrics io.Reader, wanted map[string]bool) (AdapterUse, erro
 			use.Slots = int(slots)
 		}
 		running := labels["running_lora_adapters"]
-		if use.Slots > 0 && strings.Count(running, ",") >= use.Slots { // some only waited for a slot
+		if use.Slots > 0 && strings.Count(running, ",") >= use.Slots { // more adapters than slots, so some of them only waited
 			return
 		}
 		for name := range strings.SplitSeq(running, ",") {

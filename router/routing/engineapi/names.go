@@ -27,8 +27,9 @@ func BaseNames(models []Model) (names []string) {
 	return names
 }
 
-// OwnName returns the name of the base model in an engine's list. After an update of its weights, SGLang lists their
-// path instead, although it still serves the name with which it was started. Its /server_info keeps that name.
+// OwnName returns the name of the base model in an engine's model list. After an update of its weights, SGLang
+// lists the weights' path instead, although it still serves the name with which it was started. OwnName then takes
+// that name from /server_info.
 func (e Engine) OwnName(ctx context.Context, models []Model) (string, error) {
 	if !slices.ContainsFunc(models, func(m Model) bool { return request.DialectOf(m.Owner) == request.SGLang }) {
 		return BaseModel(models), nil

@@ -37,7 +37,7 @@ const (
 // Tokens is a tokenized prompt.
 type Tokens struct {
 	IDs   []uint32
-	Media []client.Media // nil unless the response identifies them
+	Media []client.Media // nil unless the response identifies the prompt's media
 }
 
 // Tokenize posts the concatenated parts to /tokenize. It returns at least one token.
@@ -64,11 +64,11 @@ func (e Engine) tokens(ctx context.Context, path string, parts []string, key str
 	return tokens, err
 }
 
-// readers hold the text of about 20,000 token IDs, which are then parsed in place.
+// readers are buffers that hold the text of about 20,000 token IDs, which can then be parsed in place.
 var readers = sync.Pool{New: func() any { return bufio.NewReaderSize(nil, 128<<10) }}
 
-// readTokens returns the first array under a quoted key. It stops soon after, because a render
-// response continues with image tensors many times the size of the request.
+// readTokens returns the first array under a quoted key. It stops reading soon after the array, because a render
+// response continues with image tensors that are many times the size of the request.
 func readTokens(response io.Reader, key string, reserve func(int) bool) (Tokens, error) {
 	r := readers.Get().(*bufio.Reader)
 	defer readers.Put(r)
@@ -93,8 +93,8 @@ func readTokens(response io.Reader, key string, reserve func(int) bool) (Tokens,
 	}
 }
 
-// readMedia reads the members that follow the tokens of a render response, which may be cut off.
-// It returns nil unless every item has an identifier and a place of its own.
+// readMedia reads the media items that follow the tokens of a render response. The text in rest may be cut off.
+// The result is nil unless every item has an identifier, and a range of tokens that overlaps no other.
 func readMedia(rest []byte, tokens int) (media []client.Media) {
 	object := "{" + string(rest)
 	var hashes map[string][]string
@@ -126,7 +126,8 @@ func readMedia(rest []byte, tokens int) (media []client.Media) {
 	return media
 }
 
-// readThroughBracket returns a text that is valid until the next read.
+// readThroughBracket reads up to and including the next closing bracket. The text is valid only until the next
+// read.
 func readThroughBracket(r *bufio.Reader, reserve func(int) bool) (segment []byte, err error) {
 	for {
 		part, err := r.ReadSlice(']')
@@ -145,8 +146,9 @@ func readThroughBracket(r *bufio.Reader, reserve func(int) bool) (segment []byte
 	}
 }
 
-// RendersAsAuto reports whether vLLM renders a chat with a choice as its /tokenize does, which ignores the choice.
-// The engine's token counter applies it.
+// RendersAsAuto reports whether a tool choice leaves vLLM's prompt the same as the choice "auto". If so, /tokenize
+// gives the right tokens although it ignores the choice. The check uses the engine's route for counting tokens,
+// which does apply the choice.
 func (e Engine) RendersAsAuto(ctx context.Context, model string, choice request.ToolChoice) (bool, error) {
 	auto, err := e.countTokens(ctx, model, &request.AutoToolChoice)
 	if StatusOf(err) == http.StatusBadRequest { // the engine lacks --enable-auto-tool-choice
@@ -177,8 +179,8 @@ const chatWithTools = `"messages":[{"role":"user","content":"a"}],"tools":[` +
 	`{"type":"function","function":{"name":"a","parameters":{"type":"object"}}},` +
 	`{"type":"function","function":{"name":"b","parameters":{"type":"object"}}}]`
 
-// countTokens returns the length of a short chat, which has no tools if choice is nil. It has two otherwise, because
-// a model may print only the chosen one.
+// countTokens returns the length of a short test chat. The chat has no tools if choice is nil. Otherwise it has
+// two, because a model's template may print only the chosen tool.
 func (e Engine) countTokens(ctx context.Context, model string, choice *request.ToolChoice) (int, error) {
 	type object = map[string]any
 	body := object{"model": model, "messages": []object{{"role": "user", "content": "a"}}}

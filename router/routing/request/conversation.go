@@ -8,16 +8,18 @@ import (
 )
 
 const (
-	// maxLeadingMessages bounds the work for one digest.
+	// maxLeadingMessages bounds the messages that one conversation key covers.
 	maxLeadingMessages = 64
-	// leadingBytes of a plain prompt stand for its conversation, since it has no messages.
+	// A plain prompt has no messages, so its first leadingBytes identify its conversation.
 	leadingBytes = 1024
-	// billingPrefix begins a block that Claude Code changes in each request, and vLLM drops.
+	// billingPrefix begins a text block that Claude Code changes in each request, and that vLLM drops from the
+	// prompt.
 	billingPrefix = "x-anthropic-billing-header"
 )
 
-// Conversation returns a key that all turns of a conversation share, or 0 if the request is not
-// part of one. Replicas of different versions must compute the same key.
+// Conversation returns a key that all turns of a conversation share, or 0 if the request is not part of one. The
+// key comes from the session ID, or else from the opening messages. Routers of different versions must compute the
+// same key.
 func (f Fields) Conversation(path, session string) uint64 {
 	d := digest{Hasher: xxh3.New()}
 	switch {
@@ -49,8 +51,8 @@ func (f Fields) Conversation(path, session string) uint64 {
 	return d.Sum64() | 1
 }
 
-// digest hashes what a prompt says, not how it is written. Between turns, clients turn strings
-// into lists of parts and move their cache_control marks.
+// digest hashes the content of a prompt, and ignores how the JSON writes it. Between turns, clients turn strings
+// into lists of parts, and move their cache_control marks.
 type digest struct {
 	*xxh3.Hasher
 	bytes int
@@ -61,8 +63,8 @@ func (d *digest) text(s string) {
 	d.bytes += n
 }
 
-// messages adds those before the model's first reply. They are the whole first turn, and every
-// later turn begins with them.
+// messages adds the messages before the model's first reply. These make up the first turn, and every later turn
+// begins with them.
 func (d *digest) messages(list gjson.Result) {
 	if !list.IsArray() {
 		d.content(list)

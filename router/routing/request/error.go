@@ -14,8 +14,8 @@ type Error struct {
 	Code   string // as in the body; "" for an engine's rejection of a key
 }
 
-// NewError returns an error that both OpenAI's and Anthropic's clients can read. Its text goes
-// to clients that no engine has authenticated, so it must not name workers or models.
+// NewError returns an error that both OpenAI's and Anthropic's clients can read. The text may go to a client that
+// no engine has authenticated, so it must not name workers or models.
 func NewError(status int, code, format string, args ...any) *Error {
 	kind := "invalid_request_error"
 	if status >= http.StatusInternalServerError {
@@ -30,7 +30,8 @@ func NewError(status int, code, format string, args ...any) *Error {
 // ErrCanceled means that the client has left.
 var ErrCanceled = NewError(http.StatusServiceUnavailable, "canceled", "the request was canceled")
 
-// UnlessCanceled keeps a client that left from counting as refused.
+// UnlessCanceled returns ErrCanceled if ctx has ended, and otherwise e. A client that left then does not count as
+// refused.
 func UnlessCanceled(ctx context.Context, e *Error) *Error {
 	if ctx.Err() != nil {
 		return ErrCanceled

@@ -9,17 +9,19 @@ import (
 	"github.com/tidwall/gjson"
 )
 
-// A head is a request whose long texts are shortened from some position on. It keeps every message and field, because
-// chat templates move tools and system prompts, and render a message by those that follow it. A marker replaces each
-// omitted text. Up to the first marker, wherever the template puts that, the head has the tokens of the request.
+// A head is a copy of a request whose long texts are shortened from some position on, so that it tokenizes
+// quickly. A head keeps every message and field, because chat templates move tools and system prompts, and render
+// a message differently depending on the later ones. A marker replaces each omitted text. Up to the first marker,
+// wherever the template puts it, the head has the same tokens as the request.
 
 const (
-	// marker is two words that are one token each, in an order that is found without knowing their IDs.
+	// marker consists of two words that are one token each. Their pattern, markerOrder, can be found among tokens
+	// without knowing the words' token IDs.
 	marker      = " a a b a b b a a a b "
 	markerOrder = "aababbaaab"
 	// edgeBytes remain at each end of a shortened text, where templates look for tags such as </tool_response>.
 	edgeBytes = 16
-	// minOmitted bytes are worth a marker.
+	// minOmitted is the least number of omitted bytes that is worth a marker.
 	minOmitted = 128
 )
 
@@ -38,8 +40,9 @@ func (f Fields) textField(path string) string {
 	return "messages"
 }
 
-// Head returns the request with at least keep bytes of its messages or its text unchanged, and the bytes that it
-// omits. It returns nil unless those are at least worth, and reserve grants the memory.
+// Head returns the request's head, in which at least the first keep bytes of the messages or the text are
+// unchanged. It also returns the number of omitted bytes. The head is nil if fewer than worth bytes can be
+// omitted, or if reserve refuses the memory.
 func (f Fields) Head(path string, keep, worth int, reserve func(bytes int) bool) (head Fields, omitted int) {
 	name := f.textField(path)
 	s := shortener{text: f[name].Raw}
@@ -56,8 +59,8 @@ func (f Fields) Head(path string, keep, worth int, reserve func(bytes int) bool)
 	return head, s.omitted
 }
 
-// withEscapes returns where some bytes of text end, if an escaped character counts as two. Many clients escape all
-// letters of other scripts.
+// withEscapes returns the position at which the given number of bytes ends in a JSON text, if a \u escape counts
+// as two bytes. Many clients escape every letter of a non-Latin script.
 func withEscapes(text string, bytes int) (end int) {
 	for from := 0; from < bytes && bytes < len(text); {
 		escapes := strings.Count(text[from:bytes], `\u`)
@@ -67,8 +70,8 @@ func withEscapes(text string, bytes int) (end int) {
 	return bytes
 }
 
-// BeforeMarker returns the tokens of a head up to its first marker, or nil if they show none. A text that looks like
-// a marker only makes them fewer.
+// BeforeMarker returns the tokens of a head up to its first marker, or nil if the tokens show no marker. If the
+// user's text happens to look like a marker, the result is only shorter.
 func BeforeMarker(tokens []uint32) []uint32 {
 	for i := 0; i+len(markerOrder) <= len(tokens); i++ {
 		if beginsWithMarker(tokens[i:]) {
@@ -88,10 +91,11 @@ func beginsWithMarker(tokens []uint32) bool {
 	return words[0] != words[1]
 }
 
-// textKeys lead to the texts of a message, which engines pass to the template as they are. "" is an item of a list.
+// textKeys are the keys that lead to the texts of a message, which engines pass to the template unchanged. The
+// empty key stands for an item of a list.
 var textKeys = []string{"", `"content"`, `"text"`, `"output"`, `"reasoning"`, `"reasoning_content"`, `"thinking"`}
 
-// shortener walks the valid JSON of a prompt.
+// shortener walks the valid JSON of a prompt, and builds the head.
 type shortener struct {
 	text    string
 	keep    int
@@ -101,7 +105,7 @@ type shortener struct {
 	omitted int
 }
 
-// value reads the value with which from begins, and returns the text after it.
+// value shortens the JSON value at the start of from, and returns the text after that value.
 func (s *shortener) value(key, from string, depth int) (rest string) {
 	leadsToText := slices.Contains(textKeys, key)
 	nests := from[0] == '[' || from[0] == '{'
@@ -118,7 +122,8 @@ func (s *shortener) value(key, from string, depth int) (rest string) {
 	return rest
 }
 
-// shorten takes a quoted string and its position.
+// shorten replaces the middle of a quoted string by a marker, if enough of it lies beyond s.keep. The string
+// begins at position at of s.text.
 func (s *shortener) shorten(at int, quoted string) {
 	from := max(s.keep-at, 1+edgeBytes)
 	to := len(quoted) - 1 - edgeBytes
@@ -134,8 +139,8 @@ func (s *shortener) shorten(at int, quoted string) {
 	}
 }
 
-// rendersAsWhole reports whether the end of a text may change the tokens of its beginning. Templates drop a reply up
-// to the end of its reasoning, and some tokenizers reformat a tool's JSON.
+// rendersAsWhole reports whether the end of a text may change the tokens of its beginning, so that the text must
+// stay whole. Templates drop a reply up to the end of its reasoning, and some tokenizers reformat a tool's JSON.
 func (s *shortener) rendersAsWhole(quoted string) bool {
 	role := gjson.Get(s.message, "role").Str
 	if s.message == "" || role == "user" || role == "system" || role == "developer" {

@@ -9,15 +9,15 @@ import (
 )
 
 const (
-	// maxMarks bounds the memory for one request. The oldest marks are dropped.
+	// maxMarks bounds the marks of one request. Beyond it, the oldest marks are dropped.
 	maxMarks = 1024
-	// mediaBytes of text stand for an image, whose encoded size says little about its tokens.
+	// An image counts as mediaBytes of text, because its encoded size says little about its tokens.
 	mediaBytes = 4096
 	// maxNesting covers the parts inside a tool result.
 	maxNesting = 3
 )
 
-// shapingFields affect a conversation's tokens or its cache namespace, besides its messages.
+// shapingFields are the fields besides the messages that affect a conversation's tokens or its cache namespace.
 var shapingFields = slices.Concat(
 	VLLM.ChatFields(),
 	SGLang.ChatFields(),
@@ -27,23 +27,23 @@ var shapingFields = slices.Concat(
 // textFields are the shaping fields that differ between conversations without selecting another template.
 var textFields = []string{"tools", "documents", "system", "instructions", "cache_salt", "response_format", "text"}
 
-// Mark is the end of a message in a conversation.
+// Mark describes a conversation up to the end of one message.
 type Mark struct {
-	Digest  uint64 // of the messages so far, and of all else that shapes their tokens
-	Bytes   int    // of that text
-	Replies int    // of the model so far
-	Traits  Traits // of this message
-	Media   bool   // in this message
-	Open    Traits // of the messages after the last user message, which templates often render in more detail
+	Digest  uint64 // a hash of the messages so far, and of everything else that shapes their tokens
+	Bytes   int    // the size of that text
+	Replies int    // the model's replies so far
+	Traits  Traits // the traits of this message
+	Media   bool   // this message has media
+	Open    Traits // the traits of the messages since the last user message, which templates often render in more detail
 }
 
 // History describes the messages of a request without their text.
 type History struct {
-	Marks          []Mark // none unless it is a chat, Messages or Responses request
+	Marks          []Mark // one for each message; none unless the request is a chat, Messages or Responses request
 	Template       uint64 // a digest of the scope, the API and the options of the chat template
 	ReplyEnd       int    // Mark.Bytes of the model's last message
-	Media          bool   // it has an image, a video, audio or a file
-	OpensWithMedia bool   // before the model's first reply
+	Media          bool   // the request has an image, a video, audio or a file
+	OpensWithMedia bool   // some media comes before the model's first reply
 }
 
 // Last returns the end of the last message, or a zero Mark.
@@ -54,7 +54,8 @@ func (h *History) Last() Mark {
 	return h.Marks[len(h.Marks)-1]
 }
 
-// Previous returns the end of the conversation's previous request, or a zero Mark.
+// Previous returns the mark at which the conversation's previous request ended, just before the model's last
+// reply. It returns a zero Mark for a first turn.
 func (h *History) Previous() Mark {
 	for _, m := range slices.Backward(h.Marks) {
 		if m.Replies < h.Last().Replies {
@@ -64,7 +65,7 @@ func (h *History) Previous() Mark {
 	return Mark{}
 }
 
-// History reads the messages. Digests of different seeds or scopes are unrelated.
+// History reads the request's messages. Digests that were made with different seeds or scopes are unrelated.
 func (f Fields) History(path string, seed maphash.Seed, scope string) History {
 	w := historyWriter{History: History{Media: f.HasAny("image_data", "video_data", "audio_data")}}
 	w.OpensWithMedia = w.Media
@@ -86,8 +87,8 @@ func (f Fields) History(path string, seed maphash.Seed, scope string) History {
 	return w.History
 }
 
-// historyWriter hashes what messages say. Between turns, clients turn strings into lists of parts
-// and move their cache_control marks.
+// historyWriter builds a History. It hashes the content of the messages and ignores their form, because between
+// turns, clients turn strings into lists of parts and move their cache_control marks.
 type historyWriter struct {
 	History
 	hash        maphash.Hash
@@ -118,7 +119,8 @@ func (w *historyWriter) label(s string) {
 	w.hash.WriteByte(0)
 }
 
-// message, content and object read the value with which from begins, and return the text after it.
+// message adds the message at the start of from, and returns the text after it. The methods content and object
+// treat from in the same way.
 func (w *historyWriter) message(_, from string) (rest string) {
 	role := "user"
 	kind := ""
@@ -170,7 +172,7 @@ func (w *historyWriter) content(from string, depth int) (rest string) {
 	return rest
 }
 
-// object adds a message, a part or a tool, apart from the role and the type that it returns.
+// object adds a message, a part or a tool. It returns the role and the type instead of hashing them.
 func (w *historyWriter) object(from string, depth int) (role, kind, rest string) {
 	before := w.mark.Bytes
 	rest = eachItem(from, func(key, from string) (rest string) {
@@ -213,8 +215,8 @@ func isMedia(kind string) bool {
 	return strings.HasSuffix(kind, "_url") || strings.HasSuffix(kind, "_embeds")
 }
 
-// Traits is what chat templates tell messages apart by. Many render earlier messages differently
-// once a message with certain traits follows.
+// Traits are the properties by which chat templates tell messages apart. Many templates render earlier messages
+// differently once a message with certain traits follows.
 type Traits uint8
 
 // The traits.
@@ -251,7 +253,7 @@ func traitsOfField(key, value string) Traits {
 	return 0
 }
 
-// traitsOfMessage completes the traits of a message's type, fields and parts. Among those, User
+// traitsOfMessage returns a message's traits, given those found in its type, fields and parts. In found, User
 // stands for any part that is neither a tool's nor reasoning.
 func traitsOfMessage(role, text string, reply bool, found Traits) Traits {
 	switch {

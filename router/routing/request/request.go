@@ -37,8 +37,8 @@ func hasMessages(path string) bool {
 	return path == ChatPath || path == ResponsesPath || path == MessagesPath
 }
 
-// Fields is a request body. Values stay raw because the engine validates them. They share the
-// body's memory, so whatever outlives routing must be a copy.
+// Fields holds the top-level fields of a request body. The values stay raw, because the engine validates them.
+// They share the body's memory, so any value that outlives routing must be copied.
 type Fields map[string]gjson.Result
 
 // maxFields bounds the map that a body can make. Engines define about a hundred fields.
@@ -70,7 +70,7 @@ func Parse(body []byte) (Fields, error) {
 	return f, nil
 }
 
-// stringOf and bytesOf share the memory of a text that does not change.
+// stringOf and bytesOf convert without a copy, so the text must not change afterwards.
 func stringOf(text []byte) string { return unsafe.String(unsafe.SliceData(text), len(text)) }
 func bytesOf(text string) []byte  { return unsafe.Slice(unsafe.StringData(text), len(text)) }
 
@@ -82,7 +82,7 @@ func (f Fields) HasAny(names ...string) bool {
 	return slices.ContainsFunc(names, func(name string) bool { return f[name].Type != gjson.Null })
 }
 
-// urlSigns are the end of a key such as image_url, and the escapes by which it could be hidden.
+// urlSigns are the end of a key such as image_url, and the JSON escapes that could hide such a key.
 var urlSigns = []string{`url"`, `\u0075`, `\u0072`, `\u006c`, `\u006C`}
 
 // MayNameURL reports whether the messages may have media that an engine would fetch.
@@ -95,7 +95,7 @@ func (f Fields) MayNameURL() bool {
 	return false
 }
 
-// InferPath names the API of a request whose gateway does not pass the path on.
+// InferPath guesses the API from a request's fields, for a gateway that does not pass the path on.
 func (f Fields) InferPath() string {
 	switch {
 	case f.HasAny("messages") && f.HasAny("system", "stop_sequences", "anthropic_version"):
@@ -121,8 +121,9 @@ const (
 	tokenBytes = 16
 )
 
-// Prompt returns the token IDs of a request that has them, if reserve grants their memory.
-// Otherwise it returns nil if the request has a single prompt of text.
+// Prompt returns the token IDs of a request that brings its own tokens. For a single prompt of text or messages,
+// it returns nil without an error. It returns ErrNoPrompt for any other request, and if reserve refuses the
+// tokens' memory.
 func (f Fields) Prompt(path string, reserve func(bytes int) bool) ([]uint32, error) {
 	switch prompt := f.plainPrompt(path); {
 	case isTokenArray(prompt):
@@ -149,7 +150,7 @@ func (f Fields) plainPrompt(path string) (prompt gjson.Result) {
 	return prompt
 }
 
-// isTokenArray looks only at the first element.
+// isTokenArray reports whether a value is an array of token IDs, judging by its first element.
 func isTokenArray(value gjson.Result) bool {
 	return value.IsArray() && value.Get("0").Type == gjson.Number
 }
@@ -186,7 +187,8 @@ func (f Fields) ContextNeeded(tokens []uint32) (prompt, output int) {
 	return len(tokens), f.OutputTokens()
 }
 
-// Truncation returns the tokens to which vLLM cuts the prompt: 0 = all, negative = as many as fit.
+// Truncation returns the number of tokens to which vLLM cuts the prompt: 0 = no limit, negative = as many as fit
+// the context.
 func (f Fields) Truncation() int64 {
 	if f["truncation"].Str == "auto" { // the Responses API
 		return -1
@@ -204,8 +206,9 @@ func (f Fields) MayCutToFit(tokens, contextTokens int) bool {
 	return f.Truncation() < 0 && contextTokens > 0 && tokens >= contextTokens-max(f.OutputTokens(), 1)
 }
 
-// FittedTo returns the request with the length that it is cut to, in place of "as many as fit". fills says that the
-// engine keeps only one token for the output. Otherwise it keeps the request's limit, whose default depends on the route.
+// FittedTo returns the request with an explicit length to cut to, in place of "as many as fit". If fills is set,
+// the engine keeps only one token of its context for the output. Otherwise the engine keeps the request's output
+// limit. A request without a limit is returned unchanged, because the default depends on the route.
 func (f Fields) FittedTo(contextTokens int, fills bool) Fields {
 	output := f.OutputTokens()
 	if fills {
@@ -231,9 +234,10 @@ func (f Fields) AddsSpecialTokens(path string) bool {
 	return path == CompletionsPath
 }
 
-// Truncate applies vLLM's truncation, which spares the added tokens. It returns ErrNoPrompt where
-// versions differ in the tokens that remain: on the left of a prompt that is cut to fit (see FittedTo), and of
-// added tokens if the request names the side.
+// Truncate cuts a prompt as vLLM does, which spares the added special tokens.
+//
+// It returns ErrNoPrompt in the cases where versions of vLLM keep different tokens: if a prompt is cut on the left
+// to fit the context (see FittedTo), and if the request names the side and the prompt begins with added tokens.
 func (f Fields) Truncate(tokens []uint32, added Added, contextTokens int) ([]uint32, error) {
 	keep := f.Truncation()
 	if keep < 0 {
@@ -251,7 +255,7 @@ func (f Fields) Truncate(tokens []uint32, added Added, contextTokens int) ([]uin
 	return slices.Delete(tokens, added.Before, added.Before+len(tokens)-int(keep)), nil
 }
 
-// LoraPath returns the adapter that SGLang reads from the field of that name.
+// LoraPath returns the adapter that SGLang reads from the field lora_path.
 func (f Fields) LoraPath(path string) string {
 	if path == MessagesPath || path == ResponsesPath {
 		return ""
@@ -259,8 +263,8 @@ func (f Fields) LoraPath(path string) string {
 	return strings.Clone(ofFirstPrompt(f["lora_path"]).Str)
 }
 
-// Classify returns the API of a path, or the ID of the stored response that it addresses. It
-// ignores a prefix, which a gateway may rewrite after routing.
+// Classify returns the API that a path belongs to, or the ID of the stored response that the path addresses. It
+// ignores any prefix of the path, which a gateway may rewrite after routing.
 func Classify(path string) (api, responseID string) {
 	for _, api := range promptPaths {
 		if strings.HasSuffix(path, api) {

@@ -18,7 +18,8 @@ const (
 	maxSortedDepth = 4 * maxNesting
 )
 
-// literalKeys lead to the client's own JSON, such as a tool's schema. Templates print all its members in their order.
+// literalKeys are the keys that lead to the client's own JSON, such as a tool's schema. Templates print all
+// members of such JSON in their order, so it is not normalized.
 var literalKeys = []string{"parameters", "input_schema", "schema", "input", "arguments"}
 
 // contentKeys lead to a text or to a list of parts, which engines treat alike.
@@ -27,9 +28,10 @@ var contentKeys = []string{"content", "text", "output"}
 // TextParts returns a hash for each multiple of PartBytes of the messages or the text. Each hash also covers the
 // fields that shape the tokens. All routers compute the same hashes.
 //
-// Requests with equal tokens must get equal hashes, or a burst about one document is computed on every engine. So
-// the hashes ignore what engines drop or normalize: escapes, white space between values, the order of a message's
-// members, null members, cache_control marks, Claude Code's billing block, and whether a text is a string or a part.
+// Requests with equal tokens must get equal hashes. Otherwise a burst about one document would be computed on
+// every engine. So the hashes ignore what engines drop or normalize: escapes, white space between values, the
+// order of a message's members, null members, cache_control marks, Claude Code's billing block, and whether a text
+// is a string or a part.
 func (f Fields) TextParts(path string, seed uint64) []uint64 {
 	name := f.textField(path)
 	if name == "" || len(f[name].Raw) < PartBytes {
@@ -100,7 +102,7 @@ func pieceEnd(quoted string, from int) int {
 	return from + length
 }
 
-// normalized adds the value with which from begins, and returns the text after it.
+// normalized hashes the JSON value at the start of from in its normal form, and returns the text after it.
 func (w *partsWriter) normalized(from string, depth int) (rest string) {
 	switch {
 	case strings.HasPrefix(from, `"`+billingPrefix):
@@ -144,7 +146,8 @@ func (m member) reachesTokens() bool {
 	return m.name != "cache_control" && m.value != "null"
 }
 
-// object adds a message, a part or a tool. Its content comes last, so that the hashes of a long text cover its role.
+// object hashes a message, a part or a tool. The content is hashed last, so that every hash of a long text also
+// covers the message's role.
 func (w *partsWriter) object(from string, depth int) (rest string) {
 	var members []member
 	rest = eachItem(from, func(key, from string) string {

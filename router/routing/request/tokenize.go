@@ -11,7 +11,8 @@ import (
 // object builds a JSON object from parts that share the request body's memory.
 type object []string
 
-// newObject begins with the base model: a dedicated tokenizer does not know the adapters.
+// newObject begins a request with the name of the base model, because a dedicated tokenizer does not know the
+// adapters.
 func newObject(model string) object { return object{`{"model":`, quote(model)} }
 
 func (o object) with(name string, value ...string) object {
@@ -98,7 +99,7 @@ func (f Fields) TokenizeRelease() int {
 	return 0
 }
 
-// ToolChoice is how a chat lets the model use its tools, as the Messages API writes that.
+// ToolChoice says how a chat lets the model use its tools, in the format of the Messages API.
 type ToolChoice struct {
 	Type    string `json:"type"` // auto, none, any or tool
 	OneCall bool   `json:"disable_parallel_tool_use,omitempty"`
@@ -129,8 +130,8 @@ func (f Fields) ToolChoice() ToolChoice {
 // callIDLength is the number of characters that Mistral's tokenizers demand of a tool call's ID.
 const callIDLength = 9
 
-// WithShortCallIDs returns the chat with only the last characters of each tool call's ID, as vLLM's chat route keeps
-// them for Mistral's tokenizers. It returns nil unless an ID is longer, and reserve grants the memory.
+// WithShortCallIDs returns the chat with each tool call's ID cut to its last characters, as vLLM's chat route does
+// for Mistral's tokenizers. It returns nil if no ID is too long, or if reserve refuses the memory.
 func (f Fields) WithShortCallIDs(reserve func(bytes int) bool) Fields {
 	messages := f["messages"]
 	if !messages.IsArray() || !strings.Contains(messages.Raw, `"tool_call`) || !reserve(len(messages.Raw)) {
@@ -169,8 +170,8 @@ func (f Fields) WithShortCallIDs(reserve func(bytes int) bool) Fields {
 // maxRewrittenMessages bounds the parts of a rewritten history.
 const maxRewrittenMessages = 4096
 
-// withReasoning repeats each reasoning_content as reasoning. vLLM's chat route renames the
-// field, but its /tokenize drops it.
+// withReasoning copies each message's reasoning_content into a field named reasoning. vLLM's chat route renames
+// the field in the same way, but its /tokenize would drop it.
 func withReasoning(messages gjson.Result) []string {
 	if !messages.IsArray() || !strings.Contains(messages.Raw, `"reasoning_content"`) {
 		return []string{messages.Raw}

@@ -5,7 +5,7 @@ import "strings"
 // These functions walk valid JSON in one pass, without decoding its strings. gjson would pass over
 // a prompt once for each level of nesting, and copy it twice.
 
-// cutValue splits s after the value with which it begins.
+// cutValue splits s after the JSON value at its start.
 func cutValue(s string) (value, rest string) {
 	if s[0] != '"' && s[0] != '{' && s[0] != '[' {
 		end := strings.IndexAny(s, ",]} \t\r\n")
@@ -54,8 +54,9 @@ func skipSeparators(s string) string {
 	return s
 }
 
-// eachItem calls read for each item of the object or array with which s begins. Read gets the quoted
-// key, if any, and the text from the value on. Both return the text after what they have read.
+// eachItem calls read for each item of the JSON object or array at the start of s. The function read gets the
+// item's quoted key, if any, and the text from the item's value on, and must return the text after that value.
+// eachItem returns the text after the object or array.
 func eachItem(s string, read func(key, from string) (rest string)) (rest string) {
 	isObject := s[0] == '{'
 	key := ""

@@ -6,7 +6,7 @@ import (
 	"github.com/tidwall/gjson"
 )
 
-// maxSamples bounds a factor of Work.Samples, so that the product fits.
+// maxSamples bounds each factor of Work.Samples, so that their product cannot overflow.
 const maxSamples = 1 << 15
 
 // Work is what a request's fields make an engine do, beyond one generation from the longest cached
@@ -22,12 +22,12 @@ const maxSamples = 1 << 15
 //	echo with logprobs                      reads no cache            the same, unless logprobs is 0
 //	return_logprob with logprob_start_len   -                         reads the cache up to there
 type Work struct {
-	Samples int // the sequences that it generates; 0 = one
-	Batch   int // its prompts, among which those are divided; 0 = one
+	Samples int // the sequences that the request generates; 0 = one
+	Batch   int // the request's prompts, among which the sequences are divided; 0 = one
 
 	promptLogprobs bool // for the trait PromptLogprobs
 	limited        bool
-	readable       int // if it is limited
+	readable       int // the most tokens that may come from the cache, if limited is set
 	usagePerSample bool
 }
 
@@ -86,11 +86,12 @@ func (w Work) Readable(d Dialect) int {
 	return math.MaxInt
 }
 
-// ReportsItsHit reports whether the cached tokens in a response are those that the request found.
-// Later samples hit what the first has computed, and vLLM counts only one prompt of a batch.
+// ReportsItsHit reports whether the cached tokens in the response are the hit that the request found on arrival.
+// That fails with several sequences: later samples hit what the first has computed, and vLLM counts only one
+// prompt of a batch.
 func (w Work) ReportsItsHit() bool { return w.Samples <= 1 }
 
-// Output returns the tokens of all samples, given a response's count.
+// Output returns the output tokens of all samples together, given the count in the response's usage.
 func (w Work) Output(counted int) int {
 	if w.usagePerSample {
 		return counted * w.Samples

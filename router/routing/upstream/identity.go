@@ -11,14 +11,14 @@ import (
 // maxFormerNames bounds the base models that are remembered of one URL.
 const maxFormerNames = 64
 
-// names is what an engine has called its base models.
+// names holds what an engine calls its base model now, and has called its base models before.
 type names struct {
-	own    atomic.Pointer[ownName]  // nil = it must be asked
-	former atomic.Pointer[[]string] // in earlier lists; the latest is last
+	own    atomic.Pointer[ownName]  // nil = the engine must be asked
+	former atomic.Pointer[[]string] // the names in earlier model lists; the latest is last
 }
 
-// ownName is the result of engineapi.Engine.OwnName for a listed name. SGLang's response waits for its scheduler, so it
-// is asked only if the list changes.
+// ownName caches the result of engineapi.Engine.OwnName for a listed name. SGLang's response waits for its
+// scheduler, so the engine is asked again only if its list changes.
 type ownName struct{ listed, own string }
 
 // underOwnName gives the base model of a list the name with which the engine was started.
@@ -52,8 +52,9 @@ func (e *Engine) formerNames() []string {
 	return nil
 }
 
-// Abandoned reports whether the engine no longer serves a worker's model. RecordedName is the engine's own name for
-// that model, or "". Without it, a name that the engine has never listed is taken for an alias.
+// Abandoned reports whether the engine no longer serves a worker's model. The argument recordedName is the
+// engine's own name for that model at the registration, or "". Without a recorded name, a model that the engine
+// has never listed is taken for an alias, and so is not abandoned.
 func (e *Engine) Abandoned(model, recordedName string) bool {
 	current := engineapi.BaseNames(e.Models())
 	if len(current) == 0 || engineapi.Serves(current, model, recordedName) {

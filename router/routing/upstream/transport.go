@@ -12,11 +12,12 @@ import (
 const (
 	maxIdle     = 256 // connections to one engine
 	dialTimeout = 2 * time.Second
-	// idleTimeout is below the 5 s keep-alive of vLLM and SGLang. A request sent while the engine closes the
-	// connection could not be retried safely. It also bounds the lifetime of a pool whose connections are dead.
+	// idleTimeout is below the 5 s keep-alive of vLLM and SGLang, because a request that is sent while the engine
+	// closes the connection could not be retried safely. The timeout also bounds how long dead connections stay in
+	// the pool.
 	idleTimeout = 3 * time.Second
-	// deadAfter ends a connection whose peer acknowledges nothing. Probes use other connections, so they pass while a
-	// request waits on one that a firewall has forgotten.
+	// deadAfter ends a connection whose peer acknowledges nothing. Without this limit, a request could wait on a
+	// connection that a firewall has forgotten, while probes on other connections pass.
 	deadAfter = 45 * time.Second
 )
 
@@ -24,11 +25,12 @@ const (
 type Transport struct {
 	*http.Transport
 	idle     idle.Pool[*directConn]
-	closures sync.Map // address to the time.Time at which its server was last found to have closed an idle connection
+	closures sync.Map // by address: the time.Time at which the server was last found to have closed an idle connection
 }
 
-// LastClosure returns when the server at an address was last found to have closed an idle connection, or the zero time.
-// Engines keep those open for longer than the pool does, so that is the first sign of a restart.
+// LastClosure returns when the server at an address was last found to have closed an idle connection, or the zero
+// time. Engines keep idle connections open for longer than this pool does, so a closure is the first sign of a
+// restart.
 func (t *Transport) LastClosure(address string) time.Time {
 	if t.idle.CloseIfBroken(address, func(c *directConn) bool { return !isQuiet(c.TCPConn) }) {
 		t.noteClosure(address)

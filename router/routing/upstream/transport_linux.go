@@ -7,18 +7,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// limitRetransmission applies deadAfter while data is unacknowledged. Linux sends no keep-alive probes then, and
-// would retransmit for 15 minutes.
+// limitRetransmission makes deadAfter apply while sent data is unacknowledged. Linux sends no keep-alive probes in
+// that state, and would retransmit for 15 minutes.
 func limitRetransmission(_, _ string, conn syscall.RawConn) error {
 	return conn.Control(func(fd uintptr) {
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(deadAfter.Milliseconds())) // a sandbox may lack it
 	})
 }
 
-// seesClosure says that isQuiet works.
+// seesClosure says that isQuiet works on this system, which direct exchanges require.
 const seesClosure = true
 
-// isQuiet reports whether an idle connection has received nothing, not even its end.
+// isQuiet reports whether an idle connection has received nothing: no data, and no close from its peer.
 func isQuiet(conn syscall.Conn) (quiet bool) {
 	raw, err := conn.SyscallConn()
 	if err != nil {

@@ -1,5 +1,5 @@
-// Package upstream holds what a router knows about an engine's HTTP server, and makes the calls
-// that find it out. It takes no lock, and decides nothing about requests.
+// Package upstream holds what a router knows about an engine's HTTP server, and makes the calls that find it out:
+// model lists, health probes and tests. It takes no lock, and decides nothing about requests.
 package upstream
 
 import (
@@ -39,38 +39,42 @@ type Config struct {
 	ProbeTimeout  time.Duration
 	Warn          func(message string, args ...any)
 	RenderRefused func(path string, engine *url.URL) // optional
-	Relisted      func(e *Engine, first bool)        // its model list or its role has changed
-	AdaptersUsed  func(e *Engine, names []string)    // lately, by any client; the latest is last
+	Relisted      func(e *Engine, first bool)        // the engine's model list or role has changed
+	AdaptersUsed  func(e *Engine, names []string)    // the adapters that any client has used lately; the latest is last
 	ClientsPair   bool                               // clients may name a prefill engine to a sidecar
 }
 
-// Engine is one HTTP server. It persists across refreshes of the fleet, and is safe for concurrent use.
+// Engine is one HTTP server, which may serve several ranks. An Engine persists across refreshes of the fleet, and
+// is safe for concurrent use.
 type Engine struct {
 	URL          *url.URL
-	Context      context.Context // ends when it leaves the fleet
+	Context      context.Context // ends when the engine leaves the fleet
 	Stop         context.CancelFunc
-	Down         atomic.Bool   // its last probe failed, or a connection since
-	Frozen       atomic.Bool   // its last probe timed out
+	Down         atomic.Bool   // the last probe failed, or a connection has failed since
+	Frozen       atomic.Bool   // the last probe timed out
 	StatesCached atomic.Bool   // a response has stated its cached tokens
-	EarlyMisses  atomic.Uint64 // prompt tokens of the predicted misses before that
-	Ranks        atomic.Uint32 // the data-parallel ranks that it serves; 0 = unknown
+	EarlyMisses  atomic.Uint64 // prompt tokens of the predicted misses before StatesCached was set
+	Ranks        atomic.Uint32 // the number of data-parallel ranks that the server fronts; 0 = unknown
 
 	cfg     *Config
 	cards   atomic.Pointer[[]engineapi.Model]
 	address atomic.Pointer[netip.AddrPort]
 	listing atomic.Bool
-	// For request.SlowHealth: it lacks /ready, a call of its /health is under way, and that failed last time.
+	// For an engine with request.SlowHealth: the engine lacks /ready, a call of /health is under way, and the last
+	// such call failed.
 	noReady, checkingHealth, healthFailed atomic.Bool
-	// For request.MaySleep: it lacks the route, and it has not run a step since it slept.
+	// For an engine with request.MaySleep: the engine lacks /is_sleeping, and it has not run a step since it
+	// slept.
 	neverSleeps, slept atomic.Bool
-	// A sidecar may respond to /health for a dead engine. It shows by a Server header that differs from
-	// that of the model list, or by a gateway's error in place of the list.
+	// A sidecar may answer /health for a dead engine. Two signs reveal a sidecar: /health has another Server
+	// header than the model list, or a gateway's error came in place of the list.
 	listServer       atomic.Pointer[string]
 	listGatewayError atomic.Bool
-	// For request.ReportsRole. /server_info waits for the engine's scheduler, so it is not polled.
+	// For an engine with request.ReportsRole. The role is cached and not polled, because /server_info waits for
+	// the engine's scheduler.
 	outForRole atomic.Pointer[string]
 	roleKnown  atomic.Bool
-	versioned  atomic.Uint32 // the dialect of its version; 0 = not read yet
+	versioned  atomic.Uint32 // the request.Dialect of the engine's version; 0 = not read yet
 	adapters   adapterFacts
 	names      names
 }
@@ -136,8 +140,8 @@ func (e *Engine) Dialect() request.Dialect {
 	return d
 }
 
-// Relist runs List in the background, unless it already does, and then reads the use of adapters.
-// Requests wait for List, so slow metrics must not hold it up.
+// Relist runs List in the background, unless that is under way, and then reads which adapters the engine has used.
+// The adapters come last because requests wait for List, which slow metrics must not delay.
 func (e *Engine) Relist() {
 	if e.listing.CompareAndSwap(false, true) {
 		go func() {
@@ -157,7 +161,7 @@ func (e *Engine) List() {
 	}
 }
 
-// ListModels reads the model list. After an error, the engine keeps its last one.
+// ListModels reads the model list. After an error, the engine keeps its last list.
 func (e *Engine) ListModels() error {
 	ctx, cancel := context.WithTimeout(e.Context, 2*e.cfg.ProbeTimeout)
 	defer cancel()
@@ -166,7 +170,7 @@ func (e *Engine) ListModels() error {
 		cards, err = e.underOwnName(ctx, cards)
 	}
 	if err != nil {
-		if e.Context.Err() == nil && !errors.Is(err, engineapi.ErrNoResponse) { // the probe reports that
+		if e.Context.Err() == nil && !errors.Is(err, engineapi.ErrNoResponse) { // the health probe already reports an engine that does not respond
 			message := "cannot list an engine's models; its LoRA adapters may be unroutable"
 			if status := engineapi.StatusOf(err); status == http.StatusUnauthorized || status == http.StatusForbidden {
 				message += "; check --engine-key-file"
@@ -213,7 +217,8 @@ func (e *Engine) OutForRole() string { return *cmp.Or(e.outForRole.Load(), new(s
 // DoubtRole makes the next List read the role again.
 func (e *Engine) DoubtRole() { e.roleKnown.Store(false) }
 
-// readRole keeps asking an engine that has a role, because no request would reveal a change.
+// readRole reads whether the engine runs only prefill or only decode. An engine that is out of service for its
+// role is asked every time, because it gets no requests that would reveal a change.
 func (e *Engine) readRole(ctx context.Context) {
 	out := ""
 	if e.Dialect().Has(request.ReportsRole) {
@@ -234,8 +239,9 @@ func (e *Engine) readRole(ctx context.Context) {
 	}
 }
 
-// outageOf returns why an engine that reports a role is out of service, or "". SGLang refuses whole requests in either
-// role, but a decode engine can serve clients that may name its prefill engine. vLLM serves them, and reports no role.
+// outageOf returns why an engine with a role is out of service, or "". SGLang refuses whole requests in either
+// role, but its decode engine can serve clients that are allowed to name a prefill engine. vLLM serves whole
+// requests in any role, and reports none.
 func outageOf(role string, clientsPair bool) string {
 	switch {
 	case role == api.RolePrefill:
@@ -256,14 +262,16 @@ func (e *Engine) adopt(settings engineapi.Settings) {
 	}
 }
 
-// Probe returns nil if the server is healthy, and sets Down and Frozen. For a server with a slow
-// /health and no /ready, a thorough probe also starts that call, whose result later probes return.
+// Probe returns nil if the server is healthy, and sets Down and Frozen.
+//
+// A server with a slow /health and no /ready is probed by its model list. A thorough probe then also starts a call
+// of /health in the background, and later probes return that call's result.
 func (e *Engine) Probe(thorough bool) error {
 	err := e.probe(thorough)
 	if !Unhealthy(err) {
 		err = nil
 	} else {
-		e.DoubtRole() // it may be restarting
+		e.DoubtRole() // the engine may be restarting
 		e.names.own.Store(nil)
 	}
 	if errors.Is(err, syscall.ECONNREFUSED) { // the next process begins with an empty cache
@@ -277,7 +285,7 @@ func (e *Engine) Probe(thorough bool) error {
 func (e *Engine) probe(thorough bool) error {
 	if !e.Dialect().Has(request.SlowHealth) {
 		if err := e.checkHealth(); Unhealthy(err) {
-			e.neverSleeps.Store(false) // it may be restarting
+			e.neverSleeps.Store(false) // the engine may be restarting
 			return err
 		}
 		return e.checkAwake()
@@ -301,7 +309,8 @@ func (e *Engine) probe(thorough bool) error {
 	return errors.New("GET /health failed")
 }
 
-// checkHealth also reads the model list if a sidecar may have responded, since it passes that on.
+// checkHealth calls /health. If a sidecar may have answered in the engine's place, checkHealth also reads the
+// model list, which a sidecar passes on to the engine.
 func (e *Engine) checkHealth() error {
 	ctx, cancel := context.WithTimeout(e.Context, e.cfg.ProbeTimeout)
 	defer cancel()
@@ -315,14 +324,15 @@ func (e *Engine) checkHealth() error {
 	return err
 }
 
-// sleepTimeoutDivisor shortens the probe timeout for /is_sleeping. That route waits for the engine's
-// step, so only a busy engine is slow to respond, and a request may be waiting for the probe.
+// sleepTimeoutDivisor shortens the probe timeout for /is_sleeping. That route waits for the engine's current step,
+// so only a busy engine is slow to respond, and a busy engine is awake. A request may be waiting for the probe.
 const sleepTimeoutDivisor = 16
 
 var errSleeping = errors.New("the engine sleeps; wake it with POST /wake_up")
 
-// checkAwake fails while the engine sleeps. Afterwards it has the engine run a step, which publishes
-// that its cache is empty. Only the engine's own word takes it out of service, or brings it back.
+// checkAwake fails while the engine sleeps. Once the engine has woken, checkAwake has it run a step, which
+// publishes that its cache is empty. Only an explicit answer of the engine takes it out of service for sleep, or
+// brings it back.
 func (e *Engine) checkAwake() error {
 	if !e.Dialect().Has(request.MaySleep) || e.neverSleeps.Load() {
 		return nil
@@ -335,7 +345,7 @@ func (e *Engine) checkAwake() error {
 	defer cancel()
 	sleeping, maySleep, err := e.ownAPI().Sleeping(ctx)
 	switch {
-	case Unhealthy(err) && e.slept.Load(): // it is waking, or its ranks disagree
+	case Unhealthy(err) && e.slept.Load(): // the engine is waking, or its ranks disagree
 		return errSleeping
 	case Unhealthy(err):
 	case !maySleep:
@@ -354,7 +364,8 @@ func (e *Engine) checkAwake() error {
 // Asleep reports whether the engine sleeps, or has yet to publish the loss of its cache.
 func (e *Engine) Asleep() bool { return e.slept.Load() }
 
-// runStep has each rank run a step, because each has its own publisher. After a failure, its first request does that.
+// runStep has each rank run a step, because each rank has its own event publisher. If a test fails, the rank's
+// first request causes the step instead.
 func (e *Engine) runStep() {
 	ranks := int(e.Ranks.Load())
 	if ranks <= 1 {
@@ -374,13 +385,15 @@ func (e *Engine) check(path string, timeouts time.Duration) error {
 	return e.ownAPI().Check(ctx, path, nil)
 }
 
-// Unhealthy accepts a 4xx status: an engine without the route or our key is still alive.
+// Unhealthy reports whether an error suggests a sick engine. A 4xx status does not: an engine that lacks the route
+// or refuses our key is still alive.
 func Unhealthy(err error) bool {
 	status := engineapi.StatusOf(err)
 	return err != nil && (status == 0 || status >= http.StatusInternalServerError)
 }
 
-// Test asks a rank for one token. An error status, also one in the body, is an engineapi.StatusError.
+// Test asks a rank to generate one token. An error status is returned as an engineapi.StatusError, even if it
+// appears only in the body.
 func (e *Engine) Test(model, rankHeader string) error {
 	ctx, cancel := context.WithTimeout(e.Context, generateTimeouts*e.cfg.ProbeTimeout)
 	defer cancel()
@@ -398,7 +411,8 @@ func (e *Engine) Test(model, rankHeader string) error {
 	return err
 }
 
-// minMetricsGap separates two reads of an engine's metrics. Responses with 404 can make Relist run much more often.
+// minMetricsGap is the least time between two reads of an engine's metrics. Responses with 404 can make Relist run
+// much more often than that.
 const minMetricsGap = 5 * time.Second
 
 // adapterFacts is what an engine has said about its adapters.
@@ -407,7 +421,7 @@ type adapterFacts struct {
 	baseSlot atomic.Bool // see policy.AdapterSlots
 	upToDate atomic.Bool // this router has sent no request for an adapter since the last read
 	read     atomic.Pointer[time.Time]
-	lastUse  atomic.Pointer[map[string]float64]     // at that read
+	lastUse  atomic.Pointer[map[string]float64]     // AdapterUse.Last at that read
 	paths    atomic.Pointer[engineapi.AdapterPaths] // immutable
 	movedAt  atomic.Pointer[time.Time]              // when a name last came from another path
 }
@@ -438,8 +452,8 @@ func (e *Engine) AdapterMoved() bool {
 // NoteAdapterRequest makes a later Relist read the engine's use of adapters again.
 func (e *Engine) NoteAdapterRequest() { e.adapters.upToDate.Store(false) }
 
-// readAdapters reports the adapters that the engine has used since the last read, for any client.
-// A failure leaves the router with what it knows of its own requests.
+// readAdapters reads from the engine's metrics which adapters any client has used since the last read, and passes
+// them to Config.AdaptersUsed. After a failure, the router still knows its own requests.
 func (e *Engine) readAdapters() {
 	facts := &e.adapters
 	listed := map[string]bool{}
