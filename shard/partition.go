@@ -14,9 +14,9 @@ type Layout struct {
 	Partitions uint32
 }
 
-// Partition returns the partition of a chain, from its group and its first local hash. It ignores slot: a hot
-// partition is divided into stripes, which change its owners but not its number.
-func (l Layout) Partition(group uint32, first uint64, slot uint32) uint32 {
+// Partition returns the partition of a chain, from its group and its first local hash. A hot partition
+// is divided into stripes, which change its owners but not its number.
+func (l Layout) Partition(group uint32, first uint64) uint32 {
 	h := mix(first ^ mix(uint64(group)))
 	// Multiply-high maps the hash evenly to any number of partitions.
 	return uint32((h >> 32) * uint64(l.Partitions) >> 32)

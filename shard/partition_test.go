@@ -10,7 +10,7 @@ func TestPartitionIsEven(t *testing.T) {
 		l := Layout{Partitions: p}
 		counts := make([]int, p)
 		for i := range uint64(chains) {
-			counts[l.Partition(3, i*8, 0)]++
+			counts[l.Partition(3, i*8)]++
 		}
 		mean := float64(chains) / float64(p)
 		for part, n := range counts {
@@ -24,12 +24,9 @@ func TestPartitionIsEven(t *testing.T) {
 // Logs and snapshots depend on the partition function, so it must not change by accident.
 func TestPartitionIsPinned(t *testing.T) {
 	l := Layout{Partitions: 256}
-	got := [4]uint32{l.Partition(1, 0, 0), l.Partition(1, 1, 0), l.Partition(2, 0, 0), l.Partition(1, ^uint64(0), 9)}
+	got := [4]uint32{l.Partition(1, 0), l.Partition(1, 1), l.Partition(2, 0), l.Partition(1, ^uint64(0))}
 	if want := pinned; got != want {
 		t.Errorf("got %v, want %v", got, want)
-	}
-	if l.Partition(1, 5, 0) != l.Partition(1, 5, 77) {
-		t.Error("the slot moved a chain")
 	}
 }
 

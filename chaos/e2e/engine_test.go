@@ -337,7 +337,7 @@ func (e *manualEngine) everywhere() []string {
 // partitionOf returns the partition of a prompt of the first registered model.
 func partitionOf(prompt []uint32) uint32 {
 	const firstGroup = 1
-	return shard.Layout{Partitions: shard.DefaultPartitions}.Partition(firstGroup, localsOf(prompt[:blockTokens])[0], 0)
+	return shard.Layout{Partitions: shard.DefaultPartitions}.Partition(firstGroup, localsOf(prompt[:blockTokens])[0])
 }
 
 // settle publishes the pending batch and waits until it and all earlier ones are applied in the partitions of

@@ -212,5 +212,5 @@ func (e *listEngine) send(t *testing.T, batch []encode.Event) {
 func partitionOfToken(token uint32) uint32 {
 	const firstGroup = 1
 	l := blockhash.AppendTokens(nil, []uint32{token}, 1, blockhash.Seed)
-	return shard.Layout{Partitions: shard.DefaultPartitions}.Partition(firstGroup, l[0], 0)
+	return shard.Layout{Partitions: shard.DefaultPartitions}.Partition(firstGroup, l[0])
 }

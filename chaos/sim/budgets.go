@@ -83,7 +83,7 @@ func (w *world) blocksIn(partitions map[uint32]bool) (blocks int64) {
 	for _, e := range w.engines {
 		l, _ := incarnationIn(w.committed.latest, e.id)
 		for _, c := range e.claims() {
-			if partitions[w.layout.Partition(l.group, c.Path[0], l.slot)] {
+			if partitions[w.layout.Partition(l.group, c.Path[0])] {
 				blocks++
 			}
 		}

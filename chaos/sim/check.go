@@ -176,7 +176,7 @@ func (p *process) askModel(ctx context.Context, model catalog.GroupKey, q *promp
 	if !ok {
 		return a, errUnknownGroup
 	}
-	a.partition = p.node.w.layout.Partition(group.ID, q.locals[0], 0)
+	a.partition = p.node.w.layout.Partition(group.ID, q.locals[0])
 	x := p.member.Search().NewSearcher()
 	defer x.Close()
 	x.Begin(ctx)

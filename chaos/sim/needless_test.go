@@ -71,7 +71,7 @@ func TestDeathWithOneReplicaSparesOtherWorkers(t *testing.T) {
 		for _, e := range w.engines {
 			at, _ := placementIn(w.view(), e.id)
 			l, _ := incarnationIn(w.view(), e.id)
-			owners := at.owners[w.layout.Partition(l.group, promptOf(e).locals[0], l.slot)]
+			owners := at.owners[w.layout.Partition(l.group, promptOf(e).locals[0])]
 			if at.ingestNode == victim.name || slices.Contains(owners, victim.name) {
 				continue
 			}

@@ -293,7 +293,7 @@ func (w *world) disparity(v *state.View) string {
 			want[p] = map[uint64]model.Claim{}
 		}
 		for _, c := range e.claims() {
-			p := w.layout.Partition(l.group, c.Path[0], l.slot)
+			p := w.layout.Partition(l.group, c.Path[0])
 			want[p][c.Engine] = c
 		}
 		for p := range v.Owners {

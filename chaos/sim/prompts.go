@@ -68,7 +68,7 @@ func marker(l shard.Layout, group uint32, engine int, partition uint32, number *
 	for range maxMarkerTries {
 		*number++
 		p := newPrompt([]uint32{1<<31 | *number, uint32(engine)})
-		if l.Partition(group, p.locals[0], 0) == partition {
+		if l.Partition(group, p.locals[0]) == partition {
 			return p
 		}
 	}

@@ -281,7 +281,7 @@ func path(n int) []uint64 {
 }
 
 func (r *rig) partition(g indexer.GroupID, n int) indexer.PartitionID {
-	return indexer.PartitionID(r.layout.Partition(uint32(g), path(n)[0], 0))
+	return indexer.PartitionID(r.layout.Partition(uint32(g), path(n)[0]))
 }
 
 // pathIn returns a path that lies in a partition.

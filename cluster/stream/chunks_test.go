@@ -80,7 +80,7 @@ func (w *world) hostTokens(worker string, tokens []uint32) (n int) {
 	defer w.mu.Unlock()
 	g, _ := w.catalog.View().Group(catalog.GroupKey{Model: w.model, RoutingGroup: "default"})
 	locals := blockhash.AppendTokens(nil, tokens, lmcacheBlock, blockhash.Seed)
-	partition := w.m.cfg.Layout.Partition(g.ID, locals[0], uint32(slot))
+	partition := w.m.cfg.Layout.Partition(g.ID, locals[0])
 	r := w.index.NewReader()
 	defer r.Close()
 	for _, block := range r.Explain(indexer.Query{Group: indexer.GroupID(g.ID), Locals: locals, Partition: indexer.PartitionID(partition)}, slot, nil) {

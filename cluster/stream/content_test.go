@@ -477,7 +477,7 @@ func (w *world) depth(locals []uint64) int {
 	r := w.index.NewReader()
 	defer r.Close()
 	var s reference.Scores
-	reference.Match(r, indexer.Query{Group: 1, Locals: locals, Partition: indexer.PartitionID(w.m.cfg.Layout.Partition(1, locals[0], 0))}, &s)
+	reference.Match(r, indexer.Query{Group: 1, Locals: locals, Partition: indexer.PartitionID(w.m.cfg.Layout.Partition(1, locals[0]))}, &s)
 	for _, row := range s.Rows {
 		return int(row.Depth)
 	}

@@ -115,7 +115,7 @@ func (d *dynamoWorker) want(prompt, blocks int) {
 	slot, locals, r := indexer.Slot(d.registered().Slot), cached(0, prompt, 0, blocks+10).Locals, d.w.index.NewReader()
 	defer r.Close()
 	var s reference.Scores
-	reference.Match(r, indexer.Query{Group: 1, Locals: locals, Partition: indexer.PartitionID(d.w.m.cfg.Layout.Partition(1, locals[0], 0))}, &s)
+	reference.Match(r, indexer.Query{Group: 1, Locals: locals, Partition: indexer.PartitionID(d.w.m.cfg.Layout.Partition(1, locals[0]))}, &s)
 	got := 0
 	for _, row := range s.Rows {
 		if row.Slot == slot {

@@ -22,7 +22,7 @@ func (w *world) reusable(locals []uint64) (device, host int) {
 	g, _ := w.catalog.View().Group(catalog.GroupKey{Model: w.model, RoutingGroup: "default"})
 	r := w.index.NewReader()
 	defer r.Close()
-	q := indexer.Query{Group: indexer.GroupID(g.ID), Locals: locals, Partition: indexer.PartitionID(w.m.cfg.Layout.Partition(g.ID, locals[0], 0))}
+	q := indexer.Query{Group: indexer.GroupID(g.ID), Locals: locals, Partition: indexer.PartitionID(w.m.cfg.Layout.Partition(g.ID, locals[0]))}
 	states := r.Explain(q, 0, nil)
 	for device < len(states) && states[device].Tiers.Has(indexer.Device) {
 		device++

@@ -92,7 +92,6 @@ func (sl *slot) translatorConfig() translate.Config {
 	l := s.loop
 	r := &sl.Reg
 	group := s.spec.Group.ID
-	number := r.Slot
 	return translate.Config{
 		Group:           s.group(),
 		Slot:            indexer.Slot(r.Slot),
@@ -100,7 +99,7 @@ func (sl *slot) translatorConfig() translate.Config {
 		AssignmentEpoch: s.epoch,
 		BlockSize:       int(s.spec.Group.BlockSize),
 		Partition: func(first uint64) indexer.PartitionID {
-			return indexer.PartitionID(l.cfg.Layout.Partition(group, first, number))
+			return indexer.PartitionID(l.cfg.Layout.Partition(group, first))
 		},
 		Lora:            r.Lora,
 		Salt:            r.Salt,

@@ -152,7 +152,7 @@ func (w *world) locals(path string) []uint64 {
 
 // partition returns the partition of a path's chain.
 func (w *world) partition(path string) indexer.PartitionID {
-	return indexer.PartitionID(shard.Layout{Partitions: 8}.Partition(1, w.locals(path)[0], 0))
+	return indexer.PartitionID(shard.Layout{Partitions: 8}.Partition(1, w.locals(path)[0]))
 }
 
 func (w *world) NewIncarnation(worker string, rank uint32, incarnation, _ uint64, done func(error)) {
@@ -292,7 +292,7 @@ func (w *world) scoresIn(v *catalog.View, tokens []uint32, lora, salt string) ma
 	var s reference.Scores
 	reference.Match(r, indexer.Query{
 		Group: indexer.GroupID(g.ID), Locals: locals,
-		Partition: indexer.PartitionID(shard.Layout{Partitions: 8}.Partition(g.ID, locals[0], 0)),
+		Partition: indexer.PartitionID(shard.Layout{Partitions: 8}.Partition(g.ID, locals[0])),
 	}, &s)
 	for _, row := range s.Rows {
 		if h, ok := g.Holder(uint32(row.Slot)); ok {
@@ -313,7 +313,7 @@ func (w *world) tier(path string, t indexer.Tier) int {
 	var s reference.Scores
 	reference.Match(r, indexer.Query{
 		Group: indexer.GroupID(g.ID), Locals: locals,
-		Partition: indexer.PartitionID(shard.Layout{Partitions: 8}.Partition(g.ID, locals[0], 0)),
+		Partition: indexer.PartitionID(shard.Layout{Partitions: 8}.Partition(g.ID, locals[0])),
 	}, &s)
 	for _, row := range s.Tiers {
 		if h, ok := g.Holder(uint32(row.Slot)); ok && h.Worker == "w1" {

@@ -38,7 +38,7 @@ func holdersServer(b *testing.B, workers int, tokens []uint32) string {
 	r := New(Config{}, c, slog.New(slog.DiscardHandler))
 	group := c.view.Groups()[0].ID
 	q := indexer.Query{Group: indexer.GroupID(group), Locals: blockhash.AppendTokens(nil, tokens, 16, blockhash.Seed)}
-	q.Partition = indexer.PartitionID(c.layout.Partition(group, q.Locals[0], 0))
+	q.Partition = indexer.PartitionID(c.layout.Partition(group, q.Locals[0]))
 	w := index.NewWriter()
 	var frame indexer.FrameBuilder
 	for slot := range indexer.Slot(workers) {

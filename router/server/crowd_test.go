@@ -98,7 +98,7 @@ func (f *drawnFleet) churn(t *testing.T) {
 func (f *drawnFleet) holdings(group, slot uint32, seed uint64) indexer.Frame {
 	rng := rand.New(rand.NewPCG(seed, 12))
 	var b indexer.FrameBuilder
-	partition := indexer.PartitionID(f.layout.Partition(group, f.locals[0], 0))
+	partition := indexer.PartitionID(f.layout.Partition(group, f.locals[0]))
 	b.Reset(indexer.Header{Group: indexer.GroupID(group), Partition: partition, Slot: indexer.Slot(slot)})
 	b.Clear(indexer.AllTiers)
 	anchors := []uint64{0}

@@ -17,7 +17,7 @@ func (c *indexedCluster) drop(t *testing.T, instance string, path []uint64, from
 	t.Helper()
 	g, s := c.rank(instance, 0)
 	c.frame.Reset(indexer.Header{Group: indexer.GroupID(g.ID), Slot: indexer.Slot(s), Incarnation: 1, AssignmentEpoch: 1,
-		Partition: indexer.PartitionID(c.layout.Partition(g.ID, path[0], s))})
+		Partition: indexer.PartitionID(c.layout.Partition(g.ID, path[0]))})
 	c.frame.Drop(indexer.Device, indexer.MakeRange(0, from, to-from))
 	if err := c.writer.Write(c.frame.Frame()); err != nil {
 		t.Fatal(err)

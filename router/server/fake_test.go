@@ -329,7 +329,7 @@ func (s *fakeSearcher) MatchSets(q indexer.Query, want indexer.Details, out *ind
 	if len(q.Locals) == 0 {
 		return
 	}
-	if want := f.layout.Partition(uint32(q.Group), q.Locals[0], 0); uint32(q.Partition) != want {
+	if want := f.layout.Partition(uint32(q.Group), q.Locals[0]); uint32(q.Partition) != want {
 		panic("query in the wrong partition")
 	}
 	slots := map[uint32]bool{}

@@ -144,7 +144,7 @@ const checkpointGap = 8
 // frame stores the blocks of one slot.
 func (f *fleet) frame(group uint32, slot indexer.Slot) indexer.Frame {
 	var b indexer.FrameBuilder
-	partition := indexer.PartitionID(f.layout.Partition(group, f.locals[0], 0))
+	partition := indexer.PartitionID(f.layout.Partition(group, f.locals[0]))
 	b.Reset(indexer.Header{Group: indexer.GroupID(group), Partition: partition, Slot: slot, Incarnation: 1, AssignmentEpoch: 1, Sequence: 1})
 	root := indexer.Parent{Kind: indexer.ParentRoot}
 	if f.kind.traits.Hybrid {

@@ -48,7 +48,7 @@ func (c *indexedCluster) store(t *testing.T, instance string, rank uint32, path 
 	g, s := c.rank(instance, rank)
 	slot := indexer.Slot(s)
 	c.frame.Reset(indexer.Header{Group: indexer.GroupID(g.ID), Slot: slot, Incarnation: 1, AssignmentEpoch: 1,
-		Partition: indexer.PartitionID(c.layout.Partition(g.ID, path[0], s))})
+		Partition: indexer.PartitionID(c.layout.Partition(g.ID, path[0]))})
 	run := c.runs[slot]
 	c.runs[slot]++
 	locals, engines := c.frame.Store(tiers[0], run, 0, indexer.Parent{}, len(path))

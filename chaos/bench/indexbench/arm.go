@@ -164,7 +164,7 @@ func newIndexArm(workers int) *indexArm {
 
 // partitionOf places a chain as a node does.
 func partitionOf(first uint64) indexer.PartitionID {
-	return indexer.PartitionID(shard.Layout{Partitions: shard.DefaultPartitions}.Partition(0, first, 0))
+	return indexer.PartitionID(shard.Layout{Partitions: shard.DefaultPartitions}.Partition(0, first))
 }
 
 // sendTo replaces the destination of the frames.

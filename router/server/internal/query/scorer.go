@@ -119,7 +119,7 @@ func (s *Scorer) Paths(g *catalog.Group, p *Prompt) (paths [maxPaths][]uint64) {
 func (s *Scorer) Query(g *catalog.Group, path []uint64) indexer.Query {
 	return indexer.Query{
 		Group:     indexer.GroupID(g.ID),
-		Partition: indexer.PartitionID(s.node.Layout().Partition(g.ID, path[0], 0)),
+		Partition: indexer.PartitionID(s.node.Layout().Partition(g.ID, path[0])),
 		Locals:    path,
 	}
 }
