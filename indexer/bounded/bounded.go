@@ -1,5 +1,5 @@
 // Package bounded reads input up to a size limit. Unlike io.LimitReader, it fails beyond the limit, so that a
-// parser never takes a part for the whole.
+// parser never takes a part for the whole. Its Queue bounds the output that waits for a log.
 package bounded
 
 import (

@@ -22,7 +22,7 @@ const unknownPath = "unknown"
 
 // AccessLog has one line for each request of a proxy or picker.
 type AccessLog struct {
-	queue       *accesslog.Queue
+	file        *accesslog.File
 	traceHeader string
 	zone        *time.Location
 }
@@ -32,21 +32,21 @@ func OpenAccessLog(path, traceHeader string, localTime bool) (*AccessLog, error)
 	if slices.Contains(credentialHeaders, http.CanonicalHeaderKey(traceHeader)) {
 		return nil, fmt.Errorf("the trace ID header %s would copy credentials into the access log; choose another header", traceHeader)
 	}
-	queue, err := accesslog.Open(path)
-	if err != nil {
+	file := accesslog.New(path)
+	if err := file.Open(); err != nil {
 		return nil, err
 	}
-	return &AccessLog{queue: queue, traceHeader: traceHeader, zone: accesslog.Zone(localTime)}, nil
+	return &AccessLog{file: file, traceHeader: traceHeader, zone: accesslog.Zone(localTime)}, nil
 }
 
 // Close writes the remaining lines. Call it once, after the front end has stopped.
-func (l *AccessLog) Close() { l.queue.Close() }
+func (l *AccessLog) Close() { _ = l.file.Close() }
 
 func (l *AccessLog) lost() float64 {
 	if l == nil {
 		return 0
 	}
-	return float64(l.queue.Lost())
+	return float64(l.file.Lost())
 }
 
 // RefusedHeaders is Refused for a request that never becomes a Call, because its headers were not read.
@@ -91,7 +91,7 @@ func (c *Call) End(refusal *request.Error) {
 	if r.last != nil {
 		b = r.last.appendFields(b, c.began)
 	}
-	l.queue.Add(accesslog.EndLine(b))
+	l.file.Write(accesslog.EndLine(b))
 }
 
 // loggedPath omits the ID of a stored response, which is enough to read it.

@@ -36,23 +36,30 @@ type Server struct {
 	gate           atomic.Pointer[gate.Gate] // an unused one, then the Router's
 	cancelRequests func()                    // cancels the contexts of all running requests
 	closing        sync.Once
+	// access holds the log open until the Router does, because the reader of a pipe ends with its last writer.
+	access *accesslog.File
 }
 
 // Listen opens the ports and checks that the access log is writable, so that a misconfigured node fails before
 // it joins a cluster. starting returns the status to report until a Router serves, and must be safe for
 // concurrent use. The caller must call Close.
-func Listen(ctx context.Context, cfg Config, starting func() Starting, logger *slog.Logger) (*Server, error) {
+func Listen(ctx context.Context, cfg Config, starting func() Starting, logger *slog.Logger) (_ *Server, err error) {
 	cfg.applyDefaults()
 	access := accesslog.New(cfg.AccessLog)
-	if err := errors.Join(access.Reopen(), access.Close()); err != nil {
+	if err := access.Open(); err != nil {
 		return nil, err
 	}
+	defer func() {
+		if err != nil {
+			access.Close()
+		}
+	}()
 	main, err := listen(ctx, cfg.Address)
 	if err != nil {
 		return nil, err
 	}
 	requests, cancelRequests := context.WithCancel(context.WithoutCancel(ctx))
-	s := &Server{cfg: cfg, log: logger, main: main.Addr(), cancelRequests: cancelRequests}
+	s := &Server{cfg: cfg, log: logger, main: main.Addr(), access: access, cancelRequests: cancelRequests}
 	g := &guard{access: cfg.Access, log: logger}
 	g.warnIfExposed(main.Addr())
 	s.handler.Store(g.protectStarting(starting))
@@ -101,6 +108,7 @@ func (s *Server) Close() {
 		grace, cancel := context.WithTimeout(context.Background(), s.cfg.ShutdownTimeout)
 		defer cancel()
 		defer s.cancelRequests()
+		defer s.access.Close()
 		for _, x := range s.servers {
 			if err := x.Shutdown(grace); err != nil { // abort the remaining requests
 				s.log.Warn("requests cut off at shutdown", "error", err)
@@ -130,7 +138,7 @@ func (r *Router) Serve(ctx context.Context, s *Server) error {
 	defer r.Close()
 	defer r.running.Wait()
 	defer s.Close()
-	if err := r.access.Reopen(); err != nil {
+	if err := errors.Join(r.access.Open(), s.access.Close()); err != nil {
 		return err
 	}
 	serving, stop := context.WithCancel(ctx)

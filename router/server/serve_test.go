@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -269,11 +270,14 @@ func TestAccessLog(t *testing.T) {
 	f.do("POST", "/query", "application/json", `{"token_ids":[1],"model_name":"m"}`, "X-Request-Id", `a"b`)
 	f.post("/query", `{"model`)
 	f.get("/nope?x=1")
-	if err := os.Rename(path, path+".1"); err != nil {
+	if err := errors.Join(f.router.access.Reopen(), os.Rename(path, path+".1")); err != nil { // Reopen awaits the lines
 		t.Fatal(err)
 	}
 	f.do("POST", "/reopen_logs", "", "").want(t, 200, `{"status":"ok"}`)
 	f.get("/health")
+	if err := f.router.access.Reopen(); err != nil {
+		t.Fatal(err)
+	}
 	type record struct {
 		TS      string  `json:"ts"`
 		Trace   string  `json:"trace_id"`
@@ -469,4 +473,35 @@ func TestStarting(t *testing.T) {
 	if _, err := http.Get(url + "/health"); err == nil {
 		t.Error("the port is still open")
 	}
+}
+
+// openPipe returns a named pipe and its reader.
+func openPipe(t *testing.T) (path string, reader *os.File) {
+	path = filepath.Join(t.TempDir(), "pipe")
+	if err := syscall.Mkfifo(path, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	reader, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { reader.Close() })
+	return path, reader
+}
+
+func TestStalledAccessLogDelaysNoRequest(t *testing.T) {
+	path, reader := openPipe(t)
+	f := setup(t, Config{AccessLog: path})
+	f.post("/reopen_logs", "").want(t, 200, `{"status":"ok"}`)
+	hung := time.AfterFunc(20*time.Second, func() { reader.Close() })
+	for range 100 {
+		f.do("GET", "/health", "", "", "X-Trace-Id", strings.Repeat("x", 32<<10))
+	}
+	if !hung.Stop() {
+		t.Error("the requests have waited for the pipe's reader")
+	}
+	if f.router.access.Lost() == 0 {
+		t.Error("no lost line is counted")
+	}
+	reader.Close()
 }

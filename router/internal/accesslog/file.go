@@ -1,63 +1,32 @@
-// Package accesslog writes one line of JSON for each request. A node writes to its File directly. A proxy or picker
-// puts a Queue before it, because no response may wait for a disk.
 package accesslog
 
 import (
 	"bytes"
-	"cmp"
+	"errors"
 	"fmt"
 	"os"
-	"strconv"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
-	"github.com/kvcluster/kvcluster/router/internal/wire"
+	"github.com/kvcluster/kvcluster/indexer/bounded"
 )
 
-// Request has the fields with which every line begins.
-type Request struct {
-	End                        time.Time // in the zone of the log
-	Took                       time.Duration
-	Trace, Method, Path, Model string
-	Status                     int
-}
+// rotationPoll is the time within which an idle log follows a rotation. A busy one does so before its next line.
+const rotationPoll = 500 * time.Millisecond
 
-// Append begins a line. The caller may add fields, and ends it with EndLine.
-func (r *Request) Append(b []byte) []byte {
-	b = r.End.AppendFormat(append(b, `{"ts":"`...), "2006-01-02T15:04:05.000Z07:00")
-	b = wire.AppendStringField(append(b, '"'), "trace_id", cmp.Or(r.Trace, "-"))
-	b = wire.AppendStringField(b, "method", cmp.Or(r.Method, "-"))
-	b = wire.AppendStringField(b, "path", r.Path)
-	b = wire.AppendStringField(b, "model", cmp.Or(r.Model, "-"))
-	b = wire.AppendUintField(b, "status", uint64(r.Status))
-	return AppendMillis(b, "duration_ms", r.Took)
-}
-
-// AppendMillis appends a field with a time in milliseconds.
-func AppendMillis(b []byte, key string, d time.Duration) []byte {
-	return strconv.AppendFloat(wire.AppendKey(b, key), float64(d)/float64(time.Millisecond), 'f', 3, 64)
-}
-
-// EndLine ends the line that Request.Append began.
-func EndLine(b []byte) []byte { return append(b, "}\n"...) }
-
-// Zone returns the zone of the timestamps.
-func Zone(local bool) *time.Location {
-	if local {
-		return time.Local
-	}
-	return time.UTC
-}
-
-// File is a log file. It is safe for concurrent use. A nil *File is disabled.
+// File is a log file that follows its rotation. It is safe for concurrent use. A nil *File is disabled.
 type File struct {
-	path string
-	lost atomic.Uint64
+	path    string
+	queue   *bounded.Queue
+	lost    atomic.Uint64 // lines that the queue has passed on in vain
+	closed  atomic.Bool
+	openErr atomic.Pointer[error] // of the last batch
 
-	mu   sync.Mutex
-	file *os.File // nil before Reopen and after Close
-	torn bool     // a failed write has left a part of a line
+	mu   sync.Mutex // is held during I/O, so only the queue's writer and Open take it
+	file *os.File   // nil before Open and after Close
+	torn bool       // a failed write has left a part of a line
 }
 
 // New returns a file that is not open yet, or nil without a path.
@@ -65,60 +34,112 @@ func New(path string) *File {
 	if path == "" {
 		return nil
 	}
-	return &File{path: path}
+	f := &File{path: path}
+	f.queue = bounded.NewQueue(f.writeBatch)
+	return f
 }
 
-// Reopen opens the file by its path, also after a rotation has moved it away.
+// Open opens the file. Call it at most once, and Close afterwards.
+func (f *File) Open() error {
+	if f == nil {
+		return nil
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if err := f.followPath(); err != nil {
+		return err
+	}
+	time.AfterFunc(rotationPoll, f.poll)
+	return nil
+}
+
+func (f *File) poll() {
+	if !f.closed.Load() {
+		f.queue.Flush()
+		time.AfterFunc(rotationPoll, f.poll)
+	}
+}
+
+// Reopen returns once the waiting lines are written, and the path leads to the open file.
 func (f *File) Reopen() error {
 	if f == nil {
 		return nil
 	}
-	file, err := os.OpenFile(f.path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644)
+	if !f.queue.Flush() {
+		return fmt.Errorf("access log: %s has accepted no write for %v; check its disk or its reader", f.path, bounded.FlushTimeout)
+	}
+	return *f.openErr.Load()
+}
+
+// Write queues a line, or loses it if too many wait.
+func (f *File) Write(line []byte) {
+	if f.closed.Load() {
+		f.lost.Add(1)
+		return
+	}
+	_, _ = f.queue.Write(line) // it never fails
+}
+
+// Close writes the waiting lines and closes the file, unless the disk stalls. Later lines are lost.
+func (f *File) Close() error {
+	if f == nil || f.closed.Swap(true) {
+		return nil
+	}
+	f.queue.Flush()
+	return nil
+}
+
+// Lost returns the number of lines that were dropped or could not be written.
+func (f *File) Lost() uint64 {
+	if f == nil {
+		return 0
+	}
+	return f.lost.Load() + f.queue.Dropped()
+}
+
+func (f *File) writeBatch(lines []byte) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	var err error
+	if len(lines) > 0 || !f.closed.Load() {
+		err = f.followPath() // after an error, the old file serves until the path can be opened
+	}
+	f.openErr.Store(&err)
+	if len(lines) > 0 {
+		f.appendLines(lines)
+	}
+	if f.closed.Load() {
+		f.replace(nil)
+	}
+}
+
+// followPath opens the path, unless that leads to the open file.
+func (f *File) followPath() error {
+	open, errOpen := f.file.Stat()
+	named, errNamed := os.Stat(f.path)
+	if errOpen == nil && errNamed == nil && os.SameFile(open, named) {
+		return nil
+	}
+	// Without O_NONBLOCK, opening a named pipe waits for its reader.
+	file, err := os.OpenFile(f.path, os.O_APPEND|os.O_CREATE|os.O_WRONLY|syscall.O_NONBLOCK, 0o644)
+	if errors.Is(err, syscall.ENXIO) && errNamed == nil && named.Mode()&os.ModeNamedPipe != 0 {
+		return fmt.Errorf("access log: the pipe %s has no reader; start that first, or name a file", f.path)
+	}
 	if err != nil {
 		return fmt.Errorf("access log: %w", err)
 	}
-	return f.replace(file)
+	f.replace(file)
+	return nil
 }
 
-// Close closes the file. Later lines are lost.
-func (f *File) Close() error {
-	if f == nil {
-		return nil
-	}
-	return f.replace(nil)
-}
-
-func (f *File) replace(file *os.File) error {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	old := f.file
-	f.torn = f.torn && isSame(old, file)
+func (f *File) replace(file *os.File) {
+	_ = f.file.Close() // there may be none, and nothing can bring back its lines
 	f.file = file
-	if old == nil {
-		return nil
-	}
-	return old.Close()
+	f.torn = false
 }
 
-func isSame(a, b *os.File) bool {
-	x, errX := a.Stat()
-	y, errY := b.Stat()
-	return errX == nil && errY == nil && os.SameFile(x, y)
-}
-
-// moved reports whether the path no longer leads to the open file.
-func (f *File) moved() bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	open, errOpen := f.file.Stat()
-	named, errNamed := os.Stat(f.path)
-	return errOpen != nil || errNamed != nil || !os.SameFile(open, named)
-}
-
-// Write appends whole lines. It first ends a line that a full disk has cut, so that the next one is readable.
-func (f *File) Write(lines []byte) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
+// appendLines first ends a line that a full disk has cut, so that the next one is readable.
+func (f *File) appendLines(lines []byte) {
 	if f.torn {
 		_, err := f.file.WriteString("\n")
 		f.torn = err != nil
@@ -128,15 +149,5 @@ func (f *File) Write(lines []byte) {
 		n, _ = f.file.Write(lines) // it writes less after any error, also without a file
 		f.torn = n > 0 && lines[n-1] != '\n'
 	}
-	if n < len(lines) {
-		f.lost.Add(uint64(bytes.Count(lines[n:], []byte("\n"))))
-	}
-}
-
-// Lost returns the number of lines that could not be written.
-func (f *File) Lost() uint64 {
-	if f == nil {
-		return 0
-	}
-	return f.lost.Load()
+	f.lost.Add(uint64(bytes.Count(lines[n:], []byte("\n"))))
 }
