@@ -22,7 +22,7 @@ func checkStopTimeouts(t *testing.T, f files, b *binary) {
 		return d
 	}
 	help := b.help(t, "picker")
-	drain := find(help, `advance,\s+up\s+to\s+(\w+)`, "")
+	drain := find(help, `them,\s+up\s+to\s+(\w+)`, "")
 	for name, needed := range map[string]time.Duration{
 		"kvcluster.service":  find(help, `--drain-delay=(\w+)`, "") + drain + nodeStop,
 		"kvcluster@.service": nodeStop, // these two run only nodes

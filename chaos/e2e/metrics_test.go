@@ -173,6 +173,9 @@ func TestMetricsAfterTraffic(t *testing.T) {
 	if status, _ := call(t, "GET", url+"/debug/pprof/", nil, nil); status != 404 {
 		t.Errorf("pprof is served to everybody: HTTP %d", status)
 	}
+	if status, _ := call(t, "POST", url+"/reopen_logs", nil, nil); status != 200 { // which awaits the queued lines
+		t.Errorf("reopen the access log: HTTP %d", status)
+	}
 	f, err := os.Open(log)
 	if err != nil {
 		t.Fatal(err)

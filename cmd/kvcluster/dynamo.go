@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
-	"os/signal"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,6 +19,7 @@ import (
 	"k8s.io/client-go/rest"
 
 	"github.com/kvcluster/kvcluster/cluster/node"
+	"github.com/kvcluster/kvcluster/cmd/kvcluster/internal/succession"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/dynamo"
 	"github.com/kvcluster/kvcluster/router/routing"
@@ -78,7 +78,6 @@ Examples:
 
 // Run serves until interrupted.
 func (c *dynamoCmd) Run(a *app, line *kong.Context) (err error) {
-	signal.Ignore(syscall.SIGPIPE) // a closed terminal also ends the log's reader, before the traffic is handed over
 	env := dynamo.Environment(os.Getenv)
 	cfg, err := c.config(env, line)
 	if err != nil {
@@ -96,6 +95,12 @@ func (c *dynamoCmd) Run(a *app, line *kong.Context) (err error) {
 	if c.RPCPort != nil {
 		env = env.With("DYN_TCP_RPC_PORT", fmt.Sprint(*c.RPCPort))
 	}
+	turn, err := succession.Begin(a.ctx, succession.Config{Name: c.fixedPorts(env, line), Log: a.log})
+	if err != nil {
+		return err
+	}
+	defer turn.Release()
+	<-turn.Previous() // which needs its ports and its node until it has directed the frontends elsewhere
 	l, address, err := env.Listen()
 	if c.Shadow && c.RPCPort == nil && errors.Is(err, syscall.EADDRINUSE) {
 		a.log.Warn("DYN_TCP_RPC_PORT is in use, so a free port is taken; Dynamo's frontends must reach it after a switch")
@@ -198,6 +203,18 @@ func (c *dynamoCmd) config(env dynamo.Environment, line *kong.Context) (dynamo.C
 		}
 	}
 	return cfg, cmp.Or(err, env.Check())
+}
+
+// fixedPorts names the ports that only one process at a time can have, or returns "" if there are none.
+func (c *dynamoCmd) fixedPorts(env dynamo.Environment, line *kong.Context) string {
+	addresses := []string{":" + env.Value("DYN_TCP_RPC_PORT"), fmt.Sprint(":", c.ResponsePort), c.metricsAddress(env)}
+	if runsOwnNode(line) && !c.Shadow {
+		addresses = append(addresses, c.NodeListen)
+	}
+	return strings.Join(slices.DeleteFunc(addresses, func(address string) bool {
+		_, port, _ := net.SplitHostPort(address) // a later step reports an invalid one
+		return port == "" || port == "0"
+	}), " ")
 }
 
 func (c *dynamoCmd) nodeHasDefaultAddress(line *kong.Context) bool {

@@ -54,7 +54,7 @@ func parseEngineURLs(arguments []string) (urls []*url.URL, err error) {
 }
 
 // startEngines follows the engine URLs, if there are any, and points core at them and at their index. The router
-// must serve until ctx ends, and call stop once it has drained.
+// must serve until ctx ends, and then call stop.
 func (f *engineArgs) startEngines(a *app, line *kong.Context, listen string, core *routing.Config) (ctx context.Context, stop func() error, err error) {
 	urls, err := parseEngineURLs(f.Engines)
 	if err != nil {
@@ -86,7 +86,7 @@ func (f *engineArgs) startEngines(a *app, line *kong.Context, listen string, cor
 		Poll:       core.Refresh,
 		Maintainer: maintainer,
 	}, index, a.log)
-	following, cancel := context.WithCancel(ctx)
+	following, cancel := context.WithCancel(context.WithoutCancel(ctx)) // an accepted request may still wait for its engine
 	var running sync.WaitGroup
 	if len(urls) == 0 {
 		running.Go(func() { static.Release(following) })

@@ -22,12 +22,12 @@ import (
 	"slices"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/alecthomas/kong"
 
 	"github.com/kvcluster/kvcluster/cluster/node"
 	"github.com/kvcluster/kvcluster/cluster/node/resources"
+	"github.com/kvcluster/kvcluster/indexer/bounded"
 	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/client"
 )
@@ -42,17 +42,18 @@ const (
 )
 
 // commands is the whole command line. A command that calls a node has the role that it needs as a tag.
+// One with the tag server runs as a service, and never waits for its log.
 type commands struct {
 	Config  string `help:"YAML file with flag names as keys. Flags and environment variables override it." type:"path" placeholder:"FILE" short:"c"`
 	Verbose bool   `help:"Log debug messages." short:"v"`
 	LogJSON bool   `help:"Log as JSON lines instead of text." name:"log-json"`
 
 	Demo   demoCmd   `cmd:"" section:"to run kvcluster" help:"Run a cluster and mock workers feeding it, and watch them."`
-	Serve  serveCmd  `cmd:"" section:"to run kvcluster" help:"Run a node: ingest engine events, index them, answer queries."`
-	Join   joinCmd   `cmd:"" section:"to run kvcluster" help:"Run a node and join an existing cluster through any member."`
-	Proxy  proxyCmd  `cmd:"" role:"report" section:"to run kvcluster" help:"Route OpenAI and Anthropic API requests to the workers that cache their prompts."`
-	Picker pickerCmd `cmd:"" role:"report" section:"to run kvcluster" help:"Serve the same routing to a gateway, as an Envoy endpoint picker."`
-	Dynamo dynamoCmd `cmd:"" role:"register" section:"to run kvcluster" help:"Take the place of NVIDIA Dynamo's served indexer."`
+	Serve  serveCmd  `cmd:"" server:"" section:"to run kvcluster" help:"Run a node: ingest engine events, index them, answer queries."`
+	Join   joinCmd   `cmd:"" server:"" section:"to run kvcluster" help:"Run a node and join an existing cluster through any member."`
+	Proxy  proxyCmd  `cmd:"" server:"" role:"report" section:"to run kvcluster" help:"Route OpenAI and Anthropic API requests to the workers that cache their prompts."`
+	Picker pickerCmd `cmd:"" server:"" role:"report" section:"to run kvcluster" help:"Serve the same routing to a gateway, as an Envoy endpoint picker."`
+	Dynamo dynamoCmd `cmd:"" server:"" role:"register" section:"to run kvcluster" help:"Take the place of NVIDIA Dynamo's served indexer."`
 	Switch switchCmd `cmd:"" section:"to run kvcluster" help:"Move the queries of a live Dynamo deployment to kvcluster, or back."`
 
 	Status  statusCmd  `cmd:"" role:"query" section:"to inspect it" help:"Show the health, and each problem with its remedy."`
@@ -67,7 +68,7 @@ type commands struct {
 	Register   registerCmd   `cmd:"" role:"route" section:"for workers" help:"Register a worker's event stream."`
 	Unregister unregisterCmd `cmd:"" role:"route" section:"for workers" help:"Unregister a worker or one of its ranks."`
 	Drain      drainCmd      `cmd:"" role:"route" section:"for workers" help:"Stop routing requests to a worker, and keep its blocks."`
-	Discover   discoverCmd   `cmd:"" role:"route" section:"for workers" help:"Register Kubernetes engine pods by label, and unregister deleted ones."`
+	Discover   discoverCmd   `cmd:"" server:"" role:"route" section:"for workers" help:"Register Kubernetes engine pods by label, and unregister deleted ones."`
 	Export     exportCmd     `cmd:"" role:"query" section:"for workers" help:"Write the worker registrations to a file."`
 	Import     importCmd     `cmd:"" role:"route" section:"for workers" help:"Register the workers of an exported file."`
 
@@ -83,13 +84,20 @@ type commands struct {
 	Bench  benchCmd  `cmd:"" section:"for tests" help:"Run benchmarks with checked results."`
 
 	stderr  io.Writer
-	file    *fileResolver // of --config, or nil
+	queue   *bounded.Queue // is stderr for a server, and otherwise nil
+	file    *fileResolver  // of --config, or nil
 	log     *slog.Logger
 	secrets auth.Files
 }
 
 // AfterApply creates the log. The parser calls it before the hooks of the selected command.
-func (c *commands) AfterApply() error {
+func (c *commands) AfterApply(line *kong.Context) error {
+	if file, ok := c.stderr.(*os.File); ok && line.Selected() != nil && line.Selected().Tag.Has("server") {
+		c.queue = queueStderr(file, func(lines uint64) {
+			c.log.Warn("lines of this log were dropped, because its disk or its reader stalled", "lines", lines)
+		})
+		c.stderr = c.queue
+	}
 	c.log = newLogger(cmp.Or(c.stderr, io.Discard), c.Verbose, c.LogJSON)
 	return nil
 }
@@ -107,31 +115,6 @@ type app struct {
 // the heap is tiny and a collection would come with every few megabytes of garbage
 // (the row big of `bench index`). GOGC in the environment wins.
 const gcPercent = 400
-
-// secondSignalDelay is the time after which a second signal terminates the process immediately. An earlier one
-// may duplicate the first: timeout(1) signals both the process and its group.
-const secondSignalDelay = time.Second
-
-// signals returns a context that is canceled by the first SIGINT, SIGTERM or SIGHUP. SIGHUP is left out if it
-// is ignored, as under nohup(1). For SIGINT the cause is node.ErrInterrupted.
-func signals() context.Context {
-	ctx, end := context.WithCancelCause(context.Background())
-	received := make(chan os.Signal, 1)
-	all := []os.Signal{os.Interrupt, syscall.SIGTERM}
-	if !signal.Ignored(syscall.SIGHUP) {
-		all = append(all, syscall.SIGHUP)
-	}
-	signal.Notify(received, all...)
-	go func() {
-		if s := <-received; s == os.Interrupt {
-			end(node.ErrInterrupted)
-		}
-		end(nil)
-		time.Sleep(secondSignalDelay)
-		signal.Reset(os.Interrupt, syscall.SIGTERM) // a closing terminal can repeat SIGHUP
-	}()
-	return ctx
-}
 
 func main() {
 	if os.Getenv("GOGC") == "" {
@@ -181,7 +164,16 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		fmt.Fprintln(stderr, "Try: kvcluster", helpFor(err))
 		return exitUsage
 	}
-	a := &app{ctx: ctx, stdout: stdout, stderr: stderr, log: c.log, secrets: &c.secrets}
+	if c.queue != nil {
+		defer c.queue.Flush()
+	}
+	if survivesHangup(kctx) {
+		signal.Ignore(syscall.SIGHUP)
+	}
+	if needsLauncher(kctx) {
+		return launch(ctx, kctx, &c)
+	}
+	a := &app{ctx: ctx, stdout: stdout, stderr: c.stderr, log: c.log, secrets: &c.secrets}
 	defer a.secrets.Watch(a.log)()
 	warnIgnored(a.log, kctx, c.file)
 	err = kctx.Run(a)
@@ -195,7 +187,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	if exitCode(err) == exitNoServer {
 		err = fmt.Errorf("%w; see --server and --timeout", err)
 	}
-	fmt.Fprintln(stderr, "kvcluster:", err)
+	fmt.Fprintln(a.stderr, "kvcluster:", err)
 	return exitCode(err)
 }
 

@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -30,6 +31,9 @@ const ownNodeGroup = "own node"
 // memberStartWait is how long a router waits for its member to serve. A member can wait for a quorum
 // indefinitely, and the engines are served without scores meanwhile.
 const memberStartWait = 5 * time.Second
+
+// takeOverWait replaces memberStartWait while the clients of a previous process wait.
+const takeOverWait = 200 * time.Millisecond
 
 // ownNodeFlags configure the node inside a router. All others are short forms of NodeFlag.
 type ownNodeFlags struct {
@@ -53,6 +57,8 @@ type ownNodeFlags struct {
 	NodeFlag          []string `help:"Any flag of serve for the node, such as zone=a. Repeatable. The node reads no environment variables." placeholder:"NAME=VALUE" sep:"none" group:"own node"`
 
 	member string // the node's name, once it has started as a cluster member
+	// previous is closed once the node of the router's previous process has stopped; nil = there is none.
+	previous <-chan struct{}
 }
 
 // runsOwnNode reports whether the command is dynamo or a router with engine URLs, and has no --server.
@@ -145,7 +151,19 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 	if cfg.Cluster != nil {
 		f.member = cfg.Name
 	}
-	opened, serving := make(chan net.Addr, 2), make(chan struct{})
+	opened, serving := make(chan net.Addr, 3), make(chan struct{})
+	startWait := memberStartWait
+	if f.previous != nil {
+		startWait = takeOverWait
+		// A member takes seconds to stop, so the router does not wait for an address that it knows.
+		host, port, _ := net.SplitHostPort(cfg.Router.Address) // it has been validated
+		if host == "" || host == "localhost" {
+			host = "127.0.0.1"
+		}
+		if at, err := netip.ParseAddrPort(net.JoinHostPort(host, port)); err == nil && at.Port() != 0 {
+			opened <- net.TCPAddrFromAddrPort(at)
+		}
+	}
 	cfg.AdaptThreads = false // the router needs the same threads
 	cfg.Router.OnHandler = onHandler
 	cfg.OnMemberPort = func(at net.Addr) { opened <- at }
@@ -169,6 +187,13 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 	go func() {
 		defer endRouter()
 		defer files.Watch(a.log)()
+		if f.previous != nil {
+			<-f.previous
+		}
+		if running.Err() != nil {
+			ended <- nil
+			return
+		}
 		ended <- node.Run(running, cfg, log)
 	}()
 	stop = func() error {
@@ -186,7 +211,7 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 		select {
 		case <-serving:
 		case <-ctx.Done():
-		case <-time.After(memberStartWait):
+		case <-time.After(startWait):
 		}
 	case <-ctx.Done():
 	}

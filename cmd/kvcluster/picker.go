@@ -1,13 +1,12 @@
 package main
 
 import (
-	"errors"
 	"fmt"
-	"net"
 	"time"
 
 	"github.com/alecthomas/kong"
 
+	"github.com/kvcluster/kvcluster/cmd/kvcluster/internal/succession"
 	"github.com/kvcluster/kvcluster/router/picker"
 )
 
@@ -19,7 +18,7 @@ type pickerCmd struct {
 	HealthListen string        `help:"Also serve gRPC health at this address, without TLS." placeholder:"ADDRESS"`
 	Fallbacks    int           `help:"Endpoints to list after the chosen one. Lists need Envoy's override_host policy, which Istio uses."`
 	MaxStreams   int           `help:"Requests in progress beyond which new ones receive 429." default:"10000"`
-	DrainDelay   time.Duration `help:"Time at shutdown in which readiness fails but new requests are still served." default:"5s"`
+	DrainDelay   time.Duration `help:"Time at shutdown in which readiness fails but new requests are still served. It ends when the next process takes the ports." default:"5s"`
 	GatewayAuth  bool          `help:"The gateway authenticates every client. The picker then does not demand the engines' key for routes such as /tokenize."`
 	routingFlags
 	engineArgs
@@ -66,35 +65,25 @@ func (c *pickerCmd) Run(a *app, line *kong.Context) (err error) {
 		return err
 	}
 	defer closeLog()
-	ctx, stopEngines, err := c.startEngines(a, line, c.Listen, &cfg.Config)
+	process, err := c.startRouter(a, line, &cfg.Config, nil,
+		succession.Port{Flag: "--listen", Address: c.Listen}, succession.Port{Flag: "--health-listen", Address: c.HealthListen}, c.metricsPort())
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, stopEngines()) }()
+	defer process.end(&err)
 	server, err := picker.New(cfg, a.log)
 	if err != nil {
 		return fmt.Errorf("%w: --server: %w", errUsage, err)
 	}
-	l, err := listenTCP("--listen", c.Listen)
-	if err != nil {
-		return err
-	}
-	defer l.Close()
+	l := process.Listener("--listen")
 	if c.Plaintext && !isLoopback(l) {
 		a.log.Warn("prompts and API keys cross the network unencrypted; omit --plaintext", "address", l.Addr().String())
 	}
-	var health net.Listener
-	if c.HealthListen != "" {
-		if health, err = listenTCP("--health-listen", c.HealthListen); err != nil {
-			return err
-		}
-		defer health.Close()
-	}
-	stop, err := c.start(l, server.Monitoring())
+	stop, err := c.start(process, l, server.Monitoring())
 	if err != nil {
 		return err
 	}
 	defer stop()
 	a.log.Info("picker serving", "listen", l.Addr().String(), "tls", cfg.TLS != nil, "index", cfg.Index, "version", version)
-	return server.Serve(ctx, l, health)
+	return server.Serve(process.ctx, l, process.Listener("--health-listen"))
 }

@@ -2,12 +2,12 @@ package main
 
 import (
 	"crypto/tls"
-	"errors"
 	"fmt"
 	"time"
 
 	"github.com/alecthomas/kong"
 
+	"github.com/kvcluster/kvcluster/cmd/kvcluster/internal/succession"
 	"github.com/kvcluster/kvcluster/router/proxy"
 	"github.com/kvcluster/kvcluster/router/routing"
 )
@@ -56,36 +56,35 @@ func (c *proxyCmd) Run(a *app, line *kong.Context) (err error) {
 		return err
 	}
 	defer closeLog()
-	ctx, stopEngines, err := c.startEngines(a, line, c.Listen, &core)
+	l, err := inheritedListener()
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, stopEngines()) }()
+	process, err := c.startRouter(a, line, &core, l, succession.Port{Flag: "--listen", Address: c.Listen}, c.metricsPort())
+	if err != nil {
+		return err
+	}
+	defer process.end(&err)
+	if l == nil {
+		l = process.Listener("--listen")
+	}
 	p, err := proxy.New(proxy.Config{
-		Config: core, Drain: c.drainLimit(), ResponseTimeout: c.ResponseTimeout, Routes: c.AllowRoute,
+		Config: core, Drain: c.drainLimit(), Linger: proxy.DefaultLinger, ResponseTimeout: c.ResponseTimeout, Routes: c.AllowRoute,
 		HideMetrics: c.MetricsListen != "" && !c.PublicMetrics, PublicMetrics: c.PublicMetrics,
 	}, a.log)
 	if err != nil {
 		return fmt.Errorf("%w: --server: %w", errUsage, err)
 	}
-	l, err := inheritedListener()
-	if l == nil && err == nil {
-		l, err = listenTCP("--listen", c.Listen)
-	}
-	if err != nil {
-		return err
-	}
-	defer l.Close()
 	if https != nil {
 		l = tls.NewListener(l, https)
 	} else if !isLoopback(l) {
 		a.log.Warn("prompts and API keys cross the network unencrypted; set --tls-cert-file and --tls-key-file", "address", l.Addr().String())
 	}
-	stop, err := c.start(l, p.Monitoring())
+	stop, err := c.start(process, l, p.Monitoring())
 	if err != nil {
 		return err
 	}
 	defer stop()
 	a.log.Info("proxy serving", "listen", l.Addr().String(), "index", core.Index, "version", version)
-	return p.Serve(ctx, l)
+	return p.Serve(process.ctx, l)
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/coreos/go-systemd/v22/activation"
 
+	"github.com/kvcluster/kvcluster/cmd/kvcluster/internal/succession"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/routing"
@@ -56,7 +57,7 @@ type routingFlags struct {
 	ProbeInterval   time.Duration  `help:"Interval between health probes of a silent engine with requests in flight. Idle engines get fewer." default:"2s"`
 	ProbeTimeout    time.Duration  `help:"Take an engine out of service if a probe takes longer." default:"2s"`
 	BodyMemory      string         `help:"Memory for request bodies. A request that gets none within 10 s receives 503." default:"96M"`
-	Drain           *time.Duration `help:"Time for requests in flight to finish at shutdown. Default: as long as they advance, up to 30m." placeholder:"DURATION"`
+	Drain           *time.Duration `help:"Time for requests in flight to finish at shutdown. Default: as long as their engines work on them, up to 30m." placeholder:"DURATION"`
 
 	ConversationMemory string `help:"Memory for the block hashes of conversations, whose later turns then wait for no tokenizer. As much again, and at least 16M, remembers their ranks. 0 = tokenize every request." default:"32M"`
 
@@ -165,16 +166,19 @@ func paceCollector(longQueue bool) {
 	}
 }
 
-// start opens --metrics-listen and writes --address-file. Call stop when serving has ended.
-func (f *routingFlags) start(l net.Listener, monitoring http.Handler) (stop func(), err error) {
+func (f *routingFlags) metricsPort() succession.Port {
+	return succession.Port{Flag: "--metrics-listen", Address: f.MetricsListen}
+}
+
+// start serves --metrics-listen and writes --address-file. Call stop when serving has ended.
+func (f *routingFlags) start(process *routerProcess, l net.Listener, monitoring http.Handler) (stop func(), err error) {
 	paceCollector(false)
 	server := &http.Server{Handler: monitoring, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: 2 * time.Minute}
-	if f.MetricsListen != "" {
-		metrics, err := listenTCP("--metrics-listen", f.MetricsListen)
-		if err != nil {
-			return nil, err
-		}
-		go func() { _ = server.Serve(metrics) }() // returns when closed
+	if metrics := process.Listener("--metrics-listen"); metrics != nil {
+		go func() {
+			_ = server.Serve(metrics)          // returns when the port is closed
+			server.SetKeepAlivesEnabled(false) // or scrapers and peers would not reach the next process
+		}()
 	}
 	if f.AddressFile != "" {
 		if err := writeFileAtomic(f.AddressFile, l.Addr().String(), 0o600); err != nil {
@@ -199,6 +203,7 @@ func listenTCP(flag, address string) (net.Listener, error) {
 // inheritedListener returns the socket that systemd has passed to this process, or nil. systemd keeps it open during a
 // restart, so connections wait instead of being refused.
 func inheritedListener() (net.Listener, error) {
+	succession.AdoptSockets()
 	listeners, err := activation.Listeners()
 	if err != nil || len(listeners) == 0 {
 		return nil, err

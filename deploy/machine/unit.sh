@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Installs the unit as deploy/README.md says, beside two more nodes. It restarts the node, kills it, and lets it leave.
+# Then it restarts a proxy in the same unit under traffic.
 . "$(dirname "$0")/common.sh"
 for i in 1 2 3; do ip address add 10.0.0.$i/32 dev lo; done
 useradd --system --no-create-home --shell /usr/sbin/nologin kvcluster
@@ -34,3 +35,7 @@ await "the node has left at shutdown" has 2 10.0.0.2
 [ "$(systemctl show --value --property Result kvcluster)" = success ]
 systemctl stop n2 n3
 for i in 1 2 3; do ip address delete 10.0.0.$i/32 dev lo; done
+
+install -m 0644 deploy/kvcluster.socket /etc/systemd/system/
+systemctl daemon-reload
+e2e.test -test.run '^TestUnitRestartsFailNoRequest$' -test.v -systemd.postinst deploy/dist/debian/postinst

@@ -102,7 +102,8 @@ func (s *Server) Monitoring() http.Handler {
 }
 
 // Serve serves the picker and gRPC health on l until ctx ends, then drains. If health is not
-// nil, it also serves gRPC health there, in plain text as the kubelet requires.
+// nil, it also serves gRPC health there, in plain text as the kubelet requires. Closing l after ctx has ended
+// cuts Config.DrainDelay short, for when the next process has the port.
 func (s *Server) Serve(ctx context.Context, l, health net.Listener) error {
 	defer s.core.Start()()
 	defer s.core.Report("picker", l.Addr())()
@@ -118,12 +119,16 @@ func (s *Server) Serve(ctx context.Context, l, health net.Listener) error {
 	if health != nil {
 		go func() { failed <- probes.Serve(health) }()
 	}
+	var delay time.Duration
 	select {
 	case err := <-failed:
-		return fmt.Errorf("serve picker: %w", err)
+		if ctx.Err() == nil {
+			return fmt.Errorf("serve picker: %w", err)
+		}
 	case <-ctx.Done():
+		delay = s.cfg.DrainDelay
 	}
-	s.drain(picker)
+	s.drain(picker, probes, delay, failed)
 	return nil
 }
 
@@ -141,17 +146,21 @@ func (s *Server) grpcOptions() []grpc.ServerOption {
 	return options
 }
 
-// drain keeps serving for Config.DrainDelay, and then lets the remaining requests finish.
-func (s *Server) drain(picker *grpc.Server) {
+// drain keeps serving for the delay, or until a port is closed, and then lets the remaining requests finish.
+func (s *Server) drain(picker, probes *grpc.Server, delay time.Duration, portClosed <-chan error) {
 	s.draining.Store(true)
 	s.log.Info("picker draining", "requests", s.streams.Load())
-	time.Sleep(s.cfg.DrainDelay)
+	select {
+	case <-time.After(delay):
+	case <-portClosed:
+	}
+	go probes.GracefulStop() // so that a gateway's next check reaches the next process
 	finished := make(chan struct{})
 	go func() {
 		defer close(finished)
 		picker.GracefulStop()
 	}()
-	s.core.Drain(s.cfg.Drain, finished)
+	s.core.Drain(s.cfg.Drain, finished, func() { go picker.Stop() })
 }
 
 var errRequestTimeout = status.Error(codes.DeadlineExceeded, "the request's headers or body did not arrive in time")

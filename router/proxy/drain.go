@@ -14,44 +14,61 @@ const (
 	drainPoll = 20 * time.Millisecond
 	// firstRequestWait is the time in which a connection that was just accepted may still send a request.
 	firstRequestWait = time.Second
+	// DefaultLinger is the Config.Linger with which a busy client loses no request.
+	DefaultLinger = time.Second
 )
 
 // drain lets the requests and tunnels of a server finish, whose listener is closed.
-func (p *Proxy) drain(server *http.Server) {
+//
+// A client cannot tell whether a request has arrived that crossed the close of its connection, and does not retry it.
+// http.Server.Shutdown closes a connection right after a response, which is when a busy client sends the next request.
+// So drain serves that request, with a response that announces the close, and closes only connections that stay idle.
+func (p *Proxy) drain(server *http.Server, cutRequests func()) {
+	p.draining.Store(true)
+	began := time.Now()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	finished := make(chan struct{})
 	go func() {
 		defer close(finished)
-		// Shutdown drops a request whose headers it has not read yet.
-		for began := time.Now(); p.hasNewConns() && time.Since(began) < firstRequestWait; {
-			time.Sleep(drainPoll)
-		}
-		_ = server.Shutdown(ctx) // fails only once the drain has given up
-		for p.tunnels.Load() > 0 && ctx.Err() == nil {
+		for ctx.Err() == nil && (p.closeIdleConns(began) > 0 || p.handlers.Load() > 0) {
 			time.Sleep(drainPoll)
 		}
 	}()
-	if !p.core.Drain(p.cfg.Drain, finished) {
+	p.core.Drain(p.cfg.Drain, finished, func() {
 		server.Close()
-	}
+		cutRequests() // for the tunnels
+	})
+}
+
+type connState struct {
+	state http.ConnState
+	since time.Time
 }
 
 // trackConn is http.Server.ConnState.
 func (p *Proxy) trackConn(c net.Conn, state http.ConnState) {
 	meterNextRequest(c, state)
-	if state == http.StateNew {
-		p.newConns.Store(c, nil)
+	if state == http.StateClosed || state == http.StateHijacked {
+		p.conns.Delete(c)
 	} else {
-		p.newConns.Delete(c)
+		p.conns.Store(c, connState{state, time.Now()})
 	}
 }
 
-func (p *Proxy) hasNewConns() bool {
-	for range p.newConns.Range {
-		return true
+// closeIdleConns closes the connections that have had their time for a request during the drain, and counts the others.
+func (p *Proxy) closeIdleConns(drainBegan time.Time) (open int) {
+	for key, value := range p.conns.Range {
+		c := value.(connState)
+		idle := min(time.Since(c.since), time.Since(drainBegan))
+		if c.state == http.StateIdle && idle >= p.cfg.Linger || c.state == http.StateNew && idle >= firstRequestWait {
+			p.conns.Delete(key)
+			go key.(net.Conn).Close() // TLS waits for a client that does not read
+		} else {
+			open++
+		}
 	}
-	return false
+	return open
 }
 
 // tunnel is the engine's side of a WebSocket.

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"bufio"
 	"context"
 	"fmt"
 	"io"
@@ -30,7 +31,7 @@ func startStoppingProxy(t *testing.T, engine *routingtest.Fake, drain time.Durat
 	index := routingtest.NewFake(t)
 	index.Reply("/query", `{"instances":{}}`)
 	index.List(worker("a", "default", engine.URL))
-	cfg := Config{Config: routingtest.Config(index), Drain: drain}
+	cfg := Config{Config: routingtest.Config(index), Drain: drain, Linger: DefaultLinger}
 	cfg.ProbeTimeout = drainProbeTimeout
 	p, err := New(cfg, slog.New(slog.DiscardHandler))
 	if err != nil {
@@ -129,6 +130,24 @@ func TestAcceptedConnectionIsServedAfterTheSignal(t *testing.T) {
 	fmt.Fprint(conn, routingtest.PostHead(chatPath, len(hello))+hello)
 	if text, err := io.ReadAll(conn); !strings.HasPrefix(string(text), "HTTP/1.1 200") {
 		t.Errorf("got %q, %v", text, err)
+	}
+	<-p.stopped
+}
+
+func TestKeptConnectionServesOneRequestAfterTheSignal(t *testing.T) {
+	p := startStoppingProxy(t, routingtest.NewEngine(t), 0)
+	chat := routingtest.PostHead(chatPath, len(hello)) + hello
+	conn := routingtest.Dial(t, p.url, chat)
+	responses := bufio.NewReader(conn)
+	for _, wantClose := range []bool{false, true} {
+		res, err := http.ReadResponse(responses, nil)
+		if err != nil || res.StatusCode != http.StatusOK || res.Close != wantClose {
+			t.Fatalf("got %+v, %v", res, err)
+		}
+		_, _ = io.Copy(io.Discard, res.Body) // the next read fails too
+		p.stop()
+		time.Sleep(2 * drainPoll)
+		fmt.Fprint(conn, chat)
 	}
 	<-p.stopped
 }

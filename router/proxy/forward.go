@@ -83,10 +83,6 @@ func (d *delivery) forward(attempt *routing.Attempt) (connected bool, failure er
 	var hasConn atomic.Bool
 	// It is deferred because ReverseProxy panics to abort a broken stream.
 	defer func() { d.end(response, hasConn.Load(), failure) }()
-	if isWebSocket(d.r) {
-		d.tunnels.Add(1)
-		defer d.tunnels.Add(-1)
-	}
 	trace := &httptrace.ClientTrace{
 		GetConn: func(string) { hasConn.Store(false) },
 		GotConn: func(httptrace.GotConnInfo) { hasConn.Store(true) },

@@ -32,6 +32,8 @@ import (
 type Config struct {
 	routing.Config
 	Drain time.Duration // the limit of routing.Core.Drain
+	// Linger is the time in which an idle connection may still send one request during a drain.
+	Linger time.Duration
 	// ResponseTimeout is the longest silence of an engine during a request. With 0 it is
 	// streamTimeout for event streams, and unlimited for other requests.
 	ResponseTimeout time.Duration
@@ -52,8 +54,9 @@ type Proxy struct {
 	core     *routing.Core
 	front    *routing.Front
 	windows  *semaphore.Weighted // unread bytes of the HTTP/2 uploads that wait for memory
-	tunnels  atomic.Int64        // upgraded connections, which http.Server does not drain
-	newConns sync.Map            // the set of connections that have not sent a request yet
+	handlers atomic.Int64        // requests in progress, also on upgraded connections, which http.Server does not drain
+	conns    sync.Map            // the connState of each net.Conn
+	draining atomic.Bool
 }
 
 // New returns a proxy. It does no I/O.
@@ -80,7 +83,7 @@ func (p *Proxy) Serve(ctx context.Context, l net.Listener) error {
 	requests, cutRequests := context.WithCancel(context.Background())
 	defer cutRequests()
 	server := p.newServer(requests)
-	defer p.drain(server)
+	defer p.drain(server, cutRequests)
 	defer context.AfterFunc(ctx, func() { l.Close() })()
 	if err := server.Serve(meteredListener{l, p.front}); ctx.Err() == nil {
 		return fmt.Errorf("serve proxy: %w", err)
@@ -120,6 +123,11 @@ func (p *Proxy) serveOwn(own http.Handler, w http.ResponseWriter, r *http.Reques
 func (p *Proxy) handler() http.Handler {
 	own := p.core.Monitoring(!p.cfg.HideMetrics)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		p.handlers.Add(1)
+		defer p.handlers.Add(-1)
+		if p.draining.Load() && !isWebSocket(r) { // in HTTP/2, net/http sends GOAWAY for it
+			w.Header().Set("Connection", "close")
+		}
 		if m, _ := r.Context().Value(meterKey{}).(*meteredConn); m != nil {
 			m.setInHeaders(false)
 		}

@@ -77,6 +77,9 @@ func (c *Call) End(refusal *request.Error) {
 	}
 	var failure string
 	line.Status, failure = c.result(r.last, refusal)
+	if c.front.core.activity.cut.Load() && (refusal == nil || refusal == request.ErrCanceled) {
+		failure = "shutdown"
+	}
 	if r.last != nil {
 		line.Model = r.last.target.Model
 	}

@@ -2,11 +2,13 @@ package routing_test
 
 import (
 	"fmt"
+	"io"
 	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/tidwall/gjson"
 
@@ -93,4 +95,34 @@ func TestAccessLogRefusesCredentialsAndABadPath(t *testing.T) {
 			t.Errorf("%v, want %q", err, want)
 		}
 	}
+}
+
+func TestStreamThatTheDrainCutsHasAnError(t *testing.T) {
+	throughBothFrontEnds(t, func(t *testing.T, start startFunc) {
+		path := filepath.Join(t.TempDir(), "access.log")
+		log := checked(routing.OpenAccessLog(path, "x-trace-id", false))
+		index, engine := routingtest.NewFake(t), routingtest.NewEngine(t)
+		index.List(routingtest.Worker("e1", "default", engine.URL))
+		defer engine.CloseClientConnections()
+		engine.Handle(request.CompletionsPath, func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Content-Type", "text/event-stream")
+			for r.Context().Err() == nil {
+				fmt.Fprint(w, `data: {"choices":[{"text":"a"}]}`+"\n\n")
+				w.(http.Flusher).Flush()
+				time.Sleep(10 * time.Millisecond)
+			}
+		})
+		t.Run("until the stop", func(t *testing.T) {
+			cfg := routingtest.Config(index)
+			cfg.AccessLog = log
+			url := start(t, cfg).url
+			res := checked(http.Post(url+request.CompletionsPath, "application/json", strings.NewReader(`{"model":"m","stream":true,"prompt":"a"}`)))
+			go io.Copy(io.Discard, res.Body)
+		})
+		log.Close()
+		line := string(checked(os.ReadFile(path)))
+		if got := gjson.Get(line, "[status,error]").Raw; got != `[200,"shutdown"]` {
+			t.Errorf("got %s in %q", got, line)
+		}
+	})
 }

@@ -61,6 +61,10 @@ type Config struct {
 	// AllowSidecarHeaders lets clients name an engine's peers, in headers and in the body.
 	AllowSidecarHeaders bool
 	AccessLog           *AccessLog // nil = none
+	// OnDrain is called in the background when the router accepts no more connections. It may be nil.
+	OnDrain func()
+	// DrainStopsIndex says that OnDrain stops the node at Index, whose address another process may then take.
+	DrainStopsIndex bool
 }
 
 // Defaults returns the default configuration for an index.
@@ -230,6 +234,9 @@ func (c *Core) Start() (stop func()) {
 }
 
 func (c *Core) query(ctx context.Context, q client.Query) (*api.RankScores, error) {
+	if c.activity.indexStopped.Load() {
+		return nil, errIndexStopped
+	}
 	ctx, cancel := context.WithTimeout(ctx, 2*c.cfg.IndexTimeout)
 	defer cancel()
 	q.Group = c.cfg.Group

@@ -3,6 +3,7 @@ package routing
 import (
 	"cmp"
 	"context"
+	"errors"
 	"net/http"
 	"sync"
 	"sync/atomic"
@@ -10,13 +11,17 @@ import (
 )
 
 const (
-	// MaxDrain bounds a drain whose requests keep advancing. The stop timeouts in deploy cover it.
+	// MaxDrain bounds a drain whose engines keep working. The stop timeouts in deploy cover it.
 	MaxDrain = 30 * time.Minute
 	// maxStartWait bounds how long requests wait for the first fleet.
 	maxStartWait = 5 * time.Second
 	// stallTimeouts is Config.StallTimeout in probe timeouts.
 	stallTimeouts = 15
+	// cutWait is the time in which the requests that a drain cuts can end, and write their lines of the access log.
+	cutWait = 2 * time.Second
 )
+
+var errIndexStopped = errors.New("the router is stopping, and its node has stopped")
 
 // StallTimeout returns the silence after which a request is given up, if nothing shows that its engine works on it.
 func (c *Config) StallTimeout() time.Duration { return stallTimeouts * c.ProbeTimeout }
@@ -35,6 +40,10 @@ func (c *Core) AwaitStart(ctx context.Context) {
 type activity struct {
 	attempts sync.Map    // the set of *Attempt that have not ended
 	moved    atomic.Bool // bytes of a request or a response have passed since the drain last polled
+
+	stopReports  func()      // set by Core.Report, before any drain
+	indexStopped atomic.Bool // see Config.DrainStopsIndex
+	cut          atomic.Bool // the drain has given up
 }
 
 // NoteProgress records that bytes of a request or a response have passed.
@@ -44,9 +53,32 @@ func (c *Core) NoteProgress() {
 	}
 }
 
-// Drain waits until finished is closed, and reports false if it gave up before. With a limit, it gives up after
-// that time. With 0, it does when no request has advanced for Config.StallTimeout, or after MaxDrain.
-func (c *Core) Drain(limit time.Duration, finished <-chan struct{}) bool {
+// Drain calls Config.OnDrain, and waits until finished is closed. If it gives up before, it calls cut. With a limit,
+// it gives up after that time. With 0, it does when no request has advanced for Config.StallTimeout, or after MaxDrain.
+func (c *Core) Drain(limit time.Duration, finished <-chan struct{}, cut func()) {
+	if c.cfg.OnDrain != nil {
+		go c.beginDrain()
+	}
+	if !c.awaitRequests(limit, finished) {
+		c.activity.cut.Store(true)
+		cut()
+		await(c.ctx, finished, cutWait)
+	}
+}
+
+// beginDrain first ends the router's use of a node that will stop. A routed request needs no index, and the few that
+// are not routed yet get no scores.
+func (c *Core) beginDrain() {
+	c.AwaitStart(c.ctx)
+	if c.cfg.DrainStopsIndex {
+		c.activity.indexStopped.Store(true)
+		c.activity.stopReports()
+	}
+	c.cfg.OnDrain()
+}
+
+// awaitRequests reports false if it gives up.
+func (c *Core) awaitRequests(limit time.Duration, finished <-chan struct{}) bool {
 	longest := cmp.Or(limit, MaxDrain)
 	c.log.Info("waiting for the requests in flight; the same signal once more ends the process at once", "at_most", longest)
 	deadline := time.After(longest)
@@ -69,7 +101,8 @@ func (c *Core) Drain(limit time.Duration, finished <-chan struct{}) bool {
 	}
 }
 
-// advancing reports whether bytes have passed since its last call, or an engine works on a request.
+// advancing reports whether bytes have passed since its last call, or an engine works on a request. Silence alone is
+// no stall: an engine holds a stream back while the request is preempted, or while it parses a long tool call.
 func (c *Core) advancing() bool {
 	if c.activity.moved.Swap(false) {
 		return true

@@ -58,10 +58,11 @@ func (c *Core) Report(kind string, listen net.Addr) (stop func()) {
 		defer close(done)
 		r.run(ctx)
 	}()
-	return func() {
+	c.activity.stopReports = func() {
 		cancel()
 		<-done
 	}
+	return c.activity.stopReports
 }
 
 // defaultName differs between the routers of one host, and survives a restart on the same address.

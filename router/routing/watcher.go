@@ -64,7 +64,7 @@ func (w *watcher) followWorkers(ctx context.Context) {
 	var static, lastStatic []StaticEngine
 	var staticChanged <-chan struct{}
 	settle := sync.OnceFunc(func() { close(w.settled) })
-	for running := true; running; running = await(ctx, staticChanged, cfg.Refresh) {
+	for running := true; running && !w.core.activity.indexStopped.Load(); running = await(ctx, staticChanged, cfg.Refresh) {
 		if cfg.Static != nil { // read first, so that the worker list has their registrations
 			static = cfg.Static.Engines()
 			staticChanged = cfg.Static.Changed()

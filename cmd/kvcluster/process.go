@@ -1,0 +1,118 @@
+package main
+
+// This file has what concerns the process as a whole: its signals, its standard error and its place under systemd.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"log/slog"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/alecthomas/kong"
+
+	"github.com/kvcluster/kvcluster/cluster/node"
+	"github.com/kvcluster/kvcluster/cmd/kvcluster/internal/succession"
+	"github.com/kvcluster/kvcluster/indexer/bounded"
+)
+
+// secondSignalDelay is the time after which a second signal terminates the process immediately. An earlier one
+// may duplicate the first: timeout(1) signals both the process and its group.
+const secondSignalDelay = time.Second
+
+// errRestart is the cause of a stop after which systemd starts the unit again.
+var errRestart = errors.New("restart")
+
+// signals returns a context that is canceled by the first SIGINT, SIGTERM or SIGHUP. SIGHUP is left out if it
+// is ignored, as under nohup(1). For SIGINT the cause is node.ErrInterrupted, or errRestart under the package's unit.
+func signals() context.Context {
+	ctx, end := context.WithCancelCause(context.Background())
+	received := make(chan os.Signal, 1)
+	all := []os.Signal{os.Interrupt, syscall.SIGTERM}
+	if !signal.Ignored(syscall.SIGHUP) {
+		all = append(all, syscall.SIGHUP)
+	}
+	signal.Notify(received, all...)
+	go func() {
+		switch s := <-received; {
+		case s != os.Interrupt:
+			end(nil)
+		case succession.Unit() != "":
+			end(errRestart)
+		default:
+			end(node.ErrInterrupted)
+		}
+		time.Sleep(secondSignalDelay)
+		signal.Reset(os.Interrupt, syscall.SIGTERM) // a closing terminal can repeat SIGHUP
+	}()
+	return ctx
+}
+
+// survivesHangup reports whether SIGHUP comes from a rotation of logs, and not from a closed terminal.
+// An access log needs no signal to follow its rotation.
+func survivesHangup(line *kong.Context) bool {
+	if flagNamed(line, "access-log") != nil && hasValue(line, "access-log") {
+		return true
+	}
+	if runsOwnNode(line) {
+		settings := flagNamed(line, "node-flag").Target.Interface().([]string)
+		if slices.ContainsFunc(settings, func(s string) bool { return pairName(s) == "access-log" }) {
+			return true
+		}
+	}
+	return succession.Unit() != ""
+}
+
+// queueStderr returns the standard error of a server, which neither waits for its reader nor ends with it.
+// It calls reportDropped once lines can be written again.
+func queueStderr(stderr *os.File, reportDropped func(lines uint64)) *bounded.Queue {
+	signal.Ignore(syscall.SIGPIPE)
+	var queue *bounded.Queue
+	var reported uint64
+	queue = bounded.NewQueue(func(lines []byte) {
+		_, _ = stderr.Write(lines) // there is no other place to report a failure
+		if dropped := queue.Dropped(); dropped > reported {
+			reportDropped(dropped - reported)
+			reported = dropped
+		}
+	})
+	log.SetOutput(queue)
+	return queue
+}
+
+// needsLauncher reports whether this is the main process of a router under the package's unit.
+func needsLauncher(line *kong.Context) bool {
+	isRouter := line.Selected().Name == "proxy" || line.Selected().Name == "picker"
+	return isRouter && succession.Unit() != "" && !succession.Launched()
+}
+
+// upgradeMarker in the unit's runtime directory lets the package restart the unit after an upgrade.
+const upgradeMarker = "restart-on-upgrade"
+
+// launch runs a router as a child of this process, and returns the exit code.
+func launch(ctx context.Context, line *kong.Context, c *commands) int {
+	own := &c.Proxy.ownNodeFlags
+	if line.Selected().Name == "picker" {
+		own = &c.Picker.ownNodeFlags
+	}
+	// A cluster's members must restart one at a time, which only their operator can arrange.
+	s, err := own.serveCommand(line, slog.New(slog.DiscardHandler))
+	isMember := runsOwnNode(line) && (err != nil || s.Data != "")
+	if dir := os.Getenv("RUNTIME_DIRECTORY"); dir != "" && !isMember {
+		if err := os.WriteFile(filepath.Join(dir, upgradeMarker), nil, 0o644); err != nil {
+			c.log.Warn("an upgrade of the package will not restart this router", "error", err)
+		}
+	}
+	code, err := succession.Launch(ctx, func() bool { return errors.Is(context.Cause(ctx), errRestart) })
+	if err != nil {
+		fmt.Fprintln(c.stderr, "kvcluster:", err)
+		return exitFailed
+	}
+	return code
+}

@@ -1,0 +1,68 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/alecthomas/kong"
+
+	"github.com/kvcluster/kvcluster/cmd/kvcluster/internal/succession"
+	"github.com/kvcluster/kvcluster/router/routing"
+)
+
+// routerProcess is what a proxy or picker holds, and the next process needs: the ports, and the node of engineArgs.
+type routerProcess struct {
+	*succession.Process
+	ctx context.Context // the router serves until it ends
+	// release frees everything. The router calls it as its drain begins, and the command again for the result.
+	release func() error
+}
+
+// startRouter opens the ports that have an address, and starts the engines' node. ports[0] is --listen, which inherited
+// replaces unless it is nil.
+func (f *engineArgs) startRouter(a *app, line *kong.Context, core *routing.Config, inherited net.Listener, ports ...succession.Port) (*routerProcess, error) {
+	listen := ports[0].Address
+	cfg := succession.Config{Name: listen, Listen: listenTCP, Log: a.log}
+	if inherited != nil {
+		cfg.Name = inherited.Addr().String()
+		ports = ports[1:]
+	}
+	cfg.Ports = slices.DeleteFunc(ports, func(p succession.Port) bool { return p.Address == "" && p.Flag != "--listen" })
+	switch {
+	case succession.Launched():
+		cfg.Name = succession.Unit()
+		cfg.Restart = succession.FollowLauncher()
+	case strings.HasSuffix(cfg.Name, ":0"):
+		cfg.Name = ""
+	}
+	turn, err := succession.Begin(a.ctx, cfg)
+	if err != nil {
+		return nil, err
+	}
+	during := *a
+	during.ctx = turn.Context()
+	if turn.TookOver() {
+		f.previous = turn.Previous()
+	}
+	ctx, stopEngines, err := f.startEngines(&during, line, listen, core)
+	if err != nil {
+		turn.Release()
+		return nil, err
+	}
+	p := &routerProcess{Process: turn, ctx: ctx}
+	p.release = sync.OnceValue(func() error {
+		defer turn.Release()
+		turn.ClosePorts()
+		return stopEngines()
+	})
+	core.OnDrain = func() { _ = p.release() }
+	core.DrainStopsIndex = runsOwnNode(line)
+	return p, nil
+}
+
+// end adds the error of release to a command's result.
+func (p *routerProcess) end(result *error) { *result = errors.Join(*result, p.release()) }
