@@ -12,6 +12,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -32,8 +33,8 @@ const ownNodeGroup = "own node"
 // indefinitely, and the engines are served without scores meanwhile.
 const memberStartWait = 5 * time.Second
 
-// takeOverWait replaces memberStartWait while the clients of a previous process wait.
-const takeOverWait = 200 * time.Millisecond
+// restartWait replaces memberStartWait at a restart, when clients are already waiting.
+const restartWait = 200 * time.Millisecond
 
 // ownNodeFlags configure the node inside a router. All others are short forms of NodeFlag.
 type ownNodeFlags struct {
@@ -153,8 +154,10 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 	}
 	opened, serving := make(chan net.Addr, 3), make(chan struct{})
 	startWait := memberStartWait
+	if stored, _ := os.ReadDir(s.Data); len(stored) > 0 || f.previous != nil { // a first start has no directory
+		startWait = restartWait
+	}
 	if f.previous != nil {
-		startWait = takeOverWait
 		// A member takes seconds to stop, so the router does not wait for an address that it knows.
 		host, port, _ := net.SplitHostPort(cfg.Router.Address) // it has been validated
 		if host == "" || host == "localhost" {
@@ -201,6 +204,9 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 		err := <-ended
 		if errors.Is(err, server.ErrAddressInUse) {
 			return fmt.Errorf("--node-listen: %w; to use a node that runs there, set --server", err)
+		}
+		if errors.Is(err, context.Canceled) { // the member was still starting
+			return nil
 		}
 		return err
 	}
