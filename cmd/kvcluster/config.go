@@ -137,8 +137,8 @@ func (r *fileResolver) parts(ctx *kong.Context, flag *kong.Flag) ([]string, erro
 	if !ok {
 		return nil, nil
 	}
-	// A router without engine URLs runs no node, and may share its file with nodes on other machines.
-	if flag.Tag.Group == ownNodeGroup && !mayRunNode(ctx) {
+	// A router that runs no node may share its file with nodes on other machines.
+	if flag.Tag.Group == ownNodeGroup && (!runsOwnNode(ctx) || r.namesServer()) {
 		return nil, nil
 	}
 	var parts []string
@@ -155,6 +155,12 @@ func (r *fileResolver) parts(ctx *kong.Context, flag *kong.Flag) ([]string, erro
 		}
 		return flag.Tag.Group == ownNodeGroup && commandLineSets(ctx, strings.TrimPrefix(flag.Name, "node-"))
 	}), nil
+}
+
+// namesServer reports whether the file sets --server, which the parser notes only after all keys are resolved.
+func (r *fileResolver) namesServer() bool {
+	server := r.values["server"]
+	return slices.ContainsFunc(listItems(&server), func(n *yaml.Node) bool { return n.Value != "" && n.Tag != "!!null" })
 }
 
 // itemParts returns the values in one item of a setting. For a flag that takes pairs, the item may be a map.

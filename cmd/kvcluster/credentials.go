@@ -19,7 +19,7 @@ import (
 // credentialFlags are shared by the commands that call a node.
 type credentialFlags struct {
 	TokenFile string `help:"File whose first token is sent to the nodes as the bearer token. It overrides --key-file." type:"existingfile" placeholder:"FILE"`
-	KeyFile   string `help:"The cluster's key file, which yields the least token that this command needs. A node in this process uses it as serve does." type:"existingfile" placeholder:"FILE"`
+	KeyFile   string `help:"The cluster's key file, which yields the least token that this command needs. A node in this process uses it as serve does." type:"path" placeholder:"FILE"`
 	CAFile    string `help:"PEM certificates to trust for HTTPS to the nodes. Addresses without a scheme then use HTTPS." name:"ca-file" type:"existingfile" placeholder:"FILE"`
 
 	role    auth.Role   // of the token that KeyFile yields

@@ -11,6 +11,8 @@ import (
 
 	"github.com/alecthomas/kong"
 	"go.yaml.in/yaml/v3"
+
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // foreignVariable matches variables set by the test suite, and by Kubernetes for a
@@ -47,6 +49,43 @@ func warnIgnored(log *slog.Logger, line *kong.Context, file *fileResolver) {
 		}
 	}
 	warnIgnoredFlags(log, line, command)
+}
+
+// warnHiddenCharacters logs the settings that differ from what a reader sees, such as a name that was copied from a
+// web page. It omits their values, which may be secret.
+func warnHiddenCharacters(log *slog.Logger, line *kong.Context) {
+	settings := slices.Clone(line.Selected().Positional)
+	for _, f := range line.Flags() {
+		if f.Name != "tokens" { // any white space separates them
+			settings = append(settings, f.Value)
+		}
+	}
+	for _, setting := range settings {
+		var texts []string
+		switch value := setting.Target.Interface().(type) {
+		case string:
+			texts = []string{value}
+		case []string:
+			texts = trimmed(value)
+		case map[string]string:
+			texts = slices.Collect(maps.Values(value))
+		}
+		for _, text := range texts {
+			if r, found := catalog.HiddenCharacter(text); found {
+				log.Warn("a value has an invisible character; remove it unless it is intended",
+					"setting", setting.ShortSummary(), "character", fmt.Sprintf("%U", r))
+				break
+			}
+		}
+	}
+}
+
+// trimmed removes the spaces that may follow the commas of a list.
+func trimmed(items []string) (out []string) {
+	for _, item := range items {
+		out = append(out, strings.Trim(item, " "))
+	}
+	return out
 }
 
 // readVariables says for each variable of any command whether the selected command reads it.

@@ -159,6 +159,9 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	if err == nil {
 		err = refuseIgnoredGuards(kctx, c.file)
 	}
+	if err == nil {
+		err = dropFilesOfNodes(c.log, kctx, c.file)
+	}
 	if err != nil {
 		fmt.Fprintln(stderr, "kvcluster:", err)
 		fmt.Fprintln(stderr, "Try: kvcluster", helpFor(err))
@@ -176,6 +179,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	a := &app{ctx: ctx, stdout: stdout, stderr: c.stderr, log: c.log, secrets: &c.secrets}
 	defer a.secrets.Watch(a.log)()
 	warnIgnored(a.log, kctx, c.file)
+	warnHiddenCharacters(a.log, kctx)
 	err = kctx.Run(a)
 	if ctx.Err() != nil && strings.HasPrefix(kctx.Command(), "bench ") {
 		fmt.Fprintln(stderr, "kvcluster: the benchmark was interrupted; any results are incomplete")

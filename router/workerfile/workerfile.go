@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"unicode"
 
 	"github.com/tidwall/gjson"
 
@@ -167,7 +166,7 @@ func WarnOfPaddedNames(w io.Writer, ranks []Entry) {
 			value.ForEach(check)
 		}
 		n := name{field.Str, value.Str}
-		if shown := visibleText(n.value); shown != n.value && !warned[n] {
+		if shown := catalog.VisibleName(n.value); shown != n.value && !warned[n] {
 			warned[n] = true
 			fmt.Fprintf(w, "warning: %s %q differs from %q; remove the invisible characters unless they are intended\n", n.field, n.value, shown)
 		}
@@ -177,19 +176,6 @@ func WarnOfPaddedNames(w io.Writer, ranks []Entry) {
 		entry, _ := json.Marshal(r) // it has only strings, integers and booleans
 		gjson.ParseBytes(entry).ForEach(check)
 	}
-}
-
-// visibleText returns a name as a reader would type it.
-func visibleText(name string) string {
-	return strings.TrimSpace(strings.Map(func(r rune) rune {
-		switch {
-		case unicode.IsSpace(r):
-			return ' '
-		case !unicode.IsGraphic(r):
-			return -1
-		}
-		return r
-	}, name))
 }
 
 // check applies a node's own checks, with trial as the catalog of the earlier entries.
