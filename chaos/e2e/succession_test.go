@@ -15,10 +15,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/mock/mockdynamo"
 	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/routingtest"
+	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/dynamo"
 )
 
 // restartRig has an engine whose streams last until the test ends them, and clients of a proxy before it.
@@ -287,15 +290,23 @@ func TestNextPickerTakesThePortsDuringTheDrainDelay(t *testing.T) {
 func TestNextQueryServerWaitsForThePortsOfAStoppingOne(t *testing.T) {
 	testtier.System.Require(t)
 	at := reserveAddresses(t, 2)
-	env := []string{"DYN_DISCOVERY_BACKEND=file", "DYN_FILE_KV=" + t.TempDir(), "DYN_TCP_RPC_HOST=127.0.0.1"}
+	rank := mockdynamo.NewRank(mockdynamo.Identity{Worker: 1, Publisher: 1}, 4)
+	events, err := newSockets(t).NewPublisher(transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*"})
+	mustSucceed(t, err)
+	defer events.Close()
+	recovery, stopRecovery, err := mockdynamo.Serve("127.0.0.1", func(dst []byte, r dynamo.Request) []byte { return rank.Recover(dst, r.Body) })
+	mustSucceed(t, err)
+	defer stopRecovery()
+	discovery := t.TempDir()
+	worker := mockdynamo.Listing{Identity: rank.Identity, Namespace: "dynamo", Model: "m", BlockSize: 16, Endpoint: events.Endpoint(), Recovery: recovery}
+	mustSucceed(t, mockdynamo.Write(discovery, worker.Records()))
+
+	env := []string{"DYN_DISCOVERY_BACKEND=file", "DYN_FILE_KV=" + discovery, "DYN_TCP_RPC_HOST=127.0.0.1"}
 	args := []string{"dynamo", "--node-listen", at[0], "--metrics-listen", at[1]}
 	old := startCommand(t, env, args...)
-	awaitOK(t, "http://"+at[1]+"/health")
-	sendSignal(t, old, syscall.SIGSTOP) // so that it still has its ports when the next one starts
+	awaitOK(t, "http://"+at[1]+"/ready")
 	sendSignal(t, old, syscall.SIGTERM)
 	next := startCommand(t, env, args...)
-	time.Sleep(500 * time.Millisecond)
-	sendSignal(t, old, syscall.SIGCONT)
 	awaitLogLine(t, next, "serving Dynamo's frontends")
 	if err := old.Wait(30 * time.Second); err != nil {
 		t.Error(err)

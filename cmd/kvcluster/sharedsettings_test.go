@@ -1,6 +1,7 @@
 package main
 
 import (
+	"net/http"
 	"strings"
 	"testing"
 )
@@ -60,4 +61,17 @@ func TestInvisibleCharacterOfASettingIsNamed(t *testing.T) {
 	check("", "serve", endsNode, "--model-name=support chat, é 模型", "--peers=http://a, http://b")
 	t.Setenv("KVCLUSTER_ROUTING_GROUP", "a\r")
 	check("setting=--routing-group character=U+000D", "serve", endsNode)
+}
+
+func TestInvisibleCharacterOfARegistrationIsNamed(t *testing.T) {
+	cleanEnvironment(t)
+	body := `{"instance_id":"a","endpoint":"ipc:///nonexistent/a","model_name":"support\u00a0chat","block_size":16}`
+	resp, err := http.Post(serve(t)+"/register", "application/json", strings.NewReader(body))
+	if err != nil {
+		t.Fatal(err)
+	}
+	resp.Body.Close()
+	if got := resp.Header.Get("X-Kvcluster-Warning"); resp.StatusCode != http.StatusCreated || got != "model_name has the invisible character U+00A0" {
+		t.Errorf("HTTP %d with the warning %q", resp.StatusCode, got)
+	}
 }

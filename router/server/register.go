@@ -25,6 +25,7 @@ func (c *call) register() error {
 	if err != nil {
 		return err
 	}
+	c.warnHiddenCharacters(&reg)
 	if reg.ServingURL != "" {
 		err = c.require(auth.Route, "setting serving_url")
 	} else {
@@ -54,6 +55,17 @@ func (c *call) register() error {
 		return c.ok(http.StatusCreated)
 	}
 	return c.reply(http.StatusOK, map[string]any{"status": "registered successfully", "instance_id": q.Instance})
+}
+
+// warnHiddenCharacters reports the names that differ from what a reader sees, because no query will match them.
+func (c *call) warnHiddenCharacters(reg *catalog.Registration) {
+	for _, name := range [][2]string{{"instance_id", reg.Worker}, {"model_name", reg.Group.Model}, {"routing_group", reg.Group.RoutingGroup}} {
+		if r, found := catalog.HiddenCharacter(name[1]); found {
+			warning := fmt.Sprintf("%s has the invisible character %U", name[0], r)
+			c.w.Header().Add("X-Kvcluster-Warning", warning)
+			c.router.log.Warn(warning+"; remove it unless it is intended", "instance", fmt.Sprintf("%.64s", reg.Worker))
+		}
+	}
 }
 
 // ParseRegistration reads a JSON body of POST /register. It applies every check that does not
