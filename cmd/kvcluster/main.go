@@ -174,7 +174,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		signal.Ignore(syscall.SIGHUP)
 	}
 	if needsLauncher(kctx) {
-		return launch(ctx, kctx, &c)
+		return runLauncher(ctx, kctx, &c)
 	}
 	a := &app{ctx: ctx, stdout: stdout, stderr: c.stderr, log: c.log, secrets: &c.secrets}
 	defer a.secrets.Watch(a.log)()

@@ -95,8 +95,8 @@ func needsLauncher(line *kong.Context) bool {
 // upgradeMarker in the unit's runtime directory lets the package restart the unit after an upgrade.
 const upgradeMarker = "restart-on-upgrade"
 
-// launch runs a router as a child of this process, and returns the exit code.
-func launch(ctx context.Context, line *kong.Context, c *commands) int {
+// runLauncher runs a router as a child of this process, and returns the exit code.
+func runLauncher(ctx context.Context, line *kong.Context, c *commands) int {
 	own := &c.Proxy.ownNodeFlags
 	if line.Selected().Name == "picker" {
 		own = &c.Picker.ownNodeFlags
