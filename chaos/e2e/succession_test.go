@@ -15,6 +15,10 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
+
 	"github.com/kvcluster/kvcluster/chaos/mock/mockdynamo"
 	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/chaos/testtier"
@@ -338,6 +342,39 @@ func TestRestartsAsByTheUnitFailNoRequest(t *testing.T) {
 		}
 		return ""
 	})
+}
+
+// A gateway sends nothing to a picker that has failed one check of its health.
+func TestPickerStaysReadyThroughRestartsAsByTheUnit(t *testing.T) {
+	testtier.System.Require(t)
+	at := reserveAddresses(t, 3)
+	r := newRestartRig(t, at[0])
+	start := func() *rig.Process {
+		p := startCommand(t, []string{"RESTARTING_UNIT=" + at[0]}, "picker", r.engine.URL, "--plaintext", "--listen", at[0], "--health-listen", at[1], "--node-listen", at[2])
+		awaitLogLine(t, p, "routable workers changed")
+		return p
+	}
+	main := start()
+	for _, address := range at[:2] {
+		conn, err := grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials()))
+		mustSucceed(t, err)
+		defer conn.Close()
+		r.clients.Go(func() {
+			for r.pause(5 * time.Millisecond) {
+				health, err := healthv1.NewHealthClient(conn).Check(t.Context(), &healthv1.HealthCheckRequest{Service: "readiness"})
+				if health.GetStatus() != healthv1.HealthCheckResponse_SERVING {
+					t.Errorf("%s: %v, %v", address, health, err)
+					return
+				}
+			}
+		})
+	}
+	defer r.finish()
+	for range 5 {
+		sendSignal(t, main, os.Interrupt)
+		mustSucceed(t, main.Wait(30*time.Second))
+		main = start()
+	}
 }
 
 func TestHangupEndsNoProcessWithAnAccessLog(t *testing.T) {

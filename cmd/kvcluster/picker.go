@@ -71,6 +71,7 @@ func (c *pickerCmd) Run(a *app, line *kong.Context) (err error) {
 		return err
 	}
 	defer process.end(&err)
+	cfg.Replaced = process.Replaced()
 	server, err := picker.New(cfg, a.log)
 	if err != nil {
 		return fmt.Errorf("%w: --server: %w", errUsage, err)

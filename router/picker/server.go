@@ -43,6 +43,8 @@ type Config struct {
 	MaxStreams int           // requests in progress
 	DrainDelay time.Duration // for gateways to notice a shutdown, while new requests are still served
 	Drain      time.Duration // the limit of routing.Core.Drain
+	// Replaced is closed when the next process has the ports, which ends DrainDelay. It may be nil.
+	Replaced <-chan struct{}
 	// RequestTimeout is the time in which a request's headers and body must arrive.
 	RequestTimeout time.Duration
 	// UnobservedFor is how long a request stays booked if the gateway does not report its end.
@@ -102,8 +104,7 @@ func (s *Server) Monitoring() http.Handler {
 }
 
 // Serve serves the picker and gRPC health on l until ctx ends, then drains. If health is not
-// nil, it also serves gRPC health there, in plain text as the kubelet requires. Closing l after ctx has ended
-// cuts Config.DrainDelay short, for when the next process has the port.
+// nil, it also serves gRPC health there, in plain text as the kubelet requires.
 func (s *Server) Serve(ctx context.Context, l, health net.Listener) error {
 	defer s.core.Start()()
 	defer s.core.Report("picker", l.Addr())()
@@ -117,18 +118,19 @@ func (s *Server) Serve(ctx context.Context, l, health net.Listener) error {
 	healthv1.RegisterHealthServer(probes, healthService{server: s})
 	go func() { failed <- picker.Serve(l) }()
 	if health != nil {
-		go func() { failed <- probes.Serve(health) }()
+		go func() {
+			failed <- probes.Serve(health)
+			probes.GracefulStop() // once the port is closed, a gateway's next check must reach the next process
+		}()
 	}
-	var delay time.Duration
 	select {
 	case err := <-failed:
 		if ctx.Err() == nil {
 			return fmt.Errorf("serve picker: %w", err)
 		}
 	case <-ctx.Done():
-		delay = s.cfg.DrainDelay
 	}
-	s.drain(picker, probes, delay, failed)
+	s.drain(picker)
 	return nil
 }
 
@@ -146,15 +148,18 @@ func (s *Server) grpcOptions() []grpc.ServerOption {
 	return options
 }
 
-// drain keeps serving for the delay, or until a port is closed, and then lets the remaining requests finish.
-func (s *Server) drain(picker, probes *grpc.Server, delay time.Duration, portClosed <-chan error) {
-	s.draining.Store(true)
+// drain keeps serving for Config.DrainDelay, and then lets the remaining requests finish.
+func (s *Server) drain(picker *grpc.Server) {
 	s.log.Info("picker draining", "requests", s.streams.Load())
 	select {
-	case <-time.After(delay):
-	case <-portClosed:
+	case <-s.cfg.Replaced: // the address stays ready
+	default:
+		s.draining.Store(true)
 	}
-	go probes.GracefulStop() // so that a gateway's next check reaches the next process
+	select {
+	case <-time.After(s.cfg.DrainDelay):
+	case <-s.cfg.Replaced:
+	}
 	finished := make(chan struct{})
 	go func() {
 		defer close(finished)
@@ -200,11 +205,12 @@ type healthService struct {
 }
 
 // Check reports ready without a worker: the picker's 503 is then the right response.
-func (h healthService) Check(_ context.Context, req *healthv1.HealthCheckRequest) (*healthv1.HealthCheckResponse, error) {
+func (h healthService) Check(ctx context.Context, req *healthv1.HealthCheckRequest) (*healthv1.HealthCheckResponse, error) {
 	serving := healthv1.HealthCheckResponse_SERVING
 	switch req.GetService() {
 	case "liveness":
 	case "", "readiness", extprocv3.ExternalProcessor_ServiceDesc.ServiceName:
+		h.server.core.AwaitStart(ctx) // or a gateway would drop a picker that restarts
 		if h.server.draining.Load() || !h.server.core.Started() {
 			serving = healthv1.HealthCheckResponse_NOT_SERVING
 		}

@@ -108,7 +108,8 @@ func (c *Core) Monitoring(withMetrics bool) *http.ServeMux {
 		mux.Handle("GET /metrics", promhttp.HandlerFor(c.metrics.registry, promhttp.HandlerOpts{}))
 	}
 	mux.HandleFunc("GET /health", func(http.ResponseWriter, *http.Request) {})
-	mux.HandleFunc("GET /ready", func(w http.ResponseWriter, _ *http.Request) {
+	mux.HandleFunc("GET /ready", func(w http.ResponseWriter, r *http.Request) {
+		c.AwaitStart(r.Context()) // or a load balancer would drop a router that restarts
 		if err := c.Ready(); err != nil {
 			err.Write(w)
 		}

@@ -72,13 +72,20 @@ type Process struct {
 	rendezvous *net.UnixListener     // nil without one
 	previous   chan struct{}         // closed once no earlier process holds anything
 	tookOver   bool
+	replaced   chan struct{}
 	released   chan struct{}
 	offering   sync.WaitGroup
 }
 
 // Begin opens the ports, or takes them from the previous process. Call Release afterwards.
 func Begin(ctx context.Context, cfg Config) (*Process, error) {
-	p := &Process{cfg: cfg, listeners: map[Port]net.Listener{}, previous: make(chan struct{}), released: make(chan struct{})}
+	p := &Process{
+		cfg:       cfg,
+		listeners: map[Port]net.Listener{},
+		previous:  make(chan struct{}),
+		replaced:  make(chan struct{}),
+		released:  make(chan struct{}),
+	}
 	p.ctx, p.stop = context.WithCancel(ctx)
 	if cfg.Name == "" {
 		close(p.previous)
@@ -121,6 +128,9 @@ func (p *Process) TookOver() bool { return p.tookOver }
 
 // Previous is closed once no earlier process runs its node.
 func (p *Process) Previous() <-chan struct{} { return p.previous }
+
+// Replaced is closed when the next process has the ports, before that ends Context.
+func (p *Process) Replaced() <-chan struct{} { return p.replaced }
 
 // ClosePorts closes this process's copy of each port.
 func (p *Process) ClosePorts() {
@@ -236,11 +246,12 @@ func (p *Process) handOver(conn *net.UnixConn) error {
 	if err := receiveByte(conn, peerWait); err != nil {
 		return err
 	}
+	close(p.replaced)
 	p.stop()
 	p.ClosePorts()
 	p.rendezvous.Close()
-	_, err := conn.Write([]byte{0})
-	return err
+	_, _ = conn.Write([]byte{0}) // fails only if the next process has ended
+	return nil
 }
 
 // sendSockets sends the rendezvous, and then the open ports.
