@@ -27,7 +27,7 @@ func TestLongQueueLowersTheGCPercentageUnlessGOGCIsSet(t *testing.T) {
 
 // The files in deploy are checked against the help.
 func TestHelpGivesTheLongestDrain(t *testing.T) {
-	want := fmt.Sprintf("advance, up to %.0fm.", routing.MaxDrain.Minutes())
+	want := fmt.Sprintf("them, up to %.0fm.", routing.MaxDrain.Minutes())
 	if help := strings.Join(strings.Fields(ok(t, "proxy", "--help")), " "); !strings.Contains(help, want) {
 		t.Errorf("no %q in %s", want, help)
 	}

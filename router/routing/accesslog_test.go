@@ -103,10 +103,9 @@ func TestStreamThatTheDrainCutsHasAnError(t *testing.T) {
 		log := checked(routing.OpenAccessLog(path, "x-trace-id", false))
 		index, engine := routingtest.NewFake(t), routingtest.NewEngine(t)
 		index.List(routingtest.Worker("e1", "default", engine.URL))
-		defer engine.CloseClientConnections()
 		engine.Handle(request.CompletionsPath, func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Type", "text/event-stream")
-			for r.Context().Err() == nil {
+			for r.Context().Err() == nil && len(checked(os.ReadFile(path))) == 0 { // the small gateway outlasts its picker
 				fmt.Fprint(w, `data: {"choices":[{"text":"a"}]}`+"\n\n")
 				w.(http.Flusher).Flush()
 				time.Sleep(10 * time.Millisecond)
