@@ -810,6 +810,7 @@ components:
         reader: {type: string, description: The ingest node}
         last_error: {type: string}
         error_kind: {type: string, description: "The cause of a failed or pending stream, if it is `wrong_socket`, `unknown_host`, `open_files` or `index_failed`."}
+        clears: {type: integer, description: "Only with `view=routing`: the events that have cleared the cache, counted by the ingest node"}
         last_event_age_ms: {type: integer}
         sequence: {type: integer, description: The latest batch}
         acknowledged_sequence: {type: integer, description: The latest batch that all owners have applied}
@@ -1432,7 +1433,7 @@ components:
         listeners: {type: object, additionalProperties: {$ref: "#/components/schemas/Listener"}}
         draining: {type: boolean, description: Routers should send the worker no new requests. Its blocks and streams are kept.}
         drained_by: {type: array, items: {$ref: "#/components/schemas/Drainer"}}
-        metrics_id: {type: string, description: "Replaces an instance_id that names an address in the metrics of a caller without a token"}
+        metrics_id: {type: string, description: "Replaces an instance_id that names an address in the metrics of a caller without a token, and in routers' headers for remote clients"}
         prefix_step:
           type: integer
           description: >-

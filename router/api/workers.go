@@ -49,7 +49,8 @@ type Worker struct {
 	// PrefixStep bounds the tokens by which the scores and Prefixes of a prompt's beginning fall short of it, if the
 	// worker holds the prompt. It is 0 if they may show nothing. Only RoutingView has it, since version 1.2.
 	PrefixStep uint32 `json:"prefix_step,omitempty"`
-	// MetricsID replaces an Instance that names an address in the metrics of a caller without a token.
+	// MetricsID replaces an Instance that names an address in the metrics of a caller without a token, and in the
+	// headers that routers send to remote clients.
 	MetricsID string `json:"metrics_id,omitempty"`
 }
 
@@ -119,6 +120,8 @@ type Listener struct {
 	// ErrorKind classifies the cause of a failed or pending stream: wrong_socket, unknown_host, open_files or
 	// index_failed. It is empty for other causes.
 	ErrorKind string `json:"error_kind,omitempty"`
+	// Clears is set only in the routing view. It counts the events that have cleared the rank's cache at its ingest node.
+	Clears uint64 `json:"clears,omitempty"`
 	// Doubts says why the rank's scores may be wrong, as query responses do.
 	Doubts []Doubt `json:"doubts,omitempty"`
 	// Type is the kind of publisher in Mooncake's dialect, and otherwise may be RolePrefill or RoleDecode.

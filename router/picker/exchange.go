@@ -260,7 +260,7 @@ func (x *exchange) forward(reply replyKind) error {
 		return x.refuse(refusal)
 	}
 	x.phase = forwarded
-	if x.call.Salted() {
+	if x.call.Rewritten() {
 		body, _ := x.request.Body.Bytes() // only a body marked as sent is evicted
 		reply = withBody(reply, body, x.requestMode)
 	}

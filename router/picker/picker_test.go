@@ -170,7 +170,7 @@ func (g *gateway) next() string {
 		for _, key := range c.GetHeaderMutation().GetRemoveHeaders() {
 			if slices.Contains(routingtest.SidecarHeaders, key) {
 				g.sidecarHeaders = append(g.sidecarHeaders, key)
-			} else {
+			} else if key != "x-override-routed-dp-rank" { // every destination removes it
 				words = append(words, "-"+key)
 			}
 		}

@@ -18,8 +18,10 @@ func (x *exchange) responseHeaders(h *extprocv3.HttpHeaders, m *extprocv3.Proces
 		x.request.Body.Release()
 	}
 	x.phase = forwarded
+	x.checkReporter()
 	if served, ok := servedEndpoint(m); ok && x.attempt != nil {
 		x.attempt = x.attempt.ServedBy(served)
+		x.checkReporter()
 	}
 	code, _ := strconv.Atoi(header(h, ":status")) // 0 if the gateway hides it
 	if x.call != nil {
@@ -55,6 +57,13 @@ func (x *exchange) responseHeaders(h *extprocv3.HttpHeaders, m *extprocv3.Proces
 	return x.stream.Send(responseHeadersReply(reply))
 }
 
+// checkReporter must precede the use of any message about the response.
+func (x *exchange) checkReporter() {
+	if x.attempt != nil {
+		x.call.CheckReporter(x.stream.Context(), x.attempt)
+	}
+}
+
 // isFromUpstream tells an engine's response from the gateway's own. Engines send Date and Server,
 // which Envoy adds to its own responses only after the filters.
 func isFromUpstream(h *extprocv3.HttpHeaders) bool {
@@ -73,6 +82,7 @@ func (x *exchange) replaceBody(headersReply *extprocv3.CommonResponse, body []by
 }
 
 func (x *exchange) responseBody(b *extprocv3.HttpBody) error {
+	x.checkReporter()
 	chunk := b.GetBody()
 	switch {
 	case x.replacement != nil && !b.GetEndOfStream():
@@ -94,8 +104,8 @@ func (x *exchange) responseBody(b *extprocv3.HttpBody) error {
 
 // engineFaults are the reasons in Envoy's own responses that are an engine's fault.
 var engineFaults = map[string]routing.Ending{
-	"remote connection failure": routing.Unreachable,
-	"connection timeout":        routing.Unreachable,
+	"remote connection failure": routing.NotReached,
+	"connection timeout":        routing.NotReached,
 	"connection termination":    routing.Broken,
 	"remote reset":              routing.Broken,
 	"protocol error":            routing.Broken,
@@ -118,6 +128,7 @@ func classifyLocalReply(status int, body []byte) (routing.Ending, error) {
 }
 
 func (x *exchange) responseTrailers() error {
+	x.checkReporter()
 	x.end(routing.Completed)
 	if x.replacement != nil {
 		if err := x.passOn(responseBodyReply, duplex, x.replacement, false); err != nil {

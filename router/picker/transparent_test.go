@@ -71,8 +71,14 @@ func TestGatewaysOwnErrorsBlameOnlyAFaultyEngine(t *testing.T) {
 	if metrics := r.metrics(); strings.Contains(metrics, "rank_out{") {
 		t.Error(metrics)
 	}
-	fail("503", reset+"remote connection failure, transport failure reason: delayed connect error: Connection refused")
-	r.await(`rank_out{rank="0",reason="unreachable",worker="a"} 1`)
+	const refused = reset + "remote connection failure, transport failure reason: delayed connect error: Connection refused"
+	fail("503", refused)
+	if metrics := r.metrics(); strings.Contains(metrics, "rank_out{") {
+		t.Errorf("the caller's word took out an engine that passes its probe:\n%s", metrics)
+	}
+	r.a.Close()
+	fail("503", refused)
+	r.await(`rank_out{rank="0",reason=`)
 }
 
 func TestWebSocketIsRoutedAtItsHeaders(t *testing.T) {

@@ -3,11 +3,15 @@ package proxy
 import (
 	"fmt"
 	"net/http"
+	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/kvcluster/kvcluster/router/routing/routingtest"
 )
+
+// addedRank is the member by which /generate selects one of the ranks of engine b.
+var addedRank = regexp.MustCompile(`,"routed_dp_rank":\d`)
 
 func TestClientsCannotNameAPeer(t *testing.T) {
 	for _, trusted := range []bool{false, true} {
@@ -20,6 +24,7 @@ func TestClientsCannotNameAPeer(t *testing.T) {
 			_, path, _ := strings.Cut(c.Line, " ")
 			atA, _ := r.a.Last(path)
 			atB, _ := r.b.Last(path)
+			atB = addedRank.ReplaceAllString(atB, "")
 			if forwarded := atA == c.Body || atB == c.Body; res.StatusCode != c.Status || forwarded != (c.Status == http.StatusOK) {
 				t.Errorf("%s, trusted %v: forwarded %v, %d %s", c.Name, trusted, forwarded, res.StatusCode, text)
 			}

@@ -27,6 +27,7 @@ type Attempt struct {
 	scored    *scoring.Result // under the target's model
 	predicted scoring.Prediction
 	status    int // 0 until the engine responds
+	key       keyCheck
 	scanner   scan.Response
 	outcome   *scheduler.Outcome // nil until it has ended
 
@@ -91,17 +92,17 @@ func (a *Attempt) Responded(status int) http.Header {
 		return nil
 	}
 	if a.route.discreet {
-		return http.Header{"X-Kvcluster-Basis": {a.predicted.Basis}}
+		return http.Header{basisHeader: {a.predicted.Basis}}
 	}
 	headers := http.Header{
-		"X-Kvcluster-Worker": {url.PathEscape(a.target.Worker)},
-		"X-Kvcluster-Rank":   {a.target.RankKey},
-		"X-Kvcluster-Basis":  {a.predicted.Basis},
+		workerHeader: {url.PathEscape(a.target.Worker)},
+		rankHeader:   {a.target.RankKey},
+		basisHeader:  {a.predicted.Basis},
 	}
 	if a.predicted.Tokens >= 0 {
-		headers["X-Kvcluster-Predicted-Tokens"] = []string{strconv.Itoa(a.predicted.Tokens)}
+		headers[predictedHeader] = []string{strconv.Itoa(a.predicted.Tokens)}
 		if doubt := a.doubt(); doubt != "" {
-			headers["X-Kvcluster-Doubt"] = []string{doubt}
+			headers[doubtHeader] = []string{doubt}
 		}
 	}
 	return headers
@@ -166,6 +167,7 @@ const (
 	Withheld                  // the front end or the gateway did not send the request
 	Broken                    // the engine timed out or dropped the connection
 	Unreachable               // no connection to the engine could be made
+	NotReached                // the gateway says that it could make none
 	Bypassed                  // the gateway used another engine
 )
 
@@ -188,6 +190,9 @@ func (a *Attempt) End(ending Ending, cause error) {
 	c.metrics.forgetUnlisted(c.fleet.Load(), a.target.Worker)
 	c.metrics.models.forgetUnlisted(c.fleet.Load(), a.target.Model)
 	c.scheduler.End(a.booking, a.outcome)
+	if ending == NotReached {
+		c.scheduler.ProbeNow(a.booking)
+	}
 	a.relistIfAdaptersChanged(served)
 }
 
@@ -204,7 +209,7 @@ func (a *Attempt) relistIfAdaptersChanged(served bool) {
 	}
 }
 
-var endingStatuses = map[Ending]int{Broken: http.StatusBadGateway, Unreachable: http.StatusBadGateway}
+var endingStatuses = map[Ending]int{Broken: http.StatusBadGateway, Unreachable: http.StatusBadGateway, NotReached: http.StatusBadGateway}
 
 var errNoOutput = errors.New("the request was canceled before any output")
 
@@ -222,8 +227,9 @@ func (a *Attempt) classify(ending Ending, cause error) *scheduler.Outcome {
 	progressed, lately := a.route.core.scheduler.Progressed(a.booking)
 	hasOutput := a.scanner.Events > 0
 	plainResponseBegan := status != 0 && !r.Prompt.Streamed
+	refusesKey := status == http.StatusUnauthorized || status == http.StatusForbidden
 	switch {
-	case ending == Withheld:
+	case ending == Withheld, a.key == keyRejected && !refusesKey:
 	case ending == Unreachable:
 		o.Event = health.Unreachable
 		o.Label = "error"
@@ -239,11 +245,11 @@ func (a *Attempt) classify(ending Ending, cause error) *scheduler.Outcome {
 		o.Event = health.Failed
 		o.Counts.Errors = 1
 	case !r.Generation && (status == http.StatusNotFound || status == http.StatusMethodNotAllowed):
-	case status == http.StatusUnauthorized || status == http.StatusForbidden:
+	case refusesKey:
 		o.Event = health.Missed // a client without a key must not drive conversations from their cache
 	case status >= http.StatusBadRequest:
 		o.Event = health.Rejected
-	case ending == Broken:
+	case ending == Broken || ending == NotReached:
 		o.Event = health.Failed
 		o.Label = "error"
 		o.Counts.Errors = 1
@@ -264,7 +270,7 @@ func (a *Attempt) classify(ending Ending, cause error) *scheduler.Outcome {
 		o.Cause = errNoOutput
 	}
 	accepted := status == http.StatusOK || ending == Unobserved
-	if o.Computed && r.Generation && accepted {
+	if o.Computed && r.Generation && accepted && a.key != keyUnanswered {
 		a.countHits(&o.Counts)
 		if ending == Completed || a.scanner.Finished {
 			o.OutputTokens = a.route.work.Output(a.scanner.OutputTokens())

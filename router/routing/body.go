@@ -17,15 +17,20 @@ import (
 // encodingHeaders say how a body is compressed. The first is SGLang's.
 var encodingHeaders = []string{"x-body-compressed", "content-encoding"}
 
-// peerHeaders name addresses that llm-d's sidecar or SGLang then calls. The sidecar's own allowlist
-// is off by default. scan.Screen finds the fields of a body that do the same.
+// peerHeaders name addresses, or their ranks, that llm-d's sidecar or SGLang then calls. The sidecar's own
+// allowlist is off by default. scan.Screen finds the fields of a body that do the same.
 var peerHeaders = []string{
 	"x-llm-d-prefiller-host-port", "x-prefiller-host-port",
 	"x-llm-d-encoder-hosts-ports", "x-encoder-hosts-ports",
 	"x-llm-d-kv-cache-source-host-port", "x-kv-cache-source-host-port",
-	"x-data-parallel-host-port",
+	"x-llm-d-kv-cache-prefill-p2p-host-port", "x-llm-d-kv-cache-source-p2p-host-port",
+	"x-data-parallel-host-port", "x-llm-d-prefiller-data-parallel-rank",
 	"x-override-bootstrap-host", "x-override-bootstrap-port", "x-override-bootstrap-room", "x-sgl-supernode-peer",
+	"x-override-disagg-prefill-dp-rank",
 }
+
+// rankOverrideHeader would overrule the rank that the router has booked at an SGLang.
+const rankOverrideHeader = "x-override-routed-dp-rank"
 
 var (
 	errWideBody = request.NewError(http.StatusUnsupportedMediaType, "unreadable_body",
@@ -61,7 +66,8 @@ func (c *Call) admitBody(ctx context.Context, body *budget.Body) (view *budget.B
 	}
 	var found scan.Screen
 	var decoded *budget.Body
-	if c.isCompressed(content) {
+	compressed := c.isCompressed(content)
+	if compressed {
 		var whole bool
 		decoded, whole, refusal = memory.Decode(ctx, c.encoding, content, &found)
 		if refusal != nil {
@@ -74,8 +80,8 @@ func (c *Call) admitBody(ctx context.Context, body *budget.Body) (view *budget.B
 	} else {
 		_, _ = found.Write(content) // never fails
 	}
-	view, refusal = c.admitContent(ctx, body, content, &found)
-	if refusal == nil && view == nil && !c.salted {
+	view, refusal = c.admitContent(ctx, body, content, compressed, &found)
+	if refusal == nil && view == nil && !c.rewritten {
 		return decoded, nil
 	}
 	if decoded != nil {
@@ -90,13 +96,16 @@ func (c *Call) isCompressed(opening []byte) bool {
 }
 
 // admitContent is admitBody after decoding. The content is nil if it found no memory.
-func (c *Call) admitContent(ctx context.Context, body *budget.Body, content []byte, found *scan.Screen) (*budget.Body, *request.Error) {
+func (c *Call) admitContent(ctx context.Context, body *budget.Body, content []byte, compressed bool, found *scan.Screen) (*budget.Body, *request.Error) {
 	isForm := strings.HasPrefix(strings.ToLower(c.contentType), "multipart/")
 	if refusal := c.refusalFor(found.Findings); refusal != nil {
 		return nil, refusal
 	}
+	isPlain := !isForm && !found.ExtraKey
 	switch {
-	case !isForm && !found.ExtraKey:
+	case isPlain && c.route == request.GeneratePath && compressed && content != nil: // see setRank
+		return nil, c.rewrite(body, bytes.Clone(content))
+	case isPlain:
 		return nil, nil
 	case content == nil:
 		return nil, budget.ErrOverloaded
@@ -133,12 +142,33 @@ func (c *Call) salt(body *budget.Body, content []byte) *request.Error {
 	if err != nil {
 		return request.NewError(http.StatusBadRequest, "invalid_body", "cannot read a request body with an extra_key: %.200q; correct it, or use cache_salt instead", err)
 	}
-	c.salted = true
-	return body.Replace(salted)
+	return c.rewrite(body, salted)
 }
 
-// Salted reports whether Route has replaced the body by an uncompressed one with a cache_salt.
-func (c *Call) Salted() bool { return c.salted }
+// setRank names the attempt's rank in the body of a request to SGLang's /generate, which ignores the rank header. A
+// batch has no scores, so its engine may spread it over all ranks.
+func (c *Call) setRank(attempt *Attempt) *request.Error {
+	r := attempt.route
+	// A retry at an engine with one rank must undo the rank of the previous attempt.
+	if r.path != request.GeneratePath || r.work.Batch > 1 || attempt.Rank() == "" && !c.ranked {
+		return nil
+	}
+	content, _ := c.body.Bytes() // the front end reports a body that is no longer held
+	ranked := request.WithRank(content, attempt.Rank())
+	if ranked == nil {
+		return nil
+	}
+	c.ranked = true
+	return c.rewrite(c.body, ranked)
+}
+
+func (c *Call) rewrite(body *budget.Body, content []byte) *request.Error {
+	c.rewritten = true
+	return body.Replace(content)
+}
+
+// Rewritten reports whether Route or Next has replaced the body by another, uncompressed one.
+func (c *Call) Rewritten() bool { return c.rewritten }
 
 // AdmitChunk screens a body that a gateway streams after routing. The chunk that completes a
 // forbidden field is refused, so the engine never has a whole request.
@@ -159,15 +189,14 @@ func (c *Call) AdmitChunk(chunk []byte) *request.Error {
 	return c.refusalFor(c.passing.Findings)
 }
 
-// HeadersToRemove returns the lower-case names of the request headers that must not reach the
-// engine. The caller may append to the result, but not modify it.
+// HeadersToRemove returns the lower-case names of the request headers that must not reach the engine.
 func (c *Call) HeadersToRemove() []string {
-	var names []string
+	names := []string{rankOverrideHeader}
 	if !c.front.core.cfg.AllowSidecarHeaders {
-		names = slices.Clip(peerHeaders)
+		names = append(names, peerHeaders...)
 	}
-	if c.salted {
-		return append(names, encodingHeaders...)
+	if c.rewritten {
+		names = append(names, encodingHeaders...)
 	}
 	return names
 }

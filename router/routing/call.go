@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/kvcluster/kvcluster/router/routing/budget"
 	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/scan"
 )
@@ -22,7 +23,9 @@ type Call struct {
 
 	authorization, session, contentType string
 	encoding                            string       // of the body; "" = none, and a list if it has several
-	salted                              bool         // see Salted
+	body                                *budget.Body // nil before Route
+	rewritten                           bool         // see Rewritten
+	ranked                              bool         // the body names a rank; see setRank
 	passing                             *scan.Screen // see AdmitChunk
 
 	listed   bool // the path is exactly a client route
@@ -102,9 +105,10 @@ func (c *Call) HeaderBytes() int {
 }
 
 // Route routes the call. The front end sets Body, Eligible and ResponseHidden in req. It then
-// forwards what Body holds, which Route may have changed; see Salted.
+// forwards what Body holds, which Route and Next may change; see Rewritten.
 func (c *Call) Route(ctx context.Context, req Request) (*Route, *request.Error) {
 	f := c.front
+	c.body = req.Body
 	defer req.Body.Discharge()
 	view, refusal := c.admitBody(ctx, req.Body)
 	if refusal != nil {
@@ -163,6 +167,10 @@ func (c *Call) Next(ctx context.Context, route *Route) (*Attempt, *request.Error
 			}
 			continue
 		}
+		if refusal := c.setRank(attempt); refusal != nil {
+			attempt.End(Withheld, nil)
+			return nil, refusal
+		}
 		if !c.keyless {
 			return attempt, nil
 		}
@@ -188,18 +196,6 @@ func (c *Call) Next(ctx context.Context, route *Route) (*Attempt, *request.Error
 // Denied returns the error that must replace an engine's response, or nil. An unlisted GET is let
 // through without a valid key, because a gateway may answer it itself, as it does a health check.
 func (c *Call) Denied() *request.Error { return c.denied }
-
-// Responded calls Attempt.Responded. It returns the headers that describe the decision only if
-// the status shows that an engine accepted the client.
-func (c *Call) Responded(attempt *Attempt, status int) http.Header {
-	headers := attempt.Responded(status)
-	accepted := status == http.StatusSwitchingProtocols || status/100 == 2
-	showsDecision := c.listed && c.method != http.MethodOptions && !c.ListsModels()
-	if !accepted || !showsDecision {
-		return nil
-	}
-	return headers
-}
 
 func (c *Call) modelInURL() string {
 	if name, ok := strings.CutPrefix(c.route, ModelsPath+"/"); ok {

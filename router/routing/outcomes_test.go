@@ -155,20 +155,6 @@ func TestSeriesEndWithAWorkerThatHadRequests(t *testing.T) {
 	})
 }
 
-func TestGenerateHasNoPredictionIfSGLangChoosesTheRank(t *testing.T) {
-	for ranks, want := range map[int]string{1: "4", 2: ""} {
-		runScenario(t, func(s *scenario) {
-			s.engines[0].Reply(routing.ModelsPath, sglangModels)
-			s.engines[0].Reply(request.GeneratePath, "{}")
-			s.start(ranks)
-			s.credit("e0", 4)
-			if res, _ := s.post(request.GeneratePath, `{"text":"t"}`); res.StatusCode != http.StatusOK || res.Header.Get(predictedHeader) != want {
-				s.Errorf("%d ranks: %s %v", ranks, res.Status, res.Header)
-			}
-		})
-	}
-}
-
 func TestMixedFleetWorksInAnyOrder(t *testing.T) {
 	for sglang := range 2 {
 		runScenario(t, func(s *scenario) {

@@ -140,20 +140,25 @@ func TestLowScoreOfAPoolIsNoUnannouncedHit(t *testing.T) {
 	}
 }
 
-// SGLang chooses the rank for /generate, so a hit may be that of any rank's own cache.
+// SGLang ignores truncate_prompt_tokens, so the scores of a vLLM's tokens say nothing about its own cache.
 func TestPresumptionEndsIfResponsesCannotBeComparedWithScores(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		e := s.engines[0]
 		e.Reply(routing.ModelsPath, sglangModels)
-		e.Reply(request.GeneratePath, `{"meta_info":{"cached_tokens":0}}`)
+		e.Reply(request.CompletionsPath, `{"usage":{"prompt_tokens_details":{"cached_tokens":0}}}`)
+		short := s.engines[1] // it gets no request
+		short.Reply(routing.ModelsPath, `{"data":[{"id":"m","owned_by":"vllm","max_model_len":64}]}`)
 		s.index.Reply("/query", string(checked(json.Marshal(api.Scores{Instances: map[string]api.Score{"p": inPool(2048)}}))))
-		s.index.List(poolWorker("p", "m"), routingtest.Worker("e0", "default", e.URL, e.URL))
+		s.index.List(poolWorker("p", "m"), routingtest.Worker("e0", "default", e.URL, e.URL), routingtest.Worker("e1", "default", short.URL))
 		s.frontEnd = s.launch(s.T, routingtest.Config(s.index))
-		s.await("ranks 2\n")
+		s.await("ranks 3\n")
 		s.await("engines_without_models 0\n")
 		tried := map[string]bool{}
 		for i := 0; len(tried) < 2 && i < 20; i++ {
-			res, _ := s.post(request.GeneratePath, strings.Replace(tokenPrompt(i, 2100), "prompt", "input_ids", 1))
+			res := s.complete(strings.Replace(tokenPrompt(i, 2100), "{", `{"truncate_prompt_tokens":3000,`, 1))
+			if res.Header[predictedHeader] != nil {
+				s.Fatal(res.Header)
+			}
 			tried[res.Header.Get("X-Kvcluster-Rank")] = true
 			s.await("requests_in_flight 0\n")
 		}

@@ -124,8 +124,29 @@ func TestRoutingViewIsSentOnlyWhenItChanges(t *testing.T) {
 		time.Sleep(stateAgePerRank)
 		poll(200, `"status":"pending","last_error":"refused"`)
 		poll(304, "")
+		stream.Resets = 2
+		time.Sleep(stateAgePerRank)
+		poll(200, `"clears":2`)
 		f.get("/workers?view=all").want(t, 400, `{"error":"invalid view \"all\": expected routing, or omit it"}`)
 	})
+}
+
+func TestRoutersLearnOfAClear(t *testing.T) {
+	f := setup(t, Config{})
+	f.register("a", 0)
+	c := f.client()
+	var list *client.WorkerList
+	for clears := range uint64(3) {
+		f.fake.stream("a", 0).Resets = clears
+		f.router.streamHealth = streamHealthCache{}
+		var err error
+		if list, err = c.RoutingWorkers(t.Context(), "", list); err != nil {
+			t.Fatal(err)
+		}
+		if got := list.Workers[0].Listeners["0"].Clears; got != clears {
+			t.Errorf("%d clears, want %d", got, clears)
+		}
+	}
 }
 
 func TestRoutingViewFollowsThePrefixStep(t *testing.T) {

@@ -4,10 +4,9 @@ import (
 	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/hex"
-	"net/url"
 	"slices"
-	"strings"
 
+	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -15,27 +14,26 @@ import (
 // does. An engine's address leads to its event port, which publishes every prompt. The digest has a key, because
 // addresses are few enough to try.
 func (r *Router) metricsID(w catalog.Worker) string {
-	if !namesAnAddress(w) {
+	if !slices.ContainsFunc(w.Ranks, func(rank catalog.Rank) bool { return auth.NamesAnAddress(w.Name, rank.ServingURL, rank.Endpoint) }) {
 		return ""
 	}
+	return r.digestOf(w.Name)
+}
+
+// digestKeyID changes with the key of the digests that routers get, and is "" if they get none.
+func (r *Router) digestKeyID() string {
+	if r.cfg.Access.Derived == nil {
+		return ""
+	}
+	return r.digestOf("")
+}
+
+func (r *Router) digestOf(id string) string {
 	key := r.ownDigestKey
 	if derived := r.cfg.Access.Derived; derived != nil {
 		key = derived.digestKey()
 	}
 	mac := hmac.New(sha256.New, []byte(key))
-	mac.Write([]byte(w.Name))
+	mac.Write([]byte(id))
 	return "engine-" + hex.EncodeToString(mac.Sum(nil)[:6])
-}
-
-// namesAnAddress reports whether a worker's ID is host:port, or contains a host of its registration.
-func namesAnAddress(w catalog.Worker) bool {
-	if u, err := url.Parse("//" + w.Name); err == nil && u.Port() != "" {
-		return true
-	}
-	id := strings.ToLower(w.Name)
-	hasHostOf := func(address string) bool {
-		u, err := url.Parse(address)
-		return err == nil && u.Hostname() != "" && strings.Contains(id, strings.ToLower(u.Hostname()))
-	}
-	return slices.ContainsFunc(w.Ranks, func(r catalog.Rank) bool { return hasHostOf(r.ServingURL) || hasHostOf(r.Endpoint) })
 }

@@ -42,11 +42,19 @@ func TestMetricsWithoutATokenNameNoEngineAddress(t *testing.T) {
 	if err := json.Unmarshal([]byte(f.do("GET", "/workers", "", "", "Authorization", token).body), &workers); err != nil || len(workers) != len(endpoints) {
 		t.Fatal(workers, err)
 	}
+	routers := f.do("GET", "/workers?view=routing", "", "", "Authorization", token)
+	f.router.cfg.Access.Derived.Replace([][]byte{oldKey, newKey})
+	if a := f.do("GET", "/workers?view=routing", "", "", "Authorization", token, "If-None-Match", routers.header.Get("ETag")); a.status != 200 {
+		t.Errorf("routers keep the digests of the previous key: status %d", a.status)
+	}
 	has := func(metrics, id string) bool { return strings.Contains(metrics, `instance_id="`+id+`"`) }
 	for _, w := range workers {
 		hidden := w.ID != "inference/without-one"
 		if !has(withToken, w.ID) || has(public, w.ID) == hidden || has(keyless, w.ID) == hidden {
 			t.Errorf("%s: with a token %v, without one %v, at a node without a key %v", w.ID, has(withToken, w.ID), has(public, w.ID), has(keyless, w.ID))
+		}
+		if !strings.Contains(routers.body, w.MetricsID) {
+			t.Errorf("%s: routers lack the digest: %s", w.ID, routers.body)
 		}
 		if has(public, w.MetricsID) != hidden || has(sameKey, w.MetricsID) != hidden || has(otherKey, w.MetricsID) {
 			t.Errorf("%s: the digest %q does not follow the key", w.ID, w.MetricsID)

@@ -33,6 +33,7 @@ type streamHealth struct {
 	fault string // why it is pending or failed; "" while it is still connecting
 	// deviceOnly says that it holds no block in a lower tier.
 	deviceOnly bool
+	clears     uint64 // see api.Listener
 }
 
 // streamHealthCache shares one collection of the streams' states among all polling routers.
@@ -56,7 +57,7 @@ func (h *streamHealthCache) get(cluster Cluster, view *catalog.View) map[streamK
 	h.streams = make(map[streamKey]streamHealth, len(all))
 	for i := range all {
 		s := &all[i]
-		health := streamHealth{state: s.State, deviceOnly: slices.Max(s.Held[indexer.Host:]) == 0}
+		health := streamHealth{state: s.State, clears: s.Resets, deviceOnly: slices.Max(s.Held[indexer.Host:]) == 0}
 		if s.State == StreamPending || s.State == StreamFailed {
 			health.fault = s.LastError
 			unsettled = true
@@ -101,8 +102,9 @@ func (c *call) routingView(params url.Values) error {
 // workerChanges responds with the workers that a caller lacks. known may be nil.
 func (c *call) workerChanges(view *catalog.View, streams map[streamKey]streamHealth, params url.Values, known *api.WorkerDigests) error {
 	var digests api.WorkerDigests
+	keyDigest := uint32(xxh3.HashString(c.router.digestKeyID()))
 	for w := range selectedWorkers(view, params) {
-		digests.Add(api.ID(w.Name), routingDigest(w, streams))
+		digests.Add(api.ID(w.Name), routingDigest(w, streams)+keyDigest)
 	}
 	changes := api.WorkerChanges{Digests: digests.String(), Workers: []api.Worker{}}
 	for w := range selectedWorkers(view, params) {
@@ -147,12 +149,16 @@ func (r *Router) describeForRouting(w catalog.Worker, streams map[streamKey]stre
 		if s, ok := streams[streamKey{w.Name, rank.Rank}]; ok {
 			l.Status = string(s.state)
 			l.LastError = s.fault
+			l.Clears = s.clears
 		}
 		worker.Listeners[rankKey(rank.Rank)] = l
 		states = append(states, StreamState(l.Status))
 	}
 	worker.Status = string(aggregate(states))
 	worker.PrefixStep = prefixStep(w, streams)
+	if r.cfg.Access.Derived != nil { // as in listWorker
+		worker.MetricsID = r.metricsID(w)
+	}
 	return worker
 }
 
@@ -173,7 +179,7 @@ func routingDigest(w catalog.Worker, streams map[streamKey]streamHealth) uint32 
 	for i := range w.Ranks {
 		r := &w.Ranks[i]
 		health := streams[streamKey{w.Name, r.Rank}]
-		h += r.Digest()
+		h += r.Digest() + health.clears
 		for _, text := range [...]string{
 			r.Topic, r.Lora, r.Salt, r.EngineType, r.ServingURL, r.HashSeed, r.HashStrategy, r.HashAlgorithm,
 			strconv.FormatBool(r.CountCopies), strconv.FormatBool(r.NoFullReports), strconv.FormatBool(r.Discovered),
@@ -189,7 +195,7 @@ func routingDigest(w catalog.Worker, streams map[streamKey]streamHealth) uint32 
 
 // routingTag hashes what routers act on, so all nodes agree on it.
 func (c *call) routingTag(view *catalog.View, streams map[streamKey]streamHealth, params url.Values) string {
-	b := c.out[:0]
+	b := append(c.out[:0], c.router.digestKeyID()...)
 	for w := range selectedWorkers(view, params) {
 		b = binary.AppendUvarint(b, uint64(prefixStep(w, streams)))
 		for i := range w.Ranks {
@@ -198,8 +204,11 @@ func (c *call) routingTag(view *catalog.View, streams map[streamKey]streamHealth
 			if r.DynamoPublisher != 0 {
 				b = binary.AppendUvarint(b, r.DynamoPublisher)
 			}
-			fault := streams[streamKey{w.Name, r.Rank}].fault
-			for _, text := range [...]string{w.Name, w.Group.Key.Model, w.Group.Key.RoutingGroup, r.ServingURL, r.EngineType, fault} {
+			health := streams[streamKey{w.Name, r.Rank}]
+			if health.clears > 0 {
+				b = binary.AppendUvarint(b, health.clears)
+			}
+			for _, text := range [...]string{w.Name, w.Group.Key.Model, w.Group.Key.RoutingGroup, r.ServingURL, r.EngineType, health.fault} {
 				b = append(binary.AppendUvarint(b, uint64(len(text))), text...)
 			}
 			if r.Pool != "" {

@@ -127,6 +127,8 @@ func (f *Fleet) ranksOf(w api.Worker, old *Fleet, newEngine func(*url.URL) *upst
 			MaxTokens:    math.MaxInt,
 			BlockSize:    int(w.BlockSize),
 			StreamErr:    StreamFault(l),
+			WorkerDigest: w.MetricsID,
+			Clears:       l.Clears,
 			EngineModel:  e.BaseModel().ID,
 			RecordedName: engineapi.RecordedName(l.Maintainers),
 			Unindexed:    l.Status == StatusUnindexed || StreamFault(l) != "",

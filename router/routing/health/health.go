@@ -20,7 +20,7 @@ const (
 	Serving  State = iota
 	Refusing       // it is full; ejecting it would take capacity from an overloaded fleet
 	Silent         // a probe of its engine is late
-	Suspect        // its test is late
+	Suspect        // its test is late, or must show that it still generates
 	Failing        // ejected by a test
 	Down           // ejected with its whole engine
 )
@@ -40,6 +40,7 @@ const (
 	Abandoned              // given up while the rank produced nothing
 	Unreachable
 	Booked
+	Cleared // its cache was cleared, which some engines do when they stop generating
 	ProbeLate
 	ProbePassed
 	ProbeFailed
@@ -102,7 +103,7 @@ var transitions = []struct {
 	{[]Event{Served, Responded}, []State{Refusing}, always, Serving},
 	{[]Event{ProbeLate}, []State{Serving, Refusing}, always, Silent},
 	{[]Event{ProbePassed}, []State{Silent}, always, Serving},
-	{[]Event{TestLate}, []State{Serving, Refusing, Silent}, always, Suspect},
+	{[]Event{TestLate, Cleared}, []State{Serving, Refusing, Silent}, always, Suspect},
 	{[]Event{TestUnclear}, []State{Serving, Refusing, Silent, Suspect}, manyErrors, Failing},
 	{[]Event{Served, TestPassed, TestUnclear}, []State{Suspect, Failing}, holdOver, Serving},
 	{[]Event{TestFailed, TestTimedOut}, []State{Serving, Refusing, Silent, Suspect, Failing}, always, Failing},

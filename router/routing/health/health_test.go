@@ -18,7 +18,7 @@ var (
 	eventNames = map[Event]string{
 		Served: "success", Responded: "success without generation", Refused: "429 or 503",
 		Unreachable: "no connection", Booked: "trial request", ProbeLate: "probe late", ProbePassed: "probe passed", ProbeFailed: "probe failed",
-		TestLate: "test late", TestPassed: "test passed", TestUnclear: "test unclear", TestFailed: "test failed", TestTimedOut: "test timed out",
+		Cleared: "cache cleared", TestLate: "test late", TestPassed: "test passed", TestUnclear: "test unclear", TestFailed: "test failed", TestTimedOut: "test timed out",
 	}
 	guardNames = map[guard]string{holdOver: " (once the hold has ended)", onTrial: " (during a trial)", manyErrors: " (after server errors for three different requests)"}
 )

@@ -21,7 +21,7 @@ const (
 	SlowHealth                                 // its /health waits for a generated token, and passes while generation is paused
 	FailsWithoutGeneration                     // a server that does not generate responds to a completion with 500
 	EventsMayOmitAdapters                      // its versions before 1.0 may name no adapter in their events
-	GenerateIgnoresRank                        // its /generate does not read the rank header
+	HoldsAfterClear                            // it clears its cache when it releases its memory, and then passes probes but holds every generation
 	ReportsRole                                // its /server_info says whether it runs only prefill or only decode, and its adapter slots
 	PromptLogprobs                             // prompt_logprobs and echo make it compute the whole prompt
 	AdapterMetric                              // its /metrics names the adapters that it has used, and its slots for them
@@ -33,7 +33,7 @@ const (
 const (
 	UnknownDialect = ScoresMedia | Truncates | TemplateOptions | RenamesReasoning | TokenizeOmitsOptions | PromptLogprobs | AdapterMetric
 	VLLM           = UnknownDialect | StartsAfterPrefill | MaySleep
-	SGLang         = ColonAdapters | SlowHealth | FailsWithoutGeneration | EventsMayOmitAdapters | GenerateIgnoresRank | ReportsRole
+	SGLang         = ColonAdapters | SlowHealth | FailsWithoutGeneration | EventsMayOmitAdapters | HoldsAfterClear | ReportsRole
 )
 
 // DialectOf returns the dialect for the field owned_by of an engine's model list.

@@ -1,6 +1,7 @@
 package request
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
@@ -122,9 +123,22 @@ func stringsOf(value gjson.Result) (texts []string, err error) {
 	return texts, err
 }
 
+// WithRank returns a copy of a request to SGLang's /generate that selects a data-parallel rank, or leaves the choice to
+// the engine if rank is "". It returns nil unless the body is a JSON object.
+func WithRank(body []byte, rank string) []byte {
+	if f, _ := Parse(body); len(f) == 0 {
+		return nil
+	}
+	return withMembers(strings.TrimSpace(stringOf(body)), map[string]string{"routed_dp_rank": cmp.Or(rank, "null")})
+}
+
 // withMembers returns a valid JSON object with some members replaced or added, at its end.
 func withMembers(object string, members map[string]string) []byte {
-	out := append(make([]byte, 0, len(object)+len(members["cache_salt"])+len(`,"cache_salt":`)), '{')
+	size := len(object)
+	for name, value := range members {
+		size += len(`,"":`) + len(name) + len(value)
+	}
+	out := append(make([]byte, 0, size), '{')
 	add := func(key, value string) {
 		if len(out) > 1 {
 			out = append(out, ',')

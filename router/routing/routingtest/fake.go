@@ -21,11 +21,14 @@ import (
 // Timeout is long enough that a busy machine does not reach it.
 const Timeout = time.Minute
 
-// SidecarHeaders are those that the sidecar of llm-d-router v1.0.0 and SGLang 1.0.1 read a peer from.
+// SidecarHeaders are those that the sidecar of llm-d-router 1.1 and SGLang 1.0.1 read a peer or its rank from.
 var SidecarHeaders = []string{
 	"x-llm-d-prefiller-host-port", "x-prefiller-host-port", "x-llm-d-encoder-hosts-ports", "x-encoder-hosts-ports",
-	"x-llm-d-kv-cache-source-host-port", "x-kv-cache-source-host-port", "x-data-parallel-host-port",
+	"x-llm-d-kv-cache-source-host-port", "x-kv-cache-source-host-port",
+	"x-llm-d-kv-cache-prefill-p2p-host-port", "x-llm-d-kv-cache-source-p2p-host-port",
+	"x-data-parallel-host-port", "x-llm-d-prefiller-data-parallel-rank",
 	"x-override-bootstrap-host", "x-override-bootstrap-port", "x-override-bootstrap-room", "x-sgl-supernode-peer",
+	"x-override-disagg-prefill-dp-rank",
 }
 
 // Fake is a server whose handlers a test can replace. It records the last request per path.

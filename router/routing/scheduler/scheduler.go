@@ -59,6 +59,8 @@ type Target struct {
 	RankHeader     string // "" if the engine serves only this rank
 	RoleOut        string // see upstream.Engine.OutForRole
 	PoolID         api.ID // "" unless Pool is set
+	WorkerDigest   string // see api.Worker.MetricsID
+	Clears         uint64 // see api.Listener
 	// EngineModel is the name that its engine gave itself when the fleet was built, and RecordedName the one at its
 	// registration. Either is "" if it is unknown.
 	EngineModel, RecordedName string
@@ -97,6 +99,7 @@ type rank struct {
 	traffic                   api.Counts // since the last report
 	adapters                  policy.AdapterSet
 	hidden                    hiddenHits
+	clears                    uint64 // the Target.Clears that noteClears has seen
 }
 
 // server is the probing schedule of an engine.
@@ -212,6 +215,7 @@ func (s *Scheduler) attach(t *Target, now time.Duration) {
 		k.load.SetPool(t.Pool == PoolPresumed)
 		k.hidden = hiddenHits{} // the pool may explain them
 	}
+	s.noteClears(t)
 	s.logListing(was, t)
 }
 

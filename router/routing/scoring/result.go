@@ -21,7 +21,6 @@ type Result struct {
 	estimated  fleet.Scores    // Scores, with what the pools are assumed to hold beyond a remembered prefix
 	prefixOnly bool            // the scores cover only the beginning of the prompt
 	needs      request.Dialect // they hold only for engines with these traits
-	native     bool            // the request is for /generate
 	scorer     *Scorer
 	digest     uint64   // under which this router remembers its rank; 0 = none
 	keys       []uint64 // under which all routers do
@@ -65,7 +64,6 @@ func (r *Result) Predict(q *scheduler.Request, t *scheduler.Target, loadsFromPoo
 	previous := q.Prompt.Previous
 	unchecked := previous.Evidence == policy.Unchecked && previous.Rank == t.ID
 	d := t.Engine.Dialect()
-	rankIgnored := r.native && t.RankHeader != "" && d.Has(request.GenerateIgnoresRank)
 	switch {
 	case r.Basis == SkipsCache && r.work.Readable(d) == 0:
 		p.Tokens = 0
@@ -77,7 +75,7 @@ func (r *Result) Predict(q *scheduler.Request, t *scheduler.Target, loadsFromPoo
 	case !r.Scores.Known():
 	case t.Unindexed:
 		p.Basis = NoEvents
-	case !d.Has(r.needs) || rankIgnored:
+	case !d.Has(r.needs):
 		p.Pooled = r.Scores.InPool(t)
 	default:
 		p.Held = r.Scores.Of(t)

@@ -287,7 +287,6 @@ func (p *pass) read() {
 	p.out.scorer = p.Scorer
 	p.out.digest = p.history.Last().Digest
 	p.out.needs = p.Needs
-	p.out.native = p.Path == request.GeneratePath
 }
 
 // home returns the target that served the conversation last, or nil.

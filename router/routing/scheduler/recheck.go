@@ -1,0 +1,36 @@
+package scheduler
+
+import (
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/routing/health"
+	"github.com/kvcluster/kvcluster/router/routing/request"
+)
+
+// Two signs from outside the router suggest a fault, but prove none. Each makes the scheduler ask the engine itself.
+
+// ProbeNow probes the engine of a booking that a gateway claims to have failed to reach. It waits briefly for the
+// result, so that the client's retry finds a dead engine out of service.
+func (s *Scheduler) ProbeNow(b *Booking) {
+	s.mu.Lock()
+	s.probe(b.Target.server, false)
+	probed := b.Target.server.probing
+	s.mu.Unlock()
+	select {
+	case <-probed:
+	case <-time.After(maxProbeWait):
+	}
+}
+
+// noteClears has a rank tested whose cache was cleared. An SGLang that has released its memory shows nothing else:
+// it passes probes, and holds every generation until it is resumed.
+func (s *Scheduler) noteClears(t *Target) {
+	if !t.Engine.Dialect().Has(request.HoldsAfterClear) { // an unknown dialect leaves the clear for the next fleet
+		return
+	}
+	cleared := t.Clears != t.state.clears && t.Clears > 0 // the count begins again at another ingest node
+	t.state.clears = t.Clears
+	if cleared {
+		s.apply(t, health.Cleared, 0, nil)
+	}
+}

@@ -1,0 +1,67 @@
+package routing
+
+import (
+	"context"
+	"net/http"
+)
+
+// A client learns no more from a router than from its engine. A prediction tells how much of a guessed prompt another
+// client has sent, and an engine's address leads to its event port, which publishes every prompt.
+//
+// The proxy sees the engine's response itself. The picker has only its caller's word for it, and any host that reaches
+// the picker's port can be that caller. So the picker asks the engine about the client's key before it believes a report.
+
+// The headers that describe a routing decision.
+const (
+	basisHeader     = "X-Kvcluster-Basis"
+	workerHeader    = "X-Kvcluster-Worker"
+	rankHeader      = "X-Kvcluster-Rank"
+	predictedHeader = "X-Kvcluster-Predicted-Tokens"
+	doubtHeader     = "X-Kvcluster-Doubt"
+)
+
+// keyCheck is what an attempt's engine has told the picker about the client's key.
+type keyCheck int
+
+const (
+	keyNotAsked   keyCheck = iota
+	keyAccepted            // or the engine needs none, or the gateway authenticates clients
+	keyUnanswered          // the engine has a fault, so a report of one is plausible
+	keyRejected            // the engine would not have served the request, so the report counts for nothing
+)
+
+// CheckReporter must precede whatever a gateway reports about an attempt's response. Only its first call asks the engine.
+func (c *Call) CheckReporter(ctx context.Context, attempt *Attempt) {
+	if attempt.key != keyNotAsked {
+		return
+	}
+	attempt.key = keyAccepted
+	if c.front.cfg.GatewayAuth {
+		return
+	}
+	switch c.front.checkKey(ctx, attempt.target.Engine, c.authorization) {
+	case nil:
+	case errKeyUnchecked:
+		attempt.key = keyUnanswered
+	default:
+		attempt.key = keyRejected
+	}
+}
+
+// Responded calls Attempt.Responded. It returns those headers about the decision that the client may see, and none
+// unless an engine has accepted the client.
+func (c *Call) Responded(attempt *Attempt, status int) http.Header {
+	headers := attempt.Responded(status)
+	accepted := status == http.StatusSwitchingProtocols || status/100 == 2
+	showsDecision := c.listed && c.method != http.MethodOptions && !c.ListsModels()
+	if !accepted || !showsDecision {
+		return nil
+	}
+	if attempt.key == keyRejected {
+		c.front.core.warn("ignoring a reported success, because the engine rejects the client's key; if the gateway adds the engines' key, set --gateway-auth")
+	}
+	if c.front.cfg.Gateway && attempt.key != keyAccepted {
+		return nil
+	}
+	return headers
+}
