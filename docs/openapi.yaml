@@ -573,7 +573,7 @@ components:
         unset: {type: string, nullable: true, description: "Fields of a registered rank that return to their defaults, separated by commas: pool, pool_model, pool_parts or pool_standbys. Ignored before protocol 15."}
         untracked_groups: {type: boolean, nullable: true, description: "A hit depends on window or Mamba state that the events do not describe, which is the doubt untracked_group. Ignored before protocol 15."}
         capacity_blocks: {type: integer, nullable: true, description: "The most blocks that the device can hold. More in the index are the doubt over_capacity. Ignored before protocol 15."}
-        maintainers: {type: string, nullable: true, description: "operator: nodes follow the event ports that serving_url reports. Otherwise the routers and nodes that have the worker on their command line, separated by commas. Ignored before protocol 15."}
+        maintainers: {type: string, nullable: true, description: "operator: nodes follow the engine at serving_url, and an entry engine:… records its own model name and the operator's choices. Otherwise the routers and nodes that have the worker on their command line, separated by commas. Ignored before protocol 15."}
     Unregistration:
       type: object
       description: dp_rank applies only together with routing_group.
@@ -1249,7 +1249,7 @@ components:
         out_at_routers: {type: integer}
         unindexed: {type: boolean, description: "It is served without scores, because the index cannot take it or read its events"}
         unindexed_reason: {type: string, description: "Why, if a router was given the engine by URL"}
-        doubt: {type: string, description: "How its responses contradict its scores: `silent_tier` or `pool_unused`"}
+        doubt: {type: string, description: "How its engine contradicts its scores: `asleep`, `adapter_unproved`, `silent_tier` or `pool_unused`"}
         requests: {type: integer}
         errors: {type: integer, description: "Those that an engine failed or refused"}
         in_flight: {type: integer}

@@ -89,7 +89,7 @@ type Registration struct {
 	Capacity        uint32 `json:"capacity_blocks,omitempty"`
 	// UnindexedReason says why the index cannot take the engine of a stand-in. Discovery reports it, like ModelPath.
 	UnindexedReason string `json:"unindexed_reason,omitempty"`
-	// Maintainers says why the rank is registered, and changes in place like ModelPath. It is "operator" after
+	// Maintainers says why the rank is registered, and changes in place like ModelPath. It has "operator" after
 	// kvcluster register URL, or the comma-separated names of the routers and nodes that have it on their command line.
 	Maintainers string `json:"maintainers,omitempty"`
 }
