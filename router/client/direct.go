@@ -13,7 +13,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/kvcluster/kvcluster/router/internal/idle"
+	"github.com/kvcluster/kvcluster/router/internal/httpconn"
 	"github.com/kvcluster/kvcluster/transport/rawconn"
 )
 
@@ -31,7 +31,7 @@ const maxDirectResponse = 16 << 20
 // Whatever is unusual is left to net/http, because a query may be repeated.
 type direct struct {
 	host, prefix string
-	idle         idle.Pool[*directConn]
+	idle         httpconn.Pool[*directConn]
 }
 
 type directConn struct {
@@ -56,7 +56,7 @@ func newDirect(base string, proxy proxyFunc) *direct {
 			return nil
 		}
 	}
-	return &direct{host: u.Host, prefix: u.EscapedPath(), idle: idle.Pool[*directConn]{PerAddress: maxIdle, Timeout: idleTimeout}}
+	return &direct{host: u.Host, prefix: u.EscapedPath(), idle: httpconn.Pool[*directConn]{PerAddress: maxIdle, Timeout: idleTimeout}}
 }
 
 // newDialer returns a dialer that also resets the connections that it closes itself, when its deadline has passed.

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvcluster/kvcluster/router/internal/idle"
+	"github.com/kvcluster/kvcluster/router/internal/httpconn"
 )
 
 const (
@@ -24,7 +24,7 @@ const (
 // Transport is a connection pool for engines.
 type Transport struct {
 	*http.Transport
-	idle     idle.Pool[*directConn]
+	idle     httpconn.Pool[*directConn]
 	closures sync.Map // by address: the time.Time at which the server was last found to have closed an idle connection
 }
 
@@ -74,5 +74,5 @@ func NewTransport() *Transport {
 		IdleConnTimeout:     idleTimeout,
 		DisableCompression:  true,
 	}
-	return &Transport{Transport: general, idle: idle.Pool[*directConn]{PerAddress: maxIdle, Timeout: idleTimeout}}
+	return &Transport{Transport: general, idle: httpconn.Pool[*directConn]{PerAddress: maxIdle, Timeout: idleTimeout}}
 }

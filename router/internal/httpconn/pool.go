@@ -1,5 +1,4 @@
-// Package idle keeps connections between their uses.
-package idle
+package httpconn
 
 import (
 	"io"
