@@ -1,7 +1,6 @@
 package client
 
 import (
-	"bufio"
 	"bytes"
 	"context"
 	"errors"
@@ -34,11 +33,10 @@ type direct struct {
 	idle         httpconn.Pool[*directConn]
 }
 
+// directConn is a connection with a buffer for its requests.
 type directConn struct {
-	*rawconn.Conn
-	limited io.LimitedReader
-	in      *bufio.Reader
-	out     bytes.Buffer
+	*httpconn.Conn
+	out bytes.Buffer
 }
 
 // errIndirect means that a call must go through net/http.
@@ -76,17 +74,14 @@ func (d *direct) send(ctx context.Context, timeout time.Duration, r *call, heade
 		if err != nil {
 			return response{}, err
 		}
-		c = &directConn{Conn: rawconn.New(conn.(*net.TCPConn))}
-		c.in = bufio.NewReader(&c.limited)
+		c = &directConn{Conn: httpconn.New(conn.(*net.TCPConn))}
 	}
 	_ = c.SetDeadline(deadline) // a closed connection fails below
-	keep := context.AfterFunc(ctx, func() { c.Close() })
-	res, reusable, err := d.exchange(c, r, header)
-	if keep() && reusable {
+	c.Begin(ctx, maxDirectResponse)
+	res, keepAlive, err := d.exchange(c, r, header)
+	if c.End(keepAlive) {
 		_ = c.SetDeadline(time.Time{})
 		d.idle.Put(d.host, c)
-	} else {
-		c.Close()
 	}
 	if err != nil && ctx.Err() == nil && !errors.Is(err, os.ErrDeadlineExceeded) {
 		d.idle.Close() // the node may have closed them all
@@ -95,7 +90,7 @@ func (d *direct) send(ctx context.Context, timeout time.Duration, r *call, heade
 	return res, err
 }
 
-func (d *direct) exchange(c *directConn, r *call, header http.Header) (_ response, reusable bool, _ error) {
+func (d *direct) exchange(c *directConn, r *call, header http.Header) (_ response, keepAlive bool, _ error) {
 	c.out.Reset()
 	length := strconv.Itoa(len(r.body) + len(r.prompt))
 	for _, s := range [...]string{"POST ", d.prefix, r.path, " HTTP/1.1\r\nHost: ", d.host, "\r\nContent-Length: ", length, "\r\n"} {
@@ -107,16 +102,15 @@ func (d *direct) exchange(c *directConn, r *call, header http.Header) (_ respons
 	if _, err := c.WritePair(c.out.Bytes(), r.prompt); err != nil {
 		return response{}, false, err
 	}
-	c.limited = io.LimitedReader{R: c.Conn, N: maxDirectResponse}
-	resp, err := http.ReadResponse(c.in, nil)
+	resp, err := c.ReadResponse(nil)
 	if err != nil {
 		return response{}, false, err
 	}
 	body, err := io.ReadAll(resp.Body)
-	unusual := resp.StatusCode < 200 || resp.StatusCode/100 == 3 || c.limited.N == 0
+	unusual := resp.StatusCode < 200 || resp.StatusCode/100 == 3 || c.LimitReached()
 	if err == nil && unusual {
 		err = errIndirect
 	}
-	reusable = err == nil && !resp.Close && c.in.Buffered() == 0
-	return response{resp.StatusCode, resp.Header, body}, reusable, err
+	keepAlive = err == nil && !resp.Close
+	return response{resp.StatusCode, resp.Header, body}, keepAlive, err
 }

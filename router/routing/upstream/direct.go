@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"context"
 	"io"
-	"math"
 	"net"
 	"net/http"
 	"net/http/httptrace"
@@ -12,12 +11,12 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/kvcluster/kvcluster/transport/rawconn"
+	"github.com/kvcluster/kvcluster/router/internal/httpconn"
 )
 
-// net/http passes each request through two further goroutines, which costs more than the rest of a short exchange.
-// A direct one runs on the caller's goroutine. It reads only after it has written, so it takes only bodies of which the
-// sockets' buffers hold much, if the engine responds early. net/http still writes and parses the messages.
+// Small POST requests use a connection directly, which saves CPU (package httpconn). net/http still formats and parses
+// the messages. A direct exchange reads only after it has written, so an engine that responds early could block a
+// large upload. Only bodies that mostly fit the sockets' buffers are therefore sent this way.
 
 const (
 	maxDirectBody      = 128 << 10
@@ -25,12 +24,6 @@ const (
 )
 
 var writers = sync.Pool{New: func() any { return bufio.NewWriterSize(nil, 64<<10) }}
-
-type directConn struct {
-	*rawconn.Conn
-	limited io.LimitedReader
-	in      *bufio.Reader
-}
 
 func isDirect(req *http.Request) bool {
 	plainPost := req.Method == http.MethodPost && req.URL.Scheme == "http" && req.URL.Port() != ""
@@ -49,15 +42,15 @@ func (t *Transport) sendDirectly(req *http.Request) (*http.Response, error) {
 		trace.GotConn(httptrace.GotConnInfo{Conn: c})
 	}
 	body := &directBody{ctx: ctx, transport: t, address: req.URL.Host, conn: c}
-	body.keep = context.AfterFunc(ctx, func() { c.Close() })
-	unsent := c.write(req) // the engine may have refused the request before its end
-	res, err := c.readResponse(req, trace)
+	c.Begin(ctx, maxResponseHeaders)
+	unsent := writeRequest(c, req) // the engine may have refused the request before its end
+	res, err := readResponse(c, req, trace)
 	if err != nil {
 		body.Close()
 		return nil, causeOf(ctx, err)
 	}
 	body.content = res.Body
-	body.reusable = unsent == nil && !res.Close && !req.Close && res.StatusCode >= http.StatusOK
+	body.keepAlive = unsent == nil && !res.Close && !req.Close && res.StatusCode >= http.StatusOK
 	res.Body = body
 	return res, nil
 }
@@ -69,7 +62,7 @@ func causeOf(ctx context.Context, err error) error {
 	return err
 }
 
-func (t *Transport) connect(ctx context.Context, address string) (*directConn, error) {
+func (t *Transport) connect(ctx context.Context, address string) (*httpconn.Conn, error) {
 	for ctx.Err() == nil {
 		c, ok := t.idle.Take(address)
 		if !ok {
@@ -85,16 +78,15 @@ func (t *Transport) connect(ctx context.Context, address string) (*directConn, e
 	if err != nil {
 		return nil, causeOf(ctx, err)
 	}
-	c := &directConn{Conn: rawconn.New(conn.(*net.TCPConn))}
-	c.in = bufio.NewReader(&c.limited)
-	return c, nil
+	return httpconn.New(conn.(*net.TCPConn)), nil
 }
 
-func (c *directConn) write(req *http.Request) error {
+func writeRequest(c *httpconn.Conn, req *http.Request) error {
 	w := writers.Get().(*bufio.Writer)
 	defer writers.Put(w)
 	defer w.Reset(nil)
-	// The wrappers hide the types for which the headers would be flushed alone, and the body copied once more.
+	// The wrappers hide the writers' types. If net/http saw them, it would flush the headers on their own, and copy
+	// the body once more.
 	w.Reset(struct{ io.Writer }{c})
 	err := req.Write(struct{ *bufio.Writer }{w})
 	if err == nil {
@@ -106,13 +98,12 @@ func (c *directConn) write(req *http.Request) error {
 	return err
 }
 
-// readResponse passes informational responses to the trace.
-func (c *directConn) readResponse(req *http.Request, trace *httptrace.ClientTrace) (*http.Response, error) {
-	c.limited = io.LimitedReader{R: c.Conn, N: maxResponseHeaders}
+// readResponse returns the final response, and passes informational ones to the trace.
+func readResponse(c *httpconn.Conn, req *http.Request, trace *httptrace.ClientTrace) (*http.Response, error) {
 	for {
-		res, err := http.ReadResponse(c.in, req)
+		res, err := c.ReadResponse(req)
 		if err != nil || res.StatusCode/100 != 1 || res.StatusCode == http.StatusSwitchingProtocols {
-			c.limited.N = math.MaxInt64
+			c.LiftLimit()
 			return res, err
 		}
 		if trace != nil && trace.Got1xxResponse != nil {
@@ -128,10 +119,9 @@ type directBody struct {
 	ctx       context.Context
 	transport *Transport
 	address   string
-	conn      *directConn
-	keep      func() bool // detaches the connection from ctx, unless that has ended
+	conn      *httpconn.Conn
 	content   io.Reader
-	reusable  bool
+	keepAlive bool
 	err       error // of the last read
 	released  atomic.Bool
 }
@@ -142,7 +132,7 @@ func (b *directBody) Read(p []byte) (n int, err error) {
 	}
 	n, b.err = b.content.Read(p)
 	if b.err == io.EOF {
-		b.release(b.reusable && b.conn.in.Buffered() == 0)
+		b.release(b.keepAlive)
 	} else if b.err != nil {
 		b.err = causeOf(b.ctx, b.err)
 	}
@@ -155,12 +145,11 @@ func (b *directBody) Close() error {
 	return nil
 }
 
-func (b *directBody) release(reusable bool) {
-	switch {
-	case b.released.Swap(true):
-	case b.keep() && reusable:
+func (b *directBody) release(keepAlive bool) {
+	if b.released.Swap(true) {
+		return
+	}
+	if b.conn.End(keepAlive) {
 		b.transport.idle.Put(b.address, b.conn)
-	default:
-		b.conn.Close()
 	}
 }

@@ -24,7 +24,7 @@ const (
 // Transport is a connection pool for engines.
 type Transport struct {
 	*http.Transport
-	idle     httpconn.Pool[*directConn]
+	idle     httpconn.Pool[*httpconn.Conn]
 	closures sync.Map // by address: the time.Time at which the server was last found to have closed an idle connection
 }
 
@@ -32,7 +32,7 @@ type Transport struct {
 // time. Engines keep idle connections open for longer than this pool does, so a closure is the first sign of a
 // restart.
 func (t *Transport) LastClosure(address string) time.Time {
-	if t.idle.CloseIfBroken(address, func(c *directConn) bool { return !isQuiet(c.TCPConn) }) {
+	if t.idle.CloseIfBroken(address, func(c *httpconn.Conn) bool { return !isQuiet(c.TCPConn) }) {
 		t.noteClosure(address)
 	}
 	stored, _ := t.closures.Load(address)
@@ -74,5 +74,5 @@ func NewTransport() *Transport {
 		IdleConnTimeout:     idleTimeout,
 		DisableCompression:  true,
 	}
-	return &Transport{Transport: general, idle: httpconn.Pool[*directConn]{PerAddress: maxIdle, Timeout: idleTimeout}}
+	return &Transport{Transport: general, idle: httpconn.Pool[*httpconn.Conn]{PerAddress: maxIdle, Timeout: idleTimeout}}
 }
