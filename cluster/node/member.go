@@ -314,7 +314,7 @@ func (p *memberProcess) serve(ctx context.Context, m *member.Member) error {
 	b.router.Store(r)
 	m.Node().Ingest().FollowRouters(r.RoutersDoubts)
 	b.receiveReports(r)
-	defer b.startLedger(r, p.dataDir.Dir(), p.logger)()
+	defer b.startDependencies(r, p.dataDir.Dir(), p.logger)()
 	r.RegisterMetrics(metric.Collector(b, m, p.gossip, p.cfg.Cluster.Keys), libraryCollector{p.libraries, m.Node().View})
 	return r.Serve(ctx, p.srv)
 }

@@ -82,16 +82,16 @@ func (b *clusterBackend) receiveReports(r *server.Router) {
 	})
 }
 
-// ledgerFile in the data directory holds Router.DeploymentLedger.
-const ledgerFile = "deployments"
+// dependenciesFile in the data directory holds Router.DeploymentDependencies.
+const dependenciesFile = "deployments"
 
-// startLedger runs keepLedger. Its stop gives up on the last write if the disk hangs.
-func (b *clusterBackend) startLedger(r *server.Router, dir string, logger *slog.Logger) (stop func()) {
+// startDependencies runs keepDependencies. Its stop gives up on the last write if the disk hangs.
+func (b *clusterBackend) startDependencies(r *server.Router, dir string, logger *slog.Logger) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		b.keepLedger(ctx, r, dir, logger)
+		b.keepDependencies(ctx, r, dir, logger)
 	}()
 	return func() {
 		cancel()
@@ -102,9 +102,9 @@ func (b *clusterBackend) startLedger(r *server.Router, dir string, logger *slog.
 	}
 }
 
-// keepLedger restores the ledger of Dynamo's deployments, and then stores it and sends it to the other nodes until ctx ends.
-func (b *clusterBackend) keepLedger(ctx context.Context, r *server.Router, dir string, logger *slog.Logger) {
-	path := filepath.Join(dir, ledgerFile)
+// keepDependencies restores the dependencies of Dynamo's deployments, and then stores and sends them to the other nodes until ctx ends.
+func (b *clusterBackend) keepDependencies(ctx context.Context, r *server.Router, dir string, logger *slog.Logger) {
+	path := filepath.Join(dir, dependenciesFile)
 	stored, err := os.ReadFile(path)
 	if err == nil {
 		err = r.AcceptReport(stored)
@@ -118,17 +118,17 @@ func (b *clusterBackend) keepLedger(ctx context.Context, r *server.Router, dir s
 		case <-ctx.Done():
 		case <-time.After(api.ReportInterval):
 		}
-		ledger := r.DeploymentLedger()
-		if ledger == nil {
+		dependencies := r.DeploymentDependencies()
+		if dependencies == nil {
 			continue
 		}
-		b.RelayReport(ledger, false)
-		if bytes.Equal(ledger, stored) {
+		b.RelayReport(dependencies, false)
+		if bytes.Equal(dependencies, stored) {
 			continue
 		}
-		err := disk.ReplaceFile(path, ledger)
+		err := disk.ReplaceFile(path, dependencies)
 		if err == nil {
-			stored = ledger
+			stored = dependencies
 		} else if !failing {
 			logger.Warn("cannot store which of Dynamo's deployments depend on query servers", "file", path, "error", err)
 		}

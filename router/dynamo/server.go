@@ -86,7 +86,7 @@ type QueryServer struct {
 	status     atomic.Pointer[status]
 	failing    atomic.Pointer[failing]
 	faults     faults
-	memory     quota.Gate
+	memory     quota.Reservations
 	names      sync.Map // indexGroup to *rankNames
 	scores     sync.Pool
 	counts     counts

@@ -71,18 +71,19 @@ func (t *TemporaryMemory) TakeRecentPeak() uint64 {
 	return uint64(peak)
 }
 
-// Gate admits requests that cannot wait to Temporary. The zero value is ready for concurrent use.
-type Gate struct{ used atomic.Int64 }
+// Reservations counts the Temporary memory of requests that cannot wait for it. The zero value is ready for
+// concurrent use.
+type Reservations struct{ used atomic.Int64 }
 
 // Enter reports whether the bytes are admitted. If so, the caller must pass them to Leave. Large requests may fill
 // one share, and small ones a second.
-func (g *Gate) Enter(bytes int64) bool {
+func (r *Reservations) Enter(bytes int64) bool {
 	limit := Temporary.Share()
 	if bytes < limit/16 {
 		limit *= 2
 	}
-	if used := g.used.Add(bytes); used > max(limit, bytes) {
-		g.used.Add(-bytes)
+	if used := r.used.Add(bytes); used > max(limit, bytes) {
+		r.used.Add(-bytes)
 		return false
 	}
 	Temporary.Add(bytes)
@@ -90,7 +91,7 @@ func (g *Gate) Enter(bytes int64) bool {
 }
 
 // Leave releases admitted bytes.
-func (g *Gate) Leave(bytes int64) {
-	g.used.Add(-bytes)
+func (r *Reservations) Leave(bytes int64) {
+	r.used.Add(-bytes)
 	Temporary.Add(-bytes)
 }

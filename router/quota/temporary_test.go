@@ -27,7 +27,7 @@ func TestOnlyRequestsCountAsTemporary(t *testing.T) {
 
 func TestGateKeepsRoomForSmallRequests(t *testing.T) {
 	Temporary.Follow(6400, 6000) // a share of 100
-	var g Gate
+	var g Reservations
 	if !g.Enter(150) || g.Enter(50) || !g.Enter(5) {
 		t.Fatal("want one large request and the small one admitted")
 	}

@@ -16,7 +16,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/server/internal/query"
 )
 
-func newGate(cfg Config) *gate.Gate {
+func newGate(cfg Config) *gate.QueryGate {
 	return gate.New(gate.Config{
 		Slots:   cfg.MaxConcurrentQueries,
 		MaxWait: cfg.QueueTimeout,
@@ -119,7 +119,7 @@ func (r *Router) QueryTotals() (admitted, refused uint64) {
 func (r *Router) QueryTime() time.Duration { return time.Duration(r.queryTime.Load()) }
 
 // gateMetrics implements metric.Source.
-type gateMetrics struct{ *gate.Gate }
+type gateMetrics struct{ *gate.QueryGate }
 
 func (g gateMetrics) CollectMetrics(out metric.Sink) {
 	t := g.Totals()

@@ -12,7 +12,7 @@ import (
 
 // AcceptReport applies a body of POST /routing/report that another node has relayed, or that node's own figures.
 func (r *Router) AcceptReport(body []byte) error {
-	if r.receiveMatches(body) || r.reports.MergeLedger(body) {
+	if r.receiveMatches(body) || r.reports.MergeDependencies(body) {
 		return nil
 	}
 	_, err := r.acceptReport(body)
@@ -63,9 +63,9 @@ func (r *Router) describeRouting() *api.RoutingSummary {
 	return nil
 }
 
-// DeploymentLedger returns which of Dynamo's deployments depend on query servers, or nil. A node stores it and sends it
+// DeploymentDependencies returns which of Dynamo's deployments depend on query servers, or nil. A node stores it and sends it
 // to the others, so that an outage is still reported after a restart. AcceptReport reads it.
-func (r *Router) DeploymentLedger() []byte { return r.reports.Ledger() }
+func (r *Router) DeploymentDependencies() []byte { return r.reports.Dependencies() }
 
 func (r *Router) describeDeployments() []api.Deployment {
 	return r.reports.Deployments(r.deploymentsWithWorkers)

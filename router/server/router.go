@@ -32,7 +32,7 @@ type Router struct {
 	guard   *guard          // checks tokens and origins
 	names   query.Names     // maps slots to ranks
 	pool    *query.Pool     // searchers
-	gate    *gate.Gate      // admits queries
+	gate    *gate.QueryGate // admits queries
 	calls   sync.Pool       // *call
 	memory  requestMemory
 	peers   peerSet                     // listed by /peers

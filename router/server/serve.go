@@ -28,13 +28,13 @@ var ErrAddressInUse = errors.New("port in use")
 type Server struct {
 	cfg            Config
 	log            *slog.Logger
-	main           net.Addr                  // the API's listen address
-	servers        []*http.Server            // the API and, if configured, pprof
-	serving        sync.WaitGroup            // one goroutine per server
-	ended          chan error                // receives each server's Serve error
-	handler        atomic.Value              // http.HandlerFunc: the starting handler, then the Router's
-	gate           atomic.Pointer[gate.Gate] // an unused one, then the Router's
-	cancelRequests func()                    // cancels the contexts of all running requests
+	main           net.Addr                       // the API's listen address
+	servers        []*http.Server                 // the API and, if configured, pprof
+	serving        sync.WaitGroup                 // one goroutine per server
+	ended          chan error                     // receives each server's Serve error
+	handler        atomic.Value                   // http.HandlerFunc: the starting handler, then the Router's
+	gate           atomic.Pointer[gate.QueryGate] // an unused one, then the Router's
+	cancelRequests func()                         // cancels the contexts of all running requests
 	closing        sync.Once
 	// access holds the log open until the Router does, because the reader of a pipe ends with its last writer.
 	access *accesslog.File

@@ -39,7 +39,7 @@ type Config struct {
 	PerTurn func() int // the connections that Accept returns between two calls of GiveWay
 	Free    func() int // the file descriptors that the queue may use
 	GiveWay func()     // returns once the process's other work has had its turn
-	Gate    func() *gate.Gate
+	Gate    func() *gate.QueryGate
 	Refusal []byte // the whole HTTP response to a query that has waited for too long
 }
 

@@ -70,7 +70,7 @@ type server struct {
 	*queue
 	t    *testing.T
 	port fakePort
-	gate *gate.Gate
+	gate *gate.QueryGate
 }
 
 func withServer(t *testing.T, test func(*testing.T, *server)) {
@@ -81,7 +81,7 @@ func withServer(t *testing.T, test func(*testing.T, *server)) {
 			PerTurn: func() int { return 3 },
 			Free:    func() int { return maxWaiting },
 			GiveWay: func() {},
-			Gate:    func() *gate.Gate { return s.gate },
+			Gate:    func() *gate.QueryGate { return s.gate },
 		}}
 		test(t, s)
 	})

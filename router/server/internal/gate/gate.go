@@ -26,13 +26,13 @@ const (
 	RouterTimeout = 250 * time.Millisecond
 )
 
-// Errors of Gate.Enter.
+// Errors of QueryGate.Enter.
 var (
 	ErrBusy     = errors.New("too many queries at the same time, try again")
 	ErrCanceled = errors.New("request ended while it waited for its turn")
 )
 
-// Config is the configuration of a Gate.
+// Config is the configuration of a QueryGate.
 type Config struct {
 	Slots   int           // the queries that may run at the same time; 0 = SlotsPerCore
 	MaxWait time.Duration // for a slot
@@ -46,8 +46,8 @@ type Totals struct {
 	Abandoned         uint64 // their clients left before they were admitted
 }
 
-// Gate is safe for concurrent use.
-type Gate struct {
+// QueryGate is safe for concurrent use.
+type QueryGate struct {
 	cfg    Config
 	active sync.WaitGroup // admitted queries, and the goroutine of giveWay
 
@@ -65,22 +65,22 @@ type Gate struct {
 }
 
 // New returns an open gate.
-func New(cfg Config) *Gate {
-	return &Gate{cfg: cfg, turn: maxTurn, returning: new(queue)}
+func New(cfg Config) *QueryGate {
+	return &QueryGate{cfg: cfg, turn: maxTurn, returning: new(queue)}
 }
 
 // Enter waits until a query with a body of size bytes may run. timeout is how long its client waits for the response,
 // or 0 if that is unknown. Unless Enter fails, the caller must call Leave on the ticket.
-func (g *Gate) Enter(ctx context.Context, timeout time.Duration, size int) (Ticket, error) {
+func (g *QueryGate) Enter(ctx context.Context, timeout time.Duration, size int) (Ticket, error) {
 	return g.enter(ctx, timeout, size, &g.totals)
 }
 
 // EnterUncounted is Enter for a request that Totals omits.
-func (g *Gate) EnterUncounted(ctx context.Context, timeout time.Duration, size int) (Ticket, error) {
+func (g *QueryGate) EnterUncounted(ctx context.Context, timeout time.Duration, size int) (Ticket, error) {
 	return g.enter(ctx, timeout, size, new(Totals))
 }
 
-func (g *Gate) enter(ctx context.Context, timeout time.Duration, size int, totals *Totals) (Ticket, error) {
+func (g *QueryGate) enter(ctx context.Context, timeout time.Duration, size int, totals *Totals) (Ticket, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.cores = g.cfg.Cores()
@@ -107,7 +107,7 @@ func (g *Gate) enter(ctx context.Context, timeout time.Duration, size int, total
 }
 
 // await gets a slot through a queue, and counts a failure.
-func (g *Gate) await(ctx context.Context, q *queue, timeout time.Duration, totals *Totals) error {
+func (g *QueryGate) await(ctx context.Context, q *queue, timeout time.Duration, totals *Totals) error {
 	assumed := cmp.Or(timeout, 3*g.cfg.MaxWait)
 	if timeout == 0 && time.Now().Before(g.queues.impatientUntil) {
 		assumed = RouterTimeout
@@ -136,22 +136,22 @@ func (g *Gate) await(ctx context.Context, q *queue, timeout time.Duration, total
 	return nil
 }
 
-func (g *Gate) isOpen() bool { return !g.givingWay && g.running < g.slots }
+func (g *QueryGate) isOpen() bool { return !g.givingWay && g.running < g.slots }
 
 // takesNew also requires that the queries that are away can be finished soon. Their first part is often the shorter one.
-func (g *Gate) takesNew() bool {
+func (g *QueryGate) takesNew() bool {
 	promised := time.Duration(g.away-g.slots) * g.returning.cost
 	return g.isOpen() && promised < maxPause*time.Duration(g.cores)
 }
 
 // takeSlot charges the turn in advance, so that long queries do not overrun it in every slot. The caller holds mu.
-func (g *Gate) takeSlot(q *queue) {
+func (g *QueryGate) takeSlot(q *queue) {
 	g.running++
 	g.spend(q.advance())
 }
 
 // freeSlot charges the rest, and passes the slot on unless the turn ends.
-func (g *Gate) freeSlot(q *queue, held time.Duration) {
+func (g *QueryGate) freeSlot(q *queue, held time.Duration) {
 	g.running--
 	g.spend(max(0, held-q.advance()))
 	learn(&q.cost, held)
@@ -160,7 +160,7 @@ func (g *Gate) freeSlot(q *queue, held time.Duration) {
 }
 
 // spend uses up a part of the turn. After the last one, the gate gives way.
-func (g *Gate) spend(d time.Duration) {
+func (g *QueryGate) spend(d time.Duration) {
 	g.spent += d
 	if d > 0 && g.spent >= g.turn*time.Duration(g.cores) && !g.givingWay {
 		g.givingWay = true
@@ -168,7 +168,7 @@ func (g *Gate) spend(d time.Duration) {
 	}
 }
 
-func (g *Gate) giveWay() {
+func (g *QueryGate) giveWay() {
 	began := time.Now()
 	g.cfg.GiveWay()
 	g.mu.Lock()
@@ -181,7 +181,7 @@ func (g *Gate) giveWay() {
 
 // admitWaiters alternates between new and returning queries. With a share of the time instead, the returning ones
 // would pile up whenever their part is the longer one, and wait for a second time.
-func (g *Gate) admitWaiters() {
+func (g *QueryGate) admitWaiters() {
 	for g.isOpen() {
 		q := g.queues.next()
 		newWaits := q != nil && g.takesNew()
@@ -200,11 +200,11 @@ func (g *Gate) admitWaiters() {
 }
 
 // Totals returns the counters.
-func (g *Gate) Totals() Totals {
+func (g *QueryGate) Totals() Totals {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.totals
 }
 
 // Close waits for the admitted queries. None may enter any more.
-func (g *Gate) Close() { g.active.Wait() }
+func (g *QueryGate) Close() { g.active.Wait() }

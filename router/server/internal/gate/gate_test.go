@@ -18,7 +18,7 @@ func oneCore() int { return 1 }
 
 // node has one core in virtual time, on which other work takes some time after each turn.
 type node struct {
-	*Gate
+	*QueryGate
 	otherWork atomic.Int64 // a time.Duration
 	queries   sync.WaitGroup
 
@@ -29,7 +29,7 @@ type node struct {
 func withNode(t *testing.T, test func(*testing.T, *node)) {
 	synctest.Test(t, func(t *testing.T) {
 		n := new(node)
-		n.Gate = New(Config{Slots: 1, Cores: oneCore, MaxWait: time.Second, GiveWay: func() { time.Sleep(time.Duration(n.otherWork.Load())) }})
+		n.QueryGate = New(Config{Slots: 1, Cores: oneCore, MaxWait: time.Second, GiveWay: func() { time.Sleep(time.Duration(n.otherWork.Load())) }})
 		defer n.Close()
 		test(t, n)
 	})

@@ -27,13 +27,13 @@ func (c *client) cost() time.Duration { return queryTime/2 + time.Duration(c.siz
 
 // machine has cores in virtual time, which the slots outnumber.
 type machine struct {
-	*Gate
+	*QueryGate
 	cores chan struct{}
 }
 
 func newMachine(cores int) *machine {
 	m := &machine{cores: make(chan struct{}, cores)}
-	m.Gate = New(Config{
+	m.QueryGate = New(Config{
 		MaxWait: time.Second,
 		Cores:   func() int { return cores },
 		GiveWay: func() { m.compute(queryTime / 10) },

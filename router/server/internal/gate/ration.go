@@ -45,7 +45,7 @@ type Ration struct {
 }
 
 // Ration returns the current ration. It keeps the queues short, but not empty.
-func (g *Gate) Ration() Ration {
+func (g *QueryGate) Ration() Ration {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if !g.waste.rations(time.Now()) {
@@ -65,7 +65,7 @@ func (g *Gate) Ration() Ration {
 
 // TurnedAway counts a query whose connection was closed unread. impatient is set if its client had left, and had
 // stated no timeout.
-func (g *Gate) TurnedAway(impatient bool) {
+func (g *QueryGate) TurnedAway(impatient bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	now := time.Now()

@@ -7,10 +7,10 @@ import (
 
 // Ticket is the admission of one query, and belongs to its goroutine. The zero value holds nothing.
 type Ticket struct {
-	gate    *Gate
+	gate    *QueryGate
 	timeout time.Duration // as stated
 	class   *queue        // through which it entered
-	queue   *queue        // class, or Gate.returning
+	queue   *queue        // class, or QueryGate.returning
 	since   time.Time     // when it began to use its slot
 	away    bool
 }

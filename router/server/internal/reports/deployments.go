@@ -17,9 +17,9 @@ const (
 	// confirmEvery is how often an unchanged dependency gets a new time. Each time costs a write to the disk.
 	confirmEvery = time.Minute
 
-	// ledgerPrefix begins an encoded ledger, and has the number of its format. No valid report begins with it, so
+	// dependenciesPrefix begins encoded dependencies, and has the number of its format. No valid report begins with it, so
 	// clients cannot send one.
-	ledgerPrefix = "deployments 1 "
+	dependenciesPrefix = "deployments 1 "
 
 	abandonment = "all its query servers have stopped; start kvcluster dynamo. " +
 		"If Dynamo's indexer serves it again, run a query server with --shadow once, or unregister its workers"
@@ -31,48 +31,48 @@ type dependency struct {
 	At        int64 `json:"at"` // in Unix milliseconds
 }
 
-// ledger has the dependency of each deployment. It outlives the routers and the node, because an outage does.
-type ledger map[string]dependency
+// dependencies maps each deployment to its dependency. The map outlives the routers and the node, because an outage does.
+type dependencies map[string]dependency
 
 // note records a report. The time always advances with a change, whatever the clocks of the other nodes.
-func (l ledger) note(name string, dependent bool, now time.Time) {
+func (l dependencies) note(name string, dependent bool, now time.Time) {
 	last, known := l[name]
 	if !known || last.Dependent != dependent || now.Sub(time.UnixMilli(last.At)) >= confirmEvery {
 		l.set(name, dependency{dependent, max(now.UnixMilli(), last.At+1)})
 	}
 }
 
-// set stores an entry. A full ledger drops its oldest one.
-func (l ledger) set(name string, d dependency) {
+// set stores an entry. If the map is full, set drops the oldest entry.
+func (l dependencies) set(name string, d dependency) {
 	l[name] = d
 	if len(l) > api.MaxReportDeployments {
 		delete(l, slices.MinFunc(slices.Collect(maps.Keys(l)), func(a, b string) int { return cmp.Compare(l[a].At, l[b].At) }))
 	}
 }
 
-// Ledger returns what the table must not forget about deployments, or nil. MergeLedger reads it.
-func (t *Table) Ledger() []byte {
+// Dependencies returns what the table must not forget about deployments, or nil. MergeDependencies reads it.
+func (t *Table) Dependencies() []byte {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.ledger) == 0 {
+	if len(t.dependencies) == 0 {
 		return nil
 	}
-	body, _ := json.Marshal(t.ledger) // has only strings, integers and booleans
-	return append([]byte(ledgerPrefix), body...)
+	body, _ := json.Marshal(t.dependencies) // has only strings, integers and booleans
+	return append([]byte(dependenciesPrefix), body...)
 }
 
-// MergeLedger adopts the newer entries of a ledger from another node or an earlier run. It reports whether body is one.
-func (t *Table) MergeLedger(body []byte) bool {
-	var other ledger
-	body, ok := bytes.CutPrefix(body, []byte(ledgerPrefix))
+// MergeDependencies adopts the newer dependencies from another node or an earlier run. It reports whether body has their format.
+func (t *Table) MergeDependencies(body []byte) bool {
+	var other dependencies
+	body, ok := bytes.CutPrefix(body, []byte(dependenciesPrefix))
 	if !ok || json.Unmarshal(body, &other) != nil {
 		return false
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for name, d := range other {
-		if d.At > t.ledger[name].At {
-			t.ledger.set(name, d)
+		if d.At > t.dependencies[name].At {
+			t.dependencies.set(name, d)
 		}
 	}
 	return true
@@ -121,7 +121,7 @@ func (t *Table) deployments(cutOff bool) (reported map[string]api.Deployment, si
 			reported[d.Name] = withServer(reported[d.Name], r.name, d)
 		}
 	}
-	for name, dependency := range t.ledger {
+	for name, dependency := range t.dependencies {
 		if _, ok := reported[name]; ok {
 			continue
 		}

@@ -72,29 +72,29 @@ func TestAbandonedDeployments(t *testing.T) {
 	})
 }
 
-func TestLedgerOutlivesTheNode(t *testing.T) {
+func TestDependenciesOutliveTheNode(t *testing.T) {
 	run(t, func(r *rig) {
 		r.queryServer("a", true, "shop!", "mail")
-		stale := r.Ledger()
+		stale := r.Dependencies()
 		const format1 = `deployments 1 {"mail":{"dependent":false,"at":946684800000},"shop":{"dependent":true,"at":946684800000}}`
 		restarted := New(func() bool { return false })
-		if !restarted.MergeLedger([]byte(format1)) || restarted.MergeLedger([]byte(ledgerPrefix+"[")) {
-			t.Fatal("it misjudges a ledger")
+		if !restarted.MergeDependencies([]byte(format1)) || restarted.MergeDependencies([]byte(dependenciesPrefix+"[")) {
+			t.Fatal("it misjudges a dependencies")
 		}
 		r.wantAbandoned(restarted, "before a report could arrive")
 		time.Sleep(silentAfter)
 		r.wantAbandoned(restarted, "after a restart", "shop")
 
 		r.queryServer("a", true, "shop")
-		r.MergeLedger(stale)
+		r.MergeDependencies(stale)
 		r.wantAbandoned(r.Table, "after news from a node that has missed a report")
-		restarted.MergeLedger(r.Ledger())
+		restarted.MergeDependencies(r.Dependencies())
 		r.wantAbandoned(restarted, "after news from a node that has not")
 	})
 }
 
-func TestLedgerIsBounded(t *testing.T) {
-	l := ledger{}
+func TestDependenciesAreBounded(t *testing.T) {
+	l := dependencies{}
 	for i := range 2 * api.MaxReportDeployments {
 		l.note(fmt.Sprint(i), true, time.UnixMilli(int64(i)))
 	}

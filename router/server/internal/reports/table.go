@@ -1,5 +1,5 @@
 // Package reports holds what proxies and endpoint pickers report to a node. It is soft state: it
-// lives in memory, is bounded, and expires. Only the ledger of Dynamo's deployments lasts (deployments.go).
+// lives in memory, is bounded, and expires. Only the dependencies of Dynamo's deployments last (deployments.go).
 //
 // Counts are summed over the routers into steps of ten seconds, by their time of arrival. Load and
 // health are kept per router and replaced by each report. A router is in one of these states:
@@ -116,18 +116,18 @@ type Table struct {
 	created time.Time
 	origin  time.Time // of step 0; a multiple of stepLength, so that all nodes have the same steps
 
-	mu      sync.Mutex
-	timer   *time.Timer // nil while there is no router
-	closed  bool
-	routers map[routerKey]*router
-	ranks   map[rankKey]*rank
-	bytes   int
-	total   window
-	models  modelWindows
-	history []sample
-	ledger  ledger
-	doubted map[*rank]catalog.Doubts            // those whose scores are in doubt
-	doubts  atomic.Pointer[catalog.Uncommitted] // of doubted; queries read it without the lock
+	mu           sync.Mutex
+	timer        *time.Timer // nil while there is no router
+	closed       bool
+	routers      map[routerKey]*router
+	ranks        map[rankKey]*rank
+	bytes        int
+	total        window
+	models       modelWindows
+	history      []sample
+	dependencies dependencies
+	doubted      map[*rank]catalog.Doubts            // those whose scores are in doubt
+	doubts       atomic.Pointer[catalog.Uncommitted] // of doubted; queries read it without the lock
 
 	now          time.Time // of the last advance
 	step         int64     // of now
@@ -142,14 +142,14 @@ func New(cutOff func() bool) *Table {
 	now := time.Now()
 	origin := now.Add(-now.Sub(now.Truncate(stepLength))) // keeps the monotonic clock
 	return &Table{
-		cutOff:  cutOff,
-		created: now,
-		origin:  origin,
-		ledger:  ledger{},
-		routers: map[routerKey]*router{},
-		ranks:   map[rankKey]*rank{},
-		models:  modelWindows{steps: map[catalog.GroupKey]*[windowSteps]ModelTokens{}},
-		doubted: map[*rank]catalog.Doubts{},
+		cutOff:       cutOff,
+		created:      now,
+		origin:       origin,
+		dependencies: dependencies{},
+		routers:      map[routerKey]*router{},
+		ranks:        map[rankKey]*rank{},
+		models:       modelWindows{steps: map[catalog.GroupKey]*[windowSteps]ModelTokens{}},
+		doubted:      map[*rank]catalog.Doubts{},
 	}
 }
 
@@ -220,7 +220,7 @@ func (t *Table) apply(r *router, report *api.RouterReport, rows []api.EngineRepo
 	t.addRows(r, rows)
 	t.addDeployments(r, report.Deployments)
 	for _, d := range r.deployments {
-		t.ledger.note(d.Name, d.Dependent, t.now)
+		t.dependencies.note(d.Name, d.Dependent, t.now)
 	}
 }
 
