@@ -563,17 +563,17 @@ components:
         dynamo_publisher_id: {type: integer, description: "Marks a rank on Dynamo's event plane; set by kvcluster dynamo. 409 before protocol 10."}
         dynamo_recovery_path: {type: string, description: "Path of that rank's recovery endpoint at replay_endpoint"}
         serving_url: {type: string, nullable: true, description: Base URL of the engine's OpenAI API}
-        pool: {allOf: [{$ref: "#/components/schemas/ID"}], nullable: true, description: "The pool that this engine uses, or none. Like the pool_ fields, 409 before protocol 14."}
+        pool: {allOf: [{$ref: "#/components/schemas/ID"}], nullable: true, description: "The pool that this engine uses, or none."}
         pool_url: {type: string, nullable: true, description: "HTTP address of a Mooncake master, from which its keys are reloaded. Each pool_ field marks the worker as a pool."}
         pool_model: {type: string, nullable: true, description: "The model's name in the pool's keys, with the engine's prefix or tag"}
         pool_parts: {type: integer, minimum: 0, maximum: 1024, nullable: true, description: "Objects that an engine needs to load one block from the pool; 0 = as its keys show"}
-        pool_standbys: {type: string, nullable: true, description: "Event endpoints of the pool's other masters, separated by commas. 409 before protocol 15."}
-        model_path: {type: string, nullable: true, description: "Where the engine has loaded its weights from, which names its objects in a pool. Ignored before protocol 15."}
-        unindexed_reason: {type: string, nullable: true, description: "Why discovery has registered this stand-in for an engine. Ignored before protocol 15."}
-        unset: {type: string, nullable: true, description: "Fields of a registered rank that return to their defaults, separated by commas: pool, pool_model, pool_parts or pool_standbys. Ignored before protocol 15."}
-        untracked_groups: {type: boolean, nullable: true, description: "A hit depends on window or Mamba state that the events do not describe, which is the doubt untracked_group. Ignored before protocol 15."}
-        capacity_blocks: {type: integer, nullable: true, description: "The most blocks that the device can hold. More in the index are the doubt over_capacity. Ignored before protocol 15."}
-        maintainers: {type: string, nullable: true, description: "operator: nodes follow the engine at serving_url, and an entry engine:… records its own model name and the operator's choices. Otherwise the routers and nodes that have the worker on their command line, separated by commas. Ignored before protocol 15."}
+        pool_standbys: {type: string, nullable: true, description: "Event endpoints of the pool's other masters, separated by commas."}
+        model_path: {type: string, nullable: true, description: "Where the engine has loaded its weights from, which names its objects in a pool."}
+        unindexed_reason: {type: string, nullable: true, description: "Why discovery has registered this stand-in for an engine."}
+        unset: {type: string, nullable: true, description: "Fields of a registered rank that return to their defaults, separated by commas: pool, pool_model, pool_parts or pool_standbys."}
+        untracked_groups: {type: boolean, nullable: true, description: "A hit depends on window or Mamba state that the events do not describe, which is the doubt untracked_group."}
+        capacity_blocks: {type: integer, nullable: true, description: "The most blocks that the device can hold. More in the index are the doubt over_capacity."}
+        maintainers: {type: string, nullable: true, description: "operator: nodes follow the engine at serving_url, and an entry engine:… records its own model name and the operator's choices. Otherwise the routers and nodes that have the worker on their command line, separated by commas."}
     Unregistration:
       type: object
       description: dp_rank applies only together with routing_group.
@@ -1052,7 +1052,7 @@ components:
         activity: {type: array, items: {$ref: "#/components/schemas/ActivitySample"}, description: Oldest first}
     OpenAccess:
       type: object
-      description: Present while a cluster has yet to close, and still admits callers without a token.
+      description: Only from a node of release 1.2, while its cluster still admits callers without a token.
       properties:
         key_optional: {type: boolean, description: This node also accepts members without the key}
         members_without_key: {type: array, items: {type: string}, description: "Members that have not proved this node's key"}

@@ -47,8 +47,8 @@ func (w *world) addIdleEngine() {
 	w.idle.lost = true
 }
 
-// checkDoubtLasts requires the doubt of a lost batch at every moment. Before protocol 15, nodes hear of it only from the
-// ingest node, so a start or a fault of either excuses them.
+// checkDoubtLasts requires the doubt of a lost batch at every moment. A start or a fault of a node, or of the
+// ingest node, excuses it.
 func (w *world) checkDoubtLasts() {
 	e := w.idle.engine
 	if e == nil || !w.idle.lost {
