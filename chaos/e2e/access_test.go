@@ -264,7 +264,7 @@ func testRoutersPrivateRoutes(m *machines) {
 func testProxyKeepsClientsApart(m *machines) {
 	index, engine := routingtest.NewFake(m.T), routingtest.NewEngine(m.T)
 	routingtest.ServeTenants(m.T, index, engine, "sglang", "1.0.1")
-	m.start(rig.Hub, "proxy --listen 0.0.0.0:8080 --index-timeout 10s --server "+index.URL)
+	m.start(rig.Hub, "proxy --listen 0.0.0.0:8080 --public-routing --index-timeout 10s --server "+index.URL)
 	send := func(members string) reply { return m.request(outsider, "POST "+at(rig.Hub, 8080)+chatBody+members+"}") }
 	predicted := func(members string) string { return send(members).header.Get("X-Kvcluster-Predicted-Tokens") }
 	routingtest.Await(m.T, "4", func() string { return predicted(`,"extra_key":"tenant"`) })

@@ -66,6 +66,7 @@ type routingFlags struct {
 	LocalTime   bool   `help:"Local time instead of UTC in the access log." name:"access-log-local-time"`
 
 	AllowSidecarHeaders bool `help:"Forward the headers and fields that name a prefill engine or another peer to an engine or its sidecar, and serve SGLang's decode engines. Only for trusted clients."`
+	PublicRouting       bool `help:"Show all clients the predicted tokens and the engines' addresses in response headers. They can then test what other clients have sent."`
 	spreadFlag
 	engineKeyFlag
 	credentialFlags
@@ -82,6 +83,7 @@ func (f *routingFlags) routingConfig(engines []string) (routing.Config, error) {
 	cfg := routing.Config{
 		Index: f.Server, Group: f.Group, SessionHeader: f.SessionHeader, IndexTimeout: f.IndexTimeout, TokenizeTimeout: f.TokenizeTimeout,
 		Refresh: f.Refresh, ProbeInterval: f.ProbeInterval, ProbeTimeout: f.ProbeTimeout, AllowSidecarHeaders: f.AllowSidecarHeaders,
+		PublicRouting: f.PublicRouting,
 	}
 	if min(f.IndexTimeout, f.TokenizeTimeout, f.Refresh, f.ProbeInterval, f.ProbeTimeout) <= 0 || f.Drain != nil && *f.Drain <= 0 {
 		return cfg, fmt.Errorf("%w: --index-timeout, --tokenize-timeout, --refresh, --probe-interval, --probe-timeout and --drain must be above 0", errUsage)

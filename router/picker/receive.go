@@ -41,14 +41,22 @@ type messageReader interface {
 	Read(bytes int) (mem.BufferSlice, error)
 }
 
+func readerOf(stream context.Context) (messageReader, error) {
+	reader, ok := grpc.ServerTransportStreamFromContext(stream).(messageReader)
+	if !ok {
+		return nil, errNoMessageReader
+	}
+	return reader, nil
+}
+
 // readLength returns the length of a stream's next message, or io.EOF.
 func readLength(ctx context.Context) (messageReader, int, error) {
-	reader, ok := grpc.ServerTransportStreamFromContext(ctx).(messageReader)
-	if !ok {
-		return nil, 0, errNoMessageReader
+	reader, err := readerOf(ctx)
+	if err != nil {
+		return nil, 0, err
 	}
 	var header [5]byte
-	err := reader.ReadMessageHeader(header[:])
+	err = reader.ReadMessageHeader(header[:])
 	length := binary.BigEndian.Uint32(header[1:])
 	switch {
 	case err != nil:

@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"fmt"
 	"io"
 	"runtime"
+	"strings"
 	"testing"
 
 	extprocv3 "github.com/envoyproxy/go-control-plane/envoy/service/ext_proc/v3"
@@ -52,6 +54,19 @@ func TestLengthAloneTakesNoMemory(t *testing.T) {
 	runtime.ReadMemStats(&after)
 	if allocated := after.TotalAlloc - before.TotalAlloc; err != errTruncated || allocated > maxMessage/4 {
 		t.Errorf("%d bytes were allocated for: %v", allocated, err)
+	}
+}
+
+func TestStreamsOfAnotherGRPCFailTheCheckAtTheStart(t *testing.T) {
+	if err := checkStreams(readerOf); err != nil {
+		t.Error(err)
+	}
+	err := checkStreams(func(stream context.Context) (messageReader, error) {
+		exported := struct{ grpc.ServerTransportStream }{grpc.ServerTransportStreamFromContext(stream)}
+		return readerOf(grpc.NewContextWithServerTransportStream(stream, exported))
+	})
+	if !strings.Contains(fmt.Sprint(err), "build with the version in go.mod") {
+		t.Errorf("a stream with only the exported methods: %v", err)
 	}
 }
 

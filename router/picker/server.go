@@ -106,6 +106,9 @@ func (s *Server) Monitoring() http.Handler {
 // Serve serves the picker and gRPC health on l until ctx ends, then drains. If health is not
 // nil, it also serves gRPC health there, in plain text as the kubelet requires.
 func (s *Server) Serve(ctx context.Context, l, health net.Listener) error {
+	if err := checkStreams(readerOf); err != nil {
+		return err
+	}
 	defer s.core.Start()()
 	defer s.core.Report("picker", l.Addr())()
 	picker := grpc.NewServer(s.grpcOptions()...)

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"net/http/httputil"
+	"net/url"
 	"strconv"
 	"strings"
 	"sync"
@@ -126,6 +127,7 @@ func (d *delivery) end(observed *response, connected bool, failure error) {
 // accept prepares an engine's response for the client, or returns errRefused to try another.
 func (d *delivery) accept(res *http.Response, observed *response) error {
 	maps.Copy(res.Header, d.call.Responded(observed.attempt, res.StatusCode))
+	redirectToProxy(res.Header, observed.attempt.URL())
 	if res.StatusCode == http.StatusSwitchingProtocols {
 		d.body.Release()
 		observed.watchdog.waiting(false)                   // a WebSocket may be silent for any time
@@ -153,6 +155,13 @@ func (d *delivery) accept(res *http.Response, observed *response) error {
 	}
 	d.body.Release()
 	return nil
+}
+
+// redirectToProxy removes the engine's address from a redirect, such as the one for a path with a trailing slash.
+func redirectToProxy(h http.Header, engine *url.URL) {
+	if to, err := url.Parse(h.Get("Location")); err == nil && to.Host == engine.Host {
+		h.Set("Location", strings.TrimPrefix(to.RequestURI(), strings.TrimSuffix(engine.EscapedPath(), "/")))
+	}
 }
 
 // isWebSocket reports whether r asks for the only upgrade that is passed on. Another one, such

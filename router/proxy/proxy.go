@@ -139,6 +139,9 @@ func (p *Proxy) handler() http.Handler {
 			return
 		}
 		call := p.front.NewCall(r.Method, r.URL.RequestURI(), r.Header.Values)
+		if auth.Remote(r) == "" {
+			call.MarkLocal()
+		}
 		var refusal *request.Error
 		defer func() { call.End(refusal) }() // ReverseProxy panics to abort a broken stream
 		refusal = p.serve(w, r, call)

@@ -215,3 +215,16 @@ func TestWebSocketIsTheOnlyUpgrade(t *testing.T) {
 	conn.Close()
 	r.await("/metrics", "kvcluster_proxy_requests_in_flight 0\n")
 }
+
+// FastAPI redirects a path with a trailing slash, to the Host that it has received.
+func TestRedirectDoesNotNameTheEngine(t *testing.T) {
+	r := newRig(t)
+	for _, e := range []*routingtest.Fake{r.a, r.b} {
+		e.Handle("/v1/models/m/", func(w http.ResponseWriter, req *http.Request) {
+			http.Redirect(w, req, "http://"+req.Host+"/v1/models/m?a=1", http.StatusTemporaryRedirect)
+		})
+	}
+	if res, _ := r.request("GET /v1/models/m/?a=1", ""); res.Header.Get("Location") != "/v1/models/m?a=1" {
+		t.Error(res.Status, res.Header)
+	}
+}

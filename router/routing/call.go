@@ -30,6 +30,7 @@ type Call struct {
 
 	listed   bool // the path is exactly a client route
 	prefixed bool
+	local    bool           // see MarkLocal
 	keyless  bool           // the engine may serve it without its key
 	denied   *request.Error // see Denied
 

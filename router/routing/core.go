@@ -60,7 +60,9 @@ type Config struct {
 	ConversationMemory int
 	// AllowSidecarHeaders lets clients name an engine's peers, in headers and in the body.
 	AllowSidecarHeaders bool
-	AccessLog           *AccessLog // nil = none
+	// PublicRouting shows remote clients the predictions and the addresses that their engines would not tell them.
+	PublicRouting bool
+	AccessLog     *AccessLog // nil = none
 	// OnDrain is called in the background when the router accepts no more connections. It may be nil.
 	OnDrain func()
 	// DrainStopsIndex says that OnDrain stops the node at Index, whose address another process may then take.

@@ -83,6 +83,7 @@ func TestRequestsAboutADocumentMeetOnMambaEngines(t *testing.T) {
 		index := checked(client.New(address, routingtest.Timeout))
 		defer index.Close()
 		cfg := routing.Defaults(address)
+		cfg.PublicRouting = true // an engine's first response has a prediction too
 		cfg.IndexTimeout = routingtest.Timeout
 		cfg.ProbeTimeout = routingtest.Timeout
 		f := launch(t, cfg)

@@ -47,6 +47,7 @@ func startPoolSite(t *testing.T, launch startFunc, loads bool) *poolSite {
 	startEngines(t, address, 2, mockengine.Config{Model: "m", DecodeRate: 10_000, PrefillRate: 10_000_000}, s.front)
 	s.master = startMaster(t, address, "pool")
 	cfg := routing.Defaults(address)
+	cfg.PublicRouting = true // an engine's first response has a prediction too
 	cfg.IndexTimeout = routingtest.Timeout
 	cfg.ProbeInterval = routingtest.Timeout
 	cfg.ProbeTimeout = routingtest.Timeout

@@ -3,6 +3,9 @@ package routing
 import (
 	"context"
 	"net/http"
+	"net/url"
+
+	"github.com/kvcluster/kvcluster/router/auth"
 )
 
 // A client learns no more from a router than from its engine. A prediction tells how much of a guessed prompt another
@@ -29,6 +32,9 @@ const (
 	keyUnanswered          // the engine has a fault, so a report of one is plausible
 	keyRejected            // the engine would not have served the request, so the report counts for nothing
 )
+
+// MarkLocal says that the client is on this machine, where it may query the index anyway.
+func (c *Call) MarkLocal() { c.local = true }
 
 // CheckReporter must precede whatever a gateway reports about an attempt's response. Only its first call asks the engine.
 func (c *Call) CheckReporter(ctx context.Context, attempt *Attempt) {
@@ -63,5 +69,24 @@ func (c *Call) Responded(attempt *Attempt, status int) http.Header {
 	if c.front.cfg.Gateway && attempt.key != keyAccepted {
 		return nil
 	}
+	if !c.local && !c.front.core.cfg.PublicRouting {
+		attempt.hideFromRemoteClient(headers)
+	}
 	return headers
+}
+
+// hideFromRemoteClient removes from the headers what the attempt's engine would not tell.
+func (a *Attempt) hideFromRemoteClient(headers http.Header) {
+	t := a.target
+	if !t.Engine.StatesCached.Load() {
+		headers.Del(predictedHeader)
+		headers.Del(doubtHeader)
+	}
+	switch {
+	case headers[workerHeader] == nil:
+	case t.WorkerDigest != "":
+		headers.Set(workerHeader, url.PathEscape(t.WorkerDigest))
+	case auth.NamesAnAddress(t.Worker, t.Engine.URL.String()): // its node has no key for a digest, or is of release 1.2
+		headers.Del(workerHeader)
+	}
 }

@@ -5,9 +5,72 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/routing"
 	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/routingtest"
 )
+
+func withDefaultHeaders(cfg *routing.Config) { cfg.PublicRouting = routing.Defaults("").PublicRouting }
+
+// completeRemotely sends a completion as a client behind a reverse proxy does.
+func (s *scenario) completeRemotely() http.Header {
+	res, _ := s.post(request.CompletionsPath, tokenPrompt(0, 5), "X-Forwarded-For", "192.0.2.1")
+	s.await("requests_in_flight 0\n")
+	return res.Header
+}
+
+func TestRemoteClientSeesAPredictionOnlyIfTheEngineStatesItsHits(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		for _, e := range s.engines {
+			e.Reply(request.CompletionsPath, `{"usage":{"prompt_tokens":5,"completion_tokens":1}}`)
+		}
+		s.start(1, withDefaultHeaders)
+		want := func(worker, predicted string) {
+			s.Helper()
+			s.credit(worker, 4)
+			if h := s.completeRemotely(); h.Get(workerHeader) != worker || h.Get(basisHeader) != "cache" || h.Get(predictedHeader) != predicted {
+				s.Errorf("want %q tokens at %s: %v", predicted, worker, h)
+			}
+		}
+		want("e0", "")
+		s.engines[1].Reply(request.CompletionsPath, `{"usage":{"prompt_tokens":5,"prompt_tokens_details":{"cached_tokens":4}}}`)
+		want("e1", "")
+		want("e1", "4")
+		want("e0", "")
+	})
+}
+
+func TestRemoteClientSeesNoAddressOfAnEngine(t *testing.T) {
+	for _, digest := range []string{"engine-0123456789ab", ""} {
+		runScenario(t, func(s *scenario) {
+			e := s.engines[0]
+			worker := routingtest.Worker(e.Address(), "default", e.URL)
+			worker.MetricsID = digest
+			s.index.List(worker)
+			cfg := routingtest.Config(s.index)
+			withDefaultHeaders(&cfg)
+			s.frontEnd = s.launch(s.T, cfg)
+			s.await("ranks 1\n")
+			if h := s.completeRemotely(); h.Get(workerHeader) != digest || h.Get(basisHeader) == "" {
+				s.Errorf("want the worker %q: %v", digest, h)
+			}
+		})
+	}
+}
+
+func TestLocalClientOfTheProxySeesTheWholeDecision(t *testing.T) {
+	s := &scenario{frontEnd: frontEnd{T: t}, index: routingtest.NewFake(t)}
+	e := routingtest.NewEngine(t)
+	s.index.List(routingtest.Worker(e.Address(), "default", e.URL))
+	s.credit(e.Address(), 4)
+	cfg := routingtest.Config(s.index)
+	withDefaultHeaders(&cfg)
+	s.frontEnd = startProxy(t, cfg)
+	s.await("ranks 1\n")
+	if h := s.complete(tokenPrompt(0, 5)).Header; h.Get(workerHeader) != e.Address() || h.Get(predictedHeader) != "4" {
+		t.Error(h)
+	}
+}
 
 // An SGLang clears its cache in /release_memory_occupation, and then passes /ready but holds every generation.
 func TestSGLangGetsNoRequestBetweenAClearAndItsNextToken(t *testing.T) {

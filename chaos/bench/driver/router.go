@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os/exec"
 	"slices"
 	"strconv"
 
@@ -59,6 +60,9 @@ func LaunchRouter(ctx context.Context, l *rig.Launcher, kind RouterKind, nodes, 
 	args := []string{string(kind), "--server", nodes, "--listen", r.listen, "--metrics-listen", metrics}
 	if kind == Picker {
 		args = append(args, "--plaintext")
+		if hasFlag(ctx, l, kind, publicRouting) {
+			args = append(args, publicRouting)
+		}
 	}
 	if r.Process, err = l.Run(fmt.Sprint(kind, "-", r.listen), slices.Concat(args, flags)...); err != nil {
 		return nil, err
@@ -71,6 +75,15 @@ func LaunchRouter(ctx context.Context, l *rig.Launcher, kind RouterKind, nodes, 
 		return nil, err
 	}
 	return r, nil
+}
+
+// publicRouting makes a picker show its predictions, as one of release 1.2 does without a flag.
+const publicRouting = "--public-routing"
+
+func hasFlag(ctx context.Context, l *rig.Launcher, kind RouterKind, flag string) bool {
+	args := slices.Concat(l.Command[1:], []string{string(kind), "--help"})
+	help, _ := exec.CommandContext(ctx, l.Command[0], args...).Output() // the router's start reports a broken command
+	return bytes.Contains(help, []byte(flag))
 }
 
 // Close kills the router.

@@ -118,6 +118,7 @@ func startSite(t *testing.T, nodes, pickers int, flags []string, edit func(*site
 		p, err := launcher.Run(fmt.Sprint("picker", i), append([]string{
 			"picker", "--server", strings.Join(index, ","), "--listen", at[0], "--health-listen", at[1], "--metrics-listen", at[2], "--load-peers", strings.Join(peers, ","),
 			"--index-timeout", "3s", "--tokenize-timeout", "30s", "--probe-timeout", "30s", "--drain", "2m", // the machine may be busy
+			"--public-routing", // each engine's first response is compared with its prediction too
 		}, flags...)...)
 		must(t, err)
 		watch(t, p)

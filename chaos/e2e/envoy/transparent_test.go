@@ -46,7 +46,7 @@ func startFrontEnd(t *testing.T, command string, edit func(*Config)) *frontEnd {
 		"--index-timeout", "30s", "--tokenize-timeout", "30s", "--probe-timeout", "30s", // the machine may be busy
 	}
 	if command == "picker" {
-		args = append(args, "--health-listen", at[2])
+		args = append(args, "--health-listen", at[2], "--public-routing")
 	}
 	f.process, err = (&rig.Launcher{Command: []string{*ourBinary}, Dir: dir}).Run(command, args...)
 	must(t, err)

@@ -136,9 +136,11 @@ func Worker(id, group string, urls ...string) api.Worker {
 	return w
 }
 
-// Config returns a configuration that follows the index quickly, and neither probes nor times out.
+// Config returns a configuration that follows the index quickly, and neither probes nor times out. It shows every
+// client the whole decision, because the picker takes none as local.
 func Config(index *Fake) routing.Config {
 	cfg := routing.Defaults(index.URL)
+	cfg.PublicRouting = true
 	cfg.IndexTimeout = Timeout
 	cfg.TokenizeTimeout = Timeout
 	cfg.ProbeInterval = time.Hour
