@@ -35,3 +35,14 @@ func TestRaiseProtocol(t *testing.T) {
 		t.Fatalf("restoring the version: %v", err)
 	}
 }
+
+// The raise reads a view to compare the members. That view must not outlive the entry, because it has the old version.
+func TestRaiseKeepsNoOldView(t *testing.T) {
+	l := newLog("a", "b")
+	if err := l.raiseProtocol(LatestProtocol, []uint64{1, 1}); err != nil {
+		t.Fatal(err)
+	}
+	if l.view != nil {
+		t.Errorf("the state keeps a view at protocol %d", l.view.Protocol)
+	}
+}
