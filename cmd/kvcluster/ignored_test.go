@@ -186,12 +186,16 @@ func TestEveryFlagReachesBothKindsOfNode(t *testing.T) {
 		cfg, err := s.securedConfig(&app{ctx: t.Context(), log: log}, "", &auth.Files{})
 		generatedKey := cfg.Router.Access.Derived != nil
 		cfg.Router.Access.Derived = nil // it compares by address
+		cfg.Router.Access.Files = nil   // it has functions, which are never equal
 		return []any{cfg, s.AddressFile, generatedKey, err != nil}
 	}
 	for _, data := range []string{"data=", "data=" + t.TempDir()} {
 		flags := parse("serve", "--"+data).Selected().Flags
 		defaults := effect(&r.c.Serve)
 		for _, f := range flags {
+			if f.Enum != "" && len(f.EnumSlice()) == 1 { // the parser refuses any other value
+				continue
+			}
 			setting := f.Name + "=" + otherValue(f, file)
 			named := slices.Contains(r.named(parse("serve", "--"+data, "--"+setting)), "--"+f.Name)
 			want := effect(&r.c.Serve)
