@@ -24,10 +24,10 @@ type Fleet struct {
 	All           []*scheduler.Target // in the order of the worker list
 	Engines       []*upstream.Engine  // in that order
 	Workers       map[string]bool
-	Models        map[string]bool // of the index
+	Models        map[string]bool // the names under which the index knows the models
 	Catalog       *Catalog
 	WithoutModels int // engines whose model list is not known
-	Unindexed     int // targets
+	Unindexed     int // the number of targets without scores
 	Prefill       int // workers that are labeled as prefill engines, and get whole requests
 	PoolUnknown   int // targets whose model has several pools, of which no worker names one
 
@@ -35,18 +35,19 @@ type Fleet struct {
 	prefixSteps     map[string]int              // by model; see PrefixStep
 	targets         map[rankOfModel]*scheduler.Target
 	pools           map[string][]api.ID // by model
-	poolOf          []int32             // by Target.Index: the position of its pool in pools, if it has one
+	poolOf          []int32             // by Target.Index: the position of the target's pool in pools, if it has one
 	shortestContext int
 	numberings      sync.Map // a cache: model to *numbering
 }
 
-// rankOfModel is a rank in the index, where the workers of two models may have one ID.
+// rankOfModel identifies a rank in the index, where the workers of two models may have the same ID.
 type rankOfModel struct {
 	model string
 	scheduler.Key
 }
 
-// Next builds the fleet for a worker list. Engines carry over from f.
+// Next builds the fleet for a new worker list. Engines that f already has carry over, with everything that is
+// known about them.
 func (f *Fleet) Next(workers []api.Worker, group string, newEngine func(*url.URL) *upstream.Engine) *Fleet {
 	next := &Fleet{
 		Workers:         map[string]bool{},
@@ -134,7 +135,8 @@ func (f *Fleet) ranksOf(w api.Worker, old *Fleet, newEngine func(*url.URL) *upst
 			Unindexed:    l.Status == StatusUnindexed || StreamFault(l) != "",
 		}
 		if e.Abandoned(t.Model, t.RecordedName) {
-			// The registration is outdated, and so may be its ranks. The engine serves its new model without scores.
+			// The engine has restarted with another model, so the registration is outdated, and its ranks may be
+			// too. The engine serves its new model as one target without scores.
 			if len(byEngine[e]) > 0 {
 				continue
 			}
@@ -166,7 +168,8 @@ func (f *Fleet) ranksOf(w api.Worker, old *Fleet, newEngine func(*url.URL) *upst
 	return targets
 }
 
-// engineAt returns the engine with a URL. If f lacks it, it adds the one of the old fleet, or a new one.
+// engineAt returns the engine with a URL. If f does not have it yet, engineAt adds the old fleet's engine with
+// that URL, or else a new one.
 func (f *Fleet) engineAt(u *url.URL, old *Fleet, newEngine func(*url.URL) *upstream.Engine) *upstream.Engine {
 	address := u.String()
 	if e := f.engines[address]; e != nil {
@@ -184,13 +187,13 @@ func (f *Fleet) engineAt(u *url.URL, old *Fleet, newEngine func(*url.URL) *upstr
 	return e
 }
 
-// Disaggregated reports whether one of the targets is out of service for its role.
+// Disaggregated reports whether any of the targets is out of service because it runs only prefill or only decode.
 func Disaggregated(targets []*scheduler.Target) bool {
 	return slices.ContainsFunc(targets, func(t *scheduler.Target) bool { return t.RoleOut != "" })
 }
 
-// Fitting returns the targets whose context holds a number of tokens. If none does, it returns
-// those with the longest context, which then answer.
+// Fitting returns the targets whose context holds the given number of tokens. If no context does, Fitting returns
+// the targets with the longest context, so that an engine decides on the request.
 func (f *Fleet) Fitting(targets []*scheduler.Target, tokens int) []*scheduler.Target {
 	if tokens <= f.shortestContext {
 		return targets
@@ -214,20 +217,22 @@ func StreamFault(l api.Listener) string {
 // StatusUnindexed replaces the stream status of a rank that has no scores.
 const StatusUnindexed = "unindexed"
 
-// Workers is a version of the workers that the routers of a group serve. It is immutable.
+// Workers is one version of the worker list that the routers of a group serve. It is immutable.
 type Workers struct {
 	List              []api.Worker
 	indexed, standIns *client.WorkerList
 }
 
-// ReadWorkers lists a group's workers and its stand-ins, which become unindexed workers of the
-// group. It returns last, which may be nil at first, if nothing has changed or with an error.
+// ReadWorkers lists a group's workers and its stand-ins. A stand-in is the registration of an engine whose events
+// the index cannot read, and becomes an unindexed worker of the group. If nothing has changed, or on an error,
+// ReadWorkers returns last, which is nil for the first call.
 func ReadWorkers(ctx context.Context, index *client.Client, group string, last *Workers) (*Workers, error) {
 	var next Workers
 	if last != nil {
 		next = *last
 	}
-	// A stand-in is unregistered after its successor is registered, so this order sees one of them.
+	// Read the stand-ins first. A stand-in is unregistered only after its indexed successor is registered, so this
+	// order sees at least one of the two.
 	var err error
 	next.standIns, err = index.RoutingWorkers(ctx, api.UnindexedGroup(group), next.standIns)
 	if err != nil {

@@ -1,8 +1,8 @@
-// Package health decides which engine ranks may receive requests. It is pure: the caller reports
-// events with their time, and makes the probes and tests.
+// Package health decides which engine ranks may receive requests. The package is pure: the caller reports each
+// event with its time, and runs the probes and tests. DESIGN.md defines those terms.
 //
-// Only Rank.Apply changes a state, by the table of transitions. A test keeps DESIGN.md equal
-// to that table. Among the ranks of one condition, Share limits those that fail more than others.
+// Only Rank.Apply changes a state, by the table of transitions. A test keeps DESIGN.md equal to that table. Among
+// ranks of the same Condition, Share limits the ranks that fail more often than the others.
 package health
 
 import (
@@ -18,8 +18,8 @@ type State uint8
 // The states.
 const (
 	Serving  State = iota
-	Refusing       // it is full; ejecting it would take capacity from an overloaded fleet
-	Silent         // a probe of its engine is late
+	Refusing       // the rank is full; ejecting it would take capacity from an overloaded fleet
+	Silent         // a probe of the rank's engine is late
 	Suspect        // its test is late, or must show that it still generates
 	Failing        // ejected by a test
 	Down           // ejected with its whole engine
@@ -30,14 +30,14 @@ type Event uint8
 
 // The events. Those up to Unreachable are the outcomes of attempts.
 const (
-	None      Event = iota // it says nothing about the rank
+	None      Event = iota // the attempt says nothing about the rank
 	Served                 // a successful response
-	Responded              // the same without generation, from a rank whose last generation failed
+	Responded              // a success without generation, from a rank whose last generation failed
 	Missed                 // not served, possibly through no fault of the rank or the prompt
 	Rejected               // 4xx, which is usually the client's own error
 	Refused                // 429 or 503
 	Failed                 // another 5xx, or a broken response
-	Abandoned              // given up while the rank produced nothing
+	Abandoned              // canceled while the rank produced nothing
 	Unreachable
 	Booked
 	Cleared // its cache was cleared, which some engines do when they stop generating
@@ -67,17 +67,20 @@ var reasons = map[Event]string{
 }
 
 const (
-	// A failure may be the request's fault, so missesToTest in a row only start a test.
+	// missesToTest is the number of failed or abandoned requests in a row that start a test. They do not eject the
+	// rank, because a failure may be the request's fault.
 	missesToTest = 2
-	// errorsToEject failures of different requests eject a rank whose test is unclear.
+	// errorsToEject is the number of different requests whose failures eject a rank, if its test is unclear.
 	errorsToEject = 3
-	// A refusal holds requests back for minHold, doubling up to maxHold. A trial does for trialHold.
+	// After a refusal, a rank gets no requests for minHold. Each refused trial request doubles that hold, up to
+	// maxHold. While a trial request is under way, other requests are held back for up to trialHold.
 	minHold   = 250 * time.Millisecond
 	maxHold   = 8 * time.Second
 	trialHold = time.Second
-	// An ejection lasts two probe intervals. Both kinds of hold double at most maxDoublings times.
+	// A first ejection lasts two probe intervals. The holds after refusals and after ejections both double at most
+	// maxDoublings times.
 	maxDoublings = 5
-	// resetAfter is the time after which ejections are short again.
+	// resetAfter is how long a rank must stay in service before its next ejection is short again.
 	resetAfter = 5 * time.Minute
 )
 
@@ -115,13 +118,13 @@ var transitions = []struct {
 type Rank struct {
 	until     time.Duration // the end of the hold in Refusing, Failing and Down; otherwise 0
 	resetAt   time.Duration // when ejections returns to 0
-	ejections uint8         // recent ones, which double the next
+	ejections uint8         // recent ejections, each of which doubles the next hold
 	refusals  uint8         // in Refusing: the refused trials, which double the hold
 	misses    uint8         // Failed and Abandoned in a row
 	errors    uint8         // the different requests among those that Failed
-	Share                   // its last field and state are all that a decision reads of a healthy rank
+	Share                   // a decision reads only Share's last field and state of a healthy rank, so the two are adjacent
 	state     State
-	entered   Event // caused the last transition
+	entered   Event // the event that caused the last transition
 }
 
 // State returns the rank's state.
@@ -173,7 +176,7 @@ func (h *Rank) become(to State, e Event, now, probeInterval time.Duration) {
 	case h.state >= Failing:
 		h.until = 0
 		h.resetAt = now + resetAfter
-		h.errors = min(h.errors, errorsToEject-1) // it takes one more error to eject it again
+		h.errors = min(h.errors, errorsToEject-1) // one more error suffices to eject the rank again
 		h.Share = Share{}
 	default:
 		h.until = 0
@@ -190,7 +193,7 @@ func (h *Rank) WantsTest(after Event, now time.Duration) bool {
 	return (after == Failed || after == Abandoned) && h.misses >= missesToTest
 }
 
-// Out returns why the rank is reported as out of service and for how long at least, or "".
+// Out returns why the rank is reported as out of service, or "", and for how long at least.
 func (h *Rank) Out(now time.Duration) (reason string, hold time.Duration) {
 	switch {
 	case h.state >= Failing:
@@ -201,16 +204,17 @@ func (h *Rank) Out(now time.Duration) (reason string, hold time.Duration) {
 	return reason, h.until - now
 }
 
-// Condition orders ranks, best first. A request goes to the best condition among its candidates.
+// Condition orders ranks by health, best first. A request goes to one of its candidates with the best condition.
 type Condition uint8
 
-// The conditions. The caller knows the facts behind Unresponsive and Frozen.
+// The conditions. Rank.Condition never returns Unresponsive or Frozen, because only the caller knows the result of
+// an engine's last probe.
 const (
 	InService Condition = iota
 	Paced
 	Doubted
 	Ejected
-	Unresponsive // its engine's last probe failed
+	Unresponsive // the engine's last probe failed
 	Frozen       // that probe timed out
 )
 
@@ -227,7 +231,9 @@ func (h *Rank) Condition(now time.Duration) Condition {
 	return InService
 }
 
-// Available reports whether a rank may get a first try, a retry or a place among the fallbacks.
-// Best is the best condition of all the request's ranks, tried or not. Health therefore never takes
-// every rank out, and a refusal is never traded for a rank that may hang.
+// Available reports whether a rank in this condition may get a first try, a retry or a place among the fallbacks.
+// The argument best is the best condition of all the request's ranks, tried or not.
+//
+// The best ranks are always available, so health never takes every rank out. And a request that a healthy rank has
+// refused is never retried on a rank that may hang.
 func (s Condition) Available(best Condition) bool { return s < Doubted || s <= best }

@@ -5,28 +5,28 @@ import (
 	"slices"
 )
 
-// Dialect is a set of traits, which list what differs between vLLM and SGLang for a router. Callers test an
-// engine's traits, never its kind.
+// Dialect is a set of traits: the ways in which engines such as vLLM and SGLang differ for a router. Callers test
+// an engine's traits, never its kind.
 type Dialect uint32
 
 // The traits.
 const (
 	ColonAdapters          Dialect = 1 << iota // MODEL:ADAPTER and lora_path select an adapter
 	ScoresMedia                                // a prompt with media is cached in the namespace that queries name
-	Truncates                                  // it applies truncate_prompt_tokens
+	Truncates                                  // the engine applies truncate_prompt_tokens
 	TemplateOptions                            // a chat request may bring its own template and tokenizer options
-	RenamesReasoning                           // its chat route reads reasoning_content, but its /tokenize does not
-	TokenizeOmitsOptions                       // its /tokenize ignores tool_choice and parallel_tool_calls, and in older versions further options
+	RenamesReasoning                           // the chat route reads reasoning_content, but /tokenize does not
+	TokenizeOmitsOptions                       // /tokenize ignores tool_choice and parallel_tool_calls, and in older versions further options
 	StartsAfterPrefill                         // the event message_start follows the prefill
-	SlowHealth                                 // its /health waits for a generated token, and passes while generation is paused
+	SlowHealth                                 // /health waits for a generated token, and passes while generation is paused
 	FailsWithoutGeneration                     // a server that does not generate responds to a completion with 500
-	EventsMayOmitAdapters                      // its versions before 1.0 may name no adapter in their events
+	EventsMayOmitAdapters                      // the events may name no adapter, as in SGLang before 1.0
 	HoldsAfterClear                            // it clears its cache when it releases its memory, and then passes probes but holds every generation
-	ReportsRole                                // its /server_info says whether it runs only prefill or only decode, and its adapter slots
-	PromptLogprobs                             // prompt_logprobs and echo make it compute the whole prompt
-	AdapterMetric                              // its /metrics names the adapters that it has used, and its slots for them
-	MaySleep                                   // its /health passes while it sleeps, and it publishes the loss of its cache only with its next step
-	EventsOmitSalts                            // its events show a salted prompt as a plain one
+	ReportsRole                                // /server_info states the adapter slots, and whether the engine runs only prefill or only decode
+	PromptLogprobs                             // prompt_logprobs and echo make the engine compute the whole prompt
+	AdapterMetric                              // /metrics names the adapters that were used, and the number of adapter slots
+	MaySleep                                   // /health passes during sleep, and the loss of the cache is published only with the next step
+	EventsOmitSalts                            // the events show a salted prompt as a plain one
 )
 
 // The dialects. An unknown engine is read as vLLM, but may still refuse after message_start.
@@ -49,7 +49,7 @@ func DialectOf(owner string) Dialect {
 	return UnknownDialect
 }
 
-// DialectOfSGLang returns the dialect of a version of SGLang. An unknown one counts as the oldest.
+// DialectOfSGLang returns the dialect of a version of SGLang. An unknown version counts as the oldest.
 func DialectOfSGLang(version string) Dialect {
 	release := make([]int, 3)
 	_, _ = fmt.Sscanf(version, "%d.%d.%d", &release[0], &release[1], &release[2]) // a missing number is 0

@@ -100,7 +100,8 @@ func saltPrefix(key string) string {
 	return hex.EncodeToString(digest[:16]) + "-"
 }
 
-// stringsOf returns at least one string. A missing value is an empty one.
+// stringsOf returns a string or a list of strings as a list of at least one. A missing value counts as the empty
+// string.
 func stringsOf(value gjson.Result) (texts []string, err error) {
 	if value.Type == gjson.Null || value.Type == gjson.String {
 		return []string{value.Str}, nil

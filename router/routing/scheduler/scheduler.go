@@ -1,9 +1,13 @@
-// Package scheduler owns all that requests change about the ranks: load, health and traffic. It
-// books requests (book.go), and runs the probes and tests that package health needs (supervise.go).
-// It also keeps requests from an engine that may have returned with another model (identify.go).
+// Package scheduler owns everything about the ranks that requests change: load, health and traffic.
 //
-// One mutex guards this state. Exported methods and the goroutines that they start take it, all
-// other methods expect it, and none holds it during I/O.
+//   - choose.go lists the ranks that may take a request, and book.go books the request on the one that the policy
+//     chooses.
+//   - supervise.go runs the probes and tests that package health needs.
+//   - identify.go keeps requests from an engine that may have restarted with another model.
+//   - doubt.go notices ranks that contradict their scores, and snapshot.go reports all ranks.
+//
+// One mutex guards this state. Exported methods and the goroutines that they start take the mutex, other methods
+// expect it to be held unless they say otherwise, and none holds it during I/O.
 package scheduler
 
 import (
@@ -23,21 +27,21 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/upstream"
 )
 
-// keepUnlisted is how long the state of an unregistered rank is kept after its last use. A request
-// that was routed by an earlier list may still be booked on it.
+// keepUnlisted is how long the state of an unregistered rank is kept after its last use. A request that was routed
+// with an earlier fleet may still be booked on that rank.
 const keepUnlisted = time.Minute
 
 // Key identifies a rank.
 type Key = peers.Rank
 
-// PoolUse says why a rank is taken to use a pool.
+// PoolUse says why a rank is believed to use a pool.
 type PoolUse uint8
 
 // The uses of a pool.
 const (
 	NoPool       PoolUse = iota
-	PoolNamed            // its registration names the pool
-	PoolPresumed         // it is its model's only one
+	PoolNamed            // the rank's registration names the pool
+	PoolPresumed         // the pool is the only one of the rank's model
 )
 
 // Target is one rank of a worker in one fleet. It is immutable after Attach. The fields that every
@@ -45,29 +49,29 @@ const (
 type Target struct {
 	state     *rank
 	ID        uint64 // policy.RankID
-	Index     int32  // in its fleet
-	Draining  bool   // it gets no new requests: it is drained, or RoleOut is set
-	Unindexed bool   // it has no scores
+	Index     int32  // the position in Fleet.All
+	Draining  bool   // the rank gets no new requests: it is being drained, or RoleOut is set
+	Unindexed bool   // the index has no scores for the rank
 	Pool      PoolUse
-	StreamErr string // why its event stream is dead, which makes it Unindexed; "" = it is not
-	MaxTokens int    // its context length; math.MaxInt if unknown
+	StreamErr string // why the rank's event stream is dead, which makes it Unindexed; "" = the stream works
+	MaxTokens int    // the engine's context length; math.MaxInt if unknown
 	Engine    *upstream.Engine
 
 	Key
 	BlockSize      int
 	Model, RankKey string
-	RankHeader     string // "" if the engine serves only this rank
+	RankHeader     string // the value of upstream.RankHeader; "" if the engine serves only this rank
 	RoleOut        string // see upstream.Engine.OutForRole
 	PoolID         api.ID // "" unless Pool is set
 	WorkerDigest   string // see api.Worker.MetricsID
 	Clears         uint64 // see api.Listener
-	// EngineModel is the name that its engine gave itself when the fleet was built, and RecordedName the one at its
-	// registration. Either is "" if it is unknown.
+	// EngineModel is the model name that the engine gave when the fleet was built. RecordedName is the name that
+	// the engine gave when it was registered. Either is "" if it is unknown.
 	EngineModel, RecordedName string
 	server                    *server
 }
 
-// Replaced reports whether the engine has shown another model than the one for which the fleet offers the rank.
+// Replaced reports whether the engine now serves another model than the one for which the fleet offers the rank.
 func (t *Target) Replaced() bool {
 	if t.EngineModel == "" {
 		return t.Engine.Abandoned(t.Model, t.RecordedName)
@@ -75,7 +79,7 @@ func (t *Target) Replaced() bool {
 	return t.EngineModel != t.Engine.BaseModel().ID
 }
 
-// Filter returns targets itself if it keeps them all.
+// Filter returns the targets that keep accepts. If it accepts all, the result is the given slice and not a copy.
 func Filter(targets []*Target, keep func(*Target) bool) []*Target {
 	drop := func(t *Target) bool { return !keep(t) }
 	if !slices.ContainsFunc(targets, drop) {
@@ -84,17 +88,18 @@ func Filter(targets []*Target, keep func(*Target) bool) []*Target {
 	return slices.DeleteFunc(slices.Clone(targets), drop)
 }
 
-// rank outlives changes of the fleet and a new registration, so that requests in flight keep counting.
+// rank is the mutable state behind a Target. It outlives changes of the fleet and a new registration, so that
+// requests in flight keep counting.
 type rank struct {
 	health health.Rank // beside load, because every decision reads both
 	load   policy.Load
-	target *Target       // in the current fleet; nil = it is not listed
-	used   time.Duration // see keepUnlisted
+	target *Target       // the rank's target in the current fleet; nil = the rank is not listed
+	used   time.Duration // when the rank left the fleet; see keepUnlisted
 
-	generations, streams      int           // in flight; streams are those whose output is visible as it comes
-	waitingSince              time.Duration // since when there have been generations
-	progress                  atomicTime    // its last output
-	cause                     error         // of its last failure
+	generations, streams      int           // requests in flight; streams are the generations whose output is visible as it comes
+	waitingSince              time.Duration // since when the rank has had generations in flight, or since its last test
+	progress                  atomicTime    // the time of the rank's last output
+	cause                     error         // the error of the rank's last failure
 	generationFailed, testing bool
 	traffic                   api.Counts // since the last report
 	adapters                  policy.AdapterSet
@@ -102,34 +107,34 @@ type rank struct {
 	clears                    uint64 // the Target.Clears that noteClears has seen
 }
 
-// server is the probing schedule of an engine.
+// server is the scheduler's state for one engine, which may serve several ranks.
 type server struct {
 	*upstream.Engine
 	targets        []*Target     // none for a dedicated tokenizer
 	requests       int           // in flight
 	probing        chan struct{} // closed when the probe under way ends; nil = none
 	probed, listed time.Duration // when the last probe began, and the last read of its models
-	lastAlive      atomicTime    // its last output or passed probe
+	lastAlive      atomicTime    // the time of the engine's last output or passed probe
 	identity       identity
 }
 
-// atomicTime is a value of Scheduler.now that needs no lock.
+// atomicTime is a value of Scheduler.now that can be read and written without the lock.
 type atomicTime struct{ atomic.Int64 }
 
 func (t *atomicTime) get() time.Duration    { return time.Duration(t.Load()) }
 func (t *atomicTime) set(now time.Duration) { t.Store(int64(now)) }
 
-// Config configures a Scheduler. Its functions run under the lock, and must not block.
+// Config configures a Scheduler. The scheduler calls these functions under its lock, so they must not block.
 type Config struct {
 	ProbeInterval, ProbeTimeout time.Duration
 	Peers                       *peers.Set
 	Log                         *slog.Logger
 	Warn                        func(message string, args ...any) // logs at a bounded rate
 	Ejected                     func(reason string)
-	Returned                    func(*upstream.Engine) // after it was down
+	Returned                    func(*upstream.Engine) // called when an engine that was down is back in service
 }
 
-// Scheduler is safe for concurrent use.
+// Scheduler books requests on ranks, and tracks the ranks' load and health. It is safe for concurrent use.
 type Scheduler struct {
 	cfg   Config
 	began time.Time
@@ -139,7 +144,7 @@ type Scheduler struct {
 	targets   []*Target
 	ranks     map[Key]*rank
 	servers   map[*upstream.Engine]*server
-	generates map[string]bool // by model: a rank has generated; false = only other requests were served so far
+	generates map[string]bool // by model: true once a rank has generated; false while only other requests were served
 	traffic   api.Counts      // of all ranks
 	list      shortlist
 }
@@ -151,8 +156,8 @@ func New(cfg Config) *Scheduler {
 
 func (s *Scheduler) now() time.Duration { return time.Since(s.began) }
 
-// Attach replaces the fleet, and stops the engines that have left it. Engines holds those of the
-// targets, and any others that should be probed.
+// Attach replaces the fleet, and stops the engines that have left it. The argument engines lists the targets'
+// engines, and any others that should be probed, such as dedicated tokenizers.
 func (s *Scheduler) Attach(targets []*Target, engines []*upstream.Engine) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -201,19 +206,19 @@ func (s *Scheduler) attach(t *Target, now time.Duration) {
 	t.state = k
 	k.target = t
 	t.server.targets = append(t.server.targets, t)
-	if was.Engine != t.Engine { // the faults and the speed were another engine's
+	if was.Engine != t.Engine { // the recorded faults and speed belong to another engine
 		k.health = health.Rank{}
 		k.generationFailed = false
 		k.load.Forget()
 		k.adapters.Forget()
 		k.hidden = hiddenHits{}
 	}
-	if t.EngineModel != "" && (was.Model != t.Model || was.RecordedName != t.RecordedName) { // the index may have seen a restart first
+	if t.EngineModel != "" && (was.Model != t.Model || was.RecordedName != t.RecordedName) { // the index may have noticed a restart before this router
 		t.Engine.Relist()
 	}
 	if was.Pool != t.Pool || was.PoolID != t.PoolID {
 		k.load.SetPool(t.Pool == PoolPresumed)
-		k.hidden = hiddenHits{} // the pool may explain them
+		k.hidden = hiddenHits{} // the new pool may explain the hidden hits
 	}
 	s.noteClears(t)
 	s.logListing(was, t)
@@ -221,7 +226,7 @@ func (s *Scheduler) attach(t *Target, now time.Duration) {
 
 // logListing logs a change in why the fleet takes a rank out, or leaves it without scores.
 func (s *Scheduler) logListing(was, t *Target) {
-	if t.StreamErr != "" && was.StreamErr == "" { // the index warns of it
+	if t.StreamErr != "" && was.StreamErr == "" { // the index already logs a warning
 		s.cfg.Log.Info("worker is served without cache scores until its event stream works", "worker", t.Worker, "rank", t.Rank, "error", t.StreamErr)
 	}
 	before, _ := was.listedReason()
@@ -251,11 +256,12 @@ func (t *Target) listedReason() (reason, detail string) {
 // hiddenMemory is the number of responses that hiddenHits averages over.
 const hiddenMemory = 64
 
-// hiddenHits follows the hits that a rank reports beyond its scores. Every compared response counts, so the doubt ends
-// once the engine announces its tier, or a pool explains its hits.
+// hiddenHits tracks the cached tokens that a rank reports beyond its scores, which suggest a tier that publishes
+// no events. Every compared response counts, so the doubt ends once the engine announces that tier, or a pool
+// explains the hits.
 type hiddenHits struct {
-	hits           uint64  // since tokens last fell below one
-	tokens, prompt float64 // fading sums
+	hits           uint64  // responses with an excess, since tokens last fell below one
+	tokens, prompt float64 // fading sums of the excess and of the prompts
 }
 
 func (h *hiddenHits) add(o *Outcome) {
@@ -293,8 +299,9 @@ func (k *rank) doubt() string {
 	return ""
 }
 
-// Snapshot returns the traffic and load of all ranks, and a row for each rank that is not idle,
-// indexed, in service and free of doubts about its own scores. Take begins a new period of traffic.
+// Snapshot returns the total traffic, the number of ranks, and a row for each rank that has something to report:
+// traffic, a reason to be out of service, no scores, or a doubt. With take, Snapshot includes the counts since the
+// last such call, and resets them. Otherwise it reports only the requests in flight.
 func (s *Scheduler) Snapshot(take bool) (total api.Counts, ranks int, rows []api.EngineReport) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -13,50 +13,52 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
 )
 
-// Result is the scores of a request. It does not keep the body.
+// Result holds the scores of a request, and what must be remembered once a rank serves it. It does not keep the
+// body.
 type Result struct {
 	Basis  string
 	Scores fleet.Scores
 
-	estimated  fleet.Scores    // Scores, with what the pools are assumed to hold beyond a remembered prefix
+	estimated  fleet.Scores    // Scores, plus what the pools are assumed to hold beyond a remembered prefix
 	prefixOnly bool            // the scores cover only the beginning of the prompt
-	needs      request.Dialect // they hold only for engines with these traits
+	needs      request.Dialect // the scores hold only for engines with these traits
 	scorer     *Scorer
-	digest     uint64   // under which this router remembers its rank; 0 = none
-	keys       []uint64 // under which all routers do
-	tokens     int      // of the prompt, counted or derived from an earlier turn; 0 = unknown
-	expected   int      // the estimated hit at its home, if it was scored by a prefix or continues a stored response
+	digest     uint64   // the key under which this router remembers the serving rank; 0 = none
+	keys       []uint64 // the keys under which all routers remember that rank
+	tokens     int      // the prompt's length, counted or derived from an earlier turn; 0 = unknown
+	expected   int      // the estimated hit at the conversation's home, after scoring by a prefix or by a stored response
 	reply      reply
 	prefix     uint64        // the digest of the prefix that was scored; 0 = none
-	served     chan uint64   // takes the rank, and starts the tokenizing in the background; may be nil
-	counted    *atomic.Int64 // see Counted; nil unless it was scored by its head
+	served     chan uint64   // receives the serving rank, which starts the tokenizing in the background; may be nil
+	counted    *atomic.Int64 // see Counted; nil unless the prompt was scored by its head
 	work       request.Work
 	uncounted  *client.Query // see Chosen; may be nil
 
 	// If several models serve the name, the request's own result has only Basis and parts.
 	parts      []part
-	bestOfName int // in each part: the highest best of all
+	bestOfName int // in each part: the longest hit of any model with this name
 }
 
-// Prediction is what a request will find on one rank.
+// Prediction is the cache hit that a request is expected to get on one rank.
 type Prediction struct {
 	Basis       string
-	Tokens      int  // that the index reports: Own, or Pooled if that is longer and the rank loads it; -1 = unknown
-	Own, Pooled int  // in the rank's own cache, and in its pool
+	Tokens      int  // the index's score: Own, or Pooled if that is longer and the rank loads it; -1 = unknown
+	Own, Pooled int  // the scores of the rank's own cache and of its pool
 	Expected    int  // Tokens, plus an estimate for the turns after a remembered prefix
 	Best        int  // the highest Expected of any rank; 0 if unknown
-	BestOfModel int  // Best among the ranks of this one's model
+	BestOfModel int  // like Best, but only among the ranks of the same model
 	Prompt      int  // the length of the whole prompt, which is an estimate unless Counted is set
 	Exact       bool // Tokens is a score of the whole prompt
 	Counted     bool
 
-	// Held is the part of Expected that the rank has itself. The rest is in its pool.
+	// Held is the part of Expected that the rank holds itself, by tier. The rest is in the rank's pool.
 	Held api.Tiers
 
-	OwnDoubt, PoolDoubt fleet.Doubt // of the index, about Own and Pooled
+	OwnDoubt, PoolDoubt fleet.Doubt // the index's doubts about Own and Pooled
 }
 
-// Predict returns the prediction for a target of q, given whether it is believed to load from its pool.
+// Predict returns the prediction for t, which is one of q's targets. The argument loadsFromPool says whether the
+// rank is believed to load from its pool.
 func (r *Result) Predict(q *scheduler.Request, t *scheduler.Target, loadsFromPool bool) Prediction {
 	p := Prediction{Basis: r.Basis, Tokens: -1, Expected: -1, Prompt: cmp.Or(r.tokens, q.Prompt.Tokens)}
 	p.BestOfModel = r.best()
@@ -99,7 +101,8 @@ func (r *Result) Predict(q *scheduler.Request, t *scheduler.Target, loadsFromPoo
 	return p
 }
 
-// Counted returns the length of a prompt that was scored by its head, or 0 while that is unknown.
+// Counted returns the exact length of a prompt that was scored by its head, or 0 until the whole prompt is
+// tokenized.
 func (r *Result) Counted() int {
 	if r.counted == nil {
 		return 0
@@ -107,7 +110,8 @@ func (r *Result) Counted() int {
 	return int(r.counted.Load())
 }
 
-// assumeOnDevice takes the estimate for a conversation's latest turns, which its rank has just computed.
+// assumeOnDevice raises Held to the given tokens. A conversation's rank has just computed the latest turns, so
+// they are assumed to be in device memory.
 func (p *Prediction) assumeOnDevice(tokens int) {
 	n := uint64(tokens)
 	p.Held = api.Tiers{GPU: max(p.Held.GPU, n), CPU: max(p.Held.CPU, n), Disk: max(p.Held.Disk, n)}
@@ -115,7 +119,7 @@ func (p *Prediction) assumeOnDevice(tokens int) {
 
 func (r *Result) best() int { return max(r.Scores.Best(), r.expected) }
 
-// DropScores frees what only a further attempt needs.
+// DropScores frees the scores, which only a further attempt would need.
 func (r *Result) DropScores() {
 	r.Scores = fleet.Scores{}
 	r.estimated = fleet.Scores{}
@@ -125,11 +129,11 @@ func (r *Result) DropScores() {
 	r.parts = nil
 }
 
-// Served records that the conversation is now cached on t.
+// Served records that the conversation is now cached on t, and lets any tokenizing in the background begin.
 func (r *Result) Served(t *scheduler.Target) {
 	r.remember(t.ID)
 	select {
-	case <-r.served: // a gateway has used another engine
+	case <-r.served: // drop an earlier rank, because a gateway has used another engine
 	default:
 	}
 	select {
@@ -138,11 +142,11 @@ func (r *Result) Served(t *scheduler.Target) {
 	}
 }
 
-// Measured replaces the estimated length of a prompt that t has served by the engine's count.
+// Measured replaces the remembered estimate of the prompt's length by the count of the engine that served it on t.
 func (r *Result) Measured(t *scheduler.Target, tokens int) {
 	if tokens != r.tokens {
 		r.tokens = tokens
-		r.keys = nil // a later request of the session may have gone elsewhere
+		r.keys = nil // keep the shared keys as they are: a later request of the session may have gone elsewhere
 		r.remember(t.ID)
 	}
 }
@@ -160,9 +164,10 @@ func (r *Result) remember(rank uint64) {
 	}
 }
 
-// Check stops trusting a remembered prefix if the engine reports fewer cached tokens than it predicted.
+// Check compares a prediction with the cached tokens that the engine reported. If the engine hit less than the
+// score of a remembered prefix, that prefix is no longer trusted.
 func (r *Result) Check(p Prediction, cached int) {
-	if p.Pooled <= p.Own { // a pool may lack a reply that its engine holds
+	if p.Pooled <= p.Own { // a hit from a pool shows nothing here, because a pool may lack a reply that its engine holds
 		r.learnReply(cached)
 	}
 	if r.prefix != 0 && cached < p.Tokens {

@@ -37,7 +37,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
 )
 
-// The basis of a routing decision, as shown in metrics and X-Kvcluster-Basis.
+// These values name the basis of a routing decision, as shown in metrics and in X-Kvcluster-Basis.
 const (
 	Cache           = "cache"
 	Prefix          = "prefix" // the score covers only the beginning of the prompt
@@ -54,7 +54,7 @@ const (
 // Failed reports whether a basis means that the tokenizer or the index has failed.
 func Failed(basis string) bool { return basis == IndexFailed || basis == TokenizerFailed }
 
-// Estimate returns the tokens of a text that was not tokenized. The cap keeps an upload from
+// Estimate returns the approximate tokens of a text that was not tokenized. The cap keeps a large upload from
 // counting as millions of tokens.
 func Estimate(bytes int) int { return min(bytes/4, 1<<16) }
 
@@ -62,25 +62,26 @@ func Estimate(bytes int) int { return min(bytes/4, 1<<16) }
 type Config struct {
 	Query    func(context.Context, client.Query) (*api.RankScores, error)
 	Tokenize func(context.Context, Job) (engineapi.Tokens, error)
-	Memory   int // bytes for block hashes, and as many for the ranks of turns; 0 = every request is tokenized
+	Memory   int // bytes for block hashes, and as many again for the ranks of turns; 0 = every request is tokenized
 	Warn     func(message string, args ...any)
-	// Rewritten is called when a model's chat template has again changed cached tokens at such a message.
+	// Rewritten is called when a model's chat template has repeatedly changed the tokens of earlier turns. The
+	// argument message describes the kind of message that causes the change.
 	Rewritten func(model, message string)
 	// Announce passes a turn to the other routers, if HasPeers is set.
 	Announce func(peers.Turn)
 	HasPeers bool
 }
 
-// Scorer is safe for concurrent use.
+// Scorer scores requests, and remembers their conversations. It is safe for concurrent use.
 type Scorer struct {
 	cfg        Config
 	ctx        context.Context
 	seed       maphash.Seed
 	memory     memory
-	replies    *recent.Shared[uint64, bool] // by History.Template: engines hit the previous reply too
+	replies    *recent.Shared[uint64, bool] // by History.Template: whether engines also hit the previous reply
 	hashUntil  atomic.Int64                 // see placeByHash; Unix seconds
 	turnChecks turnChecks
-	refreshes  *budget.Memory // for their bodies and tokens
+	refreshes  *budget.Memory // for the bodies and tokens of prompts that are tokenized in the background
 }
 
 // New returns a scorer whose background work ends with ctx.
@@ -102,7 +103,7 @@ type Input struct {
 	Fleet   *fleet.Fleet
 	Work    request.Work
 	Session string
-	Client  string // its credentials, which separate its conversations from those of other clients
+	Client  string // the client's credentials, which separate its conversations from those of other clients
 	// ResponseHidden says that Result.Served is called before the engine has the request.
 	ResponseHidden bool
 }
@@ -116,16 +117,18 @@ type pass struct {
 	history  request.History
 	known    earlierTurns
 	informed bool     // the scores show where the prompt is cached
-	readable int      // the most tokens that an engine takes from its cache
+	readable int      // the most tokens that an engine may take from its cache for this request
 	ids      []uint32 // the prompt's tokens; nil = it was not tokenized
 	counting counting
 
 	text []uint64        // see request.Fields.TextParts
-	head []uint32        // the tokens with which the prompt begins, by its head; nil = it has none
-	held *api.HeldBefore // the scores of the head; nil unless they stand for the prompt's
+	head []uint32        // the tokens of the prompt's head; nil = no head was tokenized
+	held *api.HeldBefore // the scores of the head; nil unless they stand for the whole prompt's
 }
 
-// Score completes q, drops the targets that cannot hold the prompt, and sets out. The request's ctx must end eventually.
+// Score finds out what each of q's targets caches of the request. It adds the scores and the conversation's rank
+// to q, drops the targets whose context cannot hold the prompt, and fills out. Background work waits on ctx, so
+// ctx must end eventually.
 func (s *Scorer) Score(ctx context.Context, in Input, q *scheduler.Request, out *Result) {
 	unindexed := in.unindexed(q.Targets)
 	var p *pass
@@ -161,7 +164,7 @@ func (s *Scorer) newPass(in Input, q *scheduler.Request, out *Result) *pass {
 	return p
 }
 
-// scorable reports whether the index can know the prompt.
+// scorable reports whether the index can have scores for the prompt.
 func (p *pass) scorable() bool {
 	return p.out.Basis != NoEvents && p.Model.Base != "" && !p.Fields.ReplacesPrompt(p.Path)
 }
@@ -175,7 +178,8 @@ func (p *pass) contextNeeded() int {
 	return prompt + max(output, 1)
 }
 
-// cutLeft reports whether the prompt's tokens have a length that vLLM cuts prompts to on the left.
+// cutLeft reports whether vLLM has probably truncated the prompt on the left, because the prompt has exactly the
+// length that vLLM cuts to.
 func (p *pass) cutLeft() bool {
 	f := p.Fields
 	n := len(p.ids)
@@ -189,7 +193,7 @@ func (p *pass) cutLeft() bool {
 	return cutTo(true) || cutTo(false)
 }
 
-// complete tells the policy what the pass has found.
+// complete passes the findings to the policy: the credits, and where the conversation is.
 func (p *pass) complete() {
 	prompt := p.q.Prompt
 	if p.readable == 0 {
@@ -198,7 +202,7 @@ func (p *pass) complete() {
 	}
 	p.setCredits()
 	if p.informed && p.Needs.Has(request.Truncates) && p.cutLeft() {
-		return // it no longer begins like its earlier turns
+		return // a truncated prompt no longer begins like its earlier turns
 	}
 	p.setPrevious(p.ids != nil || p.held != nil)
 	prompt.Previous.Tokens = min(prompt.Previous.Tokens, p.readable)
@@ -213,7 +217,9 @@ func (p *pass) setCredits() {
 	}
 }
 
-// setPrevious tells the policy where the request's conversation is.
+// setPrevious tells the policy which rank served the request's conversation, and how far the scores confirm that.
+// The argument tokenized says that the scores come from this request's own tokens. If nothing shows where the
+// conversation is, its hash places it.
 func (p *pass) setPrevious(tokenized bool) {
 	prompt := p.q.Prompt
 	home := p.home()
@@ -237,7 +243,8 @@ func (p *pass) setPrevious(tokenized bool) {
 	}
 }
 
-// outscored reports whether scores that end at an image show that another rank holds more than home.
+// outscored reports whether another rank holds more than the conversation's home, by scores that end at the
+// prompt's first image.
 func (p *pass) outscored(home *scheduler.Target) bool {
 	if home == nil || home.Unindexed || p.out.Basis != Prefix || p.out.Scores.MayBeLow(home) {
 		return false
@@ -245,11 +252,15 @@ func (p *pass) outscored(home *scheduler.Target) bool {
 	return p.out.Scores.BestOwn() > int(p.out.Scores.Of(home).Disk)
 }
 
-// otherRoutersFor is how long a later turn of an unknown conversation suggests routers that are not peers.
+// A later turn of an unknown conversation suggests that another router, which is not a peer, served the earlier
+// turns. otherRoutersFor is how long such a router is then assumed to exist.
 const otherRoutersFor = 10 * time.Minute
 
-// placeByHash places an unknown conversation where any router finds it. The hash spreads unevenly, so one that
-// opens with an image yields to load while no other router seems to depend on it.
+// placeByHash routes an unknown conversation without scores by its hash, so that every router chooses the same
+// rank.
+//
+// Hashing spreads the load unevenly. A conversation that opens with an image therefore yields to load sooner, and
+// its rank is remembered instead, as long as no other router seems to depend on the hash.
 func (p *pass) placeByHash() {
 	prompt := p.q.Prompt
 	prompt.Conversation = p.Fields.Conversation(p.Path, p.Session)
@@ -263,13 +274,13 @@ func (p *pass) placeByHash() {
 		}
 		prompt.Even = now.Unix() > p.hashUntil.Load()
 	}
-	if !prompt.Even { // routers keep agreeing without a memory
+	if !prompt.Even { // remember nothing, so that all routers keep following the hash
 		p.out.digest = 0
 		p.out.keys = nil
 	}
 }
 
-// read finds the request's earlier turns, and the traits that its tokens depend on.
+// read recalls the request's earlier turns, and finds the engine traits that the request's tokens depend on.
 func (p *pass) read() {
 	scope := p.Client + "\x00" + p.Model.Base + "\x00" + p.Model.Lora
 	p.history = p.Fields.History(p.Path, p.seed, scope)
@@ -304,7 +315,7 @@ func (p *pass) previousTokens() int {
 	return p.q.Prompt.Tokens * p.history.Previous().Bytes / max(p.history.Last().Bytes, 1)
 }
 
-// byTokens scores the whole prompt, and returns its tokens if it got any.
+// byTokens tokenizes and scores the whole prompt. It returns the tokens, or nil if there are none.
 func (p *pass) byTokens(ctx context.Context) []uint32 {
 	tokens, err := p.cfg.Tokenize(ctx, p.Job)
 	if err != nil {
@@ -343,7 +354,8 @@ func (p *pass) tokenizerFailed(ctx context.Context, err error) {
 	}
 }
 
-// hidesAdapter reports whether the engines' events may lack the request's adapter.
+// hidesAdapter reports whether the engines' events may omit the request's adapter. A score of 0 then does not mean
+// that nothing is cached.
 func (p *pass) hidesAdapter() bool {
 	return p.Model.Lora != "" && p.Model.Dialects.Has(request.EventsMayOmitAdapters)
 }
@@ -358,7 +370,7 @@ func (p *pass) queryTokens(ctx context.Context, tokens engineapi.Tokens, hashed 
 		Hashed:     hashed,
 		Prefixes:   true,
 	}
-	if p.readable < len(q.Tokens) { // only /generate has such a limit, and it has neither hashes nor media
+	if p.readable < len(q.Tokens) { // only /generate has such a limit, and its queries have neither hashes nor media
 		q.Tokens = q.Tokens[:p.readable]
 	}
 	p.count(&q)
@@ -377,8 +389,9 @@ func (p *pass) queryTokens(ctx context.Context, tokens engineapi.Tokens, hashed 
 // hasUnlocatedMedia reports whether the prompt has media whose positions the tokenizer did not give.
 func (p *pass) hasUnlocatedMedia(tokens engineapi.Tokens) bool { return p.Media && tokens.Media == nil }
 
-// separateMedia changes a token of each image, because different images have equal tokens. Without
-// their positions, it takes the estimated start of each message that has one.
+// separateMedia changes one token of each image, because different images have equal placeholder tokens, and the
+// policy must not take them for the same prefix. If the tokenizer gave no positions, separateMedia changes the
+// estimated first token of each message with an image.
 func (p *pass) separateMedia(tokens engineapi.Tokens) {
 	for _, m := range tokens.Media {
 		tokens.IDs[m.Offset] = uint32(blockhash.ItemHash([]byte(m.Identifier)))
@@ -395,7 +408,7 @@ func (p *pass) separateMedia(tokens engineapi.Tokens) {
 	}
 }
 
-// query returns nil if the index fails.
+// query asks the index for scores. If the index fails, query sets the basis to IndexFailed and returns nil.
 func (p *pass) query(ctx context.Context, q client.Query) *api.RankScores {
 	q.Model = p.Model.Base
 	found, err := p.cfg.Query(ctx, q)
