@@ -12,7 +12,6 @@ package scheduler
 
 import (
 	"cmp"
-	"fmt"
 	"log/slog"
 	"maps"
 	"slices"
@@ -251,91 +250,4 @@ func (t *Target) listedReason() (reason, detail string) {
 		return api.OutDraining, t.StreamErr
 	}
 	return "", ""
-}
-
-// hiddenMemory is the number of responses that hiddenHits averages over.
-const hiddenMemory = 64
-
-// hiddenHits tracks the cached tokens that a rank reports beyond its scores, which suggest a tier that publishes
-// no events. Every compared response counts, so the doubt ends once the engine announces that tier, or a pool
-// explains the hits.
-type hiddenHits struct {
-	hits           uint64  // responses with an excess, since tokens last fell below one
-	tokens, prompt float64 // fading sums of the excess and of the prompts
-}
-
-func (h *hiddenHits) add(o *Outcome) {
-	const kept = 1 - 1.0/hiddenMemory
-	h.tokens = kept*h.tokens + float64(o.Unannounced)
-	h.prompt = kept*h.prompt + float64(o.Counts.ReportedPromptTokens)
-	if o.Unannounced > 0 {
-		h.hits++
-	} else if h.tokens < 1 {
-		h.hits = 0
-	}
-}
-
-func (h *hiddenHits) silentTier() bool { return api.HidesHits(h.hits, h.tokens/max(h.prompt, 1)) }
-
-// doubt returns how the rank's engine or responses contradict its scores, or "".
-func (t *Target) doubt() string {
-	switch {
-	case t.Engine.Asleep():
-		return api.DoubtAsleep
-	case t.Engine.AdapterMoved():
-		return api.DoubtAdapterUnproved
-	}
-	return t.state.doubt()
-}
-
-// doubt returns how the rank's responses contradict its scores, or "".
-func (k *rank) doubt() string {
-	switch {
-	case k.hidden.silentTier():
-		return api.DoubtSilentTier
-	case k.load.PoolUnused():
-		return api.DoubtPoolUnused
-	}
-	return ""
-}
-
-// Snapshot returns the total traffic, the number of ranks, and a row for each rank that has something to report:
-// traffic, a reason to be out of service, no scores, or a doubt. With take, Snapshot includes the counts since the
-// last such call, and resets them. Otherwise it reports only the requests in flight.
-func (s *Scheduler) Snapshot(take bool) (total api.Counts, ranks int, rows []api.EngineReport) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	read := func(c *api.Counts) api.Counts {
-		if !take {
-			return api.Counts{InFlight: c.InFlight}
-		}
-		counts := *c
-		*c = api.Counts{InFlight: counts.InFlight}
-		return counts
-	}
-	now := s.now()
-	for _, t := range s.targets {
-		k := t.state
-		detail := ""
-		doubt := t.doubt()
-		out, _ := k.health.Out(now)
-		if k.health.State() >= health.Failing && !t.Draining {
-			detail = fmt.Sprint(k.cause)
-		} else if listed, why := t.listedReason(); listed != "" {
-			out = listed
-			detail = why
-		}
-		if out != "" || k.traffic.Requests+k.traffic.InFlight > 0 || t.Unindexed || doubt != "" && doubt != api.DoubtPoolUnused {
-			rows = append(rows, api.EngineReport{
-				Instance:  t.Worker,
-				Rank:      t.Rank,
-				Counts:    read(&k.traffic),
-				Out:       out,
-				OutDetail: detail,
-				Unindexed: t.Unindexed,
-				Doubt:     doubt,
-			})
-		}
-	}
-	return read(&s.traffic), len(s.targets), rows
 }
