@@ -94,46 +94,50 @@ func (p *pass) headMayDecide() bool {
 
 // byHead tries to score a long first turn by the tokens of its head. If that works, the whole prompt is tokenized
 // in the background.
-func (p *pass) byHead(ctx context.Context) bool {
+func (p *pass) byHead(ctx context.Context) verdict {
 	keep := p.readText()
 	if keep >= p.Bytes || !p.headMayDecide() {
-		return false
+		return needsTokens
 	}
 	job := p.Job
 	var omitted int
 	job.Fields, omitted = p.Fields.Head(p.Path, keep+maxTokenBytes*p.margin(), max(minOmitted, p.Bytes/2), p.Reserve)
 	if job.Fields == nil {
-		return false
+		return needsTokens
 	}
 	held, _ := p.refreshes.NewBody(0) // NewBody refuses only a length, so 0 cannot fail
 	if !held.Charge(p.Bytes) {
 		held.Release()
-		return false
+		return needsTokens
 	}
 	tokens, err := p.cfg.Tokenize(ctx, job)
-	if err == nil && p.scoreHead(ctx, tokens.IDs, omitted) {
+	v := needsTokens
+	if err == nil {
+		v = p.scoreHead(ctx, tokens.IDs, omitted)
+	}
+	if v != needsTokens {
 		p.finishLater(ctx, held)
-		return true
+		return v
 	}
 	held.Release()
 	refused := engineapi.StatusOf(err) != 0 || errors.Is(err, request.ErrNoPrompt)
 	if err == nil || refused {
-		return false
+		return needsTokens
 	}
 	p.tokenizerFailed(ctx, err) // the request must not wait for a second timeout of the tokenizer
-	return true
+	return failed
 }
 
 // scoreHead queries the index for a tokenized head, from which omitted bytes of the request were left out. The
 // whole prompt is needed if the head is too short or not yet trusted, or if a cached prefix may reach beyond it.
-func (p *pass) scoreHead(ctx context.Context, tokens []uint32, omitted int) bool {
+func (p *pass) scoreHead(ctx context.Context, tokens []uint32, omitted int) verdict {
 	before := request.BeforeMarker(tokens)
 	if len(before)-templateTail <= p.margin() {
-		return false
+		return needsTokens
 	}
 	p.head = slices.Clip(before[:len(before)-templateTail])
 	if trusted, _ := p.turnChecks.keeps(p.headKind()); !trusted {
-		return false
+		return needsTokens
 	}
 	length := len(tokens) * p.Bytes / (p.Bytes - omitted)
 	found := p.query(ctx, client.Query{
@@ -150,7 +154,7 @@ func (p *pass) scoreHead(ctx context.Context, tokens []uint32, omitted int) bool
 		// The index shows no blocks before the last window of a model without full attention.
 		hidden := slices.ContainsFunc(found.Doubts, func(d api.RankDoubt) bool { return d.Reason == catalog.NameNoFullAttention })
 		if marked || hidden || deepest(found) > len(p.head)-p.margin() {
-			return false
+			return needsTokens
 		}
 		p.use(found, Cache)
 		p.informed = true
@@ -164,7 +168,10 @@ func (p *pass) scoreHead(ctx context.Context, tokens []uint32, omitted int) bool
 	keys := p.out.keys
 	p.recallByTokens(p.head)
 	p.out.keys = keys // the keys that recallByTokens adds must come from the whole prompt, not from the head
-	return true
+	if found == nil {
+		return failed
+	}
+	return scored
 }
 
 func (p *pass) headKind() turnKind {

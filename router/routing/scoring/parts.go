@@ -29,7 +29,7 @@ func (s *Scorer) scoreParts(ctx context.Context, in Input, q *scheduler.Request,
 	passes := s.passesByModel(in, q, out.Basis)
 	slices.SortStableFunc(passes, leadFirst)
 	first := passes[0]
-	if first.scorable() && first.byPrefix(ctx) { // as with one model, a later turn waits for no tokenizer
+	if first.scorable() && first.byPrefix(ctx) != needsTokens { // as with one model, a later turn waits for no tokenizer
 		for _, p := range passes[1:] {
 			p.out.Basis = first.out.Basis
 			p.q.Prompt.Tokens = first.q.Prompt.Tokens

@@ -61,34 +61,34 @@ func (p *pass) remember(tokens engineapi.Tokens) client.Blocks {
 // The request still needs its tokens if the chat template may have rewritten the prefix, or if the prefix's scores
 // leave open where the rest of the conversation is cached. That happens after an eviction, on a model that keeps
 // only its latest state, and if another router may have moved the conversation.
-func (p *pass) byPrefix(ctx context.Context) bool {
+func (p *pass) byPrefix(ctx context.Context) verdict {
 	known := p.known.prefix
 	last := p.history.Last()
 	home := p.home()
 	if known == nil || home == nil || !p.remembers() || p.readable == 0 {
-		return false
+		return needsTokens
 	}
 	if known.Digest == last.Digest || known.blockSize != p.Model.BlockSize {
-		return false
+		return needsTokens
 	}
 	p.q.Prompt.Tokens = known.tokens * last.Bytes / known.Bytes
 	if known.contradicted.Load() || !p.appends() {
-		return false
+		return needsTokens
 	}
 	if !p.fitsEqually(known.tokens, known.tokens+last.Bytes-known.Bytes+p.Fields.OutputTokens()) {
-		return false
+		return needsTokens
 	}
 	cached := p.estimateWhole()
 	whole := api.WholePrompt{Blocks: uint32(p.out.tokens / known.blockSize), Matched: uint32(cached / known.blockSize)}
 	found := p.query(ctx, client.Query{Hashes: known.hashes, Whole: whole})
 	if found == nil {
-		return true
+		return failed
 	}
 	if !p.confirmsHome(found, home) {
 		if holdsAll(found, len(known.hashes)*known.blockSize) {
 			p.counting = countedBefore
 		}
-		return false
+		return needsTokens
 	}
 	p.use(found, Prefix)
 	p.out.expected = int(whole.Matched) * known.blockSize
@@ -100,7 +100,7 @@ func (p *pass) byPrefix(ctx context.Context) bool {
 	if checkDue || known.ofHead || float64(known.Bytes) < RefreshBelow*float64(last.Bytes) {
 		p.refresh(ctx)
 	}
-	return true
+	return scored
 }
 
 // fitsEqually reports whether the same ranks have enough context for both lengths. If not, only the prompt's exact

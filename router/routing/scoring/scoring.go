@@ -108,6 +108,15 @@ type Input struct {
 	ResponseHidden bool
 }
 
+// verdict is the result of trying to score a request without all of its tokens.
+type verdict uint8
+
+const (
+	needsTokens verdict = iota // the shortcut does not apply, so the next way must be tried
+	scored                     // the result has the scores
+	failed                     // the tokenizer or the index has failed, and the request must not wait for it again
+)
+
 // pass is the scoring of one request.
 type pass struct {
 	*Scorer
@@ -136,14 +145,25 @@ func (s *Scorer) Score(ctx context.Context, in Input, q *scheduler.Request, out 
 		p = s.scoreParts(ctx, in, q, out)
 	} else {
 		p = s.newPass(in, q, out)
-		if p.scorable() && !p.byPrefix(ctx) && !p.byHead(ctx) {
-			p.ids = p.byTokens(ctx)
+		if p.scorable() {
+			p.score(ctx)
 		}
 		q.Targets = in.Fleet.Fitting(q.Targets, p.contextNeeded())
 		p.complete()
 	}
 	if p.informed && unindexed > 0 {
 		q.Mixed = p.Fields.Conversation(p.Path, p.Session)
+	}
+}
+
+// score takes the first of the package comment's ways that applies.
+func (p *pass) score(ctx context.Context) {
+	v := p.byPrefix(ctx)
+	if v == needsTokens {
+		v = p.byHead(ctx)
+	}
+	if v == needsTokens {
+		p.ids = p.byTokens(ctx)
 	}
 }
 
