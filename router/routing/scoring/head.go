@@ -17,7 +17,6 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/routing/policy"
 	"github.com/kvcluster/kvcluster/router/routing/request"
-	"github.com/kvcluster/kvcluster/router/routing/scheduler"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -68,8 +67,8 @@ func (p *pass) readText() (newBytes int) {
 	return newBytes
 }
 
-func (p *pass) namespace() uint64 {
-	return blockhash.NamespaceSeed(p.Model.Base+"\x00"+p.Model.Lora, p.Fields.Salt())
+func (c *conversation) namespace() uint64 {
+	return blockhash.NamespaceSeed(c.Model.Base+"\x00"+c.Model.Lora, c.Fields.Salt())
 }
 
 // margin returns the tokens by which a score may fall short of the head's length although the rank holds all of
@@ -166,7 +165,7 @@ func (p *pass) scoreHead(ctx context.Context, tokens []uint32, omitted int) verd
 	p.q.Prompt.Text = p.text
 	p.q.Prompt.Extend(length)
 	keys := p.out.keys
-	p.recallByTokens(p.head)
+	p.recallByTokens(p.head, p.q.Prompt)
 	p.out.keys = keys // the keys that recallByTokens adds must come from the whole prompt, not from the head
 	if found == nil {
 		return failed
@@ -174,16 +173,16 @@ func (p *pass) scoreHead(ctx context.Context, tokens []uint32, omitted int) verd
 	return scored
 }
 
-func (p *pass) headKind() turnKind {
-	plain := blockhash.NamespaceSeed(p.Model.Base, "") // only the model's tokenizer shapes a prompt without messages
-	return turnKind{scope: cmp.Or(p.history.Template, plain), added: headTurn}
+func (c *conversation) headKind() turnKind {
+	plain := blockhash.NamespaceSeed(c.Model.Base, "") // only the model's tokenizer shapes a prompt without messages
+	return turnKind{scope: cmp.Or(c.history.Template, plain), added: headTurn}
 }
 
 // checkHead records whether the head's tokens were really the beginning of the whole prompt. It does nothing
 // without a head.
-func (p *pass) checkHead(tokens []uint32) {
-	if n := len(p.head); n > 0 {
-		p.turnChecks.checked(p.headKind(), slices.Equal(p.head, tokens[:min(n, len(tokens))]))
+func (c *conversation) checkHead(head, tokens []uint32) {
+	if n := len(head); n > 0 {
+		c.turnChecks.checked(c.headKind(), slices.Equal(head, tokens[:min(n, len(tokens))]))
 	}
 }
 
@@ -227,37 +226,37 @@ func (p *pass) rememberHead() *prefix {
 	return head
 }
 
-// finishLater tokenizes the whole prompt once its engine has done so, and releases held.
-func (p *pass) finishLater(request context.Context, held *budget.Body) {
+// deferredPrompt is the work that remains after a request was scored by its head. One background goroutine owns it.
+type deferredPrompt struct {
+	conversation // without earlier turns, and with its own Result
+	head         []uint32
+	headScores   *api.HeldBefore // nil if the index has failed
+	reserved     *budget.Body    // the memory for the body and its tokens
+}
+
+// finishLater has the whole prompt tokenized in the background, and then releases the reserved memory.
+func (p *pass) finishLater(request context.Context, reserved *budget.Body) {
 	served := make(chan uint64, 1)
 	p.out.served = served
 	p.out.counted = new(atomic.Int64)
-	later := *p
-	later.Reserve = held.Charge
-	later.Background = true
-	later.Required = true
-	later.known = earlierTurns{}
-	head := p.rememberHead()
-	later.q = &scheduler.Request{}
-	later.out = &Result{scorer: p.Scorer, tokens: p.out.tokens, digest: p.out.digest, counted: p.out.counted}
+
+	d := &deferredPrompt{head: p.head, headScores: p.held, reserved: reserved}
+	d.conversation = conversation{
+		Scorer:  p.Scorer,
+		Input:   p.Input,
+		history: p.history,
+		out:     &Result{scorer: p.Scorer, tokens: p.out.tokens, digest: p.out.digest, counted: p.out.counted},
+	}
+	d.Reserve = reserved.Charge
+	d.Background = true
+	d.Required = true
+	remembered := p.rememberHead()
 	go func() {
-		if head != nil { // if it is still there, the next turn replaces it
-			defer head.refreshing.Store(false)
+		if remembered != nil { // if the whole prompt does not replace the head's hashes, the next turn may
+			defer remembered.refreshing.Store(false)
 		}
-		// Many responses show nothing before their end.
-		tokenized := time.NewTimer(tokenizingTime(later.Bytes))
-		defer tokenized.Stop()
-		var rank uint64
-		if later.ResponseHidden {
-			<-tokenized.C
-		} else if rank = awaitRank(request, served, tokenized.C); rank == 0 && request.Err() != nil {
-			later.countHead()
-			held.Release()
-			return
-		}
-		whole := later.finish()
-		later = pass{} // it keeps the body, and a generation may take minutes
-		held.Release()
+		whole, rank := d.run(request, served)
+		*d = deferredPrompt{} // frees the body, because the wait below may last for a generation of minutes
 		if whole != nil && rank == 0 {
 			rank = awaitRank(request, served, nil)
 		}
@@ -267,41 +266,63 @@ func (p *pass) finishLater(request context.Context, held *budget.Body) {
 	}()
 }
 
+// run waits until the request's engine has tokenized the prompt, so that the two do not compete, and then calls
+// finish. It returns the result of finish, and the serving rank if that is known by then. A request that ends without
+// being served is only counted.
+func (d *deferredPrompt) run(request context.Context, served <-chan uint64) (whole *Result, rank uint64) {
+	defer d.reserved.Release()
+	// The first output shows that the engine has tokenized the prompt. Many responses show nothing before their end,
+	// so a timer bounds the wait.
+	tokenized := time.NewTimer(tokenizingTime(d.Bytes))
+	defer tokenized.Stop()
+	if d.ResponseHidden {
+		<-tokenized.C
+		return d.finish(), 0
+	}
+	rank = awaitRank(request, served, tokenized.C)
+	if rank == 0 && request.Err() != nil {
+		d.countHead()
+		return nil, 0
+	}
+	return d.finish(), rank
+}
+
 // finish tokenizes the whole prompt, and does what byTokens does besides scoring: it checks the head, remembers
 // the block hashes, and has the request counted. It returns nil if the tokenizer fails.
-func (p *pass) finish() *Result {
-	tokens, err := p.cfg.Tokenize(p.ctx, p.Job)
+func (d *deferredPrompt) finish() *Result {
+	tokens, err := d.cfg.Tokenize(d.ctx, d.Job)
 	if err != nil {
-		p.countHead()
+		d.countHead()
 		return nil
 	}
 	ids := tokens.IDs
-	p.checkHead(ids)
-	hashed := p.remember(tokens)
-	p.out.tokens = len(ids)
-	p.out.counted.Store(int64(len(ids)))
-	p.countLate(client.Query{Tokens: ids[:len(ids)-1], Hashed: hashed})
-	if len(p.history.Marks) == 0 { // only a prompt without messages is recalled by its strides
-		p.q.Prompt = policy.NewPrompt(ids, p.namespace())
+	d.checkHead(d.head, ids)
+	hashed := d.remember(tokens)
+	d.out.tokens = len(ids)
+	d.out.counted.Store(int64(len(ids)))
+	d.countLate(client.Query{Tokens: ids[:len(ids)-1], Hashed: hashed})
+	var prompt *policy.Prompt
+	if len(d.history.Marks) == 0 { // only a prompt without messages is recalled by its strides
+		prompt = policy.NewPrompt(ids, d.namespace())
 	}
-	p.recallByTokens(ids)
-	return p.out
+	d.recallByTokens(ids, prompt)
+	return d.out
 }
 
 // countHead counts a request whose whole prompt will not be tokenized, with its estimated length.
-func (p *pass) countHead() {
-	p.countLate(client.Query{Tokens: p.head, Whole: api.WholePrompt{Blocks: uint32(p.out.tokens / p.Model.BlockSize)}})
+func (d *deferredPrompt) countHead() {
+	d.countLate(client.Query{Tokens: d.head, Whole: api.WholePrompt{Blocks: uint32(d.out.tokens / d.Model.BlockSize)}})
 }
 
 // countLate sends the query that counts in the index's statistics, unless the index has failed for the head.
-func (p *pass) countLate(q client.Query) {
-	if p.held == nil {
+func (d *deferredPrompt) countLate(q client.Query) {
+	if d.headScores == nil {
 		return
 	}
-	q.Model = p.Model.Base
-	q.Lora = p.Model.Lora
-	q.Salt = p.Fields.Salt()
+	q.Model = d.Model.Base
+	q.Lora = d.Model.Lora
+	q.Salt = d.Fields.Salt()
 	q.Candidates = []api.ID{} // the engine may hold the prompt by now, so HeldBefore replaces the scores
-	q.HeldBefore = p.held
-	_, _ = p.cfg.Query(p.ctx, q) // a failure loses only the count
+	q.HeldBefore = d.headScores
+	_, _ = d.cfg.Query(d.ctx, q) // a failure loses only the count
 }

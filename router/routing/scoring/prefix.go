@@ -29,30 +29,30 @@ const (
 
 // remembers reports whether the request's block hashes can stand for the beginning of the conversation's next
 // turn.
-func (p *pass) remembers() bool {
-	if p.cfg.Memory <= 0 || p.Model.BlockSize <= 0 {
+func (c *conversation) remembers() bool {
+	if c.cfg.Memory <= 0 || c.Model.BlockSize <= 0 {
 		return false
 	}
-	return p.history.Last().Bytes >= MinBytes && !p.Needs.Has(request.Truncates) && !p.Fields.HasAny("input_ids")
+	return c.history.Last().Bytes >= MinBytes && !c.Needs.Has(request.Truncates) && !c.Fields.HasAny("input_ids")
 }
 
 // remember stores the block hashes of a tokenized prompt for the conversation's next turn. It returns the hashes,
 // so that the query need not compute them again, or the zero value if the request is not remembered.
-func (p *pass) remember(tokens engineapi.Tokens) client.Blocks {
-	size := p.Model.BlockSize
+func (c *conversation) remember(tokens engineapi.Tokens) client.Blocks {
+	size := c.Model.BlockSize
 	n := len(tokens.IDs) - templateTail
-	if !p.remembers() || n < size || p.hasUnlocatedMedia(tokens) {
+	if !c.remembers() || n < size || c.hasUnlocatedMedia(tokens) {
 		return client.Blocks{}
 	}
-	prompt := client.Query{Tokens: tokens.IDs, Lora: p.Model.Lora, Salt: p.Fields.Salt(), Multimodal: tokens.Media}
+	prompt := client.Query{Tokens: tokens.IDs, Lora: c.Model.Lora, Salt: c.Fields.Salt(), Multimodal: tokens.Media}
 	hashes := prompthash.Blocks(prompt, size)
 	if hashes == nil {
 		return client.Blocks{}
 	}
-	now := &prefix{Mark: p.history.Last(), hashes: hashes[:n/size], blockSize: size, tokens: len(tokens.IDs)}
+	now := &prefix{Mark: c.history.Last(), hashes: hashes[:n/size], blockSize: size, tokens: len(tokens.IDs)}
 	now.rest = now.restOf(tokens.IDs)
-	p.learn(now, tokens.IDs)
-	p.memory.replace(p.known.prefix, now)
+	c.learn(now, tokens.IDs)
+	c.memory.replace(c.known.prefix, now)
 	return client.Blocks{Size: size, Hashes: hashes}
 }
 

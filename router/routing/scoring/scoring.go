@@ -117,14 +117,20 @@ const (
 	failed                     // the tokenizer or the index has failed, and the request must not wait for it again
 )
 
-// pass is the scoring of one request.
-type pass struct {
+// conversation is a request together with its earlier turns. Its methods read and update the scorer's memory, and
+// score nothing.
+type conversation struct {
 	*Scorer
 	Input
-	out      *Result
+	history request.History
+	known   earlierTurns
+	out     *Result
+}
+
+// pass is the scoring of one request under one model.
+type pass struct {
+	conversation
 	q        *scheduler.Request
-	history  request.History
-	known    earlierTurns
 	informed bool     // the scores show where the prompt is cached
 	readable int      // the most tokens that an engine may take from its cache for this request
 	ids      []uint32 // the prompt's tokens; nil = it was not tokenized
@@ -175,7 +181,11 @@ func (in *Input) unindexed(targets []*scheduler.Target) int {
 }
 
 func (s *Scorer) newPass(in Input, q *scheduler.Request, out *Result) *pass {
-	p := &pass{Scorer: s, Input: in, out: out, q: q, readable: in.Work.Readable(in.Model.Dialects)}
+	p := &pass{
+		conversation: conversation{Scorer: s, Input: in, out: out},
+		q:            q,
+		readable:     in.Work.Readable(in.Model.Dialects),
+	}
 	p.read()
 	out.work = in.Work
 	if in.unindexed(q.Targets) == len(q.Targets) {
@@ -342,7 +352,7 @@ func (p *pass) byTokens(ctx context.Context) []uint32 {
 		p.tokenizerFailed(ctx, err)
 		return nil
 	}
-	p.checkHead(tokens.IDs)
+	p.checkHead(p.head, tokens.IDs)
 	hashed := p.remember(tokens)
 	salt := p.Fields.Salt()
 	ids := tokens.IDs
@@ -357,7 +367,7 @@ func (p *pass) byTokens(ctx context.Context) []uint32 {
 	p.q.Prompt.Text = p.text
 	p.q.Prompt.BlockSize = p.Model.BlockSize
 	if p.informed || p.out.Basis == Partial || p.out.Basis == IndexFailed {
-		p.recallByTokens(ids)
+		p.recallByTokens(ids, p.q.Prompt)
 	}
 	if p.informed {
 		p.out.reply = p.findReply()
@@ -407,7 +417,9 @@ func (p *pass) queryTokens(ctx context.Context, tokens engineapi.Tokens, hashed 
 }
 
 // hasUnlocatedMedia reports whether the prompt has media whose positions the tokenizer did not give.
-func (p *pass) hasUnlocatedMedia(tokens engineapi.Tokens) bool { return p.Media && tokens.Media == nil }
+func (c *conversation) hasUnlocatedMedia(tokens engineapi.Tokens) bool {
+	return c.Media && tokens.Media == nil
+}
 
 // separateMedia changes one token of each image, because different images have equal placeholder tokens, and the
 // policy must not take them for the same prefix. If the tokenizer gave no positions, separateMedia changes the

@@ -19,53 +19,53 @@ func (s *Scorer) Learn(t peers.Turn) {
 	s.memory.served(t.Key, turn{rank: t.Rank, tokens: int(t.Tokens)})
 }
 
-func (p *pass) sharedKey(conversation uint64) uint64 {
-	return xxh3.HashStringSeed(p.Model.Base+"\x00"+p.Model.Lora, conversation)
+func (c *conversation) sharedKey(conversation uint64) uint64 {
+	return xxh3.HashStringSeed(c.Model.Base+"\x00"+c.Model.Lora, conversation)
 }
 
 // recallFromPeers looks for a previous turn that another router has announced. The key of a turn is made of the
 // chat's opening messages and the size of all its messages.
-func (p *pass) recallFromPeers() {
-	last := p.history.Last()
-	if !p.cfg.HasPeers || last.Bytes == 0 {
+func (c *conversation) recallFromPeers() {
+	last := c.history.Last()
+	if !c.cfg.HasPeers || last.Bytes == 0 {
 		return
 	}
 	var session uint64
-	if p.Session != "" { // a session ID separates chats with equal openings, but many chats may share one ID
-		session = p.Fields.Conversation(p.Path, p.Session)
+	if c.Session != "" { // a session ID separates chats with equal openings, but many chats may share one ID
+		session = c.Fields.Conversation(c.Path, c.Session)
 	}
-	opening := p.Fields.Conversation(p.Path, "") + session
-	p.out.keys = append(p.out.keys, p.sharedKey(opening+uint64(last.Bytes)))
-	previous := p.history.Previous()
-	if previous.Bytes <= p.known.bytes {
+	opening := c.Fields.Conversation(c.Path, "") + session
+	c.out.keys = append(c.out.keys, c.sharedKey(opening+uint64(last.Bytes)))
+	previous := c.history.Previous()
+	if previous.Bytes <= c.known.bytes {
 		return
 	}
-	if served, ok := p.memory.turn(p.sharedKey(opening + uint64(previous.Bytes))); ok {
-		p.known.turn = served
-		p.known.bytes = previous.Bytes
-		p.known.unseen = false
+	if served, ok := c.memory.turn(c.sharedKey(opening + uint64(previous.Bytes))); ok {
+		c.known.turn = served
+		c.known.bytes = previous.Bytes
+		c.known.unseen = false
 	}
 }
 
 // recallSession uses the rank of the session's previous request if no earlier turn is known.
-func (p *pass) recallSession() {
-	if p.Session == "" {
+func (c *conversation) recallSession() {
+	if c.Session == "" {
 		return
 	}
-	key := p.sharedKey(p.Fields.Conversation(p.Path, p.Session))
-	p.out.keys = append(p.out.keys, key)
-	if served, ok := p.memory.turn(key); ok && p.known.rank == 0 {
-		p.known.turn = served
-		p.known.sessionOnly = true
-		p.known.unseen = true
+	key := c.sharedKey(c.Fields.Conversation(c.Path, c.Session))
+	c.out.keys = append(c.out.keys, key)
+	if served, ok := c.memory.turn(key); ok && c.known.rank == 0 {
+		c.known.turn = served
+		c.known.sessionOnly = true
+		c.known.unseen = true
 	}
 }
 
 // recallByTokens finds earlier turns that the digests of the messages do not show, by comparing hashes of the
 // tokens. The prompt is needed only for a request without messages.
-func (p *pass) recallByTokens(tokens []uint32) {
-	p.compareWithSession(tokens)
-	p.recallPlainPrompt(len(tokens))
+func (c *conversation) recallByTokens(tokens []uint32, prompt *policy.Prompt) {
+	c.compareWithSession(tokens)
+	c.recallPlainPrompt(len(tokens), prompt)
 }
 
 // SessionPrefixes returns the lengths at which a prompt is compared with the next prompt of its session, longest
@@ -75,29 +75,29 @@ func SessionPrefixes(tokens int) [2]int { return [2]int{tokens - tokens/8, token
 // compareWithSession finds out how much the prompt shares with the previous prompt of its session. That may be
 // most of the prompt, if the client has edited its last message, or nothing, if subagents or users share the
 // session ID.
-func (p *pass) compareWithSession(tokens []uint32) {
-	if p.Session == "" || p.known.rank != 0 && !p.known.sessionOnly {
+func (c *conversation) compareWithSession(tokens []uint32) {
+	if c.Session == "" || c.known.rank != 0 && !c.known.sessionOnly {
 		return
 	}
-	seed := blockhash.NamespaceSeed(p.Session, p.Fields.Salt())
-	key := func(n int) uint64 { return p.sharedKey(blockhash.AppendTokens(nil, tokens[:n], n, seed)[0]) }
+	seed := blockhash.NamespaceSeed(c.Session, c.Fields.Salt())
+	key := func(n int) uint64 { return c.sharedKey(blockhash.AppendTokens(nil, tokens[:n], n, seed)[0]) }
 	// A turn of a known conversation returns above and stores no keys. So last has the length of the latest prompt
 	// that got this far.
-	lengthKey := p.sharedKey(seed)
-	last, _ := p.memory.turn(lengthKey)
-	p.out.keys = append(p.out.keys, lengthKey)
+	lengthKey := c.sharedKey(seed)
+	last, _ := c.memory.turn(lengthKey)
+	c.out.keys = append(c.out.keys, lengthKey)
 	for _, n := range SessionPrefixes(len(tokens)) {
 		if n > 0 {
-			p.out.keys = append(p.out.keys, key(n))
+			c.out.keys = append(c.out.keys, key(n))
 		}
 	}
 	for _, n := range SessionPrefixes(last.tokens) {
 		if n == 0 || n > len(tokens) {
 			continue
 		}
-		if served, ok := p.memory.turn(key(n)); ok {
-			p.known.turn = turn{rank: served.rank, tokens: n}
-			p.known.sessionOnly = false
+		if served, ok := c.memory.turn(key(n)); ok {
+			c.known.turn = turn{rank: served.rank, tokens: n}
+			c.known.sessionOnly = false
 			return
 		}
 	}
@@ -105,17 +105,17 @@ func (p *pass) compareWithSession(tokens []uint32) {
 
 // recallPlainPrompt handles a tokenized prompt without messages, such as a completion. It finds the longest
 // earlier prompt that this one extends.
-func (p *pass) recallPlainPrompt(tokens int) {
+func (c *conversation) recallPlainPrompt(tokens int, prompt *policy.Prompt) {
 	kept := (tokens - templateTail) / policy.Stride
-	if len(p.history.Marks) > 0 || kept == 0 {
+	if len(c.history.Marks) > 0 || kept == 0 {
 		return
 	}
-	prefixes := p.q.Prompt.Prefixes()
-	p.out.keys = append(p.out.keys, prefixes[kept-1])
+	prefixes := prompt.Prefixes()
+	c.out.keys = append(c.out.keys, prefixes[kept-1])
 	for i, key := range slices.Backward(prefixes) {
-		if served, ok := p.memory.turn(key); ok {
-			p.known.turn = turn{rank: served.rank, tokens: (i + 1) * policy.Stride}
-			p.known.sessionOnly = false
+		if served, ok := c.memory.turn(key); ok {
+			c.known.turn = turn{rank: served.rank, tokens: (i + 1) * policy.Stride}
+			c.known.sessionOnly = false
 			return
 		}
 	}

@@ -80,25 +80,25 @@ func (c *turnChecks) checked(k turnKind, kept bool) (distrusted bool) {
 }
 
 // kind returns the kind of the messages after the remembered prefix.
-func (p *pass) kind() turnKind {
-	return turnKind{p.history.Template, p.known.prefix.Open, p.known.added}
+func (c *conversation) kind() turnKind {
+	return turnKind{c.history.Template, c.known.prefix.Open, c.known.added}
 }
 
 // appends reports whether the request's tokens are expected to begin with the remembered prefix. The
 // conversation's rank is also credited with the turns after the prefix, so the request must not be known to
 // rewrite those turns either.
-func (p *pass) appends() bool {
-	k := p.kind()
-	keepsPrefix, _ := p.turnChecks.keeps(k)
-	k.open = p.history.Previous().Open
-	keepsRest, seen := p.turnChecks.keeps(k)
+func (c *conversation) appends() bool {
+	k := c.kind()
+	keepsPrefix, _ := c.turnChecks.keeps(k)
+	k.open = c.history.Previous().Open
+	keepsRest, seen := c.turnChecks.keeps(k)
 	return keepsPrefix && (keepsRest || !seen)
 }
 
 // learn compares a newly tokenized prompt with the conversation's remembered prefix, and records whether this kind
 // of turn kept the earlier tokens.
-func (p *pass) learn(now *prefix, tokens []uint32) {
-	old := p.known.prefix
+func (c *conversation) learn(now *prefix, tokens []uint32) {
+	old := c.known.prefix
 	if old == nil || old.ofHead {
 		return
 	}
@@ -112,9 +112,9 @@ func (p *pass) learn(now *prefix, tokens []uint32) {
 	kept := same == len(old.hashes) && len(tokens) >= old.tokens-templateTail && old.rest == old.restOf(tokens)
 	// Warn only of a repeated rewrite, because a single one may be a new date in the template. A template that the
 	// client sent is not the operator's to fix.
-	distrusted := p.turnChecks.checked(p.kind(), kept)
-	if distrusted && same+1 < len(old.hashes) && !p.Fields.HasAny("chat_template") {
-		p.cfg.Rewritten(p.Model.Base, describe(p.known.added))
+	distrusted := c.turnChecks.checked(c.kind(), kept)
+	if distrusted && same+1 < len(old.hashes) && !c.Fields.HasAny("chat_template") {
+		c.cfg.Rewritten(c.Model.Base, describe(c.known.added))
 	}
 }
 
