@@ -76,7 +76,7 @@ func TestCompactAndFullScoresGiveTheSameDecisions(t *testing.T) {
 				_, _ = w.Write(compact.AppendCompact(nil, known))
 			}
 		}, func(s *simulation) {
-			var oracle policy.Ledger
+			var oracle policy.LoadBalancer
 			var table *api.RankTable
 			var open []func()
 			loads := make([]policy.Load, len(ranks))

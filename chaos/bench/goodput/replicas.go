@@ -39,7 +39,7 @@ type replicas struct {
 }
 
 type replica struct {
-	policy.Ledger
+	policy.LoadBalancer
 	memory *conversations // nil if every request is tokenized
 	loads  []policy.Load
 	peers  []policy.Work // by engine

@@ -48,7 +48,7 @@ type Booking struct {
 
 // Assign is the last step of Book. It adds the request to the load of candidate i, and credits that candidate with
 // the request's prefixes.
-func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i int) Booking {
+func (l *LoadBalancer) Assign(now time.Duration, p *Prompt, candidates []Candidate, i int) Booking {
 	c := &candidates[i]
 	k := c.Load
 	token, _ := l.seconds(k)
@@ -124,7 +124,7 @@ func (b *Booking) release() {
 }
 
 // expectFirstToken sets the time after which the rank's next first token counts as overdue. See Load.backlog.
-func (l *Ledger) expectFirstToken(now time.Duration, k *Load) {
+func (l *LoadBalancer) expectFirstToken(now time.Duration, k *Load) {
 	_, pass := l.seconds(k)
 	k.due = now.Seconds() + lateFactor*(max(k.prefillEnd-now.Seconds(), 0)+firstTokenPasses*pass) + lateSeconds
 }
@@ -149,7 +149,7 @@ func (b *Booking) later() float64 { return max(b.load.work-b.workMark, 0) }
 
 // FirstToken records the first output of a stream. The request's prefill is now over, and the delay since the
 // booking is a sample of the rank's prefill speed, unless the request waited for a slot.
-func (l *Ledger) FirstToken(now time.Duration, b *Booking) {
+func (l *LoadBalancer) FirstToken(now time.Duration, b *Booking) {
 	if b.phase != awaitingFirstToken {
 		return
 	}
@@ -178,7 +178,7 @@ func (l *Ledger) FirstToken(now time.Duration, b *Booking) {
 
 // Complete ends a request whose whole response has arrived, and learns from its duration.
 // outputTokens is the sum over its samples, or 0 if the response did not tell.
-func (l *Ledger) Complete(now time.Duration, b Booking, outputTokens int) {
+func (l *LoadBalancer) Complete(now time.Duration, b Booking, outputTokens int) {
 	samples := b.samples
 	if outputTokens < samples { // the engine has generated fewer samples than were asked for
 		samples = b.share.Requests
@@ -196,7 +196,7 @@ func (l *Ledger) Complete(now time.Duration, b Booking, outputTokens int) {
 // learnFromDuration takes a speed sample from the end of a request. The sample covers the time since the first
 // token for a stream, and since the booking otherwise. A request that waited for a slot gives no sample. If the
 // size of the prefill is unknown, the duration can only confirm or refute an assumed hit.
-func (l *Ledger) learnFromDuration(now time.Duration, b *Booking, outputTokens int) {
+func (l *LoadBalancer) learnFromDuration(now time.Duration, b *Booking, outputTokens int) {
 	k := b.load
 	token, _ := l.seconds(k)
 	passes := float64(outputTokens)
@@ -223,7 +223,7 @@ func (l *Ledger) learnFromDuration(now time.Duration, b *Booking, outputTokens i
 
 // Finish ends a request that the engine may have computed, and learns nothing from its duration. The request's
 // credits last for another eventDelay, until the index can report the blocks.
-func (l *Ledger) Finish(now time.Duration, b Booking) {
+func (l *LoadBalancer) Finish(now time.Duration, b Booking) {
 	k := b.load
 	if b.phase != decoding {
 		token, _ := l.seconds(k)
@@ -237,7 +237,7 @@ func (l *Ledger) Finish(now time.Duration, b Booking) {
 
 // Refund ends a request that the engine did not compute, such as a refused one. The request leaves no load and no
 // credit behind.
-func (l *Ledger) Refund(b Booking) {
+func (l *LoadBalancer) Refund(b Booking) {
 	k := b.load
 	token, _ := l.seconds(k)
 	k.prefillEnd -= token * b.work

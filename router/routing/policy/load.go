@@ -107,7 +107,7 @@ func fade(x, keep float64) float64 {
 
 // SetPeers sets the other routers' work on a rank. Those routers send only totals, so SetPeers infers the
 // arrivals, first tokens and ends of their requests from the change in the totals.
-func (l *Ledger) SetPeers(now time.Duration, k *Load, peers Work) {
+func (l *LoadBalancer) SetPeers(now time.Duration, k *Load, peers Work) {
 	peers.Context = max(peers.Context, peers.Tokens)
 	change := peers.Minus(k.peers)
 	tokens := max(change.Tokens, change.Queued)
@@ -135,7 +135,7 @@ func (l *Ledger) SetPeers(now time.Duration, k *Load, peers Work) {
 }
 
 // enqueue adds a prefill behind the rank's other prefills, and postpones their expected end.
-func (l *Ledger) enqueue(now time.Duration, k *Load, work float64) {
+func (l *LoadBalancer) enqueue(now time.Duration, k *Load, work float64) {
 	token, _ := l.seconds(k)
 	k.prefillEnd = max(k.prefillEnd, now.Seconds()) + token*work
 	k.work += work

@@ -1,6 +1,6 @@
 // Package policy chooses the engine rank for a request from cache overlap, load and speed. It does no I/O, reads no
 // clock and takes no locks, so the goodput model runs the same code as a router. The caller serializes all calls on a
-// Ledger.
+// LoadBalancer.
 //
 // # Terms
 //
@@ -11,7 +11,7 @@
 //
 // # Cost
 //
-// The cheapest candidate wins (Ledger.Cheapest). The cost is a weighted delay in seconds: the delay that the request
+// The cheapest candidate wins (LoadBalancer.Cheapest). The cost is a weighted delay in seconds: the delay that the request
 // suffers on the rank, plus the delay that it causes to the rank's n requests in flight.
 //
 //	waitWeight × (the prefills ahead + the wait for a request slot, an adapter slot or a remote prefix)
@@ -95,8 +95,9 @@ type Candidate struct {
 	indexed    int32      // Cached as the index reported it, without assumptions and credits
 }
 
-// Ledger records the requests of one router. The zero value is empty.
-type Ledger struct {
+// LoadBalancer chooses ranks and books requests for one router. It holds what concerns the whole fleet: credits,
+// popular prefixes and adapters, and the fleet's speed. The caller keeps a Load for each rank. The zero value is ready.
+type LoadBalancer struct {
 	credits    credits
 	popularity popularity
 	adapters   adapters
@@ -113,7 +114,7 @@ type Ledger struct {
 // Cheapest returns the index of the cheapest candidate, by the cost in the package comment. There must be at least
 // one candidate. Among candidates of equal cost, Cheapest takes the first from position start on, wrapping around.
 // It changes no state.
-func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, start uint64) int {
+func (l *LoadBalancer) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, start uint64) int {
 	best := 0
 	lowest := math.Inf(1)
 	first := int(start % uint64(len(candidates)))
@@ -191,7 +192,7 @@ func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, 
 	return best
 }
 
-func (l *Ledger) recentWeight() float64 {
+func (l *LoadBalancer) recentWeight() float64 {
 	requests := l.batch / max(l.samples.value, 1) // further samples bring no further prefills
 	busy := min(requests/busyBatch, 1)
 	return idleRecentWeight + busyRecentWeight*busy*busy
@@ -214,7 +215,7 @@ func Home(p *Prompt, candidates []Candidate) (index int, ok bool) {
 // Book chooses one of the candidates and books the request in the same step, so that each decision sees the load
 // of all earlier ones. There must be at least one candidate. The caller sets each Cached from the index's score,
 // and Book overwrites the field. The time now may come from any monotonic clock.
-func (l *Ledger) Book(now time.Duration, p *Prompt, candidates []Candidate) Booking {
+func (l *LoadBalancer) Book(now time.Duration, p *Prompt, candidates []Candidate) Booking {
 	start := l.Discount(now, p, candidates)
 	i, atHome := Home(p, candidates)
 	if !atHome {
@@ -226,7 +227,7 @@ func (l *Ledger) Book(now time.Duration, p *Prompt, candidates []Candidate) Book
 // Discount is the first step of Book. It raises each candidate's Cached by the candidate's credits and by popular
 // prefixes, or clears Cached for a request that reads no cache. It returns the position at which Cheapest starts
 // to break ties.
-func (l *Ledger) Discount(now time.Duration, p *Prompt, candidates []Candidate) (start uint64) {
+func (l *LoadBalancer) Discount(now time.Duration, p *Prompt, candidates []Candidate) (start uint64) {
 	// Age one candidate. Steps of the golden ratio reach every candidate evenly, even if the requests of several
 	// models alternate.
 	l.turn += 0x9e3779b9

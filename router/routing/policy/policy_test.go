@@ -10,7 +10,7 @@ import (
 // fleet is a ledger with engines that never evict, and an index that learns of a prompt when
 // its request finishes.
 type fleet struct {
-	Ledger
+	LoadBalancer
 	loads  []Load
 	stored [][][]uint32
 	now    time.Duration

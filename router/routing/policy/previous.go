@@ -142,7 +142,7 @@ func (b *Booking) Reported(cached int) {
 // timeAssumedHit judges an assumed hit by the response's timing, for engines that report no cached tokens. It
 // records whether the response came as early as a hit of b.proof tokens would allow. The arguments work and passes
 // describe a miss, as in learn. Nothing is recorded if the hit's saving is within the usual error of a prediction.
-func (l *Ledger) timeAssumedHit(b *Booking, elapsed time.Duration, work, passes float64) {
+func (l *LoadBalancer) timeAssumedHit(b *Booking, elapsed time.Duration, work, passes float64) {
 	speedKnown := l.fleet.prefill.evidence >= 1
 	if b.proof == 0 || b.marked || b.Unscored || !speedKnown {
 		return

@@ -118,7 +118,7 @@ func (s *slots) age() {
 // rank's slots. Two signs together show such a wait: the token came long after even an uncached prefill was due,
 // and it came soon after another request had finished. A request that was booked beyond a known limit also counts
 // as having waited.
-func (l *Ledger) waitedForSlot(now time.Duration, b *Booking) bool {
+func (l *LoadBalancer) waitedForSlot(now time.Duration, b *Booking) bool {
 	k := b.load
 	token, pass := l.seconds(k)
 	running := max(float64(k.Total().Requests-(k.arrivals-b.arrivals)), 1)
@@ -137,7 +137,7 @@ func (l *Ledger) waitedForSlot(now time.Duration, b *Booking) bool {
 //	limit = requests / (1 + wait / duration)
 //
 // A punctual response may have waited for up to the tolerance, so it gives a lower bound.
-func (l *Ledger) endedLate(now time.Duration, b *Booking, work, passes float64) bool {
+func (l *LoadBalancer) endedLate(now time.Duration, b *Booking, work, passes float64) bool {
 	k := b.load
 	token, pass := l.seconds(k)
 	elapsed := (now - b.since).Seconds()

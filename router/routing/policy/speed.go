@@ -119,25 +119,25 @@ func (s *speed) seconds() (token, pass float64) {
 // expected to remain. The share falls with evidence of the speed. A response that is not streamed may be decoding
 // already, so evidence of either speed lowers its share. That share also ends after outputMemory requests, because
 // responses without usage never give evidence.
-func (l *Ledger) unfinishedShares() (streamed, unstreamed float64) {
+func (l *LoadBalancer) unfinishedShares() (streamed, unstreamed float64) {
 	s := &l.fleet
 	fresh := 1 - l.charged.samples/outputMemory
 	return 1 / (2 + s.prefill.evidence), fresh / (2 + s.prefill.evidence + s.decode.evidence)
 }
 
 // seconds returns the best estimate of a rank's durations of one prompt token and of one pass.
-func (l *Ledger) seconds(k *Load) (token, pass float64) {
+func (l *LoadBalancer) seconds(k *Load) (token, pass float64) {
 	token, pass = l.fleet.seconds()
 	return token * math.Exp(k.speed.prefill.log), pass * math.Exp(k.speed.decode.log)
 }
 
 // overheadSeconds returns the part of every response's delay that is not the engine's work.
-func (l *Ledger) overheadSeconds() float64 { return timingNoise * math.Exp(l.overhead.log) }
+func (l *LoadBalancer) overheadSeconds() float64 { return timingNoise * math.Exp(l.overhead.log) }
 
 // learn takes one sample of the equation elapsed = token × work + pass × passes. It corrects the fleet's speed and
 // the rank's own factors. The delay of a first token mostly corrects token, and the rest of a stream mostly
 // corrects pass. A response that is not streamed corrects both.
-func (l *Ledger) learn(k *Load, elapsed time.Duration, work, passes float64) {
+func (l *LoadBalancer) learn(k *Load, elapsed time.Duration, work, passes float64) {
 	token, pass := l.seconds(k)
 	overhead := l.overheadSeconds()
 	predicted := token*work + pass*passes + overhead
@@ -206,4 +206,4 @@ func (a *average) add(x, memory float64) float64 {
 }
 
 // meanOutput returns the expected length of a response, in tokens.
-func (l *Ledger) meanOutput() float64 { return cmp.Or(l.output.value, initialOutput) }
+func (l *LoadBalancer) meanOutput() float64 { return cmp.Or(l.output.value, initialOutput) }

@@ -14,7 +14,7 @@ func TestTurnLeavesItsCacheIfThatShortensItsWait(t *testing.T) {
 		want        int
 	}{{0, 0, 1}, {0, 0.5, 1}, {0, 0.75, 1}, {4, 0, 1}, {4, 0.5, 0}} {
 		var loads [2]Load
-		l := Ledger{batch: c.batch}
+		l := LoadBalancer{batch: c.batch}
 		l.Book(0, &Prompt{Tokens: 20_000, Streamed: true}, []Candidate{{Load: &loads[0]}})
 		got := l.Book(time.Duration(c.done*long), &Prompt{Tokens: 4200, Streamed: true}, []Candidate{{Load: &loads[0], Cached: 4096}, {Load: &loads[1]}})
 		if got.Index != c.want {
@@ -32,7 +32,7 @@ func TestTurnLeavesAPrefillOfUnknownSpeed(t *testing.T) {
 					return time.Duration(share * slower * initialToken * prefillWork(0, tokens) * float64(time.Second))
 				}
 				var loads [2]Load
-				var l Ledger
+				var l LoadBalancer
 				holder := []Candidate{{Load: &loads[0]}}
 				now := prefill(4096, 1)
 				first := l.Book(0, &Prompt{Tokens: 4096, Streamed: streamed}, holder)
@@ -58,7 +58,7 @@ func TestTurnStaysOnceThePrefillIsOver(t *testing.T) {
 		"by the assumed speed, if none can be learned": {booked: outputMemory},
 	} {
 		var loads [2]Load
-		l := Ledger{fleet: c.fleet, charged: average{samples: c.booked}}
+		l := LoadBalancer{fleet: c.fleet, charged: average{samples: c.booked}}
 		long := l.Book(0, &Prompt{Tokens: 20_000, Streamed: c.streamed}, []Candidate{{Load: &loads[0]}})
 		l.FirstToken(time.Second, &long)
 		if nextTurn(&l, 2*time.Second, &loads) != 0 {
@@ -72,6 +72,6 @@ func TestTurnStaysOnceThePrefillIsOver(t *testing.T) {
 }
 
 // nextTurn returns the rank for a turn whose first 4,096 tokens are cached on rank 0.
-func nextTurn(l *Ledger, now time.Duration, loads *[2]Load) int {
+func nextTurn(l *LoadBalancer, now time.Duration, loads *[2]Load) int {
 	return l.Book(now, &Prompt{Tokens: 4200, Streamed: true}, []Candidate{{Load: &loads[0], Cached: 4096}, {Load: &loads[1]}}).Index
 }

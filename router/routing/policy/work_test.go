@@ -139,8 +139,8 @@ func TestLoadingAnAdapterShowsNoSpeed(t *testing.T) {
 		f := newFleet(1)
 		b := f.Book(0, &Prompt{Tokens: 1000, Streamed: true, Adapter: 1}, []Candidate{{Load: &f.loads[0], Adapter: state}})
 		f.FirstToken(5*time.Second, &b)
-		if f.Ledger.fleet != (speed{}) {
-			t.Errorf("state %d: learned %+v", state, f.Ledger.fleet)
+		if f.LoadBalancer.fleet != (speed{}) {
+			t.Errorf("state %d: learned %+v", state, f.LoadBalancer.fleet)
 		}
 	}
 }

@@ -68,7 +68,7 @@ func (s *Scheduler) Fallbacks(r *Request, n int, passes func(*Target) bool) (eng
 	left := func(t *Target) bool { return passes(t) && !slices.Contains(engines, t.Engine) }
 	for now := s.now(); len(engines) < n && r.available(now, left); {
 		s.list.build(r, Filter(r.Targets, left), now)
-		engines = append(engines, s.list.targets[s.ledger.Cheapest(now, r.Prompt, s.list.candidates, 0)].Engine)
+		engines = append(engines, s.list.targets[s.balancer.Cheapest(now, r.Prompt, s.list.candidates, 0)].Engine)
 	}
 	return engines
 }
@@ -81,7 +81,7 @@ func (s *Scheduler) Book(r *Request, targets []*Target, confirm bool) *Booking {
 	for choices := 1; ; choices++ {
 		now := s.syncPeers()
 		s.list.build(r, targets, now)
-		b := &Booking{Booking: s.ledger.Book(now, r.Prompt, s.list.candidates), request: r, began: now}
+		b := &Booking{Booking: s.balancer.Book(now, r.Prompt, s.list.candidates), request: r, began: now}
 		b.Target = *s.list.targets[b.Index]
 		for _, share := range s.list.failing {
 			share.PassOver()
@@ -97,7 +97,7 @@ func (s *Scheduler) Book(r *Request, targets []*Target, confirm bool) *Booking {
 			return b
 		}
 		s.endAdapter(b, false)
-		s.ledger.Refund(b.Booking)
+		s.balancer.Refund(b.Booking)
 		s.count(b, -1)
 	}
 }
@@ -107,7 +107,7 @@ func (s *Scheduler) syncPeers() time.Duration {
 	now := s.now()
 	s.cfg.Peers.Changes(func(key Key, work policy.Work) {
 		if k := s.ranks[key]; k != nil {
-			s.ledger.SetPeers(now, &k.load, work)
+			s.balancer.SetPeers(now, &k.load, work)
 		}
 	})
 	return now
@@ -155,7 +155,7 @@ func (s *Scheduler) FirstToken(b *Booking) time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.syncPeers()
-	s.ledger.FirstToken(now, &b.Booking)
+	s.balancer.FirstToken(now, &b.Booking)
 	s.count(b, 0)
 	if bucket := api.FirstTokenBucket(now - b.began); b.request.Generation {
 		for _, c := range []*api.Counts{&s.traffic, &b.Target.state.traffic} {
@@ -179,9 +179,9 @@ func (s *Scheduler) End(b *Booking, o *Outcome) {
 		k.hidden.add(o)
 	}
 	if o.Computed {
-		s.ledger.Complete(s.syncPeers(), b.Booking, o.OutputTokens)
+		s.balancer.Complete(s.syncPeers(), b.Booking, o.OutputTokens)
 	} else {
-		s.ledger.Refund(b.Booking)
+		s.balancer.Refund(b.Booking)
 	}
 	s.count(b, -1)
 	s.endAdapter(b, o.Computed)

@@ -139,7 +139,7 @@ type Scheduler struct {
 	began time.Time
 
 	mu        sync.Mutex
-	ledger    policy.Ledger
+	balancer  policy.LoadBalancer
 	targets   []*Target
 	ranks     map[Key]*rank
 	servers   map[*upstream.Engine]*server
@@ -198,7 +198,7 @@ func (s *Scheduler) attach(t *Target, now time.Duration) {
 	k := s.ranks[t.Key]
 	if k == nil {
 		k = new(rank)
-		s.ledger.SetPeers(now, &k.load, s.cfg.Peers.Work(t.Key))
+		s.balancer.SetPeers(now, &k.load, s.cfg.Peers.Work(t.Key))
 		s.ranks[t.Key] = k
 	}
 	was := cmp.Or(k.target, &Target{})

@@ -10,14 +10,14 @@ import (
 
 const secondTurn = `,{"role":"assistant","content":"a"},{"role":"user","content":"b"}`
 
-// recallChat returns the pass of a chat in session s, after it has looked for its peers' turns.
-func recallChat(t *testing.T, s *Scorer, task uint64, later string) *pass {
+// recallChat returns the conversation of a chat in session s, after it has looked for its peers' turns.
+func recallChat(t *testing.T, s *Scorer, task uint64, later string) *conversation {
 	t.Helper()
 	fields, err := request.Parse(fmt.Appendf(nil, `{"messages":[{"role":"user","content":"task %d"}%s]}`, task, later))
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &pass{Scorer: s, out: &Result{}, history: fields.History(request.ChatPath, s.seed, "")}
+	p := &conversation{Scorer: s, out: &Result{}, history: fields.History(request.ChatPath, s.seed, "")}
 	p.Fields = fields
 	p.Path = request.ChatPath
 	p.Session = "s"
