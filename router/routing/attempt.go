@@ -76,7 +76,7 @@ func (a *Attempt) ServedBy(address netip.AddrPort) *Attempt {
 		a.route.last = nil
 		return nil
 	}
-	return a.route.book(targets, false)
+	return a.route.newAttempt(a.route.core.scheduler.BookSent(&a.route.request, targets))
 }
 
 // Responded records the response's status and returns the headers that describe the decision.

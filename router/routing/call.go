@@ -160,8 +160,11 @@ func (c *Call) hasKey(ctx context.Context) bool {
 // Next books the next attempt, on an engine that still has the model. For a keyless route it first has that engine check the client's key.
 func (c *Call) Next(ctx context.Context, route *Route) (*Attempt, *request.Error) {
 	for {
-		attempt := route.Next()
-		if !route.servesModel(attempt) {
+		attempt, err := route.next(ctx)
+		if err != nil {
+			return nil, request.ErrCanceled
+		}
+		if !route.servesModel(ctx, attempt) {
 			attempt.End(Withheld, nil)
 			if ctx.Err() != nil || !route.HasNext() {
 				return nil, request.UnlessCanceled(ctx, errNoEngine)

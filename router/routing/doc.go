@@ -3,7 +3,7 @@
 //
 //	parse     Call.Route       its route and key (call.go), body (body.go), fields, work and ranks (route.go)
 //	score     Scorer.Score     the index's scores for its remembered prefix, its head or its tokens
-//	book      Route.Next       the scheduler lists the ranks that health allows, and policy chooses one
+//	book      Call.Next        the scheduler lists the ranks that health allows, and policy chooses one
 //	          Call.Next        an engine that may have restarted must list the model again (scheduler/identify.go)
 //	exchange  Attempt.Observe  the front end forwards it, and shows the response (attempt.go, trust.go)
 //	account   Attempt.End      one Outcome feeds health, learning, metrics and reports (hits.go)

@@ -110,7 +110,7 @@ func TestReportsSayWhatEachModelLostToRouting(t *testing.T) {
 		in.locked(func() { in.engines[1].ranks[0].cached[1] = 40 })
 		serve := func(engine int, usage string) {
 			route, _ := in.route(simRequest{session: 1, tokens: 50})
-			a := route.book(route.request.Targets[engine:engine+1], false)
+			a := route.bookOn(route.request.Targets[engine : engine+1])
 			a.Responded(http.StatusOK)
 			a.Observe([]byte(`{"usage":{` + usage + `}}`))
 			a.End(Completed, nil)
@@ -248,7 +248,7 @@ func BenchmarkReport(b *testing.B) {
 			size := 0
 			for b.Loop() {
 				for _, t := range c.fleet.Load().All[:busy] {
-					booking := c.scheduler.Book(&scheduler.Request{Generation: true, Prompt: &policy.Prompt{}}, []*scheduler.Target{t}, false)
+					booking := c.scheduler.BookSent(&scheduler.Request{Generation: true, Prompt: &policy.Prompt{}}, []*scheduler.Target{t})
 					c.scheduler.FirstToken(booking)
 					c.scheduler.End(booking, &scheduler.Outcome{Counts: api.Counts{PromptTokens: 8000, PredictedTokens: 6000, ReportedPromptTokens: 8000, ReportedTokens: 6000}})
 				}

@@ -83,7 +83,7 @@ type parsed struct {
 	stored     scoring.Usage // of that response
 }
 
-// Route parses and scores a request. The first Next on the result succeeds. After a refusal, the result
+// Route parses and scores a request. A request that is not refused has at least one target. After a refusal, the result
 // only describes the request.
 func (c *Core) Route(ctx context.Context, req Request) (*Route, *request.Error) {
 	began := time.Now()
@@ -106,7 +106,6 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *request.Error) 
 		return r, request.ErrCanceled
 	}
 	r.describeWork(p)
-	r.request.Canceled = ctx.Done()
 	r.delay = time.Since(began)
 	c.routed(r.scored.Basis, r.delay)
 	return r, nil
@@ -234,30 +233,36 @@ func (r *Route) HasNext() bool {
 	return len(r.tried) < maxAttempts && r.core.scheduler.Available(&r.request, r.untried)
 }
 
-// Next books the request on an engine that it has not tried. HasNext must have been true.
-func (r *Route) Next() *Attempt {
-	if r.tried == nil {
-		return r.book(r.request.Targets, true)
+// next books the request on an engine that it has not tried. Except for the first call, HasNext must have been true.
+// Booking may wait, and fails if ctx ends meanwhile.
+func (r *Route) next(ctx context.Context) (*Attempt, error) {
+	targets := r.request.Targets
+	if r.tried != nil {
+		targets = scheduler.Filter(targets, r.untried)
 	}
-	return r.book(scheduler.Filter(r.request.Targets, r.untried), true)
+	b, err := r.core.scheduler.Book(ctx, &r.request, targets)
+	if err != nil {
+		return nil, err
+	}
+	return r.newAttempt(b), nil
 }
 
 // servesModel reports whether an attempt's engine still has the model that the request names. It may wait for the
 // engine's model list.
-func (r *Route) servesModel(a *Attempt) bool {
+func (r *Route) servesModel(ctx context.Context, a *Attempt) bool {
 	e := a.target.Engine
 	if r.model == "" {
 		return true
 	}
-	identified := r.core.scheduler.Identify(a.booking, r.core.transport.LastClosure(e.URL.Host))
+	identified := r.core.scheduler.Identify(ctx, a.booking, r.core.transport.LastClosure(e.URL.Host))
 	return identified && (!a.target.Replaced() || e.Lists(r.model))
 }
 
-func (r *Route) book(targets []*scheduler.Target, confirm bool) *Attempt {
+// newAttempt begins the attempt for a booking, and predicts its cache hit.
+func (r *Route) newAttempt(b *scheduler.Booking) *Attempt {
 	if r.tried != nil {
 		r.core.metrics.retries.Inc()
 	}
-	b := r.core.scheduler.Book(&r.request, targets, confirm)
 	t := &b.Target
 	scored := r.scored.Of(t)
 	if r.tried == nil {

@@ -151,7 +151,7 @@ func BenchmarkDecisionWithPool(b *testing.B) {
 		found := f.Scores("m", response)
 		q := scheduler.Request{Credits: found.Credits, PoolCredits: found.PoolCredits, Prompt: policy.NewPrompt(tokens, 0)}
 		r := Route{core: c, scored: scoring.Result{Scores: found}, request: q}
-		c.scheduler.End(r.book(f.All, false).booking, &scheduler.Outcome{})
+		c.scheduler.End(r.bookOn(f.All).booking, &scheduler.Outcome{})
 	}
 }
 
@@ -167,7 +167,7 @@ func BenchmarkDecision(b *testing.B) {
 			for b.Loop() {
 				tokens[1024]++
 				r := Route{core: c, scored: scoring.Result{Scores: found}, request: scheduler.Request{Credits: found.Credits, Prompt: policy.NewPrompt(tokens, 0)}}
-				c.scheduler.End(r.book(f.Fitting(f.All, len(tokens)), false).booking, &scheduler.Outcome{})
+				c.scheduler.End(r.bookOn(f.Fitting(f.All, len(tokens))).booking, &scheduler.Outcome{})
 			}
 		})
 	}

@@ -53,7 +53,7 @@ func TestUnindexedRankGetsItsShareOfTheLoad(t *testing.T) {
 		known := scoresOf(f, 3, 900)
 		for i := range requests {
 			r := &Route{core: c, scored: scoring.Result{Scores: known, Basis: scoring.Cache}, request: scheduler.Request{Credits: known.Credits, Prompt: &policy.Prompt{Tokens: 1000}, Mixed: conversation(i)}}
-			a := r.book(f.All, false)
+			a := r.bookOn(f.All)
 			if a.target.Unindexed != (a.predicted.Basis == scoring.NoEvents) || a.target.Unindexed != (a.predicted.Tokens < 0) || a.target.Unindexed != a.booking.Unscored {
 				t.Fatalf("%s: %s has basis %s, prediction %d and %+v", name, a.target.Worker, a.predicted.Basis, a.predicted.Tokens, a.booking)
 			}

@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"context"
 	"slices"
 	"time"
 
@@ -24,7 +25,6 @@ type Request struct {
 	Fingerprint uint64                      // a hash of the body, which is equal for a client's retries
 	Generation  bool                        // the request asks for generated tokens
 	Unlisted    bool                        // no engine lists the request's adapter, so the name may be mistyped
-	Canceled    <-chan struct{}
 }
 
 // Credit is what the index reports for a request on one rank. The fields mean the same as in policy.Candidate.
@@ -73,33 +73,65 @@ func (s *Scheduler) Fallbacks(r *Request, n int, passes func(*Target) bool) (eng
 	return engines
 }
 
-// Book books the request on the best of at least one of its targets. With confirm, it first waits
-// briefly for the probe of a silent engine, and chooses again unless that passes.
-func (s *Scheduler) Book(r *Request, targets []*Target, confirm bool) *Booking {
+// Book books the request on the best of the targets, of which there must be at least one.
+//
+// Book may wait. If the chosen engine has been silent, Book waits briefly for a probe of that engine, and chooses again
+// unless the probe passes. If ctx ends during a wait, Book returns the context's error, and nothing stays booked.
+func (s *Scheduler) Book(ctx context.Context, r *Request, targets []*Target) (*Booking, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for choices := 1; ; choices++ {
-		now := s.syncPeers()
-		s.list.build(r, targets, now)
-		b := &Booking{Booking: s.balancer.Book(now, r.Prompt, s.list.candidates), request: r, began: now}
-		b.Target = *s.list.targets[b.Index]
-		for _, share := range s.list.failing {
-			share.PassOver()
+		b := s.reserve(r, targets)
+		if len(targets) == 1 || choices > maxChoices {
+			return s.commit(b), nil
 		}
-		s.apply(&b.Target, health.Booked, 0, nil)
-		s.count(b, 1)
-		s.beginAdapter(b)
-		mayChooseAgain := confirm && len(targets) != 1 && choices <= maxChoices
-		if !mayChooseAgain || s.confirm(b) {
-			if r.Prompt.Adapter != 0 && !r.Unlisted {
-				s.announceAdapter(b)
-			}
-			return b
+		stands, err := s.confirm(ctx, b)
+		if stands {
+			return s.commit(b), nil
 		}
-		s.endAdapter(b, false)
-		s.balancer.Refund(b.Booking)
-		s.count(b, -1)
+		s.withdraw(b)
+		if err != nil {
+			return nil, err
+		}
 	}
+}
+
+// BookSent is Book for a request that a gateway has already sent to one of the targets. It never waits.
+func (s *Scheduler) BookSent(r *Request, targets []*Target) *Booking {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.commit(s.reserve(r, targets))
+}
+
+// reserve chooses a target and adds the request to its load, so that other decisions see the request while this one
+// waits. Either commit or withdraw must follow.
+func (s *Scheduler) reserve(r *Request, targets []*Target) *Booking {
+	now := s.syncPeers()
+	s.list.build(r, targets, now)
+	b := &Booking{Booking: s.balancer.Book(now, r.Prompt, s.list.candidates), request: r, began: now}
+	b.Target = *s.list.targets[b.Index]
+	for _, share := range s.list.failing {
+		share.PassOver()
+	}
+	s.apply(&b.Target, health.Booked, 0, nil)
+	s.count(b, 1)
+	s.beginAdapter(b)
+	return b
+}
+
+// commit makes a reserved booking final, and tells the other routers of its adapter.
+func (s *Scheduler) commit(b *Booking) *Booking {
+	if b.request.Prompt.Adapter != 0 && !b.request.Unlisted {
+		s.announceAdapter(b)
+	}
+	return b
+}
+
+// withdraw takes a reserved booking off its rank's load.
+func (s *Scheduler) withdraw(b *Booking) {
+	s.endAdapter(b, false)
+	s.balancer.Refund(b.Booking)
+	s.count(b, -1)
 }
 
 // syncPeers passes the changes in the other routers' work to the policy, and returns the current time.

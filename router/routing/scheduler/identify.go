@@ -52,10 +52,12 @@ func (s *Scheduler) doubtIdentity(e *server, event health.Event) {
 	}
 }
 
-// Identify waits until the model list of a booking's engine is that of its present process. Closure is
-// upstream.Transport.LastClosure. Identify returns false if an engine that was down is slow to list its models, or fails
-// to. Any other engine without a list keeps its last one, and the request then shows what is wrong with it.
-func (s *Scheduler) Identify(b *Booking, closure time.Time) bool {
+// Identify waits until the model list of a booking's engine comes from the process that runs now. The argument closure
+// is the result of upstream.Transport.LastClosure.
+//
+// Identify returns false if ctx ends, or if an engine that was down is slow to list its models or fails to. Any other
+// engine without a new list keeps its last one, and the request then shows what is wrong with the engine.
+func (s *Scheduler) Identify(ctx context.Context, b *Booking, closure time.Time) bool {
 	e := b.Target.server
 	id := &e.identity
 	if s.now() < id.until.get() && id.listedAt.get() > max(id.doubtedAt.get(), closure.Sub(s.began)) {
@@ -64,7 +66,7 @@ func (s *Scheduler) Identify(b *Booking, closure time.Time) bool {
 	late := false
 	select {
 	case <-s.readIdentity(e):
-	case <-b.request.Canceled:
+	case <-ctx.Done():
 		return false
 	case <-time.After(s.cfg.ProbeTimeout):
 		late = true

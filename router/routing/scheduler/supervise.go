@@ -108,8 +108,9 @@ func (s *Scheduler) Stalled(b *Booking) bool {
 	return reason == health.OutStalled
 }
 
-// confirm reports whether a booking may stand. It releases the lock while it waits for a probe.
-func (s *Scheduler) confirm(b *Booking) bool {
+// confirm reports whether a reserved booking may stand. If the engine has been silent, confirm releases the lock and
+// waits for a probe. It returns an error only if ctx ends during that wait.
+func (s *Scheduler) confirm(ctx context.Context, b *Booking) (stands bool, err error) {
 	e := b.Target.server
 	h := &b.Target.state.health
 	lastAlive := e.lastAlive.get()
@@ -118,7 +119,7 @@ func (s *Scheduler) confirm(b *Booking) bool {
 		trusted = false
 	}
 	if trusted || h.State() >= health.Silent {
-		return true
+		return true, nil
 	}
 	s.probe(e, false)
 	probed := e.probing
@@ -126,7 +127,8 @@ func (s *Scheduler) confirm(b *Booking) bool {
 	s.mu.Unlock()
 	select {
 	case <-probed:
-	case <-b.request.Canceled:
+	case <-ctx.Done():
+		err = ctx.Err()
 	case <-time.After(min(s.cfg.ProbeTimeout/4, maxProbeWait)):
 		late = true
 	}
@@ -134,7 +136,7 @@ func (s *Scheduler) confirm(b *Booking) bool {
 	if late && e.probing == probed {
 		s.applyToEngine(e, health.ProbeLate, nil)
 	}
-	return h.State() < health.Silent
+	return err == nil && h.State() < health.Silent, err
 }
 
 func (s *Scheduler) probe(e *server, thenList bool) {
