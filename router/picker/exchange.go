@@ -268,7 +268,7 @@ func (x *exchange) forward(reply replyKind) error {
 	if !x.call.Keyless() {
 		endpoints = append(endpoints, x.attempt.Fallbacks(x.server.cfg.Fallbacks)...)
 	}
-	return x.stream.Send(destinationReply(reply, endpoints, x.attempt.Rank(), x.call.HeadersToRemove()))
+	return x.stream.Send(destinationReply(reply, endpoints, x.attempt.Headers(), x.call.HeadersToRemove()))
 }
 
 // forwardStreamed replies to the headers and returns the body, which the gateway did not keep.

@@ -13,8 +13,8 @@ import (
 	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
 	"google.golang.org/protobuf/types/known/structpb"
 
+	"github.com/kvcluster/kvcluster/router/routing"
 	"github.com/kvcluster/kvcluster/router/routing/request"
-	"github.com/kvcluster/kvcluster/router/routing/upstream"
 )
 
 // The names of the endpoint picker protocol.
@@ -92,17 +92,19 @@ func withoutDestination(remove []string) *extprocv3.CommonResponse {
 }
 
 // destinationReply names the endpoints in a header and in metadata: gateways read one or the other.
-func destinationReply(reply replyKind, endpoints []netip.AddrPort, rank string, remove []string) *extprocv3.ProcessingResponse {
+func destinationReply(reply replyKind, endpoints []netip.AddrPort, set []routing.Header, remove []string) *extprocv3.ProcessingResponse {
 	names := make([]string, len(endpoints))
 	for i, e := range endpoints {
 		names[i] = e.String()
 	}
 	destination := strings.Join(names, ",")
 	headers := http.Header{destinationKey: {destination}}
-	if rank != "" {
-		headers.Set(upstream.RankHeader, rank)
-	} else {
-		remove = append(remove, strings.ToLower(upstream.RankHeader))
+	for _, h := range set {
+		if h.Value == "" {
+			remove = append(remove, strings.ToLower(h.Name))
+		} else {
+			headers.Set(h.Name, h.Value)
+		}
 	}
 	mutation := setHeaders(headers)
 	mutation.RemoveHeaders = remove

@@ -20,7 +20,6 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/budget"
 	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/scan"
-	"github.com/kvcluster/kvcluster/router/routing/upstream"
 )
 
 var (
@@ -176,15 +175,19 @@ func (d *delivery) rewrite(pr *httputil.ProxyRequest, attempt *routing.Attempt, 
 	pr.SetXForwarded()
 	out := pr.Out
 	// Attempt.Observe needs an uncompressed response.
-	for _, name := range append(d.call.HeadersToRemove(), upstream.RankHeader, "Accept-Encoding", "Expect") {
+	for _, name := range append(d.call.HeadersToRemove(), "Accept-Encoding", "Expect") {
 		out.Header.Del(name)
 	}
 	if !isWebSocket(pr.In) {
 		out.Header.Del("Connection")
 		out.Header.Del("Upgrade")
 	}
-	if rank := attempt.Rank(); rank != "" {
-		out.Header.Set(upstream.RankHeader, rank)
+	for _, h := range attempt.Headers() {
+		if h.Value == "" {
+			out.Header.Del(h.Name)
+		} else {
+			out.Header.Set(h.Name, h.Value)
+		}
 	}
 	out.Body = http.NoBody
 	out.ContentLength = int64(len(body.unread))

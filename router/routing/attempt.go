@@ -42,9 +42,6 @@ func (a *Attempt) URL() *url.URL { return a.target.Engine.URL }
 // Address returns the engine's IP address and port. Request.Eligible must have been set.
 func (a *Attempt) Address() netip.AddrPort { return *a.target.Engine.Address() }
 
-// Rank returns the value of upstream.RankHeader, or "" if the engine needs none.
-func (a *Attempt) Rank() string { return a.target.RankHeader }
-
 // EngineFrozen reports whether the engine's last probe timed out. Any goroutine may call it.
 func (a *Attempt) EngineFrozen() bool { return a.target.Engine.Frozen.Load() }
 

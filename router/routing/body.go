@@ -103,7 +103,7 @@ func (c *Call) admitContent(ctx context.Context, body *budget.Body, content []by
 	}
 	isPlain := !isForm && !found.ExtraKey
 	switch {
-	case isPlain && c.route == request.GeneratePath && compressed && content != nil: // see setRank
+	case isPlain && c.route == request.GeneratePath && compressed && content != nil: // see Attempt.members
 		return nil, c.rewrite(body, bytes.Clone(content))
 	case isPlain:
 		return nil, nil
@@ -143,23 +143,6 @@ func (c *Call) salt(body *budget.Body, content []byte) *request.Error {
 		return request.NewError(http.StatusBadRequest, "invalid_body", "cannot read a request body with an extra_key: %.200q; correct it, or use cache_salt instead", err)
 	}
 	return c.rewrite(body, salted)
-}
-
-// setRank names the attempt's rank in the body of a request to SGLang's /generate, which ignores the rank header. A
-// batch has no scores, so its engine may spread it over all ranks.
-func (c *Call) setRank(attempt *Attempt) *request.Error {
-	r := attempt.route
-	// A retry at an engine with one rank must undo the rank of the previous attempt.
-	if r.path != request.GeneratePath || r.work.Batch > 1 || attempt.Rank() == "" && !c.ranked {
-		return nil
-	}
-	content, _ := c.body.Bytes() // the front end reports a body that is no longer held
-	ranked := request.WithRank(content, attempt.Rank())
-	if ranked == nil {
-		return nil
-	}
-	c.ranked = true
-	return c.rewrite(c.body, ranked)
 }
 
 func (c *Call) rewrite(body *budget.Body, content []byte) *request.Error {

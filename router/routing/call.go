@@ -25,7 +25,7 @@ type Call struct {
 	encoding                            string       // of the body; "" = none, and a list if it has several
 	body                                *budget.Body // nil before Route
 	rewritten                           bool         // see Rewritten
-	ranked                              bool         // the body names a rank; see setRank
+	addedMembers                        []string     // the names that the attempts so far have set in the body
 	passing                             *scan.Screen // see AdmitChunk
 
 	listed   bool // the path is exactly a client route
@@ -171,7 +171,7 @@ func (c *Call) Next(ctx context.Context, route *Route) (*Attempt, *request.Error
 			}
 			continue
 		}
-		if refusal := c.setRank(attempt); refusal != nil {
+		if refusal := c.addMembers(attempt); refusal != nil {
 			attempt.End(Withheld, nil)
 			return nil, refusal
 		}

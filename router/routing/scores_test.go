@@ -102,7 +102,7 @@ func TestCompactAndFullScoresGiveTheSameDecisions(t *testing.T) {
 				route, _ := s.route(r)
 				a := route.Next()
 				predicted := a.Responded(http.StatusOK).Get("X-Kvcluster-Predicted-Tokens")
-				if got := slices.Index(ranks, s.rank(a.URL().Host, a.Rank())); got != want.Index || predicted != fmt.Sprint(held[got]) {
+				if got := slices.Index(ranks, s.rank(a.URL().Host, a.target.RankHeader)); got != want.Index || predicted != fmt.Sprint(held[got]) {
 					t.Fatalf("run %d, request %d: rank %d with %s tokens; want rank %d with %d", run, n, got, predicted, want.Index, held[want.Index])
 				}
 				open = append(open, func() { a.End(Completed, nil); oracle.Finish(time.Since(s.began), want) })

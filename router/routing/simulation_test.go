@@ -254,7 +254,7 @@ func (s *simulation) send(r simRequest) *simRank {
 	}
 	a := route.Next()
 	s.mu.Lock()
-	k := s.rank(a.URL().Host, a.Rank())
+	k := s.rank(a.URL().Host, a.target.RankHeader)
 	status := k.respond(time.Since(s.began), r)
 	k.requests++
 	s.mu.Unlock()

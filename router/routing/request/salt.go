@@ -1,7 +1,6 @@
 package request
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
@@ -124,13 +123,13 @@ func stringsOf(value gjson.Result) (texts []string, err error) {
 	return texts, err
 }
 
-// WithRank returns a copy of a request to SGLang's /generate that selects a data-parallel rank, or leaves the choice to
-// the engine if rank is "". It returns nil unless the body is a JSON object.
-func WithRank(body []byte, rank string) []byte {
+// WithMembers returns a copy of a request with some top-level members replaced or added. Their values are JSON. The
+// result is nil unless the body is a JSON object.
+func WithMembers(body []byte, members map[string]string) []byte {
 	if f, _ := Parse(body); len(f) == 0 {
 		return nil
 	}
-	return withMembers(strings.TrimSpace(stringOf(body)), map[string]string{"routed_dp_rank": cmp.Or(rank, "null")})
+	return withMembers(strings.TrimSpace(stringOf(body)), members)
 }
 
 // withMembers returns a valid JSON object with some members replaced or added, at its end.
