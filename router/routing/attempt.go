@@ -142,7 +142,7 @@ func (a *Attempt) recordFirstOutput() {
 	// Only a retry needs these.
 	r.scored.DropScores()
 	r.request.Credits = nil
-	r.request.PoolCredits = nil
+	clear(r.request.RemoteCredits[:])
 	r.request.Targets = nil
 
 	a.correctLength()

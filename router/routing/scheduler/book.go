@@ -17,18 +17,23 @@ const maxChoices = 3
 
 // Request is what the scheduler needs to know to choose a rank for a request.
 type Request struct {
-	Targets     []*Target
-	Prompt      *policy.Prompt
-	Credits     func(dst []Credit) []Credit // returns each rank's cached tokens, by Target.Index; nil = unknown
-	PoolCredits func(dst []Credit) []Credit // the same together with each rank's pool; nil = no pool holds the prompt
-	Mixed       uint64                      // the conversation's key if the request has scores but some targets have none; otherwise 0
-	Fingerprint uint64                      // a hash of the body, which is equal for a client's retries
-	Generation  bool                        // the request asks for generated tokens
-	Unlisted    bool                        // no engine lists the request's adapter, so the name may be mistyped
+	Targets []*Target
+	Prompt  *policy.Prompt
+	Credits func(dst []Credit) []Credit // returns each rank's cached tokens, by Target.Index; nil = unknown
+	// RemoteCredits is like Credits for each kind of remote prefix, and returns what a rank holds together with its
+	// source of that kind. An entry is nil if no such source holds the prompt.
+	RemoteCredits RemoteCredits
+	Mixed         uint64 // the conversation's key if the request has scores but some targets have none; otherwise 0
+	Fingerprint   uint64 // a hash of the body, which is equal for a client's retries
+	Generation    bool   // the request asks for generated tokens
+	Unlisted      bool   // no engine lists the request's adapter, so the name may be mistyped
 }
 
 // Credit is what the index reports for a request on one rank. The fields mean the same as in policy.Candidate.
 type Credit struct{ Cached, Junction int32 }
+
+// RemoteCredits has a function for each policy.RemoteKind.
+type RemoteCredits [policy.RemoteKinds]func(dst []Credit) []Credit
 
 // Booking is a request in flight on one rank. Pass it to Scheduler.End exactly once.
 type Booking struct {

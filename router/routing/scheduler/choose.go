@@ -58,9 +58,12 @@ func (l *shortlist) build(r *Request, targets []*Target, now time.Duration) {
 			c.Adapter = t.state.adapters.State(key, t.Engine.AdapterSlots(), c.Cached > 0)
 		}
 	}
-	if r.PoolCredits != nil {
-		l.credit = r.PoolCredits(l.credit)
-		policy.CreditRemote(r.Prompt, l.candidates, policy.FromPool, func(i int) int { return int(l.credit[l.targets[i].Index].Cached) })
+	together := func(i int) int { return int(l.credit[l.targets[i].Index].Cached) }
+	for kind := range policy.RemoteKinds {
+		if credits := r.RemoteCredits[kind]; credits != nil {
+			l.credit = credits(l.credit)
+			policy.CreditRemote(r.Prompt, l.candidates, kind, together)
+		}
 	}
 	if failureRates > 0 {
 		l.limitShares(r, failureRates/float64(len(l.candidates)), now)

@@ -66,7 +66,9 @@ func (s *Scorer) scoreParts(ctx context.Context, in Input, q *scheduler.Request,
 	*q = *lead.q
 	q.Targets = targets
 	q.Credits = mergedCredits(passes, func(own *scheduler.Request) credits { return own.Credits })
-	q.PoolCredits = mergedCredits(passes, func(own *scheduler.Request) credits { return own.PoolCredits })
+	for kind := range q.RemoteCredits {
+		q.RemoteCredits[kind] = mergedCredits(passes, func(own *scheduler.Request) credits { return own.RemoteCredits[kind] })
+	}
 	return lead
 }
 

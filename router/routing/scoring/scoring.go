@@ -243,7 +243,7 @@ func (p *pass) setCredits() {
 		p.q.Credits = p.out.Scores.Credits
 	}
 	if p.out.estimated.Pooled() {
-		p.q.PoolCredits = p.out.estimated.PoolCredits
+		p.q.RemoteCredits[policy.FromPool] = p.out.estimated.PoolCredits
 	}
 }
 
