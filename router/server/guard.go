@@ -4,14 +4,12 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/server/internal/query"
-	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // refusalLogInterval keeps a client without credentials from flooding the log.
@@ -109,14 +107,10 @@ func (c *call) requireRightTo(instance string) error {
 		return err
 	}
 	w, _ := c.router.cluster.View().Worker(instance)
-	if !getsPrompts(w) {
+	if !w.GetsPrompts() {
 		return nil
 	}
 	return c.require(auth.Route, "changing a worker that has a serving_url")
-}
-
-func getsPrompts(w catalog.Worker) bool {
-	return slices.ContainsFunc(w.Ranks, func(r catalog.Rank) bool { return r.ServingURL != "" })
 }
 
 // protect makes a demand for a handler outside the route table.

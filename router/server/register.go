@@ -44,7 +44,7 @@ func (c *call) register() error {
 	}
 	before, _ := c.router.cluster.View().Worker(reg.Worker)
 	err = c.router.cluster.Register(c.r.Context(), reg)
-	if err == nil && reg.ServingURL != "" && !getsPrompts(before) {
+	if err == nil && reg.ServingURL != "" && !before.GetsPrompts() {
 		err = c.endDrains(before) // the role register may have set them
 	}
 	repeated := err != nil && q.Dialect.Mooncake() && c.router.repeats(reg, err)
