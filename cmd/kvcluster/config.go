@@ -21,6 +21,7 @@ import (
 	"golang.org/x/text/transform"
 
 	"github.com/kvcluster/kvcluster/indexer/bounded"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // BeforeResolve adds the file of --config as a source of flags. The parser calls it.
@@ -60,7 +61,7 @@ func newFileResolver(path string) (*fileResolver, error) {
 	r := &fileResolver{path: path}
 	decoder := yaml.NewDecoder(strings.NewReader(decodeText(raw)))
 	if err := decoder.Decode(&r.values); err != nil && !errors.Is(err, io.EOF) {
-		return nil, fmt.Errorf("configuration file %s is not a YAML map of flag names to values: %w", path, err)
+		return nil, fmt.Errorf("configuration file %s is not a YAML map of flag names to values: %w%s", path, err, hiddenCharacterNote(decodeText(raw)))
 	}
 	for {
 		var next map[string]yaml.Node
@@ -71,6 +72,16 @@ func newFileResolver(path string) (*fileResolver, error) {
 		r.moreDocuments = r.moreDocuments || next != nil
 		r.unreadKeys = slices.AppendSeq(r.unreadKeys, maps.Keys(next))
 	}
+}
+
+// hiddenCharacterNote names a likely cause of invalid YAML, such as a no-break space after a colon, or returns "".
+func hiddenCharacterNote(text string) string {
+	for i, line := range strings.Split(text, "\n") {
+		if r, found := catalog.HiddenCharacter(strings.Trim(line, " \r")); found {
+			return fmt.Sprintf("; line %d has the invisible character %U", i+1, r)
+		}
+	}
+	return ""
 }
 
 // Validate rejects unknown keys; it implements kong.Resolver.

@@ -59,6 +59,7 @@ func TestInvisibleCharacterOfASettingIsNamed(t *testing.T) {
 	check("setting=--model character=U+00A0", "query", noNode, "--tokens=1\n2", "-m", "a\u00a0b")
 	check("setting=<instance> character=U+FEFF", "unregister", noNode, "\ufeffa")
 	check("", "serve", endsNode, "--model-name=support chat, é 模型", "--peers=http://a, http://b")
+	fails(t, exitUsage, []string{"serve", "-c", inputFile(t, "zone: a\r\nname:\u00a0b\r\nlanes: 1000\r\n")}, "line 2 has the invisible character U+00A0")
 	t.Setenv("KVCLUSTER_ROUTING_GROUP", "a\r")
 	check("setting=--routing-group character=U+000D", "serve", endsNode)
 }
