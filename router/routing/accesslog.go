@@ -17,7 +17,8 @@ import (
 // credentialHeaders must not be copied into the log.
 var credentialHeaders = []string{"Authorization", "Proxy-Authorization", "X-Api-Key", "Api-Key", "Cookie"}
 
-// unknownPath stands for a path that only the client knows, as in a node's log.
+// unknownPath is logged in place of a path that is not a known route, because such a path may hold anything. A
+// node's log does the same.
 const unknownPath = "unknown"
 
 // AccessLog has one line for each request of a proxy or picker.
@@ -55,11 +56,13 @@ func (f *Front) RefusedHeaders(e *request.Error, logArgs ...any) {
 	(&Call{front: f, began: time.Now()}).End(e)
 }
 
-// Answered records the status that the client receives, if it may not be that of the last attempt.
+// Answered records the status that the client receives, for a front end where that may differ from the last
+// attempt's status.
 func (c *Call) Answered(status int) { c.status = status }
 
-// End writes the call's line of the access log. A front end calls it once for each call, with the error that it has
-// sent, or nil. The line has no query string and no header but the trace ID, and of the body only the model's name.
+// End writes the call's line of the access log. A front end calls End once for each call, with the error that it
+// has sent, or nil. The line has no query string, no header except the trace ID, and nothing of the body except
+// the model's name.
 func (c *Call) End(refusal *request.Error) {
 	l := c.front.core.cfg.AccessLog
 	if l == nil {
@@ -97,7 +100,8 @@ func (c *Call) End(refusal *request.Error) {
 	l.file.Write(accesslog.EndLine(b))
 }
 
-// loggedPath omits the ID of a stored response, which is enough to read it.
+// loggedPath returns the path for the access log. It omits the ID of a stored response, because anyone who knows
+// the ID can read the response.
 func (c *Call) loggedPath() string {
 	switch {
 	case !c.listed && !c.prefixed:
@@ -133,7 +137,7 @@ func (c *Call) result(last *Attempt, refusal *request.Error) (status int, failur
 	}
 }
 
-// appendFields omits what is not known.
+// appendFields appends the attempt's fields to a line of the access log. Unknown values are omitted.
 func (a *Attempt) appendFields(b []byte, began time.Time) []byte {
 	if !a.firstToken.IsZero() {
 		b = accesslog.AppendMillis(b, "first_token_ms", a.firstToken.Sub(began))

@@ -19,21 +19,22 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/scoring"
 )
 
-// Attempt is a request booked on one rank. It stays booked until End.
+// Attempt is one try to have a rank serve a request. The front end forwards the request, shows the response to
+// Responded and Observe, and calls End. The request stays booked on the rank until End.
 type Attempt struct {
 	route     *Route
 	booking   *scheduler.Booking
 	target    *scheduler.Target
-	scored    *scoring.Result // under the target's model
+	scored    *scoring.Result // the scores under the target's model
 	predicted scoring.Prediction
 	status    int // 0 until the engine responds
 	key       keyCheck
 	scanner   scan.Response
-	outcome   *scheduler.Outcome // nil until it has ended
+	outcome   *scheduler.Outcome // nil until the attempt has ended
 
 	firstToken time.Time // zero unless a stream has had output
 
-	awaitsClient, hasOutput atomic.Bool // for a drain
+	awaitsClient, hasOutput atomic.Bool // tell a drain whether the attempt can still expect output
 }
 
 // URL returns the engine's base URL.
@@ -45,12 +46,14 @@ func (a *Attempt) Address() netip.AddrPort { return *a.target.Engine.Address() }
 // EngineFrozen reports whether the engine's last probe timed out. Any goroutine may call it.
 func (a *Attempt) EngineFrozen() bool { return a.target.Engine.Frozen.Load() }
 
-// interchangeable reports whether t accepts the request as it was prepared for a's engine.
+// interchangeable reports whether t is on another engine that would accept the request exactly as it was prepared
+// for a. A gateway sends the same headers and body to a fallback.
 func (a *Attempt) interchangeable(t *scheduler.Target) bool {
 	return t.Engine != a.target.Engine && t.RankHeader == a.target.RankHeader
 }
 
-// Fallbacks returns the addresses of up to n other engines, best first. They are not booked.
+// Fallbacks returns the addresses of up to n other engines that a gateway may try, best first. They are not
+// booked.
 func (a *Attempt) Fallbacks(n int) (addresses []netip.AddrPort) {
 	for _, e := range a.route.core.scheduler.Fallbacks(&a.route.request, n, a.interchangeable) {
 		addresses = append(addresses, *e.Address())
@@ -76,12 +79,12 @@ func (a *Attempt) ServedBy(address netip.AddrPort) *Attempt {
 	return a.route.newAttempt(a.route.core.scheduler.BookSent(&a.route.request, targets))
 }
 
-// Responded records the response's status and returns the headers that describe the decision.
-// An error status ends the attempt and gets no headers: they would tell a client without the
+// Responded records the response's status, and returns the response headers that describe the routing decision. An
+// error status ends the attempt and gets no headers, because the prediction would tell a client without the
 // engines' key what other users have sent.
 func (a *Attempt) Responded(status int) http.Header {
 	a.status = status
-	if status == http.StatusSwitchingProtocols { // only its frames show that a session is in use
+	if status == http.StatusSwitchingProtocols { // a WebSocket may be idle, so only its frames show that it is in use
 		a.AwaitsClient(true)
 	}
 	if status >= http.StatusBadRequest {
@@ -139,7 +142,8 @@ func (a *Attempt) recordFirstOutput() {
 		return
 	}
 	a.firstToken = time.Now()
-	// Only a retry needs these.
+	// Only a retry needs the scores and the targets, and a stream with output is never retried. Free them, because
+	// the stream may last for minutes.
 	r.scored.DropScores()
 	r.request.Credits = nil
 	clear(r.request.RemoteCredits[:])
@@ -164,7 +168,7 @@ const (
 	Withheld                  // the front end or the gateway did not send the request
 	Broken                    // the engine timed out or dropped the connection
 	Unreachable               // no connection to the engine could be made
-	NotReached                // the gateway says that it could make none
+	NotReached                // the gateway reports that it could make no connection
 	Bypassed                  // the gateway used another engine
 )
 
@@ -201,7 +205,7 @@ func (a *Attempt) relistIfAdaptersChanged(served bool) {
 	case served && r.unlisted != 0 && !seen: // the engine may have loaded an adapter for this request
 		r.core.servedNames.Put(r.unlisted, struct{}{})
 		a.target.Engine.Relist()
-	case a.status == http.StatusNotFound && r.adapter && r.unlisted == 0: // or unloaded this one
+	case a.status == http.StatusNotFound && r.adapter && r.unlisted == 0: // the engine may have unloaded the request's adapter
 		a.target.Engine.Relist()
 	}
 }
@@ -210,7 +214,8 @@ var endingStatuses = map[Ending]int{Broken: http.StatusBadGateway, Unreachable: 
 
 var errNoOutput = errors.New("the request was canceled before any output")
 
-// classify is the only place that interprets how an attempt ended.
+// classify turns the ending and the response into the attempt's outcome. It is the only place that decides what an
+// attempt says about its rank's health, and whether the engine may have computed the prompt.
 func (a *Attempt) classify(ending Ending, cause error) *scheduler.Outcome {
 	r := &a.route.request
 	status := cmp.Or(a.scanner.Status, a.status)
@@ -243,7 +248,7 @@ func (a *Attempt) classify(ending Ending, cause error) *scheduler.Outcome {
 		o.Counts.Errors = 1
 	case !r.Generation && (status == http.StatusNotFound || status == http.StatusMethodNotAllowed):
 	case refusesKey:
-		o.Event = health.Missed // a client without a key must not drive conversations from their cache
+		o.Event = health.Missed // not Rejected: a client without a key must not drive conversations from their cache
 	case status >= http.StatusBadRequest:
 		o.Event = health.Rejected
 	case ending == Broken || ending == NotReached:
@@ -253,7 +258,7 @@ func (a *Attempt) classify(ending Ending, cause error) *scheduler.Outcome {
 	case ending == Unobserved && status == 0:
 		o.Computed = true
 		o.Label = "unknown"
-	case ending != Canceled, hasOutput && lately: // many clients leave at the last event
+	case ending != Canceled, hasOutput && lately: // many clients leave at the last event, which is still a success
 		o.Computed = true
 		o.Event = health.Served
 	case hasOutput || !r.Generation || plainResponseBegan:

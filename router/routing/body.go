@@ -12,13 +12,15 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/scan"
 )
 
-// Every body is screened, on every route. A body that cannot be screened is refused.
+// Every request body is screened, on every route, for fields that a client must not send (scan.Screen). A body
+// that cannot be screened is refused.
 
 // encodingHeaders say how a body is compressed. The first is SGLang's.
 var encodingHeaders = []string{"x-body-compressed", "content-encoding"}
 
-// peerHeaders name addresses, or their ranks, that llm-d's sidecar or SGLang then calls. The sidecar's own
-// allowlist is off by default. scan.Screen finds the fields of a body that do the same.
+// peerHeaders name addresses, or ranks at such addresses, that llm-d's sidecar or SGLang would then call. The
+// router removes these headers, because the sidecar's own allowlist is off by default. scan.Screen finds the
+// fields of a body that have the same effect.
 var peerHeaders = []string{
 	"x-llm-d-prefiller-host-port", "x-prefiller-host-port",
 	"x-llm-d-encoder-hosts-ports", "x-encoder-hosts-ports",
@@ -29,7 +31,7 @@ var peerHeaders = []string{
 	"x-override-disagg-prefill-dp-rank",
 }
 
-// rankOverrideHeader would overrule the rank that the router has booked at an SGLang.
+// rankOverrideHeader is removed because SGLang would prefer it to the rank that the router has booked.
 const rankOverrideHeader = "x-override-routed-dp-rank"
 
 var (
@@ -41,7 +43,7 @@ var (
 		"extra_key would not keep this prompt private behind this gateway; use cache_salt instead")
 )
 
-// encodingOf returns the body's encodings in lower case. Both headers may name the same one.
+// encodingOf returns the body's encodings in lower case. An encoding that both headers name appears once.
 func encodingOf(header func(name string) []string) string {
 	var encodings []string
 	for _, name := range encodingHeaders {
@@ -52,8 +54,9 @@ func encodingOf(header func(name string) []string) string {
 	return strings.Join(slices.Compact(encodings), ", ")
 }
 
-// admitBody screens a whole body, and salts it if it has an extra_key. It returns the JSON that
-// stands for the request in routing, or nil if that is the body itself.
+// admitBody screens a whole body, and adds a salt if the body has an extra_key. For a compressed body, a form or
+// an empty body, it returns a view: the JSON that routing reads in the body's place. The view is nil if routing
+// can read the body itself.
 func (c *Call) admitBody(ctx context.Context, body *budget.Body) (view *budget.Body, refusal *request.Error) {
 	memory := c.front.core.bodies
 	body.Complete()
@@ -90,12 +93,14 @@ func (c *Call) admitBody(ctx context.Context, body *budget.Body) (view *budget.B
 	return view, refusal
 }
 
-// isCompressed ignores a label on plain JSON, as engines do. No known encoding begins like that.
+// isCompressed reports whether a body with these first bytes must be decoded. Like the engines, it ignores an
+// encoding header on plain JSON. No known encoding begins with a brace.
 func (c *Call) isCompressed(opening []byte) bool {
 	return c.encoding != "" && !bytes.HasPrefix(opening, []byte("{"))
 }
 
-// admitContent is admitBody after decoding. The content is nil if it found no memory.
+// admitContent is the part of admitBody after decoding. The content is nil if there was no memory for the decoded
+// body.
 func (c *Call) admitContent(ctx context.Context, body *budget.Body, content []byte, compressed bool, found *scan.Screen) (*budget.Body, *request.Error) {
 	isForm := strings.HasPrefix(strings.ToLower(c.contentType), "multipart/")
 	if refusal := c.refusalFor(found.Findings); refusal != nil {
@@ -103,7 +108,7 @@ func (c *Call) admitContent(ctx context.Context, body *budget.Body, content []by
 	}
 	isPlain := !isForm && !found.ExtraKey
 	switch {
-	case isPlain && c.route == request.GeneratePath && compressed && content != nil: // see Attempt.members
+	case isPlain && c.route == request.GeneratePath && compressed && content != nil: // addMembers needs the plain JSON
 		return nil, c.rewrite(body, bytes.Clone(content))
 	case isPlain:
 		return nil, nil
@@ -132,10 +137,10 @@ func (c *Call) refusalFor(found scan.Findings) *request.Error {
 	return nil
 }
 
-// salt gives the body a cache_salt that follows its extra_key. SGLang publishes only the former, so
-// the index would otherwise show the prompt to every client.
+// salt gives the body a cache_salt that is derived from its extra_key. SGLang's events name a prompt's cache_salt
+// but not its extra_key, so without the salt the index would show the prompt to every client.
 func (c *Call) salt(body *budget.Body, content []byte) *request.Error {
-	if c.route == "" { // such a gateway also ignores a changed body
+	if c.route == "" { // a gateway that passes no path on also ignores a changed body
 		return errFixedBody
 	}
 	salted, err := request.SaltExtraKey(content)
@@ -153,8 +158,8 @@ func (c *Call) rewrite(body *budget.Body, content []byte) *request.Error {
 // Rewritten reports whether Route or Next has replaced the body by another, uncompressed one.
 func (c *Call) Rewritten() bool { return c.rewritten }
 
-// AdmitChunk screens a body that a gateway streams after routing. The chunk that completes a
-// forbidden field is refused, so the engine never has a whole request.
+// AdmitChunk screens a chunk of a body that a gateway streams to the engine after routing. The chunk that
+// completes a forbidden field is refused, so the engine never receives such a request whole.
 func (c *Call) AdmitChunk(chunk []byte) *request.Error {
 	if len(chunk) == 0 {
 		return nil

@@ -13,8 +13,8 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/scan"
 )
 
-// Call is one HTTP request at a front end. Only a POST to an inference route is routed by cache:
-// for any other request, neither the response nor the choice of engine depends on a prompt.
+// Call is one HTTP request at a front end. Only a POST to an inference route is routed by cache. For any other
+// request, neither the response nor the choice of engine depends on a prompt.
 type Call struct {
 	front  *Front
 	method string
@@ -22,7 +22,7 @@ type Call struct {
 	query  string
 
 	authorization, session, contentType string
-	encoding                            string       // of the body; "" = none, and a list if it has several
+	encoding                            string       // the body's encoding; "" = none, and a list if there are several
 	body                                *budget.Body // nil before Route
 	rewritten                           bool         // see Rewritten
 	addedMembers                        []string     // the names that the attempts so far have set in the body
@@ -31,7 +31,7 @@ type Call struct {
 	listed   bool // the path is exactly a client route
 	prefixed bool
 	local    bool           // see MarkLocal
-	keyless  bool           // the engine may serve it without its key
+	keyless  bool           // the engine may serve the route without checking its API key
 	denied   *request.Error // see Denied
 
 	// For the access log.
@@ -41,8 +41,8 @@ type Call struct {
 	status int    // see Answered
 }
 
-// NewCall classifies a request by its method, its escaped path and query, and its headers. A
-// gateway that passes neither method nor target on gives "".
+// NewCall classifies a request by its method, its target and its headers. The target is the escaped path with the
+// query. Method and target are "" if a gateway does not pass them on.
 func (f *Front) NewCall(method, target string, header func(name string) (values []string)) *Call {
 	target, _, _ = strings.Cut(target, "#")
 	path, query, _ := strings.Cut(target, "?")
@@ -74,7 +74,8 @@ func (f *Front) NewCall(method, target string, header func(name string) (values 
 	return c
 }
 
-// classifyPath sets which route the decoded path leads to, and whether the engines guard it.
+// classifyPath sets which route the decoded path leads to, and whether the engines demand their API key for that
+// route.
 func (c *Call) classifyPath(path string) {
 	f := c.front
 	clean := isClean(path)
@@ -85,7 +86,7 @@ func (c *Call) classifyPath(path string) {
 		c.route = withoutPrefix(path)
 		c.prefixed = c.route != path
 	}
-	// Browsers send no key with a preflight, and load balancers none with a health check.
+	// Browsers send no key with a CORS preflight, and load balancers send none with a health check.
 	public := c.method == http.MethodOptions || c.method == http.MethodGet && path == "/health"
 	unguarded := added || !clean || !isGuarded(c.route)
 	c.keyless = unguarded && !public && !f.cfg.GatewayAuth
@@ -97,7 +98,8 @@ func (c *Call) Listed() bool { return c.listed }
 // ListsModels reports whether a successful response should be Front.ModelList.
 func (c *Call) ListsModels() bool { return c.method == http.MethodGet && c.route == ModelsPath }
 
-// Keyless reports whether Next checks the client's key, which then holds only for that engine.
+// Keyless reports whether the engines may serve the route without an API key. Next then checks the client's key
+// with the chosen engine, so the request must not fall back on another engine.
 func (c *Call) Keyless() bool { return c.keyless }
 
 // HeaderBytes returns the size of the header values that the call keeps.
@@ -105,8 +107,9 @@ func (c *Call) HeaderBytes() int {
 	return len(c.route) + len(c.query) + len(c.authorization) + len(c.session) + len(c.contentType) + len(c.encoding)
 }
 
-// Route routes the call. The front end sets Body, Eligible and ResponseHidden in req. It then
-// forwards what Body holds, which Route and Next may change; see Rewritten.
+// Route screens the body, and parses and scores the request. The front end sets Body, Eligible and ResponseHidden
+// in req, and Route sets the other fields. The front end must forward what Body holds afterwards, because Route
+// and Next may change it; see Rewritten.
 func (c *Call) Route(ctx context.Context, req Request) (*Route, *request.Error) {
 	f := c.front
 	c.body = req.Body
@@ -124,7 +127,7 @@ func (c *Call) Route(ctx context.Context, req Request) (*Route, *request.Error) 
 	req.Client = c.authorization
 	req.Session = c.session
 	req.Lenient = f.cfg.Gateway || !isGuarded(req.Path)
-	if f.cfg.Gateway { // it often replaces the client's key after routing
+	if f.cfg.Gateway { // a gateway often replaces the client's key after routing
 		req.Authorization = cmp.Or(f.core.EngineAuthorization(), c.authorization)
 	}
 	req.HasKey = c.hasKey
@@ -137,7 +140,7 @@ func (c *Call) Route(ctx context.Context, req Request) (*Route, *request.Error) 
 	return route, refusal
 }
 
-// routingPath returns Request.Path, which is "/" for a request that goes by load.
+// routingPath returns the value for Request.Path. That is "/" for a request that is routed by load alone.
 func (c *Call) routingPath(ctx context.Context) string {
 	switch {
 	case c.route == "":
@@ -146,7 +149,8 @@ func (c *Call) routingPath(ctx context.Context) string {
 	case isStoredResponse(c.method, c.route):
 		return c.route
 	case c.method != http.MethodPost || !request.HasPrompt(c.route):
-	// If the gateway keeps the prefix, the request reaches an unknown route, which may need no key.
+	// If the gateway keeps the path's prefix, the request reaches an unknown route, which may need no key. So a
+	// prefixed request is scored only for a client with a valid key.
 	case !c.prefixed || c.hasKey(ctx):
 		return c.route
 	}
@@ -157,7 +161,9 @@ func (c *Call) hasKey(ctx context.Context) bool {
 	return c.front.cfg.GatewayAuth || c.front.checkKey(ctx, nil, c.authorization) == nil
 }
 
-// Next books the next attempt, on an engine that still has the model. For a keyless route it first has that engine check the client's key.
+// Next books the next attempt on an engine that still serves the model, and prepares the body for that engine. For
+// a keyless route, Next first has that engine check the client's key. Except for the first call, Route.HasNext
+// must have been true.
 func (c *Call) Next(ctx context.Context, route *Route) (*Attempt, *request.Error) {
 	for {
 		attempt, err := route.next(ctx)
@@ -197,8 +203,9 @@ func (c *Call) Next(ctx context.Context, route *Route) (*Attempt, *request.Error
 	}
 }
 
-// Denied returns the error that must replace an engine's response, or nil. An unlisted GET is let
-// through without a valid key, because a gateway may answer it itself, as it does a health check.
+// Denied returns the error that must replace an engine's response, or nil. A GET for an unlisted path is let
+// through without a valid key, because the gateway may answer it itself, as for a health check. If an engine
+// answers instead, the client must not see the response.
 func (c *Call) Denied() *request.Error { return c.denied }
 
 func (c *Call) modelInURL() string {

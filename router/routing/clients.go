@@ -21,7 +21,8 @@ type clients struct {
 	refusedAt, rewrittenAt time.Time
 }
 
-// reportRefusalFor is longer than a tokenizer remembers a missing route, so the report has no gaps while such requests arrive.
+// reportRefusalFor is how long a refused render route is reported. That is longer than a tokenizer remembers the
+// refusal, so the report has no gaps while such requests arrive.
 const reportRefusalFor = 90 * time.Second
 
 func (c *Core) renderRefused(path string, engine *url.URL) {
@@ -33,7 +34,8 @@ func (c *Core) renderRefused(path string, engine *url.URL) {
 	c.clients.refusedAt = time.Now()
 }
 
-// reportRewriteFor covers the time between the user messages of a few agents.
+// reportRewriteFor is how long a chat template's rewrite of earlier turns is reported. It covers the time between
+// the user messages of a few agents.
 const reportRewriteFor = 10 * time.Minute
 
 func (c *Core) rewritten(model, message string) {
@@ -82,8 +84,8 @@ func (c *Core) responded(status int, cause string) {
 	c.metrics.responses.WithLabelValues(result).Inc()
 }
 
-// Delivered records that the client received the result of this attempt, which has ended. A front
-// end calls it or Front.Refused once for each request.
+// Delivered records that the client received the result of this attempt, which must have ended. For each request,
+// a front end calls either Delivered or Front.Refused, once.
 func (a *Attempt) Delivered() {
 	a.route.core.responded(a.outcome.Status, a.outcome.Label+" from "+a.target.Worker)
 }

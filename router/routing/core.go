@@ -41,11 +41,11 @@ type Config struct {
 	Zone            string                // see client.Options.Zone
 	Group           string                // routing group
 	EngineKey       func() string         // API key for model lists and probes; nil = none
-	Secrets         *auth.Files           // whose faults the router reports; may be nil
+	Secrets         *auth.Files           // the secret files whose faults the router reports; may be nil
 	Static          StaticEngines         // engines that are served even without the index; nil = none
 	Tokenizers      []*url.URL            // servers that tokenize instead of the engines
-	Peers           []peers.Address       // monitoring addresses of the replicas
-	SessionHeader   string                // names a conversation; "" = none
+	Peers           []peers.Address       // the monitoring addresses of the other routers
+	SessionHeader   string                // the header that names a conversation; "" = none
 	IndexTimeout    time.Duration         // per node; a query tries for at most twice as long
 	TokenizeTimeout time.Duration
 	Refresh         time.Duration // between two reads of the worker list
@@ -95,7 +95,7 @@ const (
 type Core struct {
 	cfg     Config
 	log     *slog.Logger
-	warned  sync.Map // message to the time.Time it was last logged
+	warned  sync.Map // by message: the time.Time at which it was last logged
 	seed    maphash.Seed
 	created time.Time
 	ctx     context.Context // ends when the core stops
@@ -120,8 +120,8 @@ type Core struct {
 	activity  activity
 	ejected   signal
 
-	responses   *recent.Shared[uint64, storedResponse] // by the hash of its ID
-	lookups     chan struct{}                          // bounds the searches for the others
+	responses   *recent.Shared[uint64, storedResponse] // by the hash of a response's ID
+	lookups     chan struct{}                          // bounds the searches for responses that are not in that map
 	servedNames *recent.Shared[uint64, struct{}]       // hashes of unlisted names that an engine has served
 }
 
@@ -219,7 +219,8 @@ func (c *Core) makeIndexClients() (err error) {
 	return err
 }
 
-// Start follows the worker list and the peers, and probes the engines until stop is called.
+// Start begins to follow the worker list and the other routers, and to probe the engines. All of that ends when
+// stop is called.
 func (c *Core) Start() (stop func()) {
 	var running sync.WaitGroup
 	for _, loop := range []func(context.Context){c.watcher.followWorkers, c.watcher.followModels, c.watcher.sweep, c.scheduler.Supervise} {
@@ -257,7 +258,7 @@ func (c *Core) EngineAuthorization() string { return engineapi.Bearer(c.cfg.Engi
 // Started reports whether the worker list has been read.
 func (c *Core) Started() bool { return c.fleet.Load() != nil }
 
-// warn logs each message at most every ten seconds, since most can occur on every request.
+// warn logs each message at most every ten seconds, because most of the faults can occur on every request.
 func (c *Core) warn(message string, args ...any) {
 	if last, ok := c.warned.Load(message); !ok || time.Since(last.(time.Time)) > 10*time.Second {
 		c.warned.Store(message, time.Now())

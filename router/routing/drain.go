@@ -15,9 +15,10 @@ const (
 	MaxDrain = 30 * time.Minute
 	// maxStartWait bounds how long requests wait for the first fleet.
 	maxStartWait = 5 * time.Second
-	// stallTimeouts is Config.StallTimeout in probe timeouts.
+	// stallTimeouts is Config.StallTimeout, as a number of probe timeouts.
 	stallTimeouts = 15
-	// cutWait is the time in which the requests that a drain cuts can end, and write their lines of the access log.
+	// cutWait is how long the requests that a drain has cut off get to end, and to write their lines of the access
+	// log.
 	cutWait = 2 * time.Second
 )
 
@@ -26,8 +27,8 @@ var errIndexStopped = errors.New("the router is stopping, and its node has stopp
 // StallTimeout returns the silence after which a request is given up, if nothing shows that its engine works on it.
 func (c *Config) StallTimeout() time.Duration { return stallTimeouts * c.ProbeTimeout }
 
-// AwaitStart returns once the worker list and the static engines have been asked once. The requests that arrive
-// during a restart would otherwise be refused.
+// AwaitStart waits until the router has asked the index for its workers and each static engine for its settings,
+// for at most maxStartWait. Requests that arrive during a restart would otherwise be refused.
 func (c *Core) AwaitStart(ctx context.Context) {
 	select {
 	case <-c.watcher.settled:
@@ -48,13 +49,14 @@ type activity struct {
 
 // NoteProgress records that bytes of a request or a response have passed.
 func (c *Core) NoteProgress() {
-	if !c.activity.moved.Load() { // spares the cores a shared write for each chunk
+	if !c.activity.moved.Load() { // checking first avoids a write to shared memory for each chunk
 		c.activity.moved.Store(true)
 	}
 }
 
-// Drain calls Config.OnDrain, and waits until finished is closed. If it gives up before, it calls cut. With a limit,
-// it gives up after that time. With 0, it does when no request has advanced for Config.StallTimeout, or after MaxDrain.
+// Drain calls Config.OnDrain, and waits for the requests in flight until finished is closed. If Drain gives up
+// before that, it calls cut. With a positive limit, it gives up after that time. With a limit of 0, it gives up
+// when no request has advanced for Config.StallTimeout, or after MaxDrain.
 func (c *Core) Drain(limit time.Duration, finished <-chan struct{}, cut func()) {
 	if c.cfg.OnDrain != nil {
 		go c.beginDrain()
@@ -66,8 +68,8 @@ func (c *Core) Drain(limit time.Duration, finished <-chan struct{}, cut func()) 
 	}
 }
 
-// beginDrain first ends the router's use of a node that will stop. A routed request needs no index, and the few that
-// are not routed yet get no scores.
+// beginDrain calls Config.OnDrain. If that stops the router's node, beginDrain first ends the router's use of the
+// node. A routed request needs no index, and the few requests that are not routed yet get no scores.
 func (c *Core) beginDrain() {
 	c.AwaitStart(c.ctx)
 	if c.cfg.DrainStopsIndex {
@@ -77,7 +79,7 @@ func (c *Core) beginDrain() {
 	c.cfg.OnDrain()
 }
 
-// awaitRequests reports false if it gives up.
+// awaitRequests waits as Drain describes, and reports false if it gives up.
 func (c *Core) awaitRequests(limit time.Duration, finished <-chan struct{}) bool {
 	longest := cmp.Or(limit, MaxDrain)
 	c.log.Info("waiting for the requests in flight; the same signal once more ends the process at once", "at_most", longest)
@@ -101,8 +103,9 @@ func (c *Core) awaitRequests(limit time.Duration, finished <-chan struct{}) bool
 	}
 }
 
-// advancing reports whether bytes have passed since its last call, or an engine works on a request. Silence alone is
-// no stall: an engine holds a stream back while the request is preempted, or while it parses a long tool call.
+// advancing reports whether bytes have passed since its last call, or an engine still works on a request. Silence
+// alone is no stall, because an engine holds a stream back while the request is preempted, or while the engine
+// parses a long tool call.
 func (c *Core) advancing() bool {
 	if c.activity.moved.Swap(false) {
 		return true
@@ -115,8 +118,9 @@ func (c *Core) advancing() bool {
 	return false
 }
 
-// engineWorks reports whether a silent attempt can expect output. A full engine fails a rank's test as a hung one
-// does, so the test counts only against a response that has begun. Any goroutine may call it.
+// engineWorks reports whether a silent attempt can still expect output. A full engine fails a rank's test just as
+// a hung one does, so a failed test counts only against a response that has already begun. Any goroutine may call
+// engineWorks.
 func (a *Attempt) engineWorks() bool {
 	if a.awaitsClient.Load() || a.EngineFrozen() {
 		return false
@@ -127,8 +131,8 @@ func (a *Attempt) engineWorks() bool {
 // AwaitsClient says whether the front end waits for the client instead of the engine. Any goroutine may call it.
 func (a *Attempt) AwaitsClient(waits bool) { a.awaitsClient.Store(waits) }
 
-// Relayed records a chunk from the engine of a WebSocket. Pings do not count, because an idle session has them too.
-// Any goroutine may call it.
+// Relayed records a chunk that the engine has sent on a WebSocket. Pings do not count as progress, because an idle
+// session has them too. Any goroutine may call Relayed.
 func (a *Attempt) Relayed(chunk []byte) {
 	const controlBit = 0x08 // of a frame's opcode; the next byte is the length
 	isControlFrame := len(chunk) >= 2 && chunk[0]&controlBit != 0 && len(chunk) == 2+int(chunk[1])

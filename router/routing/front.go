@@ -53,7 +53,7 @@ type Front struct {
 	core    *Core
 	cfg     FrontConfig
 	extra   routeList
-	keys    *recent.Shared[[sha256.Size]byte, time.Time] // when an engine accepted a key, by a digest of both
+	keys    *recent.Shared[[sha256.Size]byte, time.Time] // when an engine last accepted a key, by a digest of the engine's URL and the key
 	headers *semaphore.Weighted                          // bytes beyond FreeHeaders per request
 }
 
@@ -79,7 +79,7 @@ func (f *Front) Refused(e *request.Error, logArgs ...any) {
 		return
 	}
 	f.core.metrics.refusals.WithLabelValues(reason).Inc()
-	// Stray and malformed requests stay out of the clients' results.
+	// Stray and malformed requests are not counted among the clients' results.
 	if e.Status >= http.StatusInternalServerError || scan.Refusal(e.Status) || reason == codeUnknownModel {
 		f.core.responded(e.Status, reason)
 	}
@@ -100,8 +100,8 @@ func (f *Front) HoldHeaders(size int) (release func(), refusal *request.Error) {
 	return func() { f.headers.Release(excess) }, nil
 }
 
-// AwaitHeaders reserves memory for the largest headers. It takes one step, because partial
-// reservations could deadlock.
+// AwaitHeaders waits for the memory of the largest allowed headers. It reserves that memory in one step, because
+// partial reservations could deadlock.
 func (f *Front) AwaitHeaders(ctx context.Context) (release func(), refusal *request.Error) {
 	const excess = MaxHeaders - FreeHeaders
 	if f.headers.Acquire(ctx, excess) != nil {
@@ -169,7 +169,7 @@ func (c *Core) authenticateAt(ctx context.Context, e *upstream.Engine, authoriza
 	err := e.API(authorization).Check(ctx, ModelsPath, nil)
 	response, responded := errors.AsType[*engineapi.StatusError](err)
 	switch {
-	case err == nil || responded && response.Status == http.StatusNotFound: // a key is checked before the route
+	case err == nil || responded && response.Status == http.StatusNotFound: // engines check the key before the route, so a 404 means that the key passed
 		return nil
 	case responded && (response.Status == http.StatusUnauthorized || response.Status == http.StatusForbidden):
 		return &request.Error{Status: response.Status, Body: response.Body}
@@ -177,8 +177,8 @@ func (c *Core) authenticateAt(ctx context.Context, e *upstream.Engine, authoriza
 	return errKeyUnchecked
 }
 
-// authenticate returns nil if an engine shows this client its models, and otherwise the
-// engine's rejection. Only the engines know which keys are valid.
+// authenticate returns nil if an engine shows its models to this client, and otherwise returns the engine's
+// rejection. The router must ask an engine, because only the engines know which keys are valid.
 func (c *Core) authenticate(ctx context.Context, f *fleet.Fleet, authorization string) *request.Error {
 	start := int(rand.Int32())
 	tries := 0

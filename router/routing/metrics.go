@@ -109,7 +109,7 @@ func (c *Core) Monitoring(withMetrics bool) *http.ServeMux {
 	}
 	mux.HandleFunc("GET /health", func(http.ResponseWriter, *http.Request) {})
 	mux.HandleFunc("GET /ready", func(w http.ResponseWriter, r *http.Request) {
-		c.AwaitStart(r.Context()) // or a load balancer would drop a router that restarts
+		c.AwaitStart(r.Context()) // otherwise a load balancer would drop a router that restarts
 		if err := c.Ready(); err != nil {
 			err.Write(w)
 		}
@@ -117,8 +117,8 @@ func (c *Core) Monitoring(withMetrics bool) *http.ServeMux {
 	return mux
 }
 
-// PrivateMonitoring adds the peers' stream to Monitoring. That stream never ends, so it must stay
-// off a server that drains.
+// PrivateMonitoring is Monitoring plus the stream that other routers read. That stream never ends, so this mux
+// must not be used on a server that waits for its requests in a drain.
 func (c *Core) PrivateMonitoring() *http.ServeMux {
 	mux := c.Monitoring(true)
 	mux.Handle("GET "+peers.Path, c.peers)
@@ -172,22 +172,23 @@ func (m *metrics) attempted(a *Attempt) {
 	}
 }
 
-// forgetUnlisted drops the series of a worker that has left. It follows each new fleet and each
-// count, so that neither order of the two leaves a series behind.
+// forgetUnlisted drops the series of a worker that has left the fleet. It is called after each new fleet and after
+// each count, so that no series remains whichever of the two comes last.
 func (m *metrics) forgetUnlisted(f *fleet.Fleet, worker string) {
 	if !f.Workers[worker] {
 		m.requests.DeletePartialMatch(prometheus.Labels{"worker": worker})
 	}
 }
 
-// modelMetrics divide the hit rates. They are apart from the totals, because further labels would change the results
-// of expressions that do not sum them. Models come from the worker list, and never from a request.
+// modelMetrics divide the hit rates by model. They are separate from the totals, because further labels on the
+// totals would change the results of expressions that do not sum over them. The model names come from the worker
+// list, and never from a request.
 type modelMetrics struct {
 	prompt, reportedPrompt, best, predicted, actual *prometheus.CounterVec
 }
 
-// add divides a hit by the prediction, because engines do not say from which tier it came. A hit is a prefix, so
-// its tokens lie in the order of the tiers.
+// add counts an attempt. Engines do not say from which tier a hit came, so the reported hit is divided among the
+// tiers as the prediction is. A hit is a prefix, so its tokens lie in the order of the tiers.
 func (m *modelMetrics) add(a *Attempt) {
 	c := &a.outcome.Counts
 	model := a.target.Model

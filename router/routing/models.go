@@ -10,7 +10,8 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/scoring"
 )
 
-// maxModelsBytes bounds the JSON of a report's models. It holds about 1,500 with names of usual length.
+// maxModelsBytes bounds the JSON of a report's models. That is enough for about 1,500 models with names of usual
+// length.
 const maxModelsBytes = 256 << 10
 
 // modelTokens sums the successful requests since the last report, by the model of the index.
@@ -38,7 +39,8 @@ func (m *modelTokens) add(a *Attempt) {
 	m.sums[sum.Model] = sum
 }
 
-// take begins a new period. It returns the busiest models that fit into a report, and an upper bound of their JSON.
+// take returns the sums since the last call, for the busiest models that fit into a report. It also returns an
+// upper bound for the size of their JSON.
 func (m *modelTokens) take() (models []api.ModelReport, bytes int) {
 	const rowBytes = 130 // without the name
 	m.mu.Lock()

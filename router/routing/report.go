@@ -21,11 +21,12 @@ import (
 const (
 	// reportTimeout applies to each node, and to the final report as a whole.
 	reportTimeout = 2 * time.Second
-	// minReportGap separates the extra reports that follow ejections.
+	// minReportGap is the least time between two reports. An ejection causes an extra report.
 	minReportGap = 500 * time.Millisecond
-	// After a refusal, reports pause for an interval that doubles up to maxReportPause, because a node logs refusals.
+	// After a node has refused a report, reports pause for an interval that doubles up to maxReportPause.
+	// Otherwise the refusals would fill the node's log.
 	maxReportPause = 2 * time.Minute
-	// quietReports must succeed in a row before the same failure is logged again.
+	// quietReports is the number of reports that must succeed in a row before the same failure is logged again.
 	quietReports = 150
 )
 
@@ -41,8 +42,8 @@ type reporter struct {
 	successes   int    // since the last failure
 }
 
-// Report reports to the index until stop is called, which sends a final report. kind and the listen
-// address describe the front end. Call stop before the core's.
+// Report sends reports to the index until stop is called, which sends a final report. The kind and the listen
+// address describe the front end. Call this stop before the stop function of Core.Start.
 func (c *Core) Report(kind string, listen net.Addr) (stop func()) {
 	host, _ := os.Hostname() // the port alone is still a name
 	r := &reporter{core: c, head: api.RouterReport{
@@ -86,7 +87,7 @@ func (r *reporter) run(ctx context.Context) {
 		case <-r.core.ejected:
 		}
 	}
-	if r.known || r.head.Number > 0 && r.logged == "" { // the first report may have been cut short
+	if r.known || r.head.Number > 0 && r.logged == "" { // the first report may have arrived although stop interrupted it
 		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), reportTimeout)
 		defer cancel()
 		r.head.Final = true
@@ -95,7 +96,8 @@ func (r *reporter) run(ctx context.Context) {
 	}
 }
 
-// send never repeats the counts of a failed report, which may have arrived after all.
+// send sends the next report. The counts of a failed report are never sent again, because the report may have
+// arrived after all.
 func (r *reporter) send(ctx context.Context) {
 	r.head.Number++
 	report := r.core.nextReport(r.head)
@@ -163,7 +165,8 @@ func (c *Core) nextReport(report api.RouterReport) *api.RouterReport {
 	return &report
 }
 
-// fitReport drops the rows that a node would refuse or that exceed a body of some bytes, those in service first.
+// fitReport drops rows until a node accepts their number, and they fit into a body of the given bytes. The rows of
+// ranks without a fault are dropped first.
 func fitReport(rows []api.EngineReport, bytes int) []api.EngineReport {
 	if rowsThatFit(rows, bytes) == len(rows) {
 		return rows

@@ -19,7 +19,8 @@ const (
 	maxResponseOwners = 1 << 17
 	// maxLookups bounds the concurrent calls that search the engines for stored responses.
 	maxLookups = 64
-	// maxUsage is beyond any context, and keeps a wrong count from overflowing a rank's load.
+	// maxUsage caps an engine's token counts. The cap is beyond any context length, and keeps a wrong count from
+	// overflowing a rank's load.
 	maxUsage = 1 << 24
 )
 
@@ -33,8 +34,9 @@ func usageOf(s *scan.Response) scoring.Usage {
 	return scoring.Usage{Prompt: int32(min(s.PromptTokens(), maxUsage)), Output: int32(min(s.Generated, maxUsage))}
 }
 
-// responseOwner returns the target that can continue a stored response, or nil. A response
-// that passed through another replica, or before a restart, is looked up at the engines.
+// responseOwner returns the target that can continue a stored response, or nil, and that response's usage. If the
+// response passed through another router, or through this one before a restart, responseOwner asks the engines for
+// it.
 func (c *Core) responseOwner(ctx context.Context, id string, targets []*scheduler.Target, authorization string) (*scheduler.Target, scoring.Usage) {
 	if !request.ValidResponseID(id) {
 		return nil, scoring.Usage{}
@@ -50,13 +52,13 @@ func (c *Core) responseOwner(ctx context.Context, id string, targets []*schedule
 		return nil, scoring.Usage{}
 	}
 	ranks := scheduler.Filter(targets, func(t *scheduler.Target) bool { return t.Engine == found.engine })
-	owner := ranks[digest%uint64(len(ranks))] // the engine does not tell which rank computed it
+	owner := ranks[digest%uint64(len(ranks))] // the engine does not say which rank computed the response
 	c.responses.Put(digest, storedResponse{owner.Key, found.usage})
 	return owner, found.usage
 }
 
 type foundResponse struct {
-	engine *upstream.Engine // nil = none has it
+	engine *upstream.Engine // nil = no engine has the response
 	usage  scoring.Usage
 }
 

@@ -30,7 +30,8 @@ const (
 var errNoEngine = request.NewError(http.StatusServiceUnavailable, "no_workers",
 	"no worker is available for this request; check for missing or draining workers with: kvcluster workers")
 
-// errDisaggregated means that the engines for a request run only prefill or only decode. A router pairs no engines.
+// errDisaggregated means that the engines for a request run only prefill or only decode. The router does not pair
+// such engines.
 var errDisaggregated = request.NewError(http.StatusServiceUnavailable, "disaggregated_fleet",
 	"the engines run only prefill or only decode: %s", api.DisaggregationAdvice)
 
@@ -39,7 +40,7 @@ type Request struct {
 	// Path is the URL path without the query; "" = unknown.
 	Path string
 	Body *budget.Body
-	// Authorization is sent with the calls to engines that routing needs.
+	// Authorization is sent with the calls that routing makes to engines, such as to tokenize the prompt.
 	Authorization string
 	// Client is the client's own Authorization value.
 	Client string
@@ -47,7 +48,8 @@ type Request struct {
 	HasKey func(context.Context) bool
 	// Session is the value of Config.SessionHeader.
 	Session string
-	// Eligible limits the engines by IP address and port; nil = all, with or without one.
+	// Eligible limits the engines by IP address and port. If it is nil, all engines are eligible, even those whose
+	// address is not resolved yet.
 	Eligible func(netip.AddrPort) bool
 	// Lenient routes a request with an unknown model to any engine, which then answers it.
 	Lenient bool
@@ -55,32 +57,32 @@ type Request struct {
 	ResponseHidden bool
 }
 
-// Route is a request with what the index knows about its prompt. It does not keep the body.
-// One goroutine at a time may use it and its attempts.
+// Route is a parsed request, together with what the index knows about its prompt. A Route does not keep the body.
+// Only one goroutine at a time may use a Route and its attempts.
 type Route struct {
 	core     *Core
 	request  scheduler.Request
-	path     string // of its API; "" = it has no prompt
+	path     string // the path of the request's API; "" = the request has no prompt
 	work     request.Work
 	scored   scoring.Result
-	unlisted uint64 // the hash of a model name that no engine lists; 0 = it is listed
-	adapter  bool   // it names a LoRA adapter
+	unlisted uint64 // the hash of a model name that no engine lists; 0 = the name is listed
+	adapter  bool   // the request names a LoRA adapter
 	stream   bool   // the client asked for an event stream
 	hidden   bool   // see Request.ResponseHidden
 	discreet bool   // the scores may cover other tenants' prompts, so the client is not told the decision
 	tried    []*upstream.Engine
 
 	// For the access log.
-	model string        // as the request names it
-	delay time.Duration // of parsing and scoring
+	model string        // the name in the request
+	delay time.Duration // the time for parsing and scoring
 	last  *Attempt      // nil if no listed engine got the request
 }
 
-// parsed is what the first stage passes to the second. It shares the body's memory.
+// parsed is what parsing passes to scoring. It shares the body's memory.
 type parsed struct {
 	scoring.Input
-	responseID string        // of a stored response that the request needs
-	stored     scoring.Usage // of that response
+	responseID string        // the ID of a stored response that the request needs
+	stored     scoring.Usage // the usage of that response
 }
 
 // Route parses and scores a request. A request that is not refused has at least one target. After a refusal, the result
@@ -90,7 +92,7 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *request.Error) 
 	r := &Route{core: c, scored: scoring.Result{Basis: scoring.NoPrompt}, hidden: req.ResponseHidden}
 	p := r.parse(req)
 	if refusal := r.findTargets(ctx, req, p); refusal != nil {
-		if !req.Lenient && p.Fleet != nil { // the error tells whether the model exists
+		if !req.Lenient && p.Fleet != nil { // the error reveals whether the model exists, so check the client's key first
 			refusal = cmp.Or(c.authenticate(ctx, p.Fleet, req.Authorization), refusal)
 		}
 		return r, refusal
@@ -171,7 +173,8 @@ func (r *Route) findTargets(ctx context.Context, req Request, p *parsed) (refusa
 		})
 		targets = scheduler.Filter(holders, func(t *scheduler.Target) bool { return !t.Draining })
 	}
-	// Only its own engine has a stored response, so health and draining do not apply.
+	// A stored response exists only on the engine that made it, so that engine gets the request even if it is
+	// unhealthy or draining.
 	if owner, usage := r.core.responseOwner(ctx, p.responseID, holders, req.Authorization); owner != nil {
 		p.stored = usage
 		targets = []*scheduler.Target{owner}
@@ -204,8 +207,9 @@ func (r *Route) selectModel(ctx context.Context, req Request, p *parsed) *reques
 	return nil
 }
 
-// resolve sets the model. An engine may just have loaded an adapter of an unlisted name, so the
-// model lists are read again, unless engines are known to serve that name without listing it.
+// resolve sets the model that the request's names select. If no engine lists a name, an engine may just have
+// loaded an adapter of that name, so resolve has the model lists read again. It skips that for a name that engines
+// are known to serve without listing it.
 func (r *Route) resolve(ctx context.Context, p *parsed, name string) (known bool) {
 	p.Model, known = p.Fleet.Catalog.Resolve(p.Path, p.Fields)
 	if !p.Model.Unlisted && (known || name == "") {

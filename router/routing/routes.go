@@ -33,8 +33,8 @@ var clientRoutes = map[string][]string{
 	http.MethodGet: {ModelsPath, ModelsPath + "/*", "/v1/realtime", "/tokenizer_info", "/api/tags"},
 }
 
-// guardedPrefixes are the paths for which both engines demand their API key. SGLang also guards
-// most others, but vLLM does not.
+// guardedPrefixes are the paths for which both engines demand their API key. SGLang also guards most other paths,
+// but vLLM does not.
 var guardedPrefixes = []string{"/v1/", "/v2/", "/inference/", "/cohere/"}
 
 // routeList is a set of routes. A path that ends in "/*" stands for all paths below it.
@@ -67,7 +67,7 @@ func parseRoutes(patterns []string) (l routeList, err error) {
 	return l, nil
 }
 
-// contains accepts a CORS preflight for the path of any route.
+// contains reports whether the list has a route. A CORS preflight matches the path of a route with any method.
 func (l routeList) contains(method, path string) bool {
 	return slices.ContainsFunc(l, func(r listedRoute) bool {
 		prefix, subtree := strings.CutSuffix(r.path, "*")

@@ -10,14 +10,14 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/request"
 )
 
-// StaticEngine is an engine that the router was given by URL. It receives requests even if the
-// index does not list it or cannot read its events.
+// StaticEngine is an engine that the router was given by URL. It receives requests even if the index does not list
+// it, or cannot read its events.
 type StaticEngine struct {
 	ID      api.ID
 	URL     string
 	Model   string // "" until the engine has loaded
-	Pending bool   // the first request for its settings has not ended
-	Fault   string // why it cannot be used, or once it has a Model, why it has no scores
+	Pending bool   // the first request for the engine's settings has not ended
+	Fault   string // why the engine cannot be used or, once Model is set, why it has no scores
 }
 
 // StaticEngines follows a fixed set of engines. It is safe for concurrent use.
@@ -35,8 +35,8 @@ type StaticEngines interface {
 var errEnginesDown = request.NewError(http.StatusServiceUnavailable, "no_workers",
 	"no engine is ready: they are still loading or unreachable; retry later, or see the router's log")
 
-// reportStatic adds the static engines that are not in the fleet yet, so that a wrong URL is visible.
-// It also says why others have no scores.
+// reportStatic adds the static engines that are not in the fleet yet to a report, so that an operator sees a wrong
+// URL. For the other static engines without scores, it adds the reason.
 func (c *Core) reportStatic(report *api.RouterReport) {
 	if c.cfg.Static == nil {
 		return
@@ -86,7 +86,7 @@ func withStatic(workers []api.Worker, static []StaticEngine, group string) (merg
 		case w.Group != group:
 		case s.ID == "" && !ids[w.Instance]:
 			merged = append(merged, w)
-		case s.Model == "" || ids[w.Instance] && !engineapi.Serves([]string{s.Model}, w.Model, recordedName): // registered before the engine's restart
+		case s.Model == "" || ids[w.Instance] && !engineapi.Serves([]string{s.Model}, w.Model, recordedName): // the registration predates the engine's restart
 		default:
 			merged = append(merged, w)
 			listed[s.URL] = true

@@ -36,7 +36,9 @@ const (
 // MarkLocal says that the client is on this machine, where it may query the index anyway.
 func (c *Call) MarkLocal() { c.local = true }
 
-// CheckReporter must precede whatever a gateway reports about an attempt's response. Only its first call asks the engine.
+// CheckReporter asks the attempt's engine whether it accepts the client's key. The picker must call it before it
+// passes on anything that a gateway reports about the response. Only the first call for an attempt asks the
+// engine.
 func (c *Call) CheckReporter(ctx context.Context, attempt *Attempt) {
 	if attempt.key != keyNotAsked {
 		return

@@ -16,20 +16,21 @@ import (
 )
 
 const (
-	// Requests for unlisted names make the watcher read at most sweepSize model lists a second.
+	// sweepSize is the most model lists per second that the watcher reads because of requests for unlisted names.
 	sweepSize = 64
 	// maxServedNames bounds the names that engines serve without listing them.
 	maxServedNames = 1 << 10
 )
 
-// watcher keeps the core's fleet current.
+// watcher keeps the core's fleet current. It rebuilds the fleet when the index's worker list or an engine's model
+// list changes.
 type watcher struct {
 	core                  *Core
 	registry              *client.Client // has a longer timeout than queries
 	relisted, sweepWanted signal
 	settled               chan struct{}                 // closed once the fleet reflects a first request to the index and to each static engine
 	outdated              atomic.Bool                   // the fleet lacks a change of the workers or of a model list
-	nextSweep             atomic.Pointer[chan struct{}] // closed when that sweep ends
+	nextSweep             atomic.Pointer[chan struct{}] // closed when the next sweep ends
 
 	mu      sync.Mutex // serializes rebuilds
 	workers []api.Worker
@@ -57,7 +58,7 @@ func await(ctx context.Context, s <-chan struct{}, delay time.Duration) bool {
 
 const forever = time.Duration(math.MaxInt64 / 2)
 
-// followWorkers keeps the last workers in use while the index is unreachable.
+// followWorkers polls the worker list. While the index is unreachable, the last list stays in use.
 func (w *watcher) followWorkers(ctx context.Context) {
 	cfg := &w.core.cfg
 	var last *fleet.Workers
@@ -65,7 +66,7 @@ func (w *watcher) followWorkers(ctx context.Context) {
 	var staticChanged <-chan struct{}
 	settle := sync.OnceFunc(func() { close(w.settled) })
 	for running := true; running && !w.core.activity.indexStopped.Load(); running = await(ctx, staticChanged, cfg.Refresh) {
-		if cfg.Static != nil { // read first, so that the worker list has their registrations
+		if cfg.Static != nil { // read first, so that the worker list includes these engines' registrations
 			static = cfg.Static.Engines()
 			staticChanged = cfg.Static.Changed()
 		}
@@ -80,7 +81,7 @@ func (w *watcher) followWorkers(ctx context.Context) {
 			last = list
 			lastStatic = static
 			workers := cmp.Or(list, &fleet.Workers{}).List
-			if cfg.Static != nil { // unregistering them needs a quorum
+			if cfg.Static != nil { // drop them here, because unregistering them needs a quorum
 				workers = slices.DeleteFunc(slices.Clone(workers), cfg.Static.Dropped)
 			}
 			w.mu.Lock()
@@ -110,8 +111,8 @@ func (w *watcher) recheck(e *upstream.Engine) {
 	}
 }
 
-// followModels rebuilds the fleet when model lists change. At the start all of them do, so it
-// leaves most of the time to other work.
+// followModels rebuilds the fleet when model lists change. At the start, every engine's list changes, so each
+// rebuild is followed by a pause that leaves most of the time to other work.
 func (w *watcher) followModels(ctx context.Context) {
 	for await(ctx, w.relisted, forever) {
 		began := time.Now()
@@ -149,15 +150,15 @@ func (w *watcher) rebuild() {
 	}
 }
 
-// awaitSweep waits until model lists have been read again.
+// awaitSweep asks for a sweep, which reads the engines' model lists again, and waits for its end.
 func (w *watcher) awaitSweep(ctx context.Context) {
 	done := *w.nextSweep.Load()
 	w.sweepWanted.send()
 	await(ctx, done, w.core.cfg.ProbeTimeout)
 }
 
-// sweep serves awaitSweep. In a large fleet, successive sweeps take the engines in turn. It does not
-// wait long for a slow engine, whose list takes effect when it arrives.
+// sweep reads the engines' model lists whenever awaitSweep asks. In a large fleet, each sweep reads the next
+// sweepSize engines. A sweep does not wait long for a slow engine, whose list takes effect when it arrives.
 func (w *watcher) sweep(ctx context.Context) {
 	for next := 0; await(ctx, w.sweepWanted, forever); {
 		done := *w.nextSweep.Swap(new(make(chan struct{})))

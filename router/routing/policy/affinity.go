@@ -15,8 +15,8 @@ const (
 // RankID hashes a worker's ID and rank number. Routers of different versions must compute the same value.
 func RankID(worker string, rank uint32) uint64 { return xxh3.HashStringSeed(worker, uint64(rank)) }
 
-// homeChoice keeps a conversation on one rank when no cache scores are available: set Key, Offer each candidate,
-// and call Best. It keeps no state between requests, so all routers agree without talking.
+// homeChoice keeps a conversation on one rank when no cache scores are available. To use it, set Key, Offer each
+// candidate, and call Best. No state is kept between requests, so all routers agree without communicating.
 //
 // Each rank gets a pseudo-random weight for a conversation's key (rendezvous hashing), and the
 // conversation's homes are the ranks with the highest weights. A rank that joins or leaves
@@ -24,7 +24,7 @@ func RankID(worker string, rank uint32) uint64 { return xxh3.HashStringSeed(work
 //
 //	loadFactor × the mean of requests in flight + loadSlack
 //
-// requests in flight. If no home has, the caller routes it by load.
+// requests in flight. If all homes are busier, the caller routes the request by load.
 type homeChoice struct {
 	Key   uint64
 	Known uint64 // the RankID of the only home, which replaces the homes that Key selects; 0 = none

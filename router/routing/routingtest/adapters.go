@@ -7,8 +7,8 @@ import (
 	"sync"
 )
 
-// Adapters is the adapter slots of an engine, which replaces the least recently used idle one. The
-// adapters are a0, a1 and so on. It is safe for concurrent use.
+// Adapters fakes the adapter slots of an engine, which replaces the least recently used idle adapter. The adapters
+// are named a0, a1 and so on. It is safe for concurrent use.
 type Adapters struct {
 	Listed, Slots int
 

@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// Send makes a request such as "GET /path" on a new connection. It has the header pairs, and Key
-// unless they replace it.
+// Send makes a request such as "GET /path" on a new connection. The request has the given pairs of header names
+// and values, and Key as its Authorization unless the pairs replace that.
 func Send(ctx context.Context, base, line, body string, pairs ...string) (*http.Response, string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*Timeout)
 	defer cancel()

@@ -10,12 +10,12 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/upstream"
 )
 
-// An engine may return at its URL with another model, and SGLang answers a request for any model. Health says nothing
-// about that, and the index learns of it seconds later. So a request is sent only under a model list that was read
-// from the process that runs now. That holds for as long as the engine has
+// An engine may restart at the same URL with another model, and SGLang answers a request for any model name. Health
+// probes do not reveal such a change, and the index learns of it only seconds later. So a request is sent only if the
+// engine's model list was read from the process that runs now. The list is trusted for as long as the engine
 //
-//   - had output or passed a probe without a gap of more than trustFor, in which no engine loads a model, and
-//   - neither broken off a response, nor refused or closed a connection.
+//   - has had output or passed a probe, without a gap of more than trustFor, which is too short to load a model, and
+//   - has not broken off a response, and has not refused or closed a connection.
 //
 // Otherwise the request waits for a new list. A busy engine is therefore never asked.
 

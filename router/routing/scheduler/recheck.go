@@ -22,13 +22,13 @@ func (s *Scheduler) ProbeNow(b *Booking) {
 	}
 }
 
-// noteClears has a rank tested whose cache was cleared. An SGLang that has released its memory shows nothing else:
-// it passes probes, and holds every generation until it is resumed.
+// noteClears starts a test of a rank whose cache was cleared. An SGLang that has released its memory gives no
+// other sign: it passes probes, and holds every generation until it is resumed.
 func (s *Scheduler) noteClears(t *Target) {
 	if !t.Engine.Dialect().Has(request.HoldsAfterClear) { // an unknown dialect leaves the clear for the next fleet
 		return
 	}
-	cleared := t.Clears != t.state.clears && t.Clears > 0 // the count begins again at another ingest node
+	cleared := t.Clears != t.state.clears && t.Clears > 0 // the count of clears starts again when the stream moves to another ingest node
 	t.state.clears = t.Clears
 	if cleared {
 		s.apply(t, health.Cleared, 0, nil)

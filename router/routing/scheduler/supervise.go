@@ -21,8 +21,8 @@ import (
 //	with requests in flight, or down   every probe interval
 //	idle                               every idleInterval, and before its next request
 //
-// The probe before a request keeps requests from an engine that fell sick while idle, so the idle
-// interval only delays the log, the metrics and the reports.
+// A request for an idle engine first waits for a probe (confirm), in case the engine has failed meanwhile. A long
+// idle interval therefore costs no request. It only delays the log, the metrics and the reports.
 const (
 	idleIntervals = 5
 	// idleProbes bounds the probes of idle engines per probe interval. A large fleet gets a longer idle interval

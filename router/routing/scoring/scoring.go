@@ -1,18 +1,21 @@
-// Package scoring finds out what each rank caches of a request. It takes the first way that works:
+// Package scoring finds out how much of a request's prompt each rank has cached. The index scores tokens, and
+// tokenizing a long prompt is slow, so a request is scored in the first of these ways that works:
 //
-//  1. A later turn is scored by the remembered block hashes of an earlier one, if turns of its kind
-//     are trusted to keep them (turns.go) and the index confirms that the conversation's rank still
-//     holds them. It waits for no tokenizer (prefix.go).
-//  2. A long first turn is scored by the tokens of its head, if no cache reaches the end of that (head.go).
+//  1. A later turn of a conversation is scored by the remembered block hashes of an earlier turn, and waits for no
+//     tokenizer (prefix.go). The chat template must be trusted to keep the earlier tokens (turns.go), and the index
+//     must confirm that the conversation's rank still holds them.
+//  2. A long first turn is scored by the tokens of its beginning, its head, if no rank's cache reaches the end of
+//     that head (head.go).
 //  3. The whole prompt is tokenized (tokenizer.go) and scored.
-//  4. If that fails or cannot see the whole prompt, the request stays with its conversation: on the
-//     remembered rank, or else on one that all replicas derive from its first messages.
+//  4. If that fails, or the scores cannot cover the whole prompt, the request stays with its conversation. It goes to
+//     the remembered rank, or else to a rank that all routers derive from the conversation's first messages.
 //
-// With scores, the policy also learns the conversation's rank, because a score is only a lower bound.
-// That rank comes from this router's memory (memory.go), or from a peer (shared.go).
-// A name that several models serve takes these ways, except the second, once for each model (parts.go).
-// Of all these queries, one counts as the request (counting.go).
-// A wrong memory costs at most a cache hit, because the request is forwarded whole.
+// Even with scores, the policy is told which rank served the conversation last, because a score is only a lower bound.
+// That rank comes from this router's memory (memory.go), or from another router (shared.go). A wrong memory costs at
+// most a cache hit, because the request is always forwarded whole.
+//
+// If several models serve the requested name, each is scored separately, but never by a head (parts.go). Of all the
+// queries for one request, exactly one counts in the index's statistics (counting.go).
 package scoring
 
 import (
