@@ -1,6 +1,8 @@
 package routing
 
 import (
+	"context"
+	"errors"
 	"net/http"
 	"strings"
 	"testing"
@@ -167,6 +169,26 @@ func TestLongGenerationIsNoStall(t *testing.T) {
 		long.duration = 5 * time.Minute
 		if calls := s.callsDuring(func() { s.send(long) }); calls[request.CompletionsPath] > 10 || strings.Contains(s.get("/metrics"), `ejections_total{reason="stalled"} 1`) {
 			t.Errorf("calls %v; out of service: %v", calls, s.out())
+		}
+	})
+}
+
+func TestClientThatLeavesDuringAProbeIsNotBooked(t *testing.T) {
+	simulate(t, 2, nil, func(s *simulation) {
+		time.Sleep(7 * time.Second) // between two probes of the idle engines
+		s.locked(func() {
+			for _, e := range s.engines {
+				e.frozen = true
+			}
+		})
+		route, _ := s.route(shortRequest(1))
+		ctx, cancel := context.WithTimeout(s.Context(), 100*time.Millisecond)
+		defer cancel()
+		if attempt, err := route.next(ctx); attempt != nil || !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("an attempt was made: %v; error: %v", attempt != nil, err)
+		}
+		if booked := s.booked(); booked != "" {
+			t.Errorf("still booked: %q", booked)
 		}
 	})
 }
