@@ -102,7 +102,8 @@ func (b *clusterBackend) startDependencies(r *server.Router, dir string, logger 
 	}
 }
 
-// keepDependencies restores the dependencies of Dynamo's deployments, and then stores and sends them to the other nodes until ctx ends.
+// keepDependencies restores the dependencies of Dynamo's deployments, and then stores them and sends them to the
+// other nodes until ctx ends.
 func (b *clusterBackend) keepDependencies(ctx context.Context, r *server.Router, dir string, logger *slog.Logger) {
 	path := filepath.Join(dir, dependenciesFile)
 	stored, err := os.ReadFile(path)

@@ -50,7 +50,7 @@ func randomScores(random *rand.Rand, table *api.RankTable, ranksOf map[api.ID]in
 	return compact, full
 }
 
-// The oracle reads the full scores by name and books on a ledger of its own. The index's table
+// The oracle reads the full scores by name and books on a LoadBalancer of its own. The index's table
 // changes, lacks some ranks of the fleet and has foreign ones.
 func TestCompactAndFullScoresGiveTheSameDecisions(t *testing.T) {
 	for run := range 8 {

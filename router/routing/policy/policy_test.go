@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// fleet is a ledger with engines that never evict, and an index that learns of a prompt when
+// fleet is a LoadBalancer with engines that never evict, and an index that learns of a prompt when
 // its request finishes.
 type fleet struct {
 	LoadBalancer
@@ -251,7 +251,7 @@ func TestCreditEnds(t *testing.T) {
 	}
 }
 
-func TestEndingEveryBookingEmptiesTheLedger(t *testing.T) {
+func TestEndingEveryBookingEmptiesTheLoadBalancer(t *testing.T) {
 	f := newFleet(5)
 	shared := f.extend(nil, 400*Stride)
 	var open []Booking
