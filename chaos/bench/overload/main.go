@@ -104,6 +104,8 @@
 //   - slow-cpu and slow-cpu-leader allow 1 % of marked responses. If the slow node keeps up with its replicas, it gets
 //     streams on trial, which marks 1.1 to 1.7 % with 500 workers.
 //   - surge-retries allows 5 s for the recovery, while its load fills its own core.
+//
+// surge-small has little margin: its queries cost only about seven times as much as accepting and closing a connection.
 package main
 
 import (
