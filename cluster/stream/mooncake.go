@@ -310,7 +310,7 @@ func (p *mooncakePool) removedTiers(c pool.Change, named indexer.Tier) indexer.T
 func (p *mooncakePool) tick(now time.Time) {
 	p.followMasters()
 	p.followFleet()
-	p.ranks.tick(now)
+	p.ranks.tick(now, p.stated&catalog.DoubtPoolKeys != 0)
 	p.inv.SetRanks(p.ranks.fewest())
 	p.inv.Tick(now)
 	if p.inv.Disputed() {

@@ -8,7 +8,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// rankPoll asks a pool's engines how many ranks they have, once in each incarnation. The pool's ingest node sends these
+// rankPoll asks each incarnation of a pool's engines how many ranks it has. The pool's ingest node sends these
 // requests itself, because other nodes may ingest the engines' streams.
 type rankPoll struct {
 	loop    *loop
@@ -17,11 +17,12 @@ type rankPoll struct {
 
 // polledEngine is the state of the requests to one incarnation of an engine.
 type polledEngine struct {
-	server  *url.URL   // nil once the engine has responded
-	ranks   pool.Ranks // zero unless the engine has stated them
-	busy    bool       // a request is in flight
-	retryAt time.Time
-	delay   time.Duration // before the latest retry; 0 = no request has failed
+	server    *url.URL
+	responded bool
+	ranks     pool.Ranks    // zero unless the engine has stated them
+	busy      bool          // a request is in flight
+	retryAt   time.Time     // the earliest time of the next request
+	delay     time.Duration // before the latest retry; 0 = no request has failed
 }
 
 // follow selects the engines to ask: those that run, may use the pool, and have an HTTP server of their own.
@@ -42,10 +43,13 @@ func (p *rankPoll) follow(view *catalog.View, own catalog.Registration) {
 	}
 }
 
-// tick sends the requests that are due.
-func (p *rankPoll) tick(now time.Time) {
+// tick sends the requests that are due. While the pool's blocks lack parts, it also asks the engines to confirm the
+// ranks that they have stated. An engine that restarts before its first event keeps its incarnation, but may return
+// with fewer ranks.
+func (p *rankPoll) tick(now time.Time, partsLacking bool) {
 	for _, e := range p.engines {
-		if e.server != nil && !e.busy && !now.Before(e.retryAt) {
+		wanted := !e.responded || partsLacking && e.ranks != pool.Ranks{}
+		if wanted && !e.busy && !now.Before(e.retryAt) {
 			p.ask(e)
 		}
 	}
@@ -53,10 +57,9 @@ func (p *rankPoll) tick(now time.Time) {
 
 func (p *rankPoll) ask(e *polledEngine) {
 	l := p.loop
-	server := e.server
 	e.busy = true
 	go func() {
-		facts, err := l.cfg.Inspector.Inspect(server, 0)
+		facts, err := l.cfg.Inspector.Inspect(e.server, 0)
 		l.tl.Post(func() {
 			e.busy = false
 			if err != nil { // the engine may still be loading
@@ -64,7 +67,8 @@ func (p *rankPoll) ask(e *polledEngine) {
 				e.retryAt = l.tl.Now().Add(e.delay)
 				return
 			}
-			e.server = nil
+			e.responded = true
+			e.retryAt = l.tl.Now().Add(l.cfg.RetryMax)
 			e.ranks = pool.Ranks{Tensor: facts.TensorRanks, Stages: facts.Stages}
 		})
 	}()
@@ -90,7 +94,7 @@ func (p *rankPoll) fewest() (fewest pool.Ranks) {
 func (p *rankPoll) awaitsFirstResponse() bool {
 	waiting := false
 	for _, e := range p.engines {
-		waiting = waiting || e.server != nil && e.delay == 0
+		waiting = waiting || !e.responded && e.delay == 0
 	}
 	return waiting && p.fewest() == pool.Ranks{}
 }

@@ -93,7 +93,6 @@ func TestPoolNeedsTheRanksThatSGLangStates(t *testing.T) {
 		w.wait(grace)
 		s.set(EngineFacts{TensorRanks: 2, Stages: 1}, nil)
 		w.wait(time.Minute)
-		requests := s.set(EngineFacts{TensorRanks: 2, Stages: 1}, nil)
 
 		d.publish(e, "abcd")
 		w.putFirstRank(d.writer, "abcd")
@@ -102,17 +101,37 @@ func TestPoolNeedsTheRanksThatSGLangStates(t *testing.T) {
 		w.put(d.writer, "abcd")
 		w.wantPooled("both ranks", "abcd", 4)
 		w.wantSettled("both ranks", 0)
+		requests := s.set(EngineFacts{TensorRanks: 2, Stages: 1}, nil)
+		w.wait(10 * time.Minute)
+		equal(t, "requests about a healthy pool", s.set(EngineFacts{TensorRanks: 2, Stages: 1}, nil), requests)
 
 		d.publish(e, "stuvwx")
 		w.putFirstRank(d.writer, "stuvwx")
 		w.wait(time.Minute)
 		w.wantPooled("most of the engine's blocks lack rank 1", "stuvwx", 0)
-		equal(t, "further requests", s.set(EngineFacts{TensorRanks: 1, Stages: 1}, nil), requests)
 
+		s.set(EngineFacts{TensorRanks: 1, Stages: 1}, nil)
 		e.restart(0)
 		d.publish(e, "stuvwx")
 		w.wait(time.Minute)
 		w.wantPooled("restarted with one rank", "stuvwx", 6)
+	})
+}
+
+// An engine that restarts before its first event keeps its incarnation.
+func TestPoolFollowsTheRanksOfAnEngineThatRestartedUnused(t *testing.T) {
+	s := &fakeServer{facts: EngineFacts{TensorRanks: 4, Stages: 1}}
+	runInspectedPool(t, s, func(w *poolWorld) {
+		d := &deployment{writer: sglangWriter("m", 2)}
+		e := w.addSGLang("w2", "")
+		w.registerPool(reloaded)
+		w.wait(time.Minute)
+		s.set(EngineFacts{TensorRanks: 2, Stages: 1}, nil)
+		e.restart(0)
+		d.publish(e, "abcd")
+		w.put(d.writer, "abcd")
+		w.wantSettled("restarted with two ranks", 0)
+		w.wantPooled("restarted with two ranks", "abcd", 4)
 	})
 }
 
