@@ -2,6 +2,7 @@
 
 import json
 import re
+import socket
 import subprocess
 import tempfile
 from pathlib import Path
@@ -81,6 +82,19 @@ class ExplorerTest(BrowserTest):
                 self.assertEqual(rows, [[worker, scores[worker]["longest_matched"]] for worker in sorted(scores)[:25]])
                 self.assertIn("on the device" if want else "No worker holds the beginning", result.inner_text())
         expect(page.locator("main img, main b")).to_have_count(0)
+
+    def test_doubts_of_workers_that_top_k_omits(self) -> None:
+        url = self.cluster.start("doubted", member=False)
+        closed = self.enterContext(socket.socket())
+        closed.bind(("127.0.0.1", 0))
+        endpoint = f"tcp://127.0.0.1:{closed.getsockname()[1]}"
+        for worker in "abc":
+            registration = {"instance_id": worker, "model_name": "m", "block_size": 16, "endpoint": endpoint, "topic": worker}
+            call(url + "/register", registration | {"untracked_groups": worker != "c"})
+        page = self.open(url, "#explorer-section")
+        expect(page.locator("#worker-count")).to_have_text("3 ranks")
+        self.explain(page, BODY | {"top_k": 1})
+        expect(page.locator("#explanation")).to_contain_text("(untracked_group) for 2 of the workers that are not listed.")
 
     def test_selected_group_applies_to_a_body(self) -> None:
         page = self.open_explorer()

@@ -122,9 +122,10 @@ function incomplete(response) {
   return notes;
 }
 
-function doubtedWorkers({ all, instances }) {
+function doubtedWorkers({ all, instances, omitted = 0 }) {
   if (all) return "all workers";
-  const more = instances.length - maxDoubted;
+  if (instances.length === 0) return `${whole(omitted)} of the workers that are not listed`;
+  const more = Math.max(0, instances.length - maxDoubted) + omitted;
   return instances.slice(0, maxDoubted).join(", ") + (more > 0 ? ` and ${whole(more)} more` : "");
 }
 
