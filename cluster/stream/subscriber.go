@@ -126,8 +126,10 @@ func (s *source) split(frames [][]byte) (topic []byte, batches []rawBatch, ok bo
 }
 
 // Prefetch implements transport.SubscribeHandler. With many sources, the state that a batch needs is rarely in the CPU
-// cache. The transport therefore calls Prefetch in stages before it delivers a message, and each stage follows one more
-// level of pointers: the source, its stream and slot, and then the writer's and the translator's data.
+// cache. Before it delivers a message, the transport therefore calls Prefetch once for each of
+// transport.PrefetchStages, and each stage follows one more level of pointers. Stage 0 loads the source, stage 1 its
+// stream and slot, and the later stages the writer's and the translator's data. Those after stage 0 apply only to a
+// source with one rank.
 func (c subscriber) Prefetch(stage int) {
 	s := c.s
 	if stage == 0 {

@@ -112,8 +112,10 @@ func (sl *Interpreter) continuesOldRequest(a *adapter, ev *event.Event, now time
 	return a.oldRoots[ev.Hashes[0]] && (recent || ev.Tier != indexer.Device)
 }
 
-// findReload looks for the two signs of a reload in a device store, and discards or doubts the adapter's blocks
-// accordingly. A store under the highest lora_id that reuses an earlier block proves that the weights are the same.
+// findReload checks whether a device store shows that its LoRA adapter was reloaded. If an indexed first block gets a
+// new engine hash, the weights have changed, and the adapter's older blocks are discarded. If only the lora_id rises,
+// those blocks keep counting, but the rank reports DoubtAdapterUnproved. A store under the highest lora_id that repeats
+// or continues one of those blocks proves that the weights are the same, and ends the doubt about that adapter.
 func (sl *Interpreter) findReload(a *adapter, ev *event.Event, st *translate.Store, now time.Time) {
 	newHash := !ev.HasParent && sl.Tr.Supersedes(*st)
 	newID := a.id > 0 && ev.LoraID > a.id
@@ -160,11 +162,12 @@ func (sl *Interpreter) keepEarlier(a *adapter, lora string) {
 		sl.unproved = map[string]*adapter{}
 	}
 	sl.unproved[lora] = a
-	sl.stateUnproved()
+	sl.updateUnprovedDoubt()
 }
 
-// stateUnproved keeps the rank in doubt for as long as blocks that may belong to replaced weights still count.
-func (sl *Interpreter) stateUnproved() {
+// updateUnprovedDoubt sets DoubtAdapterUnproved while blocks that may belong to replaced weights still count, and
+// withdraws it otherwise.
+func (sl *Interpreter) updateUnprovedDoubt() {
 	if len(sl.unproved) > 0 || sl.Heal.Discarding() {
 		sl.Doubts.Set(catalog.DoubtAdapterUnproved, true)
 	} else {
@@ -200,7 +203,7 @@ func (sl *Interpreter) reviewAdapters() {
 			sl.settleAdapter(lora)
 		}
 	}
-	sl.stateUnproved()
+	sl.updateUnprovedDoubt()
 }
 
 // settleAdapter ends the doubt about an adapter's earlier blocks, which have proved to be valid or are gone.
@@ -210,7 +213,7 @@ func (sl *Interpreter) settleAdapter(lora string) {
 		a.earlierRoots = nil
 	}
 	delete(sl.unproved, lora)
-	sl.stateUnproved()
+	sl.updateUnprovedDoubt()
 }
 
 // discardEarlier drops the blocks of the lower lora_ids, after a new hash has proved that the weights changed.
@@ -241,5 +244,5 @@ func (sl *Interpreter) discardAdapter(a *adapter, ev *event.Event, now time.Time
 	default:
 		sl.Heal.Discard(blocks)
 	}
-	sl.stateUnproved()
+	sl.updateUnprovedDoubt()
 }

@@ -40,7 +40,7 @@ type groupFilter struct {
 	drafter               drafterSigns
 }
 
-// indexes reports whether a group has been chosen as the indexed one.
+// indexes reports whether group is the indexed cache group.
 func (g *groupFilter) indexes(group int64) bool { return g.has && group == g.chosen }
 
 // IndexedGroup returns the indexed cache group, or -1.
@@ -133,8 +133,10 @@ func (sl *Interpreter) inTrackedGroup(ev *event.Event) bool {
 	return ok
 }
 
-// classify decides whether a store is indexed. The first store that qualifies chooses the indexed group. classify also
-// remembers the kind of the store's group, because some later events omit the kind.
+// classify returns admit if a store event is to be indexed, and otherwise the reason why not. blockSize is the
+// registered block size. While no cache group is indexed, the first admitted store that names a group makes that group
+// the indexed one. classify also remembers whether each group is prefix-indexable, because some later events omit the
+// group's kind.
 func (g *groupFilter) classify(ev *event.Event, blockSize uint32) verdict {
 	ok, known := ev.SpecKind.PrefixIndexable()
 	if ev.Group < 0 {

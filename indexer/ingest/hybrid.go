@@ -52,9 +52,10 @@ func validRatio(small, large uint32) bool {
 	return small > 0 && large%small == 0 && large/small <= maxSizeRatio
 }
 
-// findGroups adds the groups that a batch has besides the indexed one to the translator, and makes the slot hybrid if
-// needed. It runs before the batch is applied, because the stores of those groups may precede the stores of the
-// full-attention group.
+// findGroups makes the translator track the KV cache groups of a batch's device stores, other than the indexed group.
+// The first trackable group switches the translator to hybrid mode, and a change of mode drops the indexed blocks. A
+// group that cannot be tracked causes a warning. findGroups runs before the batch is applied, because the stores of
+// tracked groups may precede those of the full-attention group.
 func (sl *Interpreter) findGroups(events []event.Event) {
 	t := sl.Tr
 	further := sl.findSizes(events)

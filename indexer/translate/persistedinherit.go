@@ -7,8 +7,9 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// inheritPersisted restores the persisted counts from the dumps. It runs after all blocks are mapped, so that each
-// record can be attached to its cell at once.
+// inheritPersisted restores the counts of duplicate blocks and cache groups when this node takes over a slot. The
+// replicas' dumps carry these counts as records that are encoded as blocks (persistedformat.go). inheritPersisted runs
+// after all real blocks are mapped, so that each record can be attached to its cell at once.
 func (t *Translator) inheritPersisted(parts []Inherited) error {
 	for _, p := range parts {
 		for run := range byRun(p.Extents) {
@@ -23,15 +24,15 @@ func (t *Translator) inheritPersisted(parts []Inherited) error {
 	return nil
 }
 
-// inheritRecords restores one run of records and the counts in it.
-func (t *Translator) inheritRecords(part uint32, of []indexer.Extent) error {
+// inheritRecords restores the records in the extents of one dumped run. part is the partition's index in partTable.
+func (t *Translator) inheritRecords(part uint32, extents []indexer.Extent) error {
 	if t.persisted == nil {
 		return errors.New("holds counts, and Config.PersistCounts is off")
 	}
-	run := t.runs.make(runRecord{wire: uint32(of[0].Run), part: uint16(part), ns: t.namespaces.hold(0), extent: maxRecordRun})
+	run := t.runs.make(runRecord{wire: uint32(extents[0].Run), part: uint16(part), ns: t.namespaces.hold(0), extent: maxRecordRun})
 	t.parts.list[part].runs++
 	t.runs.live++
-	blocks, err := recordBlocks(run, uint16(part), of)
+	blocks, err := decodeRecordBlocks(run, uint16(part), extents)
 	if err != nil {
 		return err
 	}
@@ -49,11 +50,12 @@ func (t *Translator) inheritRecords(part uint32, of []indexer.Extent) error {
 	return nil
 }
 
-// recordBlocks decodes each block of a dumped run of records as if the block began a record. firstRecord then joins the
-// two blocks of a record in format 1.
-func recordBlocks(run uint32, part uint16, of []indexer.Extent) (blocks []record, err error) {
+// decodeRecordBlocks returns one record for each block in the extents of a dumped run. These blocks encode counts and
+// doubts instead of cached tokens (persistedformat.go). A record in resizedFormat takes two blocks, so it yields two
+// entries, which firstRecord joins. run and part are the indexes in runTable and partTable that each record is given.
+func decodeRecordBlocks(run uint32, part uint16, extents []indexer.Extent) (blocks []record, err error) {
 	end := 0
-	for _, st := range of {
+	for _, st := range extents {
 		if !liesWithin(&st, end, maxRecordRun) || st.Tiers != indexer.Device.Mask() {
 			return nil, errors.New("malformed stretch of records")
 		}

@@ -65,19 +65,21 @@ func (h *History) Previous() Mark {
 	return Mark{}
 }
 
-// History reads the request's messages. Digests that were made with different seeds or scopes are unrelated.
-func (f Fields) History(path string, seed maphash.Seed, scope string) History {
+// History summarizes the request's conversation with one Mark for each message, so that a later turn can be recognized
+// by its digests. urlPath is the request's endpoint, which determines the field that holds the messages. scope keeps
+// the conversations of different clients and models apart: digests match only if urlPath, seed and scope are equal.
+func (f Fields) History(urlPath string, seed maphash.Seed, scope string) History {
 	w := historyWriter{History: History{Media: f.HasAny("image_data", "video_data", "audio_data")}}
 	w.OpensWithMedia = w.Media
-	if !hasMessages(path) {
+	if !hasMessages(urlPath) {
 		return w.History
 	}
 	list := f["messages"]
-	if path == ResponsesPath {
+	if urlPath == ResponsesPath {
 		list = f["input"]
 	}
 	w.hash.SetSeed(seed)
-	w.label(path + "\x00" + scope)
+	w.label(urlPath + "\x00" + scope)
 	w.options(f, seed)
 	if list.IsArray() {
 		eachItem(list.Raw, w.message)
@@ -97,7 +99,7 @@ type historyWriter struct {
 	found       Traits // in the current message
 }
 
-// options adds the shaping fields, and sets Template.
+// options hashes the request's shapingFields, and sets Template.
 func (w *historyWriter) options(f Fields, seed maphash.Seed) {
 	w.Template = w.hash.Sum64()
 	for i, name := range shapingFields {
@@ -119,8 +121,8 @@ func (w *historyWriter) label(s string) {
 	w.hash.WriteByte(0)
 }
 
-// message adds the message at the start of from, and returns the text after it. The methods content and object
-// treat from in the same way.
+// message hashes the message at the start of the JSON text from, appends its Mark, and returns the text after the
+// message. The methods content and object consume from in the same way.
 func (w *historyWriter) message(_, from string) (rest string) {
 	role := "user"
 	kind := ""
@@ -172,7 +174,7 @@ func (w *historyWriter) content(from string, depth int) (rest string) {
 	return rest
 }
 
-// object adds a message, a part or a tool. It returns the role and the type instead of hashing them.
+// object hashes a message, a content part or a tool. It returns the role and the type instead of hashing them.
 func (w *historyWriter) object(from string, depth int) (role, kind, rest string) {
 	before := w.mark.Bytes
 	rest = eachItem(from, func(key, from string) (rest string) {

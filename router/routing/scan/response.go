@@ -183,7 +183,8 @@ func (s *Response) PromptTokens() int {
 // output came later than the first token. Call it at the first output.
 func (s *Response) Buffered() bool { return s.text > maxFirstText || s.toolCall }
 
-// Write reads the next chunk.
+// Write scans the next chunk of an engine's response body, and updates s with the token counts, errors and progress
+// that the chunk reports. A chunk may end anywhere, even inside a JSON value.
 func (s *Response) Write(chunk []byte) {
 	for len(chunk) > 0 {
 		switch s.framing {
@@ -247,7 +248,7 @@ func (s *Response) readName(c byte) {
 	}
 }
 
-// Value implements Visitor.
+// Value implements Visitor. It records a JSON value that was found at one of responsePaths.
 func (s *Response) Value(label int, kind Kind, text []byte) {
 	e := &s.event
 	switch label {
@@ -315,7 +316,7 @@ func (s *Response) count(label, tokens int) {
 	}
 }
 
-// End implements Visitor.
+// End implements Visitor. It counts the JSON document that has just ended as an error, an announcement or output.
 func (s *Response) End() {
 	e := s.event
 	s.event = event{}

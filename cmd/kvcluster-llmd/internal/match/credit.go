@@ -9,7 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
-// The limits of a ledger bound the work per request, and its memory to 8 MiB.
+// These limits on routedPrompts bound the work per request, and the memory to 8 MiB.
 const maxCredits, maxCreditedBlocks = 4096, 1 << 20
 
 // chain holds a prompt's sequence hashes. Each covers all blocks up to its own.
@@ -39,27 +39,27 @@ type credit struct {
 	expires time.Time
 }
 
-// ledger holds the prompts that this picker has just routed, whose events may not have reached the index.
-type ledger struct {
+// routedPrompts holds the prompts that this picker has just routed, whose events may not have reached the index.
+type routedPrompts struct {
 	mu      sync.Mutex
 	credits []credit // oldest first; elements are never changed, so a copy of the slice needs no lock
 	blocks  int
 }
 
-func (l *ledger) add(c credit, now time.Time) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.credits, l.blocks = append(l.credits, c), l.blocks+len(c.prompt)
-	for len(l.credits) > 0 && (len(l.credits) > maxCredits || l.blocks > maxCreditedBlocks || !now.Before(l.credits[0].expires)) {
-		l.credits, l.blocks = l.credits[1:], l.blocks-len(l.credits[0].prompt)
+func (r *routedPrompts) add(c credit, now time.Time) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.credits, r.blocks = append(r.credits, c), r.blocks+len(c.prompt)
+	for len(r.credits) > 0 && (len(r.credits) > maxCredits || r.blocks > maxCreditedBlocks || !now.Before(r.credits[0].expires)) {
+		r.credits, r.blocks = r.credits[1:], r.blocks-len(r.credits[0].prompt)
 	}
 }
 
 // match returns the most blocks of a prompt that were routed to each address.
-func (l *ledger) match(prompt chain, now time.Time) map[Address]int {
-	l.mu.Lock()
-	credits := l.credits
-	l.mu.Unlock()
+func (r *routedPrompts) match(prompt chain, now time.Time) map[Address]int {
+	r.mu.Lock()
+	credits := r.credits
+	r.mu.Unlock()
 	blocks := map[Address]int{}
 	for _, c := range credits {
 		if n := prompt.shared(c.prompt); n > 0 && now.Before(c.expires) {

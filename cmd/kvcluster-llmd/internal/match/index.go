@@ -30,7 +30,7 @@ type Index struct {
 	log     *slog.Logger
 	client  *client.Client
 	metrics *metrics
-	ledger  ledger
+	routed  routedPrompts
 
 	token    atomic.Pointer[string]
 	fleet    atomic.Pointer[fleet]

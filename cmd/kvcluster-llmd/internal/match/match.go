@@ -181,7 +181,7 @@ func (x *Index) look(ctx context.Context, f *fleet, q client.Query, blockSize in
 	}
 	if x.cfg.Credit > 0 {
 		l.chain = newChain(q, blockSize)
-		l.credited = x.ledger.match(l.chain, time.Now())
+		l.credited = x.routed.match(l.chain, time.Now())
 	}
 }
 
@@ -203,7 +203,7 @@ func (x *Index) Routed(r *Result, to Address) {
 			go func() { _, _, _ = x.send(context.Background(), *q) }() // a failure loses only the count
 		}
 		if len(l.chain) > 0 {
-			x.ledger.add(credit{to, l.chain, now.Add(time.Duration(x.cfg.Credit))}, now)
+			x.routed.add(credit{to, l.chain, now.Add(time.Duration(x.cfg.Credit))}, now)
 		}
 	}
 }

@@ -176,7 +176,7 @@ func TestCreditCoversTheSharedPrefixOfOneNamespace(t *testing.T) {
 }
 
 func TestCreditExpiresAndIsBounded(t *testing.T) {
-	var l ledger
+	var l routedPrompts
 	now := time.Now()
 	later := now.Add(time.Second)
 	l.add(credit{a, chain{1, 2}, later}, now)
