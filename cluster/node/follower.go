@@ -152,7 +152,7 @@ func (f *follower) describe(ctx context.Context, r catalog.Registration) (engine
 		}
 	}
 	if errors.Is(err, engineapi.ErrUnauthorized) && len(d.Sources) > 0 {
-		d.Model, err = engine.NameInMetrics(ctx)
+		d.NameInMetrics, err = engine.NameInMetrics(ctx)
 	}
 	return d, err
 }
@@ -202,6 +202,7 @@ func (f *follower) follow(ctx context.Context, w catalog.Worker, d engineapi.Des
 // followedRanks applies the rule of package engineapi to a registration in the catalog's form.
 func followedRanks(r catalog.Registration, d engineapi.Description) (ranks []catalog.Registration) {
 	now := d.Follow(client.Registration{Model: r.Group.Model, BlockSize: r.BlockSize, Registration: api.Registration{
+		Endpoint:      r.Endpoint,
 		CountCopies:   r.CountCopies,
 		NoFullReports: r.NoFullReports,
 		ModelPath:     r.ModelPath,

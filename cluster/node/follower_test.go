@@ -5,9 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/http"
+	"net/http/httptest"
 	"slices"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -77,6 +81,73 @@ func TestCrashWhileFollowingAnotherModelLosesNoSettingOrDrain(t *testing.T) {
 		all := c.View().Workers()
 		if len(all) != 1 || all[0].Drainers != catalog.ByOperator || !slices.Equal(registeredRanks(all[0]), followedRanks(old, now)) {
 			t.Errorf("a crash after %d entries leaves %+v", entries, all)
+		}
+	}
+}
+
+// A node of release 1.2 takes a stand-in for a worker whose event ports have moved, and gives it the engine's.
+func TestStandInWithTheEnginesEndpointGivesWayToItsWorker(t *testing.T) {
+	worker := catalog.Registration{
+		Worker:      "e",
+		Group:       catalog.GroupKey{Model: "m", RoutingGroup: "default"},
+		BlockSize:   8,
+		Endpoint:    "tcp://e:1",
+		ServingURL:  "http://e",
+		Maintainers: catalog.OperatorMaintainer + ",engine:model=m",
+	}
+	standIn := standInFor(worker, "")
+	standIn.Endpoint = worker.Endpoint
+	c := &crashingCatalog{Catalog: catalog.New(), index: 1}
+	if err := c.Register(t.Context(), standIn); err != nil {
+		t.Fatal(err)
+	}
+	f := &follower{cluster: c, log: slog.New(slog.DiscardHandler)}
+	now := engineapi.Description{Model: "m", BlockSize: 8, Sources: []engineapi.Source{{Endpoint: worker.Endpoint}}}
+	err := f.follow(t.Context(), c.View().Workers()[0], now)
+	if all := c.View().Workers(); err != nil || len(all) != 1 || all[0].Ranks[0].Registration != worker {
+		t.Errorf("got %+v, %v", all, err)
+	}
+}
+
+// A node has no API key, so it sees only the one name in a vLLM's metrics.
+func TestKeyedEngineIsRenamedOnlyForAnotherModel(t *testing.T) {
+	const snapshot = "/hf/hub/models--org--m/snapshots/1d4bf0f2" // the name in the metrics under HF_HUB_OFFLINE
+	for name, c := range map[string]struct {
+		listed                  []string // at the registration
+		chosen, inMetrics, want string
+	}{
+		"offline":                  {[]string{"org/m"}, "", snapshot, "org/m"},
+		"offline, with an alias":   {[]string{"org/m"}, "prod", snapshot, "prod"},
+		"offline, another model":   {[]string{"org/old"}, "", snapshot, "org/m"},
+		"started with a snapshot":  {[]string{snapshot}, "", snapshot, snapshot},
+		"a second name":            {[]string{"v1", "prod"}, "prod", "v1", "prod"},
+		"a second name, new first": {[]string{"v1", "prod"}, "prod", "v2", "prod"},
+	} {
+		engine := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			switch r.URL.Path {
+			case "/kv_event_sources":
+				fmt.Fprint(w, `{"0":{"endpoint":"tcp://*:1"}}`)
+			case "/metrics":
+				fmt.Fprintf(w, "vllm:num_requests_running{engine=\"0\",model_name=%q} 0.0\n", c.inMetrics)
+			default:
+				w.WriteHeader(http.StatusUnauthorized)
+			}
+		}))
+		defer engine.Close()
+		then := engineapi.Description{Model: c.listed[0], OtherNames: c.listed[1:], BlockSize: 4}
+		byOperator := client.Registration{Registration: api.Registration{Maintainers: catalog.OperatorMaintainer}}
+		applied := then.Apply(byOperator, engineapi.Choices{Model: c.chosen})
+		r := catalog.Registration{Group: catalog.GroupKey{Model: applied.Model}, BlockSize: 4, ServingURL: engine.URL, Maintainers: applied.Maintainers}
+		d, err := (&follower{transport: engine.Client().Transport}).describe(t.Context(), r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		got := followedRanks(r, d)[0]
+		if got.Group.Model != c.want {
+			t.Errorf("%s: the model is %q, want %q", name, got.Group.Model, c.want)
+		}
+		if c.want == applied.Model && got.Maintainers != r.Maintainers { // a router with the key would change it back
+			t.Errorf("%s: the record changes from %q to %q", name, r.Maintainers, got.Maintainers)
 		}
 	}
 }

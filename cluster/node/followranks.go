@@ -27,8 +27,9 @@ type rankEditor interface {
 	DrainWorker(ctx context.Context, d catalog.Drain) error
 }
 
+// isStandIn ignores the endpoint, which a node of release 1.2 replaces with the engine's.
 func isStandIn(r catalog.Registration) bool {
-	return strings.HasPrefix(r.Endpoint, api.UnindexedEndpoint)
+	return strings.HasSuffix(r.Worker, api.StandInSuffix) && strings.HasSuffix(r.Group.RoutingGroup, api.UnindexedGroup(""))
 }
 
 func standInFor(r catalog.Registration, reason string) catalog.Registration {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -29,6 +30,7 @@ func TestRegistrationFollowsItsEngine(t *testing.T) {
 		"alias":                testAliasOutlastsNewWeights,
 		"block size":           testFleetChangesItsBlockSize,
 		"ranks":                testEngineChangesItsRanks,
+		"pod":                  testPodFollowsItsEngine,
 		"weights from a disk":  testSGLangKeepsItsNameWithNewWeights,
 		"sleep, by a node":     func(t *testing.T) { testSleepingEngineIsInDoubt(t, false) },
 		"sleep, by a router":   func(t *testing.T) { testSleepingEngineIsInDoubt(t, true) },
@@ -415,4 +417,26 @@ func testAdapterComesFromAnotherPath(t *testing.T, router bool) {
 		f.awaitLists(f.engines[0])
 	}
 	await(t, f.doubts, "e0: 4 [adapter_unproved], e1: 4 []")
+}
+
+// The pod does not change, as when only its container restarts.
+func testPodFollowsItsEngine(t *testing.T) {
+	host := startHost(t)
+	s := newEngineSlot(t)
+	s.launch(launch{name: "old", path: "/model"})
+	ip, port, _ := net.SplitHostPort(s.Listener.Addr().String())
+	kube := newFakeAPIServer(t)
+	kube.apply("ADDED", fakePod{namespace: "a", name: "e", uid: "1", ip: ip, annotations: map[string]string{"kvcluster/http-port": port}})
+	kube.discover(t, host.node, "--resync", "1s")
+	workers := func() string { return host.workers() }
+	await(t, workers, "k8s/a/e/1 old block=4 ranks=1")
+
+	e := s.launch(launch{name: "new", path: "/model", blockSize: 8})
+	await(t, workers, "k8s/a/e/1 new block=8 ranks=1")
+	for _, ranks := range []int32{2, 1} {
+		e.reportedRanks.Store(ranks)
+		await(t, workers, fmt.Sprint("k8s/a/e/1 new block=8 ranks=", ranks))
+	}
+	s.launch(launch{name: "new", path: "/step-2", blockSize: 8})
+	await(t, func() string { return ranksAt(t, host.node)["k8s/a/e/1"].ModelPath }, "/step-2")
 }

@@ -25,6 +25,8 @@ type Description struct {
 	// UntrackedGroups and Capacity are as in api.Registration.
 	UntrackedGroups bool
 	Capacity        uint32
+	// NameInMetrics replaces Model for Follow if the model list needs an API key. See Engine.NameInMetrics.
+	NameInMetrics string
 	// MetricsError says why vLLM's metrics, which have BlockSize and Capacity, could not be read.
 	MetricsError string
 }

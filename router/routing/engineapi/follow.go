@@ -35,6 +35,7 @@ type record struct {
 	engineModel string // the name that the engine gave itself; "" = there is no record
 	modelPath   string // as in Choices
 	blockSize   uint32
+	secondName  bool // the worker's model was another of the engine's names, and so is no alias
 }
 
 // readRecord returns the record in a registration's maintainers, and the other maintainers. It ignores fields that
@@ -48,7 +49,7 @@ func readRecord(maintainers string) (r record, others string) {
 			continue
 		}
 		fields, _ := url.ParseQuery(query) // it returns the valid fields
-		r = record{engineModel: fields.Get("model"), modelPath: fields.Get("model_path")}
+		r = record{engineModel: fields.Get("model"), modelPath: fields.Get("model_path"), secondName: fields.Has("second_name")}
 		if size, err := strconv.ParseUint(fields.Get("block_size"), 10, 32); err == nil {
 			r.blockSize = uint32(size)
 		}
@@ -63,6 +64,9 @@ func (r record) String() string {
 	}
 	if r.blockSize != 0 {
 		fields.Set("block_size", fmt.Sprint(r.blockSize))
+	}
+	if r.secondName {
+		fields.Set("second_name", "true")
 	}
 	return catalog.EngineRecord + fields.Encode()
 }
@@ -92,7 +96,7 @@ func (d Description) Apply(r client.Registration, chosen Choices) client.Registr
 	if d.Model == "" || !catalog.HasMaintainer(r.Maintainers, catalog.OperatorMaintainer) {
 		return r
 	}
-	now := record{engineModel: d.Model}
+	now := record{engineModel: d.Model, secondName: slices.Contains(d.OtherNames, r.Model)}
 	if chosen.ModelPath != d.ModelPath {
 		now.modelPath = chosen.ModelPath
 	}
@@ -107,6 +111,9 @@ func (d Description) Apply(r client.Registration, chosen Choices) client.Registr
 // Follow returns an existing registration, updated to what the engine says now. The result's BlockSize is 0 if the
 // engine has changed its model, and neither the engine nor the operator gives a block size.
 func (d Description) Follow(registered client.Registration) client.Registration {
+	if d.NameInMetrics != "" {
+		d.Model = changedName(d.NameInMetrics, registered)
+	}
 	chosen, sameModel := d.choicesIn(registered)
 	if !sameModel { // a chosen block size belonged to the old model, so it is used only if the engine reports none
 		registered.Capacity = 0
@@ -115,6 +122,20 @@ func (d Description) Follow(registered client.Registration) client.Registration 
 	d.ModelPath = cmp.Or(d.ModelPath, unlessChosen(registered.ModelPath, chosen.ModelPath))
 	d.BlockSize = cmp.Or(d.BlockSize, unlessChosen(registered.BlockSize, chosen.BlockSize))
 	return d.Apply(registered, chosen)
+}
+
+// changedName returns the name that a vLLM's metrics give its model, or "" if they show no change of a registration.
+// The metrics have only the engine's first name, so they say nothing about a worker that has its second.
+func changedName(inMetrics string, r client.Registration) string {
+	then, _ := readRecord(r.Maintainers)
+	name := inMetrics
+	if name != cmp.Or(then.engineModel, r.Model) { // otherwise the engine was started with that very path
+		name = hubName(name)
+	}
+	if then.secondName || name == then.engineModel {
+		return ""
+	}
+	return name
 }
 
 // unlessChosen returns a registered value if it came from the engine, and otherwise zero.
@@ -129,17 +150,23 @@ func unlessChosen[T comparable](registered, chosen T) (reported T) {
 // model.
 func (d Description) choicesIn(r client.Registration) (chosen Choices, sameModel bool) {
 	then, _ := readRecord(r.Maintainers)
-	served := d.Model == "" || Serves(append([]string{d.Model}, d.OtherNames...), r.Model, then.engineModel)
+	recorded := Choices{r.Model, then.modelPath, then.blockSize}
+	names := append([]string{d.Model}, d.OtherNames...)
+	listed := d.Model == "" || slices.Contains(names, r.Model)
 	switch {
-	case !catalog.HasMaintainer(r.Maintainers, catalog.OperatorMaintainer) || then.engineModel == r.Model: // no alias
-		return Choices{r.Model, then.modelPath, then.blockSize}, d.Model == "" || d.Model == r.Model
+	case !catalog.HasMaintainer(r.Maintainers, catalog.OperatorMaintainer): // it always has the engine's first name
+		return recorded, d.Model == "" || d.Model == r.Model
+	case then.engineModel == r.Model || then.secondName: // no alias
+		return recorded, listed
 	case then.engineModel != "":
-		return Choices{r.Model, then.modelPath, then.blockSize}, served
+		return recorded, listed || slices.Contains(names, then.engineModel)
 	}
-	// Release 1.2 stored no record. Only the path of the weights can then tell an alias from another model, and
-	// any other difference may be the operator's choice.
+	// Release 1.2 stored no record, so any difference may be the operator's choice, and an upgrade must keep it. Other
+	// weights show another model only if the ports have moved too, or if the worker is named after its old weights, as
+	// engines name their model by default.
 	otherWeights := r.ModelPath != "" && d.ModelPath != "" && r.ModelPath != d.ModelPath
-	if !served && otherWeights {
+	samePorts := slices.ContainsFunc(d.Sources, func(s Source) bool { return s.Endpoint == r.Endpoint })
+	if !listed && otherWeights && (!samePorts || r.Model == r.ModelPath) {
 		return Choices{}, false
 	}
 	chosen = Choices{Model: r.Model, BlockSize: r.BlockSize}

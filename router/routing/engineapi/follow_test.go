@@ -22,6 +22,11 @@ func TestRegistrationFollowsAllButTheChoices(t *testing.T) {
 		return r
 	}
 	alias := Choices{Model: "prod"}
+	secondName := engine("m", "/a", 16, "prod").Apply(chose(Choices{}), alias)
+	samePorts := func(d Description) Description {
+		d.Sources = []Source{{}} // no registration here has an endpoint
+		return d
+	}
 	for name, c := range map[string]struct {
 		registered client.Registration
 		now        Description
@@ -40,6 +45,11 @@ func TestRegistrationFollowsAllButTheChoices(t *testing.T) {
 		"1.2's alias":                  {byRelease12(alias), engine("m", "/a", 16), Choices{"prod", "/a", 16}},
 		"1.2's choices":                {byRelease12(Choices{"", "/x", 64}), engine("m", "/a", 16), Choices{"m", "/x", 64}},
 		"1.2's other model":            {byRelease12(Choices{}), engine("n", "/b", 16), Choices{"n", "/b", 16}},
+		"1.2's other default name":     {byRelease12(Choices{Model: "/a"}), samePorts(engine("/b", "/b", 16)), Choices{"/b", "/b", 16}},
+		"1.2's alias and path":         {byRelease12(Choices{"prod", "/x", 0}), samePorts(engine("m", "/a", 16)), Choices{"prod", "/x", 16}},
+		"a new name before the old":    {chose(Choices{}), engine("n", "/a", 16, "m"), Choices{"m", "/a", 16}},
+		"a second name that stays":     {secondName, engine("n", "/b", 16, "prod"), Choices{"prod", "/b", 16}},
+		"a second name that is gone":   {secondName, engine("m", "/b", 16, "test"), Choices{"m", "/b", 16}},
 	} {
 		r := c.now.Follow(c.registered)
 		if got := (Choices{r.Model, r.ModelPath, r.BlockSize}); got != c.want {
@@ -55,7 +65,7 @@ func FuzzRecord(f *testing.F) {
 	f.Add("operator,engine:model=a%2Cb&block_size=16", "org/a,b&c=d", "/models/a b", uint32(16))
 	f.Fuzz(func(t *testing.T, maintainers, model, path string, blockSize uint32) {
 		_, others := readRecord(maintainers)
-		want := record{model, path, blockSize}
+		want := record{model, path, blockSize, blockSize%2 == 0}
 		if got, rest := readRecord(others + "," + want.String()); got != want || rest != others {
 			t.Errorf("read %+v and %q, want %+v and %q", got, rest, want, others)
 		}

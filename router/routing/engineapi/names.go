@@ -4,7 +4,9 @@ import (
 	"context"
 	"encoding/json"
 	"io"
+	"regexp"
 	"slices"
+	"strings"
 
 	"github.com/kvcluster/kvcluster/router/routing/request"
 )
@@ -85,4 +87,15 @@ func (e Engine) NameInMetrics(ctx context.Context) (name string, err error) {
 		return "", err
 	}
 	return name, nil
+}
+
+var hubSnapshot = regexp.MustCompile(`/models--([^/]+)/snapshots/[^/]+/?$`)
+
+// hubName returns the Hugging Face ID for a path in that library's cache, and any other name unchanged. Under
+// HF_HUB_OFFLINE, vLLM's metrics have that path, while its model list has the ID.
+func hubName(name string) string {
+	if match := hubSnapshot.FindStringSubmatch(name); match != nil {
+		return strings.ReplaceAll(match[1], "--", "/")
+	}
+	return name
 }

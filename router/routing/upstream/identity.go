@@ -21,6 +21,14 @@ type names struct {
 // scheduler, so the engine is asked again only if its list changes.
 type ownName struct{ listed, own string }
 
+// doubtOwnName has an engine that may have restarted asked again, if its own name is not the listed one. It may now
+// have been started with its updated weights, and so be named after them. Any other change shows in the list.
+func (e *Engine) doubtOwnName() {
+	if name := e.names.own.Load(); name != nil && name.own != name.listed {
+		e.names.own.Store(nil)
+	}
+}
+
 // underOwnName gives the base model of a list the name with which the engine was started.
 func (e *Engine) underOwnName(ctx context.Context, cards []engineapi.Model) ([]engineapi.Model, error) {
 	listed := engineapi.BaseModel(cards)

@@ -272,7 +272,7 @@ func (e *Engine) Probe(thorough bool) error {
 		err = nil
 	} else {
 		e.DoubtRole() // the engine may be restarting
-		e.names.own.Store(nil)
+		e.doubtOwnName()
 	}
 	if errors.Is(err, syscall.ECONNREFUSED) { // the next process begins with an empty cache
 		e.adapters.paths.Store(nil)
