@@ -15,25 +15,9 @@ import (
 
 // Register adds one rank of a worker. It returns once the catalog has the rank, without waiting for the
 // stream to connect. In a cluster the leader assigns the stream, unless the engines connect to this node.
-// A registration with a serving URL replaces the conflicting ones that have none.
 func (n *Node) Register(ctx context.Context, r catalog.Registration) error {
 	if err := n.admitRank(ctx, r.Worker, r.Rank); err != nil {
 		return err
-	}
-	err := n.proposeRank(ctx, r, 0)
-	if !errors.Is(err, catalog.ErrConflict) {
-		return err
-	}
-	obstacles := n.View().Catalog.Obstacles(r)
-	if len(obstacles) == 0 {
-		return err
-	}
-	for _, u := range obstacles {
-		n.log.Warn("unregistering a conflicting worker or rank that has no serving URL", "instance", u.Worker, "for", r.Worker, "conflict", err)
-		_, err := n.propose(ctx, state.Command{Unregister: &state.Unregister{Unregistration: u}})
-		if err != nil && !errors.Is(err, catalog.ErrNotFound) {
-			return err
-		}
 	}
 	return n.proposeRank(ctx, r, 0)
 }

@@ -43,7 +43,7 @@ func (c *call) register() error {
 		return err
 	}
 	before, _ := c.router.cluster.View().Worker(reg.Worker)
-	err = c.router.cluster.Register(c.r.Context(), reg)
+	err = c.router.registerOverObstacles(c.r.Context(), reg)
 	if err == nil && reg.ServingURL != "" && !before.GetsPrompts() {
 		err = c.endDrains(before) // the role register may have set them
 	}
