@@ -120,6 +120,9 @@ func (a *Access) refusal(r *http.Request, who caller, d demand) *apiError {
 		return &apiError{status: http.StatusUnauthorized, text: fmt.Sprintf("unknown bearer token, and %s; %s", needs, remedy)}
 	case !a.protects(d.role):
 		needs += ", because " + whyTokenIsNeeded(r, d.role)
+		if auth.Remote(r) == "" {
+			remedy = "use sudo, or get a token: " + remedy
+		}
 	}
 	text := fmt.Sprintf("%s; %s. Send it as `Authorization: Bearer TOKEN`, or with --token-file", needs, remedy)
 	return &apiError{status: http.StatusUnauthorized, text: text}

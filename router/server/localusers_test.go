@@ -22,6 +22,9 @@ func TestOtherUsersOfTheMachineMayOnlyQuery(t *testing.T) {
 			if admitted := caller == own || roleOf(op.method, op.path) <= auth.Query; (w.Code != 401) != admitted {
 				t.Errorf("%v from %s: HTTP %d %s", op, caller, w.Code, w.Body)
 			}
+			if w.Code == 401 && !strings.Contains(w.Body.String(), "use sudo") {
+				t.Errorf("%v from %s lacks the simplest remedy: %s", op, caller, w.Body)
+			}
 		}
 	}
 }
