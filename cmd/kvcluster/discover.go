@@ -1,14 +1,21 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
+	"os"
+	"sync"
 	"time"
 
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
 
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/discovery"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 type discoverCmd struct {
@@ -65,8 +72,33 @@ func (c *discoverCmd) Run(a *app) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
+	var reporting sync.WaitGroup
+	defer reporting.Wait()
+	reporting.Go(func() { c.reportSecretFaults(a.ctx, index) })
 	d.Run(a.ctx)
 	return nil
+}
+
+// reportSecretFaults shows the faults of this process's secret files in status. The nodes list it among the routers
+// only while it has one, and in a routing group without engines.
+func (c *discoverCmd) reportSecretFaults(ctx context.Context, index *client.Client) {
+	host, _ := os.Hostname() // without one, the prefix still tells the processes apart
+	report := api.RouterReport{
+		Name: "discover/" + c.IDPrefix + "@" + host, Kind: "discover", Group: api.RefusedGroup, Version: version, Boot: rand.Uint64(), Final: true,
+	}
+	for ctx.Err() == nil {
+		stopping := transport.Sleep(ctx, api.ReportInterval) != nil
+		report.Secrets = c.files.Faults()
+		wasListed := !report.Final
+		report.Final = stopping || report.Secrets == api.SecretFaults{}
+		if report.Final && !wasListed {
+			continue
+		}
+		report.Number++
+		attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), api.ReportInterval)
+		_ = index.Report(attempt, &report) // the log has the fault, and discovery warns of unreachable nodes
+		cancel()
+	}
 }
 
 // loadKubeconfig never falls back from a named file to the pod's service account.

@@ -152,3 +152,19 @@ func TestTextNeverBecomesAKey(t *testing.T) {
 		}
 	}
 }
+
+func TestStatusHasTheSecretFaultsOfDiscovery(t *testing.T) {
+	cleanEnvironment(t)
+	node, keyFile := serve(t), inputFile(t, "key")
+	log := newFakeAPIServer(t).discover(t, node, "--engine-key-file", keyFile)
+	eventually(t, "discover has read its key", func() bool { return strings.Contains(log.String(), "watching pods") })
+	for range 2 {
+		rewrite(t, keyFile, "# key")
+		awaitProblems(t, node, `^secret_invalid: .*discover.* --engine-key-file .*\n$`)
+		rewrite(t, keyFile, "key")
+		awaitProblems(t, node, `^$`)
+	}
+	if routers := parsed[api.RoutingSummary](t, bodyOf(t, node+"/routing")).Routers; len(routers) > 0 {
+		t.Errorf("without a fault, discover counts as a router: %+v", routers)
+	}
+}
