@@ -308,6 +308,22 @@ groups:
           summary: "{{ $labels.instance }} cannot write index snapshots"
           description: "A restart of all nodes could lose blocks. kvcluster snapshot tries again and prints the error."
           runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclustersnapshotsfail
+      - alert: KVClusterSecretInvalid
+        expr: kvcluster_secret_invalid == 1
+        for: 5m
+        labels: {severity: warn}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reload its {{ $labels.flag }}"
+          description: "The process could not start again. Correct the file; kvcluster status has the error."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclustersecretinvalid
+      - alert: KVClusterCertificateExpiring
+        expr: kvcluster_certificate_expiring == 1
+        for: 5m
+        labels: {severity: warn}
+        annotations:
+          summary: "the certificate in {{ $labels.flag }} of {{ $labels.instance }} is near or past its end"
+          description: "Clients refuse it after its end. Replace the file, which needs no restart."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclustercertificateexpiring
       - alert: KVClusterIndexStalled
         expr: kvcluster_index_stalled == 1
         for: 1m

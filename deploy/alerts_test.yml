@@ -736,3 +736,23 @@ tests:
         eval_time: 17m
         exp_samples:
           - {labels: 'ALERTS{alertname="KVClusterSnapshotsFail", alertstate="firing", severity="warn", instance="n1", job="kvcluster"}', value: 1}
+  - name: KVClusterSecretInvalid
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_secret_invalid{instance="n1", job="kvcluster", flag="--key-file"}', values: 0x10 1x80}
+    promql_expr_test:
+      - {expr: &KVClusterSecretInvalid 'ALERTS{alertname="KVClusterSecretInvalid", alertstate="firing"}', eval_time: 10m}
+      - expr: *KVClusterSecretInvalid
+        eval_time: 12m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterSecretInvalid", alertstate="firing", severity="warn", instance="n1", job="kvcluster", flag="--key-file"}', value: 1}
+  - name: KVClusterCertificateExpiring
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_certificate_expiring{instance="n1", job="kvcluster", flag="--tls-cert-file"}', values: 0x10 1x80}
+    promql_expr_test:
+      - {expr: &KVClusterCertificateExpiring 'ALERTS{alertname="KVClusterCertificateExpiring", alertstate="firing"}', eval_time: 10m}
+      - expr: *KVClusterCertificateExpiring
+        eval_time: 12m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterCertificateExpiring", alertstate="firing", severity="warn", instance="n1", job="kvcluster", flag="--tls-cert-file"}', value: 1}

@@ -2,6 +2,7 @@ package deploy
 
 import (
 	"context"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"io"
@@ -32,7 +33,14 @@ func (b *binary) scrapeProxy(ctx context.Context, nodeFile string) (samples []st
 		return nil, err.Error()
 	}
 	proxyFile := nodeFile + ".proxy"
-	proxy := exec.CommandContext(ctx, b.path, "proxy", "--server", string(node), "--listen", "127.0.0.1:0", "--address-file", proxyFile, "--refresh", "50ms")
+	caFile := nodeFile + ".ca" // for the series of secrets
+	withCertificate := httptest.NewTLSServer(nil)
+	withCertificate.Close()
+	if err := os.WriteFile(caFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: withCertificate.Certificate().Raw}), 0o600); err != nil {
+		return nil, err.Error()
+	}
+	proxy := exec.CommandContext(ctx, b.path, "proxy", "--server", "http://"+string(node), "--ca-file", caFile,
+		"--listen", "127.0.0.1:0", "--address-file", proxyFile, "--refresh", "50ms")
 	if err := proxy.Start(); err != nil {
 		return nil, err.Error()
 	}

@@ -60,7 +60,7 @@ func alertCondition(t *testing.T, alert string, urls ...string) (holds func() bo
 	}
 	value := func(url string) float64 {
 		_, text := call(t, "GET", url+"/metrics", nil, nil)
-		if operator == "==" && !strings.Contains(text, "\n"+name+" ") {
+		if operator == "==" && !strings.Contains(text, "\n"+name+" ") && !strings.Contains(text, "\n"+name+"{") {
 			t.Fatalf("%s does not export %s", url, name)
 		}
 		return routerSeries(t, expr, text)[0]

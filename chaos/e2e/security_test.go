@@ -1,8 +1,12 @@
 package e2e
 
 import (
+	"crypto/ed25519"
+	"crypto/rand"
 	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
+	"encoding/pem"
 	"fmt"
 	"net"
 	"os"
@@ -109,4 +113,37 @@ func TestClusterKeyRotation(t *testing.T) {
 	c.start("n4", "--key-file", write("new", newKey))
 	c.awaitBalanced(4)
 	c.storeAndFind(e, &stored)
+}
+
+func TestSecretFaultsRaiseAlerts(t *testing.T) {
+	testtier.Long.Require(t)
+	overlap(t, mostlyIdle)
+	path := filepath.Join(t.TempDir(), "ca.crt")
+	write := func(content []byte) {
+		if err := os.WriteFile(path, content, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	certificateFor := func(days int) []byte {
+		public, private, _ := ed25519.GenerateKey(nil) // crypto/rand does not fail
+		template := &x509.Certificate{NotAfter: time.Now().AddDate(0, 0, days)}
+		der, err := x509.CreateCertificate(rand.Reader, template, template, public, private)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
+	}
+	write(certificateFor(365))
+	urls := startCluster(t, 1, "--peer-ca-file", path).urls()
+
+	fired := expectAlerts(t, urls, "KVClusterCertificateExpiring")
+	write(certificateFor(20))
+	fired()
+
+	fired = expectAlerts(t, urls, "KVClusterSecretInvalid")
+	write(nil)
+	fired()
+
+	write(certificateFor(365))
+	expectAlerts(t, urls, "KVClusterCertificateExpiring", "KVClusterSecretInvalid")
 }
