@@ -810,7 +810,7 @@ components:
         reader: {type: string, description: The ingest node}
         last_error: {type: string}
         error_kind: {type: string, description: "The cause of a failed or pending stream, if it is `wrong_socket`, `unknown_host`, `open_files` or `index_failed`."}
-        clears: {type: integer, description: "Only with `view=routing`: the events that have cleared the cache, counted by the ingest node"}
+        clears: {type: integer, description: "Only with `view=routing`, while the device holds no blocks: the events that have cleared the cache, counted by the ingest node"}
         last_event_age_ms: {type: integer}
         sequence: {type: integer, description: The latest batch}
         acknowledged_sequence: {type: integer, description: The latest batch that all owners have applied}

@@ -121,6 +121,7 @@ type Listener struct {
 	// index_failed. It is empty for other causes.
 	ErrorKind string `json:"error_kind,omitempty"`
 	// Clears is set only in the routing view. It counts the events that have cleared the rank's cache at its ingest node.
+	// It is 0 while the rank holds blocks on its device, because the rank has then worked since its last clear.
 	Clears uint64 `json:"clears,omitempty"`
 	// Doubts says why the rank's scores may be wrong, as query responses do.
 	Doubts []Doubt `json:"doubts,omitempty"`

@@ -1,8 +1,10 @@
 package routing_test
 
 import (
+	"fmt"
 	"net/http"
 	"testing"
+	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/routing"
@@ -106,4 +108,33 @@ func TestSGLangGetsNoRequestBetweenAClearAndItsNextToken(t *testing.T) {
 			s.Errorf("%d tests for one clear", n)
 		}
 	})
+}
+
+// A held test would also hold the lock for which SGLang's updates of the weights wait, and would eject the rank.
+func TestClearedSGLangIsNotTestedWithoutCause(t *testing.T) {
+	for _, cause := range []string{"a request", "stored blocks"} {
+		runScenario(t, func(s *scenario) {
+			s.engines = s.engines[:2]
+			released := s.engines[0]
+			s.serveAs(sglangModels)
+			s.start(1, func(cfg *routing.Config) { cfg.ProbeInterval = 20 * time.Millisecond })
+			other := s.engines[1].URL
+			cleared := routingtest.Worker("e0", "default", released.URL)
+			cleared.Listeners["0"] = api.Listener{Status: "active", Registration: cleared.Listeners["0"].Registration, Clears: 1}
+			s.index.List(cleared, routingtest.Worker("e1", "default", other, other))
+			s.await("ranks 3\n")
+			probes := released.Count(routing.ModelsPath)
+			routingtest.Await(s.T, "true", func() string { return fmt.Sprint(released.Count(routing.ModelsPath) > probes+2) })
+			tests := func() string { return fmt.Sprint(released.Count(request.CompletionsPath)) }
+			if tests() != "0" {
+				s.Fatalf("%s tests while nobody needs the rank", tests())
+			}
+			if cause == "a request" {
+				s.post(request.ChatPath, `{"model":"m","messages":[]}`)
+			} else {
+				s.index.List(routingtest.Worker("e0", "default", released.URL), routingtest.Worker("e1", "default", other, other))
+			}
+			routingtest.Await(s.T, "1", tests)
+		})
+	}
 }

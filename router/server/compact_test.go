@@ -147,6 +147,11 @@ func TestRoutersLearnOfAClear(t *testing.T) {
 			t.Errorf("%d clears, want %d", got, clears)
 		}
 	}
+	f.fake.stream("a", 0).Held[indexer.Device] = 1
+	f.router.streamHealth = streamHealthCache{}
+	if list, err := c.RoutingWorkers(t.Context(), "", list); err != nil || list.Workers[0].Listeners["0"].Clears != 0 {
+		t.Errorf("a rank that has stored a block since: %+v, %v", list, err)
+	}
 }
 
 func TestRoutingViewFollowsThePrefixStep(t *testing.T) {

@@ -57,7 +57,10 @@ func (h *streamHealthCache) get(cluster Cluster, view *catalog.View) map[streamK
 	h.streams = make(map[streamKey]streamHealth, len(all))
 	for i := range all {
 		s := &all[i]
-		health := streamHealth{state: s.State, clears: s.Resets, deviceOnly: slices.Max(s.Held[indexer.Host:]) == 0}
+		health := streamHealth{state: s.State, deviceOnly: slices.Max(s.Held[indexer.Host:]) == 0}
+		if s.Held[indexer.Device] == 0 {
+			health.clears = s.Resets
+		}
 		if s.State == StreamPending || s.State == StreamFailed {
 			health.fault = s.LastError
 			unsettled = true

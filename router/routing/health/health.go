@@ -187,11 +187,15 @@ func (h *Rank) become(to State, e Event, now, probeInterval time.Duration) {
 
 // WantsTest reports whether the rank should be tested after an event, which may be None.
 func (h *Rank) WantsTest(after Event, now time.Duration) bool {
-	if h.state >= Suspect {
+	if h.state >= Suspect && !h.OnlyCleared() {
 		return h.state != Down && now >= h.until
 	}
 	return (after == Failed || after == Abandoned) && h.misses >= missesToTest
 }
+
+// OnlyCleared reports whether the rank is suspect only because its cache was cleared. The caller tests such a rank
+// once a request could use it.
+func (h *Rank) OnlyCleared() bool { return h.entered == Cleared }
 
 // Out returns why the rank is reported as out of service, or "", and for how long at least.
 func (h *Rank) Out(now time.Duration) (reason string, hold time.Duration) {

@@ -78,7 +78,7 @@ func reachable(visit func(from Rank, e Event, to Rank)) map[Rank]bool {
 }
 
 // A server that generates passes its tests. Every other kind, and one that needs a key, leaves them
-// unclear. The rank gets no request meanwhile.
+// unclear. The rank gets no request meanwhile, but is a candidate for some.
 func TestEveryHealthyRankReturnsToService(t *testing.T) {
 	all := reachable(func(Rank, Event, Rank) {})
 	t.Logf("%d values", len(all))
@@ -91,7 +91,7 @@ func TestEveryHealthyRankReturnsToService(t *testing.T) {
 					t.Fatalf("%+v stays out with %s: %+v", start, eventNames[result], h)
 				}
 				h.Apply(ProbePassed, 0, now, interval)
-				if h.WantsTest(None, now) {
+				if h.WantsTest(None, now) || h.OnlyCleared() {
 					h.Apply(result, 0, now, interval)
 				}
 			}

@@ -118,6 +118,9 @@ func (s *Scheduler) reserve(r *Request, targets []*Target) *Booking {
 	for _, share := range s.list.failing {
 		share.PassOver()
 	}
+	for _, t := range s.list.cleared {
+		s.test(t)
+	}
 	s.apply(&b.Target, health.Booked, 0, nil)
 	s.count(b, 1)
 	s.beginAdapter(b)

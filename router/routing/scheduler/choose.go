@@ -16,6 +16,7 @@ type shortlist struct {
 	candidates []policy.Candidate // one for each of targets
 	credit     []Credit           // by Target.Index
 	failing    []*health.Share    // the ranks of the best condition that have recent failures, even if they were dropped from targets
+	cleared    []*Target          // the ranks that are suspect only for a clear, even if they were dropped from targets
 }
 
 func (t *Target) condition(now time.Duration) health.Condition {
@@ -97,11 +98,15 @@ func (l *shortlist) listHealthiest(r *Request, targets []*Target, now time.Durat
 	candidates := slices.Grow(l.candidates[:0], len(targets))[:len(targets)]
 	n := 0
 	best := health.Frozen + 1
+	l.cleared = nil
 	for _, t := range targets {
 		h := &t.state.health
 		condition := health.InService
 		if h.State() != health.Serving { // spares a healthy rank the call
 			condition = t.condition(now)
+			if h.OnlyCleared() {
+				l.cleared = append(l.cleared, t)
+			}
 		}
 		if condition > best {
 			continue

@@ -22,15 +22,21 @@ func (s *Scheduler) ProbeNow(b *Booking) {
 	}
 }
 
-// noteClears starts a test of a rank whose cache was cleared. An SGLang that has released its memory gives no
-// other sign: it passes probes, and holds every generation until it is resumed.
+// noteClears suspects a rank whose cache was cleared. An SGLang that has released its memory gives no other sign: it
+// passes probes, and holds every generation until it is resumed.
+//
+// The rank is tested only when a request could use it, or when it stores blocks again. An engine is often released
+// while no requests come, to get new weights, and SGLang would delay that update until a held test has timed out.
 func (s *Scheduler) noteClears(t *Target) {
 	if !t.Engine.Dialect().Has(request.HoldsAfterClear) { // an unknown dialect leaves the clear for the next fleet
 		return
 	}
-	cleared := t.Clears != t.state.clears && t.Clears > 0 // the count of clears starts again when the stream moves to another ingest node
-	t.state.clears = t.Clears
-	if cleared {
+	k := t.state
+	switch {
+	case t.Clears == 0 && k.health.OnlyCleared(): // the rank has stored blocks, or its stream has moved to another ingest node
+		s.test(t)
+	case t.Clears > 0 && t.Clears != k.clears:
 		s.apply(t, health.Cleared, 0, nil)
 	}
+	k.clears = t.Clears
 }
