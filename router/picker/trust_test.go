@@ -2,6 +2,7 @@ package picker
 
 import (
 	"fmt"
+	"net/http"
 	"strings"
 	"testing"
 
@@ -50,5 +51,26 @@ func TestReportsWithoutTheEnginesKeyChangeNoHealthOrHitRate(t *testing.T) {
 				t.Fatalf("after %v:\n%s", report, metrics)
 			}
 		}
+	}
+}
+
+// Behind a gateway, each user may have a token of their own, and a busy engine may be slow to list its models.
+func TestResponseWaitsForNoKeyCheckThatTheModelListHasAnswered(t *testing.T) {
+	const line = "POST " + request.CompletionsPath
+	for _, keyed := range []bool{false, true} {
+		r := newRig(t, func(c *Config) {
+			if keyed {
+				c.EngineKey = func() string { return strings.TrimPrefix(routingtest.Key, "Bearer ") }
+			}
+		})
+		authorization := map[bool]string{false: "Bearer of a user", true: routingtest.Key}[keyed]
+		g := r.open().send(requestLine(line, false, "authorization", authorization), requestBody(tokenPrompt, true))
+		g.next()
+		g.next()
+		r.b.Fail("/v1/models", http.StatusServiceUnavailable)
+		if got := g.send(responseHeaders("200")).next(); got != "response_headers b cache" {
+			t.Errorf("with %q: %s", authorization, got)
+		}
+		g.cancel()
 	}
 }

@@ -2,6 +2,7 @@ package routing
 
 import (
 	"context"
+	"crypto/subtle"
 	"net/http"
 	"net/url"
 
@@ -44,7 +45,7 @@ func (c *Call) CheckReporter(ctx context.Context, attempt *Attempt) {
 		return
 	}
 	attempt.key = keyAccepted
-	if c.front.cfg.GatewayAuth {
+	if c.front.cfg.GatewayAuth || c.knownToPass(attempt) {
 		return
 	}
 	switch c.front.checkKey(ctx, attempt.target.Engine, c.authorization) {
@@ -54,6 +55,15 @@ func (c *Call) CheckReporter(ctx context.Context, attempt *Attempt) {
 	default:
 		attempt.key = keyRejected
 	}
+}
+
+// knownToPass reports whether the router's own read of the engine's model list has shown that the client's key
+// passes: that read had the same key, or needed none. The response then waits for no further call.
+func (c *Call) knownToPass(attempt *Attempt) bool {
+	core := c.front.core
+	own := core.EngineAuthorization()
+	sameOrNone := own == "" || subtle.ConstantTimeCompare([]byte(own), []byte(c.authorization)) == 1
+	return sameOrNone && core.scheduler.Listed(attempt.booking)
 }
 
 // Responded calls Attempt.Responded. It returns those headers about the decision that the client may see, and none

@@ -76,6 +76,14 @@ func (s *Scheduler) Identify(ctx context.Context, b *Booking, closure time.Time)
 	return !id.wasDown || len(e.Models()) == 0 || !late && isGone(id.err)
 }
 
+// Listed reports whether the process that now serves a booking's engine has shown its model list to the router.
+func (s *Scheduler) Listed(b *Booking) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	id := &b.Target.server.identity
+	return s.now() < id.until.get() && id.err == nil
+}
+
 // isGone reports whether an error shows that no process serves the engine's URL. No other model can then answer a
 // request either.
 func isGone(err error) bool {
