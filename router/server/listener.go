@@ -94,16 +94,27 @@ func (l *limitedListener) Close() error {
 	return l.Listener.Close()
 }
 
+// Accept goes on after Close until the listener fails, and closes the connections that were waiting in it.
 func (l *limitedListener) Accept() (net.Conn, error) {
-	accepted, err := l.Listener.Accept()
-	if err != nil {
-		return nil, err
+	for {
+		accepted, err := l.Listener.Accept()
+		if err != nil {
+			return nil, err
+		}
+		c := &limitedConn{Conn: rawconn.New(accepted.(*net.TCPConn)), from: l}
+		if l.awaitPlace(c) {
+			return c, nil
+		}
+		accepted.Close()
 	}
-	c := &limitedConn{Conn: rawconn.New(accepted.(*net.TCPConn)), from: l}
+}
+
+// awaitPlace adds c, unless the listener is closed first.
+func (l *limitedListener) awaitPlace(c *limitedConn) bool {
 	for !l.closed.Load() {
 		added, idlest := l.add(c)
 		if added {
-			return c, nil
+			return true
 		}
 		if time.Since(l.warned) >= limitWarningInterval {
 			l.warned = time.Now()
@@ -116,8 +127,7 @@ func (l *limitedListener) Accept() (net.Conn, error) {
 			time.Sleep(idlePoll)
 		}
 	}
-	accepted.Close()
-	return nil, net.ErrClosed
+	return false
 }
 
 // add records c if the limit allows. Otherwise it returns the connection to close, or nil.

@@ -1,11 +1,14 @@
 package server
 
 import (
+	"errors"
 	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"testing"
+	"time"
 )
 
 func TestIdleConnectionsMakeWay(t *testing.T) {
@@ -49,5 +52,42 @@ func TestIdleConnectionsMakeWay(t *testing.T) {
 	close(release)
 	if err := <-slow; err != nil {
 		t.Errorf("the request that was running: %v", err)
+	}
+}
+
+// No finalizer closes a descriptor in the queue, so its client would wait for as long as the process runs.
+func TestCloseEndsTheConnectionsThatWait(t *testing.T) {
+	port, err := listen(t.Context(), "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &Server{log: slog.New(slog.DiscardHandler)}
+	s.gate.Store(newGate(Config{}))
+	l, err := s.queueConnections(port)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	clients := make([]net.Conn, 4)
+	for i := range clients {
+		if clients[i], err = net.Dial("tcp", l.Addr().String()); err != nil {
+			t.Fatal(err)
+		}
+		defer clients[i].Close()
+	}
+	first, err := l.Accept() // the others move from the kernel's queue to ours
+	if err != nil {
+		t.Fatal(err)
+	}
+	first.Close()
+	l.Close()
+	if _, err := l.Accept(); !errors.Is(err, net.ErrClosed) {
+		t.Fatalf("Accept after Close: %v", err)
+	}
+	for i, client := range clients {
+		_ = client.SetReadDeadline(time.Now().Add(deadline))
+		if _, err := client.Read(make([]byte, 1)); errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Fatalf("client %d still waits", i)
+		}
 	}
 }

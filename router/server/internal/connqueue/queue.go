@@ -124,12 +124,11 @@ func (q *queue) choose() error {
 	known := len(q.waiting)
 	err := q.collect()
 	arrived := len(q.waiting) - known
-	closed := errors.Is(err, net.ErrClosed)
-	if err != nil && (!closed || len(q.waiting) == 0) {
+	if err != nil && len(q.waiting) == 0 { // those that wait may hold the descriptors that the port lacks
 		return err // the server decides whether to go on
 	}
 	ration := q.cfg.Gate().Ration()
-	if !ration.Applies || closed {
+	if !ration.Applies || errors.Is(err, net.ErrClosed) {
 		q.chooseOne(perTurn)
 		return nil
 	}

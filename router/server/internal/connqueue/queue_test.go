@@ -6,6 +6,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -179,6 +180,17 @@ func TestServerSeesAnErrorAndCanGoOn(t *testing.T) {
 			t.Errorf("Accept returned %v", err)
 		}
 		if c := s.connect(client{}); s.accept() != c {
+			t.Error("another connection was accepted")
+		}
+	})
+}
+
+// The connections that wait may hold the very descriptors that the port lacks.
+func TestLackOfDescriptorsHoldsUpNoWaitingConnection(t *testing.T) {
+	withServer(t, func(t *testing.T, s *server) {
+		waiting := s.connect(client{})
+		s.port.results <- func() (socket, error) { return nil, syscall.EMFILE }
+		if s.accept() != waiting {
 			t.Error("another connection was accepted")
 		}
 	})
