@@ -176,6 +176,7 @@ func (s *Server) server(requests context.Context, h http.Handler) *http.Server {
 // listen opens a TCP port. Errors with a known cause include the remedy.
 func listen(ctx context.Context, address string) (net.Listener, error) {
 	var lc net.ListenConfig
+	lc.SetMultipathTCP(false) // Go's default makes every new connection cost more, also a plain one
 	l, err := lc.Listen(ctx, "tcp", address)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):

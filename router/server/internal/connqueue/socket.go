@@ -56,7 +56,8 @@ func (p *tcpPort) failure(err error) error {
 	return &net.OpError{Op: "accept", Net: "tcp", Addr: p.addr, Err: err}
 }
 
-// descriptor is a blocking socket, which os.NewFile does not add to the runtime's poller.
+// descriptor is a blocking socket, which os.NewFile does not add to the runtime's poller. The calls that
+// every connection of a storm needs never wait. They bypass the runtime, for the reason in package rawconn.
 type descriptor int
 
 func (d descriptor) Peek() request {
@@ -74,8 +75,10 @@ func (d descriptor) receive(to *byte, size, flags uintptr) int {
 }
 
 func (d descriptor) ClientHasClosed() bool {
-	events, _ := unix.Poll([]unix.PollFd{{Fd: int32(d), Events: unix.POLLRDHUP}}, 0)
-	return events > 0
+	poll := unix.PollFd{Fd: int32(d), Events: unix.POLLRDHUP}
+	var noWait unix.Timespec
+	_, _, _ = unix.RawSyscall6(unix.SYS_PPOLL, uintptr(unsafe.Pointer(&poll)), 1, uintptr(unsafe.Pointer(&noWait)), 0, 0, 0)
+	return poll.Revents != 0
 }
 
 func (d descriptor) Open() (net.Conn, error) {
@@ -93,4 +96,4 @@ func (d descriptor) Refuse(response []byte) {
 	d.Close()
 }
 
-func (d descriptor) Close() { _ = unix.Close(int(d)) }
+func (d descriptor) Close() { _, _, _ = unix.RawSyscall(unix.SYS_CLOSE, uintptr(d), 0, 0) }
