@@ -1198,7 +1198,7 @@ components:
       required: [name, kind, routing_group, version, age_ms, ranks, ranks_out]
       properties:
         name: {type: string}
-        kind: {type: string, description: "proxy or picker"}
+        kind: {type: string, description: "proxy, picker, dynamo, or discover while it has secret faults"}
         routing_group: {type: string}
         version: {type: string}
         age_ms: {type: integer, description: "Of its last report"}
