@@ -113,6 +113,28 @@ func TestUnusedToolsAreScoredAtAnEngineThatRefusesAutomaticCalls(t *testing.T) {
 	}
 }
 
+// printResponseFormat is the /tokenize of a model whose template prints a response format, as Kimi K3's does.
+func printResponseFormat(w http.ResponseWriter, r *http.Request) {
+	if gjson.GetBytes(checked(io.ReadAll(r.Body)), "chat_template_kwargs.response_format").Exists() {
+		fmt.Fprint(w, `{"tokens":[9,1,2,3,4,5]}`)
+	} else {
+		fmt.Fprint(w, `{"tokens":[1,2,3,4,5]}`)
+	}
+}
+
+func TestResponseFormatIsScoredAtAnOlderEngineWhoseTemplateIgnoresIt(t *testing.T) {
+	const chat = `"messages":[{"role":"user","content":"hi"}],"response_format":{"type":"json_object"}`
+	runScenario(t, func(s *scenario) {
+		s.serveAs(vllmModels)
+		for _, e := range s.engines {
+			e.Reply("/version", `{"version":"0.31.0"}`)
+		}
+		s.start(1)
+		s.wantScored(request.ChatPath, chat, true)
+		s.wantScored(request.ChatPath, chat+`,"reasoning_effort":"low"`, false)
+	})
+}
+
 func TestOptionsThatAnOlderTokenizeIgnoresGetNoPrediction(t *testing.T) {
 	const chat = `"messages":[{"role":"user","content":"hi"}],`
 	for minor := 33; minor <= 35; minor++ {
@@ -120,6 +142,7 @@ func TestOptionsThatAnOlderTokenizeIgnoresGetNoPrediction(t *testing.T) {
 			s.serveAs(vllmModels)
 			for _, e := range s.engines {
 				e.Reply("/version", fmt.Sprintf(`{"version":"0.%d.0"}`, minor))
+				e.Handle("/tokenize", printResponseFormat)
 			}
 			s.start(1)
 			s.wantScored(request.ChatPath, chat+`"response_format":{"type":"json_object"}`, minor >= 34)

@@ -174,6 +174,22 @@ func (e Engine) ExcludesUnusedTools(ctx context.Context, model string) (bool, er
 	return err == nil && unused == plain, err
 }
 
+// IgnoresResponseFormat reports whether vLLM's chat template leaves a response format out of the prompt, as most do.
+// Every release of /tokenize passes the format on if it is an option of the template.
+func (e Engine) IgnoresResponseFormat(ctx context.Context, model string) (bool, error) {
+	const format = `,"chat_template_kwargs":{"response_format":{"type":"json_schema","json_schema":{"name":"a","schema":{"type":"object"}}}}`
+	tokenize := func(options string) (Tokens, error) {
+		name := string(gjson.AppendJSONString(nil, model))
+		return e.Tokenize(ctx, []string{`{"model":`, name, `,"messages":[{"role":"user","content":"a"}]`, options, "}"})
+	}
+	plain, err := tokenize("")
+	if err != nil {
+		return false, err
+	}
+	formatted, err := tokenize(format)
+	return err == nil && slices.Equal(plain.IDs, formatted.IDs), err
+}
+
 // chatWithTools is the chat of countTokens, as members of a request to /tokenize.
 const chatWithTools = `"messages":[{"role":"user","content":"a"}],"tools":[` +
 	`{"type":"function","function":{"name":"a","parameters":{"type":"object"}}},` +

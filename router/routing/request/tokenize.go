@@ -64,8 +64,8 @@ func (f Fields) TokenizeBody(path, model string, d Dialect, withoutTools bool) [
 //	session_params, in /generate                 continues the session's tokens       ReplacesPrompt
 //	suffix                                       puts a token before the prompt       HasSuffix
 //	tool_choice, parallel_tool_calls (vLLM)      some models print or apply them      ToolChoice
-//	reasoning_effort, documents (before 0.35)    options of the template              TokenizeRelease
-//	response_format (before 0.34)                some models print it                 TokenizeRelease
+//	reasoning_effort, documents (before 0.35)    options of the template              HasTemplateOptions
+//	response_format (before 0.34)                some models print it                 HasResponseFormat
 //	reasoning_content (vLLM)                     is renamed                           withReasoning
 //	the IDs of tool calls (vLLM)                 are shortened for Mistral's models   WithShortCallIDs
 //	truncate_prompt_tokens (vLLM)                cuts the prompt                      Truncate
@@ -88,16 +88,11 @@ func (f Fields) HasSuffix(path string, d Dialect) bool {
 	return path == CompletionsPath && f.HasAny("suffix") && (f["suffix"].Str != "" || d.Has(TokenizeOmitsOptions))
 }
 
-// TokenizeRelease returns the minor version of the first vLLM whose /tokenize reads the chat's options, or 0 for any.
-func (f Fields) TokenizeRelease() int {
-	switch {
-	case f.HasAny("reasoning_effort", "documents"):
-		return 35
-	case f.HasAny("response_format"):
-		return 34
-	}
-	return 0
-}
+// HasTemplateOptions reports whether a chat has fields that vLLM's chat route makes options of the template.
+func (f Fields) HasTemplateOptions() bool { return f.HasAny("reasoning_effort", "documents") }
+
+// HasResponseFormat reports whether a chat asks for structured output.
+func (f Fields) HasResponseFormat() bool { return f.HasAny("response_format") }
 
 // ToolChoice says how a chat lets the model use its tools, in the format of the Messages API.
 type ToolChoice struct {

@@ -77,7 +77,7 @@ type tokenizerState struct {
 	slowUntil atomic.Int64 // a value of Tokenizers.now
 	running   atomic.Int32
 	timeouts  atomic.Int32 // in a row
-	facts     sync.Map     // each fact is keyed by a render path, excludesTools, a request.ToolChoice or a release
+	facts     sync.Map     // each fact is keyed by a render path, excludesTools, ignoresFormat, a request.ToolChoice or a release
 }
 
 func (p *Tokenizers) serverLocked(e *upstream.Engine) *tokenizerState {
@@ -97,7 +97,10 @@ type fact struct {
 	expires time.Time
 }
 
-const excludesTools = "excludes tools"
+const (
+	excludesTools = "excludes tools"
+	ignoresFormat = "ignores a response format"
+)
 
 // release is a minor version of vLLM.
 type release int
@@ -105,6 +108,12 @@ type release int
 // fillsContext is the first release of vLLM that leaves room for only one output token when it cuts a prompt to
 // fit the context.
 const fillsContext release = 32
+
+// These are the first releases whose /tokenize reads a chat's response format, and its options of the template.
+const (
+	tokenizesFormat  release = 34
+	tokenizesOptions release = 35
+)
 
 func (e *tokenizerState) get(name any) (value, known bool) {
 	f, ok := e.facts.Load(name)
@@ -144,6 +153,12 @@ func (e *tokenizerState) isFrom(ctx context.Context, job Job, r release) (bool, 
 		e.set(r, value)
 	}
 	return value, err
+}
+
+// isBefore reports whether the server states a version before a release.
+func (e *tokenizerState) isBefore(ctx context.Context, job Job, r release) bool {
+	recent, err := e.isFrom(ctx, job, r)
+	return err == nil && !recent
 }
 
 // Job is one request to tokenize.
@@ -411,17 +426,20 @@ func (e *tokenizerState) planTokenize(ctx context.Context, job Job, model string
 	case job.Path != request.ChatPath || !d.Has(request.TokenizeOmitsOptions):
 		return false, nil
 	}
-	if needed := release(job.Fields.TokenizeRelease()); needed > 0 {
-		// A server that states no version is taken to be recent enough.
-		if recent, err := e.isFrom(ctx, job, needed); err == nil && !recent {
-			return false, request.ErrNoPrompt
+	if job.Fields.HasTemplateOptions() && e.isBefore(ctx, job, tokenizesOptions) {
+		return false, request.ErrNoPrompt
+	}
+	server := e.API(job.Authorization)
+	if job.Fields.HasResponseFormat() && e.isBefore(ctx, job, tokenizesFormat) {
+		ignored, err := e.probe(ignoresFormat, func() (bool, error) { return server.IgnoresResponseFormat(ctx, model) })
+		if !ignored {
+			return false, cmp.Or[error](err, request.ErrNoPrompt)
 		}
 	}
 	choice := job.Fields.ToolChoice()
 	if choice == request.AutoToolChoice {
 		return false, nil
 	}
-	server := e.API(job.Authorization)
 	if choice.Type == "none" {
 		withoutTools, err = e.probe(excludesTools, func() (bool, error) { return server.ExcludesUnusedTools(ctx, model) })
 		if withoutTools || err != nil {
