@@ -69,6 +69,18 @@ func TestUnitRestartsFailNoRequest(t *testing.T) {
 				awaitProcess()
 			})
 			awaitOK(t, "http://127.0.0.1:8090/ready")
+
+			// The old process must end without any further client.
+			run("systemctl", "restart", "kvcluster")
+			r.awaitServing()
+			awaitProcess()
+			await(t, 30*time.Second, func() string {
+				if processes := run("pgrep", "-a", "-u", "kvcluster"); strings.Count(processes, "\n") > 1 {
+					return "more than a launcher and its router:\n" + processes
+				}
+				return ""
+			})
+
 			run("systemctl", "stop", "kvcluster.socket", "kvcluster")
 			if got := fmt.Sprint(property("Result"), " ", property("NRestarts")); got != "success 0" {
 				t.Errorf("the unit's result and automatic restarts: %s", got)
