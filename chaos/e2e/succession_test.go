@@ -344,6 +344,61 @@ func TestRestartsAsByTheUnitFailNoRequest(t *testing.T) {
 	})
 }
 
+func TestStopAsByTheUnitWaitsForTheStreamsOfEarlierProcesses(t *testing.T) {
+	testtier.System.Require(t)
+	at := reserveAddresses(t, 2)
+	r := newRestartRig(t, at[0])
+	start := func() *rig.Process {
+		p := startCommand(t, []string{"RESTARTING_UNIT=" + at[0]}, "proxy", r.engine.URL, "--listen", at[0], "--node-listen", at[1])
+		awaitLogLine(t, p, "proxy serving")
+		return p
+	}
+	main := start()
+	r.awaitServing()
+	r.beginStream()
+	for range 2 {
+		sendSignal(t, main, os.Interrupt)
+		mustSucceed(t, main.Wait(30*time.Second))
+		main = start()
+	}
+	awaitOK(t, "http://"+at[1]+"/ready")
+	sendSignal(t, main, syscall.SIGTERM)
+	awaitLogLine(t, main, "waiting for the requests in flight")
+	time.Sleep(2 * time.Second)
+	if !main.Running() {
+		t.Error("the unit has stopped before the stream's end, so a shutdown of the machine would cut it")
+	}
+	r.finish()
+	mustSucceed(t, main.Wait(30*time.Second))
+}
+
+// The next proxy serves before its member has started, and only the member knows the second model.
+func TestRestartedProxyWaitsForTheWorkersOfItsCluster(t *testing.T) {
+	testtier.System.Require(t)
+	at := reserveAddresses(t, 6)
+	r := newRestartRig(t, at[0])
+	other := routingtest.NewEngine(t)
+	other.Reply("/v1/models", `{"data":[{"id":"other"}]}`)
+	other.Reply(request.CompletionsPath, `{"id":"whole"}`)
+	r.engine.Reply(request.CompletionsPath, `{"id":"the wrong model"}`)
+	askOther := func() string { return r.post(newConnections, request.CompletionsPath, `{"model":"other","prompt":"a"}`) }
+
+	args := []string{"proxy", r.engine.URL, "--listen", at[0], "--node-listen", at[1], "--data", t.TempDir(), "--gossip", at[2], "--raft", at[3], "--link", at[4]}
+	old := startCommand(t, nil, args...)
+	awaitOK(t, "http://"+at[1]+"/ready")
+	register := command(t, nil, "register", "b", "tcp://"+at[5], "--model=other", "--block-size=16", "--serving-url", other.URL, "--server", at[1])
+	if out, err := register.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	await(t, 30*time.Second, askOther)
+
+	sendSignal(t, old, syscall.SIGTERM)
+	awaitLogLine(t, startCommand(t, nil, args...), "proxy serving")
+	if problem := askOther(); problem != "" {
+		t.Error(problem)
+	}
+}
+
 // A gateway sends nothing to a picker that has failed one check of its health.
 func TestPickerStaysReadyThroughRestartsAsByTheUnit(t *testing.T) {
 	testtier.System.Require(t)

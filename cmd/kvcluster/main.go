@@ -113,7 +113,7 @@ type app struct {
 
 // gcPercent replaces the runtime's default of 100. Blocks live outside the Go heap, so
 // the heap is tiny and a collection would come with every few megabytes of garbage
-// (the row big of `bench index`). GOGC in the environment wins.
+// (the row big of `kvbench index`). GOGC in the environment wins.
 const gcPercent = 400
 
 func main() {

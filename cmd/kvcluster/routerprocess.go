@@ -60,9 +60,15 @@ func (f *engineArgs) startRouter(a *app, line *kong.Context, core *routing.Confi
 		return stopEngines()
 	})
 	core.OnDrain = func() { _ = p.release() }
-	core.DrainStopsIndex = runsOwnNode(line)
+	core.OwnNode = runsOwnNode(line)
 	return p, nil
 }
 
-// end adds the error of release to a command's result.
-func (p *routerProcess) end(result *error) { *result = errors.Join(*result, p.release()) }
+// end adds the error of release to a command's result. A launched router that has not failed outlasts the earlier
+// processes, because systemd knows only the last one, and a shutdown of the machine would cut their responses.
+func (p *routerProcess) end(result *error) {
+	*result = errors.Join(*result, p.release())
+	if *result == nil && succession.Launched() {
+		p.AwaitPreviousExit()
+	}
+}

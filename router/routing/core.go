@@ -65,8 +65,9 @@ type Config struct {
 	AccessLog     *AccessLog // nil = none
 	// OnDrain is called in the background when the router accepts no more connections. It may be nil.
 	OnDrain func()
-	// DrainStopsIndex says that OnDrain stops the node at Index, whose address another process may then take.
-	DrainStopsIndex bool
+	// OwnNode says that the node at Index starts with the router. OnDrain stops it, and another process may then take
+	// its address.
+	OwnNode bool
 }
 
 // Defaults returns the default configuration for an index.
@@ -143,7 +144,7 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 	}
 	c.bodies.OnLongQueue = cfg.OnLongQueue
 	c.peers.Token = cfg.IndexToken
-	c.watcher = watcher{core: c, relisted: make(signal, 1), sweepWanted: make(signal, 1), settled: make(chan struct{})}
+	c.watcher = watcher{core: c, relisted: make(signal, 1), sweepWanted: make(signal, 1), settled: make(chan struct{}), listed: make(chan struct{})}
 	c.watcher.nextSweep.Store(new(make(chan struct{})))
 	if err := c.makeIndexClients(); err != nil {
 		return nil, err

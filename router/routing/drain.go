@@ -43,7 +43,7 @@ type activity struct {
 	moved    atomic.Bool // bytes of a request or a response have passed since the drain last polled
 
 	stopReports  func()      // set by Core.Report, before any drain
-	indexStopped atomic.Bool // see Config.DrainStopsIndex
+	indexStopped atomic.Bool // see Config.OwnNode
 	cut          atomic.Bool // the drain has given up
 }
 
@@ -72,7 +72,7 @@ func (c *Core) Drain(limit time.Duration, finished <-chan struct{}, cut func()) 
 // node. A routed request needs no index, and the few requests that are not routed yet get no scores.
 func (c *Core) beginDrain() {
 	c.AwaitStart(c.ctx)
-	if c.cfg.DrainStopsIndex {
+	if c.cfg.OwnNode {
 		c.activity.indexStopped.Store(true)
 		c.activity.stopReports()
 	}

@@ -217,6 +217,7 @@ func (r *Route) resolve(ctx context.Context, p *parsed, name string) (known bool
 	}
 	wanted := maphash.String(r.core.seed, cmp.Or(p.Model.Lora, name))
 	if _, served := r.core.servedNames.Get(wanted); !served {
+		r.core.watcher.awaitOwnNode(ctx)
 		r.core.watcher.awaitSweep(ctx)
 	}
 	p.Fleet = r.core.fleet.Load()

@@ -29,6 +29,7 @@ type watcher struct {
 	registry              *client.Client // has a longer timeout than queries
 	relisted, sweepWanted signal
 	settled               chan struct{}                 // closed once the fleet reflects a first request to the index and to each static engine
+	listed                chan struct{}                 // closed once the fleet has the index's workers, or will never get them
 	outdated              atomic.Bool                   // the fleet lacks a change of the workers or of a model list
 	nextSweep             atomic.Pointer[chan struct{}] // closed when the next sweep ends
 
@@ -65,6 +66,8 @@ func (w *watcher) followWorkers(ctx context.Context) {
 	var static, lastStatic []StaticEngine
 	var staticChanged <-chan struct{}
 	settle := sync.OnceFunc(func() { close(w.settled) })
+	markListed := sync.OnceFunc(func() { close(w.listed) })
+	defer markListed()
 	for running := true; running && !w.core.activity.indexStopped.Load(); running = await(ctx, staticChanged, cfg.Refresh) {
 		if cfg.Static != nil { // read first, so that the worker list includes these engines' registrations
 			static = cfg.Static.Engines()
@@ -89,6 +92,9 @@ func (w *watcher) followWorkers(ctx context.Context) {
 			w.outdated.Store(true)
 			w.mu.Unlock()
 			w.rebuild()
+		}
+		if err == nil {
+			markListed()
 		}
 		if !slices.ContainsFunc(static, func(s StaticEngine) bool { return s.Pending }) {
 			settle()
@@ -147,6 +153,14 @@ func (w *watcher) rebuild() {
 	}
 	if f.PoolUnknown > 0 && old.PoolUnknown == 0 {
 		c.log.Warn("a model has several pools, so its engines get credit for none; name each engine's pool with: kvcluster register --pool", "ranks", f.PoolUnknown)
+	}
+}
+
+// awaitOwnNode waits for the first worker list of the router's own node. After a restart the router serves before
+// that node does, and would refuse the models of the cluster's other workers, or send them to the wrong engine.
+func (w *watcher) awaitOwnNode(ctx context.Context) {
+	if c := w.core; c.cfg.OwnNode {
+		await(ctx, w.listed, time.Until(c.created.Add(c.cfg.StallTimeout())))
 	}
 }
 

@@ -7,8 +7,9 @@
 //	next      confirms
 //	previous  stops, closes its copies of the ports, and says so
 //	next      serves; clients have waited in the ports' backlog
-//	previous  closes the connection, once its node has freed its ports and its data directory
+//	previous  says when its node has freed its ports and its data directory
 //	next      starts its node
+//	previous  exits, which ends the connection
 //
 // A router that nobody has told to stop never accepts, so a second one fails at its ports as any server does.
 // Abstract sockets have no permissions, so each side checks that the other belongs to the same user.
@@ -42,6 +43,8 @@ const (
 	peerWait = 10 * time.Second
 	// releaseWait exceeds the longest stop of a node, which includes leaving its cluster.
 	releaseWait = 20 * time.Minute
+	// exitWait exceeds the time that the package's unit allows for a stop.
+	exitWait = time.Hour
 	// maxMessage and maxSockets are far above what a router sends.
 	maxMessage = 4096
 	maxSockets = 16
@@ -71,6 +74,7 @@ type Process struct {
 	listeners  map[Port]net.Listener // immutable after Begin
 	rendezvous *net.UnixListener     // nil without one
 	previous   chan struct{}         // closed once no earlier process holds anything
+	exited     chan struct{}         // closed once the previous process has exited
 	tookOver   bool
 	replaced   chan struct{}
 	released   chan struct{}
@@ -83,14 +87,17 @@ func Begin(ctx context.Context, cfg Config) (*Process, error) {
 		cfg:       cfg,
 		listeners: map[Port]net.Listener{},
 		previous:  make(chan struct{}),
+		exited:    make(chan struct{}),
 		replaced:  make(chan struct{}),
 		released:  make(chan struct{}),
 	}
 	p.ctx, p.stop = context.WithCancel(ctx)
-	if cfg.Name == "" {
-		close(p.previous)
-	} else {
+	if cfg.Name != "" {
 		p.meetPrevious(&net.UnixAddr{Name: fmt.Sprintf("@kvcluster/%d/%x", os.Geteuid(), xxh3.HashString(cfg.Name))})
+	}
+	if !p.tookOver {
+		close(p.previous)
+		close(p.exited)
 	}
 	for _, port := range cfg.Ports {
 		if p.listeners[port] != nil {
@@ -129,6 +136,9 @@ func (p *Process) TookOver() bool { return p.tookOver }
 // Previous is closed once no earlier process runs its node.
 func (p *Process) Previous() <-chan struct{} { return p.previous }
 
+// AwaitPreviousExit returns once the previous process has exited, if there was one.
+func (p *Process) AwaitPreviousExit() { <-p.exited }
+
 // Replaced is closed when the next process has the ports, before that ends Context.
 func (p *Process) Replaced() <-chan struct{} { return p.replaced }
 
@@ -157,20 +167,22 @@ func (p *Process) meetPrevious(at *net.UnixAddr) {
 		if err = p.takeOver(conn); err == nil {
 			p.tookOver = true
 			p.cfg.Log.Info("taking over from the previous process")
-			go func() {
-				defer close(p.previous)
-				defer conn.Close()
-				_ = receiveByte(conn, releaseWait) // only the end of the connection comes
-			}()
+			go p.followPrevious(conn)
 			return
 		}
 		p.cfg.Log.Debug("no previous process has handed over", "error", err)
 		conn.Close()
 	}
-	close(p.previous)
 	if p.rendezvous == nil {
 		p.rendezvous, _ = net.ListenUnix(network, at) // a running router has it, and its ports too
 	}
+}
+
+func (p *Process) followPrevious(conn *net.UnixConn) {
+	_ = receiveByte(conn, releaseWait) // a process that has died holds nothing either
+	close(p.previous)
+	awaitEnd(conn)
+	close(p.exited)
 }
 
 func (p *Process) takeOver(conn *net.UnixConn) error {
@@ -231,9 +243,16 @@ func (p *Process) offer() {
 			continue
 		}
 		<-p.released
-		conn.Close()
+		_, _ = conn.Write([]byte{0}) // fails only if the next process has ended
+		go awaitEnd(conn)
 		return
 	}
+}
+
+// awaitEnd keeps a connection open until one of its two processes exits.
+func awaitEnd(conn *net.UnixConn) {
+	defer conn.Close()
+	_ = receiveByte(conn, exitWait) // only the end of the connection comes
 }
 
 func (p *Process) handOver(conn *net.UnixConn) error {
