@@ -381,7 +381,9 @@ func TestRestartedProxyWaitsForTheWorkersOfItsCluster(t *testing.T) {
 	other.Reply("/v1/models", `{"data":[{"id":"other"}]}`)
 	other.Reply(request.CompletionsPath, `{"id":"whole"}`)
 	r.engine.Reply(request.CompletionsPath, `{"id":"the wrong model"}`)
-	askOther := func() string { return r.post(newConnections, request.CompletionsPath, `{"model":"other","prompt":"a"}`) }
+	askOther := func() string {
+		return r.post(newConnections, request.CompletionsPath, `{"model":"other","prompt":"a"}`)
+	}
 
 	args := []string{"proxy", r.engine.URL, "--listen", at[0], "--node-listen", at[1], "--data", t.TempDir(), "--gossip", at[2], "--raft", at[3], "--link", at[4]}
 	old := startCommand(t, nil, args...)
