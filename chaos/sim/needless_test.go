@@ -9,6 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // await is like within, but without traffic.
@@ -151,10 +152,31 @@ func TestOwnerNeverReturnsAfterShutdown(t *testing.T) {
 	})
 }
 
-// stopAllAndStart shuts all nodes down together, and starts some of them again.
+// All nodes shut down right after a worker's first batch, before its first periodic cursor is due.
+func TestShutdownKeepsTheNewestWorker(t *testing.T) {
+	t.Parallel()
+	inWorld(t, Config{Seed: 1, Nodes: 3, Engines: 1, Partitions: 6, Replicas: 2, Log: testLog()}, true, func(w *world) {
+		w.tick(time.Second) // no query is under way
+		w.addEngine()
+		w.tick(2 * time.Second)
+		before := w.incarnationIDs()
+		w.tick(transport.UntilTogether(time.Now(), time.Second) + time.Millisecond) // the periodic cursors have just been sent
+		w.batch(w.engines[1])
+		w.tick(10 * time.Millisecond)
+		w.stopAllNowAndStart(w.nodes)
+		w.requireIncarnations(before)
+	})
+}
+
+// stopAllAndStart lets the engines publish and come to rest, and then calls stopAllNowAndStart.
 func (w *world) stopAllAndStart(nodes []*node) {
 	w.traffic(2 * time.Second)
 	w.tick(2 * time.Second)
+	w.stopAllNowAndStart(nodes)
+}
+
+// stopAllNowAndStart shuts all nodes down together, and starts some of them again.
+func (w *world) stopAllNowAndStart(nodes []*node) {
 	for _, n := range w.nodes {
 		n.shutDown()
 	}

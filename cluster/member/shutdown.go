@@ -13,6 +13,8 @@ import (
 const (
 	// leadershipTimeout limits the leadership transfer at shutdown.
 	leadershipTimeout = 2 * time.Second
+	// cursorsTimeout limits the wait for the event loops to send their cursors at shutdown.
+	cursorsTimeout = time.Second
 	// FarewellTimeout limits the gossip announcement that a process is exiting. If the announcement
 	// fails, the other nodes rely on failure detection.
 	FarewellTimeout = time.Second
@@ -35,6 +37,7 @@ func (m *Member) Leave(ctx context.Context) bool {
 // drain fails readiness and hands this node's duties over while all its parts still run.
 func (m *Member) drain() {
 	m.health.BeginDrain()
+	m.sendCursors()
 	if m.cfg.DrainTimeout <= 0 {
 		return
 	}
@@ -49,6 +52,16 @@ func (m *Member) drain() {
 		m.log.Info("shutting down without a drain", "reason", err)
 	default:
 		m.log.Warn("shutting down before the drain is complete; check the other nodes, or raise --drain-timeout", "error", err)
+	}
+}
+
+// sendCursors precedes the drain, because the other nodes may be shutting down too. They write their snapshots as soon
+// as they learn that this node is draining.
+func (m *Member) sendCursors() {
+	ctx, cancel := context.WithTimeout(context.Background(), cursorsTimeout)
+	defer cancel()
+	if err := m.node.Ingest().SendCursors(ctx); err != nil {
+		m.log.Warn("the newest workers may start over if all nodes are shutting down", "error", err)
 	}
 }
 

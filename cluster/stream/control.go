@@ -191,6 +191,29 @@ func (m *Manager) Flush(ctx context.Context) error {
 	return nil
 }
 
+// SendCursors sends the slots' cursors to their owners now, instead of at the next interval. A node calls it when its
+// shutdown begins. If all nodes shut down, the owners' snapshots otherwise have no cursor for a new slot, and for a busy
+// one a cursor that may have left the engine's replay buffer.
+func (m *Manager) SendCursors(ctx context.Context) error {
+	for _, l := range m.loops {
+		if err := l.runAndWait(ctx, func() error { l.sendCursors(); return nil }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (l *loop) sendCursors() {
+	now := l.tl.Now()
+	for _, s := range l.sources {
+		for _, sl := range s.slots {
+			sl.HastenCursor()
+		}
+		s.tick(now)
+	}
+	l.flush()
+}
+
 // probeTopic is a subscription that no publisher serves.
 const probeTopic = "\x00kvcluster-probe"
 

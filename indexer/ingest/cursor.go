@@ -145,6 +145,9 @@ func (s *SlotWriter) TickCursor(now time.Time, group int64) {
 	}
 }
 
+// HastenCursor lets the next TickCursor send the cursor without waiting for Output.NextCursors.
+func (s *SlotWriter) HastenCursor() { s.sent.due = time.Time{} }
+
 // uncommitted returns those of the doubts d that the catalog lacks, and that a successor would therefore not inherit. A
 // pool has none, because its successor reloads the pool.
 func (s *SlotWriter) uncommitted(d catalog.Doubts) catalog.Doubts {
@@ -182,7 +185,7 @@ func (s *SlotWriter) flagDoubts() {
 		return
 	}
 	s.sent.note |= flags
-	s.sent.due = time.Time{}
+	s.HastenCursor()
 	s.send(last.Sequence, last.Digest, note|flags)
 }
 
