@@ -60,7 +60,7 @@ func (p renderedPod) credentials() (names []string) {
 func TestChartGivesEachComponentItsRole(t *testing.T) {
 	testtier.System.Require(t)
 	want := map[string]string{"discover": "route-token", "dynamo": "register-token", "proxy": "report-token", "picker": "report-token"}
-	for _, auth := range []string{"", "auth: {from: query}", "auth: {from: admin}", "auth: {existingSecret: s}", "auth: {existingSecret: s, from: none}"} {
+	for _, auth := range []string{"", "auth: {from: query}", "auth: {from: admin}", "auth: {existingSecret: s}", "auth: {existingSecret: s, from: query}", "auth: {existingSecret: s, from: none}"} {
 		got := map[string]string{}
 		for _, w := range renderChart[renderedWorkload](t, "kvcluster", "inference", monitoredValues+auth) {
 			if pod := w.Spec.Template.Spec; w.Kind == "Deployment" {

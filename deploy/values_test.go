@@ -34,7 +34,7 @@ func TestChartValues(t *testing.T) {
 		{image + "inferencePool: {matchLabels: {a: b}}", "key: report-token", "Error"},
 		{image + proxy + "auth: {from: query, routerRole: register}", "--report-token-file", "key: report-token"},
 		{image + proxy + "auth: {existingSecret: s}", "[token, report,", "report-token"},
-		{image + proxy + "auth: {existingSecret: s, from: query}", "key: register-token", "report-token"},
+		{image + proxy + "auth: {existingSecret: s, from: query}", "[token, report,", "report-token"},
 		{image + proxy + "auth: {existingSecret: s, routerRole: report}", "--report-token-file", "key: register-token"},
 		{image + proxy + "auth: {from: admin}", "--admin-token-file", "--token-file=/etc"},
 		{image + "maxProtocol: 15", "--max-protocol=15", "--insecure"},

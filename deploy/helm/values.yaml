@@ -52,7 +52,7 @@ auth:
   # With query, /metrics needs a token too.
   from: register
   # The role of proxies and pickers: report or register. With existingSecret, report needs a report-token there.
-  # Default: report, but register with existingSecret and from: query.
+  # Empty is report, with a token from the key if the Secret is your own.
   routerRole: ""
   # Admit Dynamo's and the conductor's HTTP clients, which cannot send a token, to the routes below "from".
   anonymousClients: false

@@ -20,10 +20,8 @@
 {{- $roles }}
 {{- end }}
 
-{{/* Nodes of release 1.1 accept no derived token. If they protect queries, routers need a stored one during the upgrade. */}}
 {{- define "kvcluster.routerRole" -}}
-{{- $needsStored := and (not (empty .Values.auth.existingSecret)) (eq .Values.auth.from "query") }}
-{{- .Values.auth.routerRole | default (ternary "register" "report" $needsStored) }}
+{{ .Values.auth.routerRole | default "report" }}
 {{- end }}
 
 {{/* Not empty if the Secret has no token for a role. Takes (list $ ROLE). */}}
