@@ -78,7 +78,6 @@ func startLiveCluster(m *machines, bin, flags string, replay bool) *liveCluster 
 		}
 	})
 	c.stopGateway = c.inBackground(c.query)
-	time.Sleep(3 * time.Second) // the owners get a cursor each second, and the burst above has outrun the replay
 	return c
 }
 
@@ -267,6 +266,7 @@ func TestHeldClusterClosesAtAFullRestart(t *testing.T) {
 		const held = withKey + " --max-protocol 14"
 		c := startLiveCluster(m, m.previous(), held, true)
 		c.expectOpen()
+		time.Sleep(3 * time.Second) // release 1.2 sends cursors only each second, and the first burst has outrun the replay
 		c.stopAll()
 
 		before := m.files("n1")
