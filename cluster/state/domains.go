@@ -33,8 +33,7 @@ func (m Member) host() string {
 }
 
 // Zones returns, by member name, the zone that placement assumes. Names are compared like those of machines, and
-// each zone gets the lowest of its spellings. Members announce a zone as it was given, because a leader of release 1.1
-// would take a changed spelling for another zone.
+// each zone gets the lowest of its spellings.
 func (v *View) Zones() map[string]string {
 	spellings := map[string]string{} // by canonical name
 	for _, m := range v.Members {

@@ -38,7 +38,7 @@ func TestDrainWorker(t *testing.T) {
 		t.Fatalf("a drain before protocol 9: %v", err)
 	}
 	expect(s, apply(Command{RaiseProtocol: new(Protocol9), Boots: []uint64{1, 1, 1}}), 0)
-	imageOf(lowestImageFormat)
+	imageOf(imageFormat)
 
 	before, _ := s.View().Catalog.Worker("0")
 	const both = catalog.ByOperator | catalog.ByDiscovery
@@ -50,7 +50,7 @@ func TestDrainWorker(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, image := range [][]byte{imageOf(lowestImageFormat), fixture} {
+	for _, image := range [][]byte{imageOf(imageFormat), fixture} {
 		restored, err := Restore(image)
 		expect(restored, err, both)
 	}

@@ -17,7 +17,7 @@ func TestImageOfFormat5(t *testing.T) {
 	s.protocol, s.members["a"] = Protocol11, new(want)
 	written, err := s.Snapshot()
 	fixture, readErr := os.ReadFile("testdata/image-5.msgpack")
-	for format, image := range map[int][]byte{lowestImageFormat: written, 5: fixture} {
+	for format, image := range map[int][]byte{imageFormat: written, 5: fixture} {
 		var header struct{ Format int }
 		restored, restoreErr := Restore(image)
 		if err := errors.Join(err, readErr, restoreErr, msgpack.Unmarshal(image, &header)); err != nil {
@@ -63,8 +63,9 @@ func TestImageOfFormat6(t *testing.T) {
 	}
 	for _, c := range []struct {
 		image  []byte
+		format int
 		pooled bool
-	}{{fixture, true}, {imageWithPool(t, Protocol14), true}, {imageWithPool(t, Protocol14-1), false}} {
+	}{{fixture, 6, true}, {imageWithPool(t, Protocol14), imageFormat, true}, {imageWithPool(t, Protocol14-1), imageFormat, false}} {
 		var header struct{ Format int }
 		restored, err := Restore(c.image)
 		if err := errors.Join(err, msgpack.Unmarshal(c.image, &header)); err != nil {
@@ -74,8 +75,8 @@ func TestImageOfFormat6(t *testing.T) {
 			if !c.pooled {
 				want = want.WithoutPoolFields()
 			}
-			if w, _ := restored.View().Catalog.Worker(want.Worker); w.Ranks[0].Registration != want || header.Format != 6 {
-				t.Errorf("image of format %d with %+v, want format 6 with %+v", header.Format, w.Ranks[0].Registration, want)
+			if w, _ := restored.View().Catalog.Worker(want.Worker); w.Ranks[0].Registration != want || header.Format != c.format {
+				t.Errorf("image of format %d with %+v, want format %d with %+v", header.Format, w.Ranks[0].Registration, c.format, want)
 			}
 		}
 	}
@@ -113,7 +114,7 @@ func TestImageOfFormat7(t *testing.T) {
 		image  []byte
 		format int
 		want   catalog.Doubts
-	}{{fixture, 7, storedDoubts}, {imageWithDoubts(t, Protocol15), 7, storedDoubts}, {imageWithDoubts(t, Protocol14), 6, 0}} {
+	}{{fixture, 7, storedDoubts}, {imageWithDoubts(t, Protocol15), imageFormat, storedDoubts}, {imageWithDoubts(t, Protocol14), imageFormat, 0}} {
 		var header struct{ Format int }
 		restored, err := Restore(c.image)
 		if err := errors.Join(err, msgpack.Unmarshal(c.image, &header)); err != nil {
@@ -155,16 +156,17 @@ func TestImageOfFormat8(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {
-		image  []byte
-		format int
-	}{{fixture, 8}, {current, 8}, {older, 6}} {
+		image   []byte
+		format  int
+		dropped bool
+	}{{fixture, 8, false}, {current, imageFormat, false}, {older, imageFormat, true}} {
 		var header struct{ Format int }
 		restored, err := Restore(c.image)
 		if err := errors.Join(err, msgpack.Unmarshal(c.image, &header)); err != nil {
 			t.Fatal(err)
 		}
 		for _, want := range ranksOfProtocol15 {
-			if c.format < 8 {
+			if c.dropped {
 				want = want.WithoutProtocol15()
 			}
 			if w, _ := restored.View().Catalog.Worker(want.Worker); w.Ranks[0].Registration != want || header.Format != c.format {
@@ -174,12 +176,12 @@ func TestImageOfFormat8(t *testing.T) {
 	}
 }
 
-func TestMaintainersAloneNeedFormat8(t *testing.T) {
+func TestMaintainersNeedProtocol15(t *testing.T) {
 	r := catalog.Registration{Worker: "engine", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://e:1", Maintainers: "operator"}
 	for protocol, want := range map[int]struct {
 		format      int
 		maintainers string
-	}{Protocol14: {6, ""}, Protocol15: {8, "operator"}} {
+	}{Protocol14: {imageFormat, ""}, Protocol15: {imageFormat, "operator"}} {
 		image, snapshotErr := stateWithRanks(t, protocol, r).Snapshot()
 		restored, err := Restore(image)
 		var header struct{ Format int }

@@ -28,7 +28,7 @@ func TestQuarantine(t *testing.T) {
 
 	var header struct{ Format int }
 	image, err := s.Snapshot()
-	if err = errors.Join(err, msgpack.Unmarshal(image, &header)); err != nil || header.Format != lowestImageFormat {
+	if err = errors.Join(err, msgpack.Unmarshal(image, &header)); err != nil || header.Format != imageFormat {
 		t.Fatalf("image of format %d: %v", header.Format, err)
 	}
 	fixture, err := os.ReadFile("testdata/image-4.msgpack")

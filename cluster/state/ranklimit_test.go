@@ -114,7 +114,7 @@ func TestImageOfFormat9(t *testing.T) {
 		image  []byte
 		format int
 		want   error
-	}{{fixture, 9, catalog.ErrExhausted}, {imageAt(Protocol15), 9, catalog.ErrExhausted}, {imageAt(Protocol14), 6, nil}} {
+	}{{fixture, 9, catalog.ErrExhausted}, {imageAt(Protocol15), 9, catalog.ErrExhausted}, {imageAt(Protocol14), 9, nil}} {
 		var header struct{ Format int }
 		restored, err := Restore(c.image)
 		if err := errors.Join(err, msgpack.Unmarshal(c.image, &header)); err != nil {

@@ -41,38 +41,20 @@ type purgeImage struct {
 // Format 4 adds quarantined members and Dynamo's workers, and format 5 the members' fields of Protocol11.
 // Format 6 adds the fields of pools, format 7 the ranks' doubts, and format 8 the registration's fields of Protocol15.
 // Format 9 adds Member.MaxRanks.
+//
+// A leader sends its image to members of the previous release during an upgrade, so Snapshot may write a later format
+// only at a protocol that adds it.
 const imageFormat = 9
-
-// lowestImageFormat is that of LowestProtocol. Every member reads it.
-const lowestImageFormat = 6
-
-// formatOf returns the oldest format that can hold a catalog, because a leader sends its image to
-// members of the previous release during an upgrade.
-func formatOf(c catalog.Image) int {
-	if c.NeedsProtocol15() {
-		return 8
-	}
-	if slices.ContainsFunc(c.Workers, func(w catalog.WorkerImage) bool {
-		return slices.ContainsFunc(w.Ranks, func(r catalog.Rank) bool { return r.Reported != 0 })
-	}) {
-		return 7
-	}
-	return lowestImageFormat
-}
 
 // Snapshot returns the state as bytes. The caller must not apply entries meanwhile; a
 // state of 2,000 workers takes a few milliseconds.
 func (s *State) Snapshot() ([]byte, error) {
 	im := image{
-		Index: s.index, Cluster: s.cluster, Members: map[string]Member{}, Catalog: s.catalog.Image(), Protocol: s.protocol,
+		Format: imageFormat, Index: s.index, Cluster: s.cluster, Members: map[string]Member{}, Catalog: s.catalog.Image(), Protocol: s.protocol,
 		Owners: s.owners, Assign: maps.Collect(s.assignments.all), Stripes: maps.Collect(s.stripes.all), Begun: s.begun, Version: s.version, Jobs: s.SharedView().Jobs, Removed: s.removed, Done: s.results,
 	}
-	im.Format = formatOf(im.Catalog)
 	for n, m := range s.members {
 		im.Members[n] = *m
-		if m.MaxRanks > 0 {
-			im.Format = max(im.Format, 9)
-		}
 	}
 	waiting := map[catalog.Retired][]string{}
 	for m, list := range s.toPurge {

@@ -116,10 +116,3 @@ func (w *worker) checkSamePool(r Registration) error {
 	}
 	return nil
 }
-
-// NeedsProtocol15 reports whether any rank has a field of the registration that protocol 15 adds.
-func (im Image) NeedsProtocol15() bool {
-	return slices.ContainsFunc(im.Workers, func(w WorkerImage) bool {
-		return slices.ContainsFunc(w.Ranks, func(r Rank) bool { return r.Registration != r.WithoutProtocol15() })
-	})
-}
