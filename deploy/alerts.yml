@@ -122,8 +122,8 @@ groups:
           description: "They go by conversation and load, which finds fewer cached prompts. The routers' logs say whether the index or a tokenizer fails. Check kvcluster status, --index-timeout and --tokenize-timeout."
           runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterroutingwithoutscores
       - alert: KVClusterDynamoQueriesFail
-        # Release 0.8 counts only queries. An unreadable request is in neither count, so the ratio can exceed 1.
-        expr: clamp_max((sum by (job, namespace, service) (increase(kvcluster_dynamo_requests_failed_total[2m])) > 5) / sum by (job, namespace, service) (increase(kvcluster_dynamo_requests_total[2m]) or increase(kvcluster_dynamo_queries_total[2m])), 1) > 0.05
+        # An unreadable request counts only as failed, so the ratio can exceed 1.
+        expr: clamp_max((sum by (job, namespace, service) (increase(kvcluster_dynamo_requests_failed_total[2m])) > 5) / sum by (job, namespace, service) (increase(kvcluster_dynamo_requests_total[2m])), 1) > 0.05
         for: 3m
         labels: {severity: page}
         annotations:

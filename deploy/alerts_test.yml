@@ -218,7 +218,7 @@ tests:
     interval: 30s
     input_series:
       - {series: 'kvcluster_dynamo_requests_failed_total{instance="n1", job="routers"}', values: 0x10 50+50x80}
-      - {series: 'kvcluster_dynamo_queries_total{instance="n1", job="routers"}', values: 0x90}
+      - {series: 'kvcluster_dynamo_requests_total{instance="n1", job="routers"}', values: 0x90}
     promql_expr_test:
       - {expr: 'ALERTS{alertname="KVClusterDynamoQueriesFail", alertstate="firing"}', eval_time: 8m}
       - expr: 'ALERTS{alertname="KVClusterDynamoQueriesFail", alertstate="firing"}'

@@ -212,8 +212,7 @@ const withdrawEvery = 100 * time.Millisecond
 // node may never have received the log. It retries while they do not know the member, because the leader
 // may be about to admit it.
 //
-// A peer refuses with ErrNeeded or ErrMajority. Peers of version 0.3 send no code for those errors, so
-// Withdraw retries until ctx ends if only they refuse.
+// A peer refuses with ErrNeeded or ErrMajority.
 func (c *Control) Withdraw(ctx context.Context) error {
 	for {
 		var refusal error

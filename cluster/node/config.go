@@ -170,8 +170,8 @@ func (c *ClusterConfig) validate() error {
 		errs = append(errs, fmt.Errorf("--drain-delay is %v and --drain-timeout is %v: neither may be negative, and the delay must fit in the timeout", c.DrainDelay, c.DrainTimeout))
 	}
 	if p := c.MaxProtocol; p != 0 && (p < member.Protocol || p > member.MaxProtocol) {
-		errs = append(errs, fmt.Errorf("invalid --max-protocol %d: this release supports %d to %d, so use one of those or remove the flag; if the cluster runs a protocol before %[2]d, %[4]s",
-			p, member.Protocol, member.MaxProtocol, gossip.OldClusterRemedy))
+		errs = append(errs, fmt.Errorf("invalid --max-protocol %d: this release supports protocol %s, so correct or remove the flag; if the cluster runs a protocol before %d, %s",
+			p, gossip.FormatProtocols(member.Protocol, member.MaxProtocol), member.Protocol, gossip.OldClusterRemedy))
 	}
 	if c.RemoveAfter < 0 {
 		errs = append(errs, fmt.Errorf("--remove-after is %v, must be positive, or 0 for never", c.RemoveAfter))

@@ -48,8 +48,8 @@ func (c *missesCmd) Run(a *app) error {
 	}
 	var raw json.RawMessage
 	err = cl.Get(a.ctx, "/misses", url.Values{"model": {c.Model}}, &raw)
-	if errors.Is(err, client.ErrNotFound) {
-		return c.explainNotFound(a.ctx, cl, err)
+	if errors.Is(err, client.ErrNotFound) && c.Model != "" {
+		return cmp.Or(c.requireModel(a.ctx, cl), err)
 	}
 	if err != nil {
 		return err
@@ -80,14 +80,6 @@ const noMissesYet = `No figures yet. They appear about 5 s after a router's firs
 Send requests through your router, and run this again. kvcluster query does not count.
 If requests are arriving, kvcluster status says whether their router fails to get scores.
 `
-
-// explainNotFound tells a node without the route from an unknown model.
-func (c *missesCmd) explainNotFound(ctx context.Context, cl *client.Client, notFound error) error {
-	if c.Model != "" && cl.Get(ctx, "/misses", nil, nil) == nil {
-		return cmp.Or(c.requireModel(ctx, cl), notFound)
-	}
-	return fmt.Errorf("%s has no route /misses: upgrade all nodes to version 1.2 or later", cl.Base())
-}
 
 // requireModel keeps a mistyped name from looking like an idle model.
 func (c *missesCmd) requireModel(ctx context.Context, cl *client.Client) error {

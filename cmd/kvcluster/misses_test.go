@@ -41,23 +41,20 @@ func TestMissesFromTheFirstQuery(t *testing.T) {
 	}
 }
 
+// A node of release 1.2 says why while its cluster is held at protocol 14.
 func TestMissesSaysWhyAClusterCannotMeasure(t *testing.T) {
-	for want, respond := range map[string]http.HandlerFunc{
-		"upgrade all nodes to version 1.2": http.NotFound,
-		"cannot measure misses: n2 is old": func(w http.ResponseWriter, r *http.Request) {
-			body := `{"models":[],"unavailable":"n2 is old"}`
-			if r.URL.Path == "/workers" {
-				body = `[{"instance_id":1,"model_name":"m"}]`
-			}
-			_, _ = io.WriteString(w, body)
-		},
-	} {
-		node := httptest.NewServer(respond)
-		defer node.Close()
-		for _, args := range [][]string{{"misses"}, {"misses", "-m", "m"}} {
-			if code, _, errs := kvcluster(t, append(args, "--server", node.URL)...); code != exitFailed || !strings.Contains(errs, want) {
-				t.Errorf("%q: exit code %d, %q; want %q", args, code, errs, want)
-			}
+	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body := `{"models":[],"unavailable":"n2 is old"}`
+		if r.URL.Path == "/workers" {
+			body = `[{"instance_id":1,"model_name":"m"}]`
+		}
+		_, _ = io.WriteString(w, body)
+	}))
+	defer node.Close()
+	const want = "cannot measure misses: n2 is old"
+	for _, args := range [][]string{{"misses"}, {"misses", "-m", "m"}} {
+		if code, _, errs := kvcluster(t, append(args, "--server", node.URL)...); code != exitFailed || !strings.Contains(errs, want) {
+			t.Errorf("%q: exit code %d, %q; want %q", args, code, errs, want)
 		}
 	}
 }

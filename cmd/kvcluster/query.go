@@ -57,7 +57,7 @@ func (c *queryCmd) Run(a *app) error {
 	}
 	var found api.Exploration
 	if err := cl.Post(a.ctx, "/explore", asked, &found); err != nil {
-		return fmt.Errorf("query: %w", nameOldNode(a, cl, err))
+		return fmt.Errorf("query: %w", err)
 	}
 	if found.Searched > 0 {
 		fmt.Fprintf(a.stderr, "no model was named; showing model %s, routing group %s (%d searched)\n",
@@ -111,20 +111,6 @@ func compactPrompt(text string) string {
 		return compact.String()
 	}
 	return strings.ReplaceAll(strings.Join(strings.Fields(text), " "), ", ", ",")
-}
-
-// nameOldNode replaces the error of a node that lacks the route. Any other 404 of a node has its own text.
-func nameOldNode(a *app, cl *client.Client, err error) error {
-	refusal, ok := errors.AsType[*client.Error](err)
-	if !ok || !strings.HasPrefix(refusal.Text, http.StatusText(http.StatusNotFound)) {
-		return err
-	}
-	var status api.Status
-	if cl.Get(a.ctx, "/status", nil, &status) != nil || status.Node == "" {
-		return err
-	}
-	return fmt.Errorf("node %s runs %s, but this command needs 1.2 or later; give --server an upgraded node, or use that node's own kvcluster binary",
-		client.Printable(status.Node), client.Printable(status.Version))
 }
 
 // print writes the explanation if there is one, and otherwise the scores.

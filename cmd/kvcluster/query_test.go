@@ -2,8 +2,6 @@ package main
 
 import (
 	"fmt"
-	"net/http"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -107,22 +105,6 @@ func TestQueryAgreesWithTheExplorer(t *testing.T) {
 	}
 	if _, out, errs := kvcluster(t, "query", "-t", block, "--explain"); !strings.HasPrefix(out, "worker 1 rank 0, model m") || !strings.Contains(errs, "showing model m") {
 		t.Errorf("the best match: %s%s", out, errs)
-	}
-}
-
-func TestQueryNamesANodeThatIsTooOld(t *testing.T) {
-	cleanEnvironment(t)
-	old := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path != "/status" {
-			w.WriteHeader(http.StatusNotFound)
-			return
-		}
-		fmt.Fprint(w, `{"node":"n1","version":"1.1.0"}`)
-	}))
-	defer old.Close()
-	code, _, errs := kvcluster(t, "query", "-s", old.URL, "-m", "m", "-t", "1")
-	if code != exitFailed || !strings.Contains(errs, "node n1 runs 1.1.0, but this command needs 1.2 or later; give --server an upgraded node") {
-		t.Errorf("exit code %d: %s", code, errs)
 	}
 }
 

@@ -106,9 +106,8 @@ func (e *explained) add(name, reason string) {
 }
 
 func (e explained) String() string {
-	const beforeProtocol15 = "the log of kvcluster discover says why"
 	if e.total == 1 && e.reason != "" {
 		return e.reason
 	}
-	return firstOf(e.names, e.total) + "; " + cmp.Or(e.reason, beforeProtocol15)
+	return firstOf(e.names, e.total) + "; " + cmp.Or(e.reason, "the log of kvcluster discover says why")
 }

@@ -12,7 +12,7 @@ import (
 const (
 	// KnownWorkersHeader holds WorkerChanges.Digests of the caller's list. Any other value asks for all buckets.
 	KnownWorkersHeader = "X-Kvcluster-Known-Workers"
-	// WorkerChangesType is the media type of WorkerChanges. Nodes before version 1.0 respond with the whole list.
+	// WorkerChangesType is the media type of WorkerChanges.
 	WorkerChangesType = "application/vnd.kvcluster.workers+json"
 
 	workerBuckets = 256

@@ -204,7 +204,7 @@ func Inquire(ctx context.Context, address, topic string) ([]byte, error) {
 	return reply, nil
 }
 
-// replyToPing returns nothing without a topic, because release 1.0 takes any text for a failure.
+// replyToPing returns nothing to a plain Ping, which has no topic.
 func (s *Server) replyToPing(topic string) string {
 	if topic == "" || s.OnPing == nil {
 		return ""

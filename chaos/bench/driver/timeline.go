@@ -70,12 +70,6 @@ func explainingDoubt(r *api.Scores, worker string, order int) string {
 			return d.Reason
 		}
 	}
-	// Release 1.1 has only this field, which names a limited number of workers.
-	lost := r.EventsLost
-	named := lost.Ranks > len(lost.Instances) || slices.Contains(lost.Instances, worker)
-	if order < 0 && named && len(r.Doubts) == 0 {
-		return "events_lost"
-	}
 	return ""
 }
 

@@ -10,7 +10,10 @@ import (
 
 func TestOnlyAMarkExplainsAWrongScore(t *testing.T) {
 	lost := func(worker string) api.Scores {
-		return api.Scores{EventsLost: api.EventsLost{Ranks: 1, Instances: []string{worker}}}
+		return api.Scores{
+			Doubts:     []api.Doubt{{Reason: "events_lost", TooLow: true, Instances: []string{worker}}},
+			EventsLost: api.EventsLost{Ranks: 1, Instances: []string{worker}},
+		}
 	}
 	low := func(worker string) api.Scores {
 		return api.Scores{Doubts: []api.Doubt{{Reason: "memory_limit", TooLow: true, Instances: []string{worker}}}}

@@ -151,12 +151,8 @@ func describeNode(l *api.NodeLoad) string {
 	if l == nil {
 		return "no report; is it down?"
 	}
-	cpu := fmt.Sprintf("%.2f of %.3g cores", l.CPU*l.Cores, l.Cores)
-	if l.Cores == 0 { // before release 1.2
-		cpu = fmt.Sprintf("%.0f %% of its cores", 100*l.CPU)
-	}
-	return fmt.Sprintf("%s, busiest thread %.0f %%; %.2f of %.2f GiB, %.0f %% full",
-		cpu, 100*max(l.Loop, l.Lane), float64(l.MemoryNeeded)/gib, float64(l.MemoryBudget)/gib, 100*l.MemoryFill)
+	return fmt.Sprintf("%.2f of %.3g cores, busiest thread %.0f %%; %.2f of %.2f GiB, %.0f %% full",
+		l.CPU*l.Cores, l.Cores, 100*max(l.Loop, l.Lane), float64(l.MemoryNeeded)/gib, float64(l.MemoryBudget)/gib, 100*l.MemoryFill)
 }
 
 func (r *Result) printSteps(b *strings.Builder) {

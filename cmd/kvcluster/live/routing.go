@@ -75,7 +75,7 @@ func routingLines(w io.Writer, r *api.Routing) {
 		failed, rejected = failed+float64(c.Failed), rejected+float64(c.Rejected)
 		routed, unscored, micros = routed+float64(c.Routed), unscored+float64(c.Unscored), micros+float64(c.RoutingMicros)
 	}
-	if failed+rejected+routed > 0 { // routers of version 0.4 report none
+	if failed+rejected+routed > 0 {
 		fmt.Fprintf(w, "  clients   failed %s   rejected %s   unscored %.0f%%   routing delay %.1f ms\n", Count(failed), Count(rejected), 100*unscored/max(routed, 1), micros/1000/max(routed, 1))
 	}
 }

@@ -127,7 +127,7 @@ const stateCell = (r) => (r.vanished ? cell("critical", `vanished ${duration(Mat
 const servedBy = { kvcluster: "kvcluster", dynamo: "Dynamo's indexer", both: "kvcluster and Dynamo's indexer", none: "no indexer" };
 const fallbackTones = { alive: "good", broken: "warning", unverified: "warning" };
 
-function roleText({ name, role = "before 0.9", started_as_shadow: asShadow, last_served_age_ms: age }) {
+function roleText({ name, role, started_as_shadow: asShadow, last_served_age_ms: age }) {
   const served = age === undefined ? "" : `, last served a frontend ${Math.floor(age / 1000)} s ago`;
   return `${name}: ${role}${asShadow && role === "serving" ? " (started with --shadow)" : ""}${served}`;
 }
