@@ -559,8 +559,8 @@ components:
         lora_name: {type: string, nullable: true}
         cache_salt: {type: string, nullable: true}
         count_copies: {type: boolean, nullable: true, description: Count repeated stores of a block as separate copies}
-        no_full_reports: {type: boolean, nullable: true, description: "No request to this vLLM sets kv_cache_report_mode=full, so duplicate blocks are counted exactly. 409 before protocol 9."}
-        dynamo_publisher_id: {type: integer, description: "Marks a rank on Dynamo's event plane; set by kvcluster dynamo. 409 before protocol 10."}
+        no_full_reports: {type: boolean, nullable: true, description: "No request to this vLLM sets kv_cache_report_mode=full, so duplicate blocks are counted exactly."}
+        dynamo_publisher_id: {type: integer, description: "Marks a rank on Dynamo's event plane; set by kvcluster dynamo."}
         dynamo_recovery_path: {type: string, description: "Path of that rank's recovery endpoint at replay_endpoint"}
         serving_url: {type: string, nullable: true, description: Base URL of the engine's OpenAI API}
         pool: {allOf: [{$ref: "#/components/schemas/ID"}], nullable: true, description: "The pool that this engine uses, or none."}
@@ -898,7 +898,7 @@ components:
         card_bits_per_second: {type: integer, description: That card's speed; absent if the system reports none}
         memory_fill: {type: number, description: "Current use of the memory budget or of --memory-limit, whichever is higher. Blocks are dropped above 1."}
         memory_needed_bytes: {type: integer, description: "Of the process, including the garbage collector's headroom"}
-        memory_budget_bytes: {type: integer, description: Absent before release 0.7}
+        memory_budget_bytes: {type: integer}
         memory_others_bytes: {type: integer, description: "What other processes, tmpfs and the kernel take of the cgroup limit, or of the machine. It lowers the budget."}
         index_limit_bytes: {type: integer, description: "--memory-limit, if memory_fill refers to it"}
         resync_wait_cause: {type: string, description: "What the node's resyncs waited for longest, as in kvcluster_resync_wait_seconds_total; absent if none waited"}
@@ -1353,7 +1353,7 @@ components:
         name: {type: string}
         role: {type: string, maxLength: 256, description: "serving, standby, shadow or waiting"}
         started_as_shadow: {type: boolean}
-        last_served_age_ms: {type: integer, minimum: 0, description: "The time since it last served one of the deployment's frontends, as of its latest report. Absent if it has served none, and before release 1.1."}
+        last_served_age_ms: {type: integer, minimum: 0, description: "The time since it last served one of the deployment's frontends, as of its latest report. Absent if it has served none."}
     DeploymentReport:
       type: object
       description: A deployment in which a query server has found workers
@@ -1369,7 +1369,7 @@ components:
         unconfirmed: {type: string, maxLength: 4096, description: "A query server that has served no frontend since it was announced, or is locked out, with the remedy"}
         role: {type: string, maxLength: 256, description: "serving, standby, shadow or waiting"}
         started_as_shadow: {type: boolean}
-        last_served_age_ms: {type: integer, minimum: 0, description: "The time since it last served one of the deployment's frontends, as of its latest report. Absent if it has served none, and before release 1.1."}
+        last_served_age_ms: {type: integer, minimum: 0, description: "The time since it last served one of the deployment's frontends, as of its latest report. Absent if it has served none."}
         dependent: {type: boolean, description: "Its requests fail unless a query server runs"}
     EngineReport:
       type: object
@@ -1403,7 +1403,7 @@ components:
         replicas: {type: boolean, description: The events come from other ingest nodes}
         streams: {type: integer, description: Late streams of one model and routing group; absent if any stream may be late}
         instance_id: {type: string, description: The worker that is furthest behind}
-        cause: {type: string, enum: [cpu, network, engine], description: The likely bottleneck; absent for nodes before 0.5}
+        cause: {type: string, enum: [cpu, network, engine], description: The likely bottleneck}
         paused: {type: integer, description: "Streams that the node does not read, so that its others stay current"}
     Stop:
       type: object
