@@ -150,10 +150,12 @@ func (s tcpSocket) ownerByProc() (uid uint32, err error) {
 	if err != nil {
 		return 0, err
 	}
+	//lint:ignore SA1019 its replacement is netlink, which has just failed
 	sockets, err := proc.NetTCP()
 	if err != nil {
 		return 0, err
 	}
+	//lint:ignore SA1019 likewise
 	ipv6, _ := proc.NetTCP6() // missing on a kernel without IPv6
 	for _, x := range append(sockets, ipv6...) {
 		found := tcpSocket{own: addrPort(x.LocalAddr, x.LocalPort), peer: addrPort(x.RemAddr, x.RemPort)}

@@ -233,10 +233,9 @@ func TestRationHoldsBackOnlyQueriesThatTheGateCannotServe(t *testing.T) {
 			defer s.fillGate()()
 			began := time.Now()
 			tested := s.connect(client{request: c.request})
-			var storm []*client
 			for opened := false; !opened && !tested.refused && time.Since(began) < 2*maxHold; {
 				for range 5 {
-					storm = append(storm, s.connect(client{request: unstatedQuery, leaves: time.Now().Add(time.Millisecond)}))
+					s.connect(client{request: unstatedQuery, leaves: time.Now().Add(time.Millisecond)})
 				}
 				chosen := s.turn()
 				opened = slices.Contains(chosen, tested)
