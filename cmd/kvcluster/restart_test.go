@@ -29,6 +29,19 @@ func TestRestarts(t *testing.T) {
 	t.Run("workers flag", testMemberFollowsItsWorkersFlag)
 }
 
+// restartMember starts a proxy with a used data directory, and waits for its node, which serves later than the proxy.
+func restartMember(t *testing.T, args ...string) *runningRouter {
+	t.Helper()
+	r := startRouter(t, "proxy", args...)
+	awaitTrue(t, func() string {
+		if code, _, problem := kvcluster(t, "workers", "-s", r.node); code != exitOK {
+			return problem
+		}
+		return ""
+	})
+	return r
+}
+
 // ranksAt returns each worker's first rank.
 func ranksAt(t *testing.T, node string) map[string]api.Listener {
 	ranks := map[string]api.Listener{}
@@ -141,13 +154,13 @@ func testDroppedURLsOfTwoProxies(t *testing.T) {
 	second.stop()
 	first.stop()
 
-	first = startRouter(t, "proxy", append(urls("kept", "dropped", "old", "shared", "operator", "named", "manual"), flags...)...)
+	first = restartMember(t, append(urls("kept", "dropped", "old", "shared", "operator", "named", "manual"), flags...)...)
 	for _, name := range all {
 		first.awaitHit(name)
 	}
 	first.stop()
 
-	first = startRouter(t, "proxy", append(urls("kept"), flags...)...)
+	first = restartMember(t, append(urls("kept"), flags...)...)
 	expect := func(r *runningRouter, gone ...string) {
 		t.Helper()
 		for _, name := range all {
@@ -229,7 +242,7 @@ func testMemberFollowsItsWorkersFlag(t *testing.T) {
 	ok(t, "register", "dropped", b, "--rank=1", "-m", "default", "-b", "4", "-s", p.node)
 	ok(t, "register", "operator", a, "-m", "default", "-b", "4", "-s", p.node)
 	p.stop()
-	p = startRouter(t, "proxy", append(flags, "--node-flag=workers=kept="+a+",moved="+b)...)
+	p = restartMember(t, append(flags, "--node-flag=workers=kept="+a+",moved="+b)...)
 	endpoints := func() string {
 		byRank := map[string]string{}
 		for _, w := range parsed[[]api.Worker](t, ok(t, "workers", "--json", "-s", p.node)) {
@@ -241,6 +254,6 @@ func testMemberFollowsItsWorkersFlag(t *testing.T) {
 	}
 	await(t, endpoints, fmt.Sprint(map[string]string{"kept:0": a, "moved:0": b, "operator:0": a, "dropped:1": b}))
 	p.stop()
-	p = startRouter(t, "proxy", flags...)
+	p = restartMember(t, flags...)
 	await(t, endpoints, fmt.Sprint(map[string]string{"operator:0": a, "dropped:1": b}))
 }
