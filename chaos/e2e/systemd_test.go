@@ -3,21 +3,25 @@
 package e2e
 
 import (
+	"encoding/json"
 	"flag"
 	"fmt"
+	"net/http"
 	"os"
 	"os/exec"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
-var systemdPostinst = flag.String("systemd.postinst", "", "the package's postinst, for TestUnitRestartsFailNoRequest")
+var underSystemd = flag.Bool("systemd", false, "this machine is a test's own, and has the package's units")
 
 // TestUnitRestartsFailNoRequest changes the settings of the installed kvcluster.service. deploy/machine/unit.sh runs it.
 func TestUnitRestartsFailNoRequest(t *testing.T) {
-	if *systemdPostinst == "" {
-		t.Fatal("-systemd.postinst is not set; run make test-machine")
+	if !*underSystemd {
+		t.Fatal("-systemd is not set; run make test-machine")
 	}
 	for _, setUp := range []string{"default", "socket", "member"} {
 		t.Run(setUp, func(t *testing.T) {
@@ -57,17 +61,19 @@ func TestUnitRestartsFailNoRequest(t *testing.T) {
 
 			awaitProcess()
 			r.beginStream()
-			before := property("InvocationID")
-			run("sh", *systemdPostinst, "configure", "1.3.0")
-			if restarted := property("InvocationID") != before; restarted == (setUp == "member") {
-				t.Errorf("restarted by an upgrade: %v", restarted)
-			}
-			awaitProcess()
-
 			r.restartTenTimes(func() {
 				run("systemctl", "restart", "kvcluster")
 				awaitProcess()
 			})
+			if setUp == "member" {
+				// An operator goes on to the next member once /ready succeeds, so that must not be the old node's.
+				awaitOK(t, "http://127.0.0.1:8090/ready")
+				old := readyBoot()
+				run("systemctl", "restart", "kvcluster")
+				if now := readyBoot(); old == "" || now == old {
+					t.Errorf("the ready node's boot is %q before the restart, and %q after it", old, now)
+				}
+			}
 			awaitOK(t, "http://127.0.0.1:8090/ready")
 
 			// The old process must end without any further client.
@@ -91,4 +97,22 @@ func TestUnitRestartsFailNoRequest(t *testing.T) {
 			})
 		})
 	}
+}
+
+// readyBoot identifies the process of the cluster's only member. It returns "" unless that is ready.
+func readyBoot() string {
+	client := http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
+	var members []api.Member
+	for _, path := range []string{"/ready", "/members"} {
+		response, err := client.Get("http://127.0.0.1:8090" + path)
+		if err != nil {
+			return ""
+		}
+		_ = json.NewDecoder(response.Body).Decode(&members) // only /members has any
+		response.Body.Close()
+		if response.StatusCode != http.StatusOK {
+			return ""
+		}
+	}
+	return members[0].Boot
 }

@@ -27,6 +27,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/node"
 	"github.com/kvcluster/kvcluster/cluster/node/resources"
+	"github.com/kvcluster/kvcluster/cmd/kvcluster/internal/succession"
 	"github.com/kvcluster/kvcluster/indexer/bounded"
 	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/client"
@@ -174,7 +175,10 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		signal.Ignore(syscall.SIGHUP)
 	}
 	if needsLauncher(kctx) {
-		return runLauncher(ctx, kctx, &c)
+		return runLauncher(ctx, c.stderr)
+	}
+	if !isRouter(kctx) { // a router first waits for its predecessor's node
+		succession.ReportStart()
 	}
 	a := &app{ctx: ctx, stdout: stdout, stderr: c.stderr, log: c.log, secrets: &c.secrets}
 	defer a.secrets.Watch(a.log)()

@@ -6,11 +6,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log"
-	"log/slog"
 	"os"
 	"os/signal"
-	"path/filepath"
 	"slices"
 	"syscall"
 	"time"
@@ -88,30 +87,18 @@ func queueStderr(stderr *os.File, reportDropped func(lines uint64)) *bounded.Que
 
 // needsLauncher reports whether this is the main process of a router under the package's unit.
 func needsLauncher(line *kong.Context) bool {
-	isRouter := line.Selected().Name == "proxy" || line.Selected().Name == "picker"
-	return isRouter && succession.Unit() != "" && !succession.Launched()
+	return isRouter(line) && succession.Unit() != "" && !succession.Launched()
 }
 
-// upgradeMarker in the unit's runtime directory lets the package restart the unit after an upgrade.
-const upgradeMarker = "restart-on-upgrade"
+func isRouter(line *kong.Context) bool {
+	return line.Selected().Name == "proxy" || line.Selected().Name == "picker"
+}
 
 // runLauncher runs a router as a child of this process, and returns the exit code.
-func runLauncher(ctx context.Context, line *kong.Context, c *commands) int {
-	own := &c.Proxy.ownNodeFlags
-	if line.Selected().Name == "picker" {
-		own = &c.Picker.ownNodeFlags
-	}
-	// A cluster's members must restart one at a time, which only their operator can arrange.
-	s, err := own.serveCommand(line, slog.New(slog.DiscardHandler))
-	isMember := runsOwnNode(line) && (err != nil || s.Data != "")
-	if dir := os.Getenv("RUNTIME_DIRECTORY"); dir != "" && !isMember {
-		if err := os.WriteFile(filepath.Join(dir, upgradeMarker), nil, 0o644); err != nil {
-			c.log.Warn("an upgrade of the package will not restart this router", "error", err)
-		}
-	}
+func runLauncher(ctx context.Context, stderr io.Writer) int {
 	code, err := succession.Launch(ctx, func() bool { return errors.Is(context.Cause(ctx), errRestart) })
 	if err != nil {
-		fmt.Fprintln(c.stderr, "kvcluster:", err)
+		fmt.Fprintln(stderr, "kvcluster:", err)
 		return exitFailed
 	}
 	return code

@@ -43,6 +43,11 @@ func (f *engineArgs) startRouter(a *app, line *kong.Context, core *routing.Confi
 	if err != nil {
 		return nil, err
 	}
+	// Until the previous node has stopped, its /ready could pass for that of the next one.
+	go func() {
+		<-turn.Previous()
+		succession.ReportStart()
+	}()
 	during := *a
 	during.ctx = turn.Context()
 	if turn.TookOver() {

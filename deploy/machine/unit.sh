@@ -38,4 +38,4 @@ for i in 1 2 3; do ip address delete 10.0.0.$i/32 dev lo; done
 
 install -m 0644 deploy/kvcluster.socket /etc/systemd/system/
 systemctl daemon-reload
-e2e.test -test.run '^TestUnitRestartsFailNoRequest$' -test.v -systemd.postinst deploy/dist/debian/postinst
+e2e.test -test.run '^TestUnitRestartsFailNoRequest$' -test.v -systemd

@@ -18,6 +18,7 @@ import (
 	"syscall"
 
 	"github.com/coreos/go-systemd/v22/activation"
+	"github.com/coreos/go-systemd/v22/daemon"
 )
 
 const (
@@ -32,6 +33,11 @@ func Unit() string { return os.Getenv(unitVariable) }
 
 // Launched reports whether this process is the child of a launcher.
 func Launched() bool { return Unit() != "" && os.Getenv(launcherVariable) != "" }
+
+// ReportStart lets systemctl start or restart return. It does nothing without systemd.
+func ReportStart() {
+	_, _ = daemon.SdNotify(false, daemon.SdNotifyReady) // systemd itself reports a start that was never confirmed
+}
 
 // Launch runs this program again, and returns the exit code for the launcher. When ctx ends, isRestart must tell a
 // restart from a stop.
