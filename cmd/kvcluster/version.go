@@ -10,7 +10,7 @@ import (
 
 // version names the release without a Git tag. The Makefile reads it here, and a test compares
 // it with the chart's. -X main.version overrides it.
-var version = "1.2.0"
+var version = "1.3.0"
 
 type versionCmd struct {
 	JSON bool `help:"Print JSON." name:"json"`
