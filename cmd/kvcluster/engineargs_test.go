@@ -27,7 +27,7 @@ func TestProxyWithEngineURLs(t *testing.T) {
 	t.Run("spread", testProxiesQueryANodeThatJoinsLater)
 	t.Run("restarts", testProxyWaitsForEnginesAndFollowsRestarts)
 	t.Run("security", testOwnNodeWithTokensAndHTTPS)
-	t.Run("shutdown", testShutdownDrainsTheProxyBeforeItsNode)
+	t.Run("shutdown", testShutdownStopsTheNodeWhileAResponseFinishes)
 	t.Run("no index", testEnginesAreServedWithoutAnIndex)
 }
 
@@ -211,7 +211,7 @@ func testOwnNodeWithTokensAndHTTPS(t *testing.T) {
 	}
 }
 
-func testShutdownDrainsTheProxyBeforeItsNode(t *testing.T) {
+func testShutdownStopsTheNodeWhileAResponseFinishes(t *testing.T) {
 	t.Parallel()
 	engine := newEngineSlot(t).start("m", 4, "")
 	p := startRouter(t, "proxy", anyNodePort, engine.URL)
@@ -229,10 +229,13 @@ func testShutdownDrainsTheProxyBeforeItsNode(t *testing.T) {
 	<-arrived
 	go p.stop()
 	await(t, func() string { return p.call("/health", "") }, "refused")
-	code, _, errs := kvcluster(t, "status", "-s", p.node)
+	await(t, func() string {
+		_, _, errs := kvcluster(t, "status", "-s", p.node)
+		return errs
+	}, "connection refused")
 	close(release)
-	if text := <-response; code != exitOK || !strings.HasPrefix(text, "200 OK") {
-		t.Errorf("during the drain: status %d %s, response %s", code, errs, text)
+	if text := <-response; !strings.HasPrefix(text, "200 OK") {
+		t.Errorf("the response after the node has stopped: %s", text)
 	}
 }
 
