@@ -9,6 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/health"
 	"github.com/kvcluster/kvcluster/router/routing/peers"
 	"github.com/kvcluster/kvcluster/router/routing/policy"
+	"github.com/kvcluster/kvcluster/router/routing/queue"
 	"github.com/kvcluster/kvcluster/router/routing/upstream"
 )
 
@@ -27,6 +28,10 @@ type Request struct {
 	Fingerprint   uint64 // a hash of the body, which is equal for a client's retries
 	Generation    bool   // the request asks for generated tokens
 	Unlisted      bool   // no engine lists the request's adapter, so the name may be mistyped
+
+	Terms queue.Terms
+	// Waited is how long the queue has held the request, over all attempts. Book sets it, even if it fails.
+	Waited time.Duration
 }
 
 // Credit is what the index reports for a request on one rank. The fields mean the same as in policy.Candidate.
