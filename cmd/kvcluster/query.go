@@ -22,7 +22,7 @@ type queryCmd struct {
 	Model    string  `help:"Model name. Default: the model in --file, or the one that matches best." short:"m"`
 	Group    string  `help:"Routing group. Default: the group in --file, or 'default'." short:"g"`
 	Tokens   string  `help:"Token ids, separated by commas or spaces." short:"t"`
-	File     string  `help:"File with one prompt: a JSON array, a list of token IDs, a /query body or a /tokenize response. Use - for standard input." short:"f"`
+	File     string  `help:"File with one prompt: a JSON array, a list of token IDs, a /query body, a /tokenize response or a completion request with token IDs. Use - for standard input." short:"f"`
 	Hashes   bool    `help:"The numbers are local block hashes, not token ids."`
 	Lora     string  `help:"LoRA adapter of the request."`
 	Salt     string  `help:"Cache salt of the request."`
@@ -65,6 +65,9 @@ func (c *queryCmd) Run(a *app) error {
 	}
 	if len(found.Ignored) > 0 {
 		fmt.Fprintf(a.stderr, "warning: a query ignores the fields %s; check their spelling\n", client.Printable(strings.Join(found.Ignored, ", ")))
+	}
+	for _, note := range found.Notes {
+		fmt.Fprintln(a.stderr, "note: "+client.Printable(note))
 	}
 	return c.print(a.stdout, &found)
 }
@@ -113,10 +116,11 @@ func compactPrompt(text string) string {
 	return strings.ReplaceAll(strings.Join(strings.Fields(text), " "), ", ", ",")
 }
 
-// print writes the explanation if there is one, and otherwise the scores.
+// print writes the explanation if there is one, and otherwise the scores. JSON has no scores in place of an explanation
+// that failed, because its reader expects another shape.
 func (c *queryCmd) print(w io.Writer, found *api.Exploration) error {
 	switch {
-	case found.Unexplained != nil:
+	case found.Unexplained != nil && c.JSON:
 		return unexplainedError(found.Unexplained)
 	case found.Explanation != nil && c.JSON:
 		return json.NewEncoder(w).Encode(found.Explanation)
@@ -131,7 +135,11 @@ func (c *queryCmd) print(w io.Writer, found *api.Exploration) error {
 	if err := json.Unmarshal(found.Scores, &scores); err != nil {
 		return fmt.Errorf("unexpected scores from /explore: %w", err)
 	}
-	return printScores(w, scores, found.Tokens)
+	err := printScores(w, scores, found.Tokens)
+	if err == nil && found.Unexplained != nil {
+		return unexplainedError(found.Unexplained)
+	}
+	return err
 }
 
 func unexplainedError(u *api.Unexplained) error {

@@ -73,6 +73,8 @@ func TestQueryAgreesWithTheExplorer(t *testing.T) {
 		{`{"count":16,"max_model_len":99,"tokens":[` + block + `],"token_strs":null}`, exitOK, held},
 		{`{"model":"m","tenant_id":"default","token_ids":[` + block + `]}`, exitOK, held},
 		{`{"model_name":"m","token_ids":[` + block + `],` + image + `}`, exitOK, none},
+		{`{"input_ids":[` + block + `]}`, exitOK, held},
+		{`{"model":"m","prompt":[` + block + `],"top_k":-1}`, exitOK, held},
 		{`{"block_hashes":[18446744073709551615,-1]}`, exitOK, none},
 		{"[]", exitOK, none},
 		{"\n", exitUsage, "the prompt is empty"},
@@ -105,6 +107,14 @@ func TestQueryAgreesWithTheExplorer(t *testing.T) {
 	}
 	if _, out, errs := kvcluster(t, "query", "-t", block, "--explain"); !strings.HasPrefix(out, "worker 1 rank 0, model m") || !strings.Contains(errs, "showing model m") {
 		t.Errorf("the best match: %s%s", out, errs)
+	}
+	ok(t, "register", "--model", "a-first", "--block-size", "16", "2", "ipc://"+t.TempDir()+"/none")
+	code, out, errs := kvcluster(t, "query", "-t", block, "--explain", "-i", "typo")
+	if code != exitNotFound || !strings.Contains(out, "WORKER") || !strings.Contains(errs, "showing model m") || !strings.Contains(errs, `worker "typo" not found`) {
+		t.Errorf("a mistyped worker: exit code %d: %s%s", code, out, errs)
+	}
+	if _, out, errs := kvcluster(t, "query", "-t", block, "--explain", "-i", "2"); !strings.HasPrefix(out, "worker 2 rank 0") || !strings.Contains(errs, "note: the best match is worker 1") {
+		t.Errorf("a worker of another model: %s%s", out, errs)
 	}
 }
 

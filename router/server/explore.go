@@ -11,7 +11,6 @@ import (
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
-	"github.com/kvcluster/kvcluster/router/internal/wire"
 	"github.com/kvcluster/kvcluster/router/server/internal/query"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -31,7 +30,7 @@ type ranking struct {
 	scores []byte // as /query writes them
 	marked bool   // as partial, stale or in doubt
 
-	// The rank to explain, and its score in tokens. instance is empty if no rank qualifies.
+	// The best rank, and its score in tokens. instance is empty if no rank holds a block.
 	instance string
 	rank     *uint32
 	tokens   uint64
@@ -47,6 +46,9 @@ func (r *ranking) beats(other *ranking) bool {
 
 // explore serves POST /explore, for the dashboard and kvcluster query. It reads a prompt as people write it,
 // scores it as /query does, and explains one rank as /explain does.
+//
+// Only a model and a routing group limit the search. A worker and a rank select what is explained, because they are
+// often mistyped or left over from an earlier prompt. The response has a note on everything else that shapes it.
 func (c *call) explore() error {
 	asked, err := c.readExploreRequest()
 	if err != nil {
@@ -58,13 +60,13 @@ func (c *call) explore() error {
 	}
 	asked.Prompt = "" // chargePrompt does not account for it
 	view := c.router.cluster.View()
-	groups, err := c.groupsToSearch(view, q.key, string(asked.Instance))
+	groups, err := c.groupsToSearch(view, q)
 	if err != nil {
 		return err
 	}
 	var best *ranking
 	for _, g := range groups {
-		r, err := c.rank(g, &q.Query, string(asked.Instance))
+		r, err := c.rank(g, &q.Query)
 		if err != nil {
 			return err
 		}
@@ -79,12 +81,13 @@ func (c *call) explore() error {
 		Tokens:  len(q.Tokens) + len(q.Hashes)*int(best.group.BlockSize),
 		Scores:  best.scores,
 		Ignored: q.ignored,
+		Notes:   q.notes,
 	}
 	if q.key.Model == "" {
 		out.Searched = len(groups)
 	}
-	if asked.Explain && best.instance != "" {
-		e, err := c.explainRank(view, best.group, q.Prompt, best.instance, cmp.Or(asked.Rank, best.rank))
+	if asked.Explain && cmp.Or(q.instance, best.instance) != "" {
+		e, err := c.explainSelected(view, q, best)
 		refusal, refused := errors.AsType[*apiError](err)
 		switch {
 		case refused: // the scores are still of use
@@ -94,9 +97,44 @@ func (c *call) explore() error {
 		default:
 			out.Explanation = new(e.Response())
 			out.ExplanationText = string(e.AppendText(nil))
+			out.Notes = append(out.Notes, best.compareWith(out.Explanation)...)
 		}
 	}
 	return c.respond(http.StatusOK, out)
+}
+
+// explainSelected explains the worker and rank that q selects. Each defaults to the best match.
+func (c *call) explainSelected(view *catalog.View, q *textQuery, best *ranking) (*query.Explanation, error) {
+	if q.instance == "" {
+		return c.explainRank(view, best.group, q.Prompt, best.instance, cmp.Or(q.rank, best.rank))
+	}
+	w, known := view.Worker(q.instance)
+	switch {
+	case !known:
+		text := fmt.Sprintf("worker %.200q not found; check its ID in the list of workers", q.instance)
+		return nil, c.catalogError(&apiError{status: http.StatusNotFound, text: text})
+	case !q.fits(w.Group): // the error names the worker's model
+		return c.explainRank(view, best.group, q.Prompt, q.instance, q.rank)
+	case q.rank != nil || len(w.Ranks) == 1:
+		return c.explainRank(view, w.Group, q.Prompt, q.instance, q.rank)
+	}
+	// The best rank needs its own read, because the prompt's top_k or candidates may omit the worker.
+	own, err := c.rank(w.Group, &query.Query{Prompt: q.Prompt, Limits: query.Limits{Restricted: true, Candidates: []string{q.instance}}})
+	if err != nil {
+		return nil, err
+	}
+	return c.explainRank(view, w.Group, q.Prompt, q.instance, own.rank)
+}
+
+// compareWith returns the notes that keep the explained rank from passing for the best match.
+func (r *ranking) compareWith(e *api.Explanation) (notes []string) {
+	if key := (catalog.GroupKey{Model: e.Model, RoutingGroup: e.Group}); key != r.group.Key {
+		notes = append(notes, fmt.Sprintf("worker %s is explained for its own model, %s", e.Instance, groupName(key)))
+	}
+	if e.Disk < r.tokens {
+		notes = append(notes, fmt.Sprintf("the best match is worker %s, rank %d, with %d tokens", r.instance, *r.rank, r.tokens))
+	}
+	return notes
 }
 
 func badRequest(err error) error { return &apiError{status: http.StatusBadRequest, text: err.Error()} }
@@ -120,75 +158,22 @@ func (c *call) readExploreRequest() (*api.ExploreRequest, error) {
 	return &asked, nil
 }
 
-// textQuery is the query in a prompt's text.
-type textQuery struct {
-	query.Query
-	key     catalog.GroupKey // its parts are empty unless they are named
-	ignored []string         // the quoted names of fields that a query does not have
-}
-
-// parsePromptText also sets c.req to the prompt's query.
-func (c *call) parsePromptText(asked *api.ExploreRequest) (q textQuery, err error) {
-	p, err := parsePastedPrompt(asked.Prompt, asked.Hashes)
-	if err != nil {
-		return q, err
-	}
-	p.Set("model_name", asked.Model)
-	p.Set("routing_group", asked.Group)
-	p.Set("lora_name", asked.Lora)
-	fields, validate := query.QueryByHashBody, (*query.Request).HashQuery
-	if !p.Hashes { // hashes already include the salt
-		p.Set("cache_salt", asked.Salt)
-		fields, validate = query.QueryBody, (*query.Request).TokenQuery
-	}
-	if p.Fields["model_name"] == nil {
-		p.Fields["model_name"] = json.RawMessage(`""`)
-	}
-	body, err := json.Marshal(p.Fields)
-	if err != nil {
-		return q, err
-	}
-
-	req := c.newRequest()
-	if err := req.Parse(fields, body); err != nil {
-		return q, withoutPosition(err)
-	}
-	if err := req.Resolve(); err != nil {
-		return q, err
-	}
-	c.model = req.Model()
-	q.key = req.Group()
-	if q.key.Model == "" && p.Fields["routing_group"] == nil {
-		q.key.RoutingGroup = ""
-	}
-	q.ignored = req.IgnoredFields(fields, body)
-	q.Query, err = validate(req)
-	return q, err
-}
-
-// withoutPosition drops the position from a parser's error, because it is not one in the user's text.
-func withoutPosition(err error) error {
-	text := err.Error()
-	if at, ok := errors.AsType[*wire.Error](err); ok {
-		text = strings.TrimSuffix(text, " at "+at.At)
-	}
-	return fmt.Errorf("invalid field in the prompt: %s", text)
-}
-
-// groupsToSearch returns the group that key names. Without a model, it returns that of the worker, or else all
-// that fit the key, in the order of their names.
-func (c *call) groupsToSearch(view *catalog.View, key catalog.GroupKey, instance string) ([]*catalog.Group, error) {
-	fits := func(g *catalog.Group) bool {
-		return g.Key == catalog.GroupKey{Model: cmp.Or(key.Model, g.Key.Model), RoutingGroup: cmp.Or(key.RoutingGroup, g.Key.RoutingGroup)}
-	}
-	if w, ok := view.Worker(instance); ok && fits(w.Group) {
-		return []*catalog.Group{w.Group}, nil
-	}
+// groupsToSearch returns the groups that fit q, in the order of their names. That of the selected worker comes first,
+// so that it wins a tie.
+func (c *call) groupsToSearch(view *catalog.View, q *textQuery) ([]*catalog.Group, error) {
 	all := slices.SortedFunc(slices.Values(view.Groups()), func(a, b *catalog.Group) int {
 		return cmp.Or(cmp.Compare(a.Key.Model, b.Key.Model), cmp.Compare(a.Key.RoutingGroup, b.Key.RoutingGroup))
 	})
 	all = slices.DeleteFunc(all, func(g *catalog.Group) bool { return g.Key.RoutingGroup == api.RefusedGroup }) // it has no model
-	groups := slices.DeleteFunc(slices.Clone(all), func(g *catalog.Group) bool { return !fits(g) })
+	groups := slices.DeleteFunc(slices.Clone(all), func(g *catalog.Group) bool { return !q.fits(g) })
+	if w, known := view.Worker(q.instance); known && q.fits(w.Group) {
+		if len(groups) > maxSearchedGroups {
+			q.note("only the model of worker %s was searched, because there are more than %d", q.instance, maxSearchedGroups)
+			return []*catalog.Group{w.Group}, nil
+		}
+		others := slices.DeleteFunc(groups, func(g *catalog.Group) bool { return g.ID == w.Group.ID })
+		return append([]*catalog.Group{w.Group}, others...), nil
+	}
 	if len(groups) > maxSearchedGroups {
 		return nil, badRequest(fmt.Errorf("name the model, because at most %d are searched; %s", maxSearchedGroups, registeredModels(all)))
 	}
@@ -199,7 +184,7 @@ func (c *call) groupsToSearch(view *catalog.View, key catalog.GroupKey, instance
 		return nil, err
 	}
 	text := registeredModels(all)
-	switch {
+	switch key := q.key; {
 	case key.Model != "":
 		text = noIndexer(catalog.GroupKey{Model: client.Printable(key.Model), RoutingGroup: client.Printable(key.RoutingGroup)}).Error() + "; " + text
 	case key.RoutingGroup != "":
@@ -215,11 +200,7 @@ func registeredModels(groups []*catalog.Group) string {
 	}
 	var names []string
 	for _, g := range groups[:min(len(groups), maxListedGroups)] {
-		name := client.Printable(g.Key.Model)
-		if g.Key.RoutingGroup != "default" {
-			name += " (routing group " + client.Printable(g.Key.RoutingGroup) + ")"
-		}
-		names = append(names, name)
+		names = append(names, groupName(g.Key))
 	}
 	if more := len(groups) - len(names); more > 0 {
 		names = append(names, fmt.Sprintf("and %d more", more))
@@ -227,20 +208,25 @@ func registeredModels(groups []*catalog.Group) string {
 	return "registered models: " + strings.Join(names, ", ")
 }
 
-// rank scores a query in one group, and finds the best rank of the named worker, or of all if instance is empty.
-func (c *call) rank(g *catalog.Group, q *query.Query, instance string) (*ranking, error) {
+func groupName(key catalog.GroupKey) string {
+	if key.RoutingGroup == "default" {
+		return client.Printable(key.Model)
+	}
+	return fmt.Sprintf("%s (routing group %s)", client.Printable(key.Model), client.Printable(key.RoutingGroup))
+}
+
+// rank scores a query in one group, and finds its best rank.
+func (c *call) rank(g *catalog.Group, q *query.Query) (*ranking, error) {
 	defer c.releaseLimits() // each read is admitted on its own
 	found, err := c.score(g, q)
 	if err != nil {
 		return nil, err
 	}
-	r := &ranking{group: g, instance: instance}
+	r := &ranking{group: g}
 	r.scores, _ = c.writer.Append(nil, nil, c.req, &q.Limits, found)
 	r.marked = found.Completeness.Partial || found.Completeness.Stale || found.Doubts != nil
 	for w := range found.Holders {
-		if instance == "" || w.Instance == instance {
-			r.takeBetterRank(found, w)
-		}
+		r.takeBetterRank(found, w)
 	}
 	return r, nil
 }

@@ -3,6 +3,7 @@ package server
 import (
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -53,7 +54,19 @@ func TestExploreChoosesModelWorkerAndRank(t *testing.T) {
 	}{
 		{api.ExploreRequest{Prompt: list}, "m/default of 3: 2.3 holds 12 of 16."},
 		{api.ExploreRequest{Prompt: list, Group: "eu"}, "m/eu of 1: 4.0 holds 4 of 16."},
-		{api.ExploreRequest{Prompt: list, Instance: "3"}, "a/default of 1: 3.0 holds 0 of 16."},
+		{api.ExploreRequest{Prompt: list, Instance: "3"}, "m/default of 3: 3.0 holds 0 of 16."},
+		{api.ExploreRequest{Prompt: list, Instance: "4"}, "m/default of 3: 4.0 holds 4 of 16."},
+		{api.ExploreRequest{Prompt: list, Instance: "typo"}, `m/default of 3: 404 worker "typo" not found`},
+		{api.ExploreRequest{Prompt: list, Rank: new(uint32(9))}, "m/default of 3: 404 instance 2 dp_rank 9 not found"},
+		{api.ExploreRequest{Prompt: "9 9 9 9", Instance: "4"}, "m/eu of 3: 4.0 holds 0 of 4."},
+		{api.ExploreRequest{Prompt: `{"candidates":[1],"token_ids":[` + list + `]}`, Instance: "2"}, "m/default of 3: 2.3 holds 12 of 16."},
+		{api.ExploreRequest{Prompt: `{"input_ids":[` + list + `]}`}, "m/default of 3: 2.3 holds 12 of 16."},
+		{api.ExploreRequest{Prompt: `{"model":"m","prompt":[` + list + `],"top_k":-1}`}, "m/default of 0: 2.3 holds 12 of 16."},
+		{api.ExploreRequest{Prompt: `{"instance_id":1,"token_ids":[` + list + `]}`}, "m/default of 3: 1.0 holds 8 of 16."},
+		{api.ExploreRequest{Prompt: `{"instance_id":2,"dp_rank":0,"token_ids":[` + list + `]}`}, "m/default of 3: 2.0 holds 0 of 16."},
+		{api.ExploreRequest{Prompt: `{"instance_id":2,"dp_rank":3,"token_ids":[` + list + `]}`, Instance: "1"}, "m/default of 3: 1.0 holds 8 of 16."},
+		{api.ExploreRequest{Prompt: `{"instance_id":[],"token_ids":[1]}`}, `400 {"error":"invalid field in the prompt: instance_id is []`},
+		{api.ExploreRequest{Prompt: `{"dp_rank":-1,"token_ids":[1]}`}, `400 {"error":"invalid field in the prompt: dp_rank is -1`},
 		{api.ExploreRequest{Prompt: body, Instance: "1"}, "m/default of 0: 1.0 holds 8 of 16."},
 		{api.ExploreRequest{Prompt: body, Rank: new(uint32(0))}, "m/default of 0: 2.0 holds 0 of 16."},
 		{api.ExploreRequest{Prompt: body, Group: "eu"}, "m/eu of 0: 4.0 holds 4 of 16."},
@@ -77,6 +90,48 @@ func TestExploreChoosesModelWorkerAndRank(t *testing.T) {
 	}
 	if _, got := f.explore(api.ExploreRequest{Prompt: list}); !strings.HasPrefix(got, `400 {"error":"name the model`) {
 		t.Errorf("with many models: %s", got)
+	}
+	found, got := f.explore(api.ExploreRequest{Prompt: list, Explain: true, Instance: "3"})
+	if got != "a/default of 1: 3.0 holds 0 of 16." || !strings.Contains(fmt.Sprint(found.Notes), "only the model of worker 3 was searched") {
+		t.Errorf("with many models and a worker: %s %q", got, found.Notes)
+	}
+}
+
+func TestExploreNotesWhatShapedTheResponse(t *testing.T) {
+	f := setup(t, Config{})
+	f.register("1", 0)
+	f.register("2", 0)
+	f.mustPost("/register", `{"instance_id":3,"endpoint":"tcp://h:3","model_name":"a","block_size":4}`, 201)
+	list, _, path := tokens(16)
+	f.fake.hold("1", 0, indexer.Device, 0, path[:2]...)
+	f.fake.hold("2", 0, indexer.Device, 0, path...)
+	with := func(fields string) string { return `{"token_ids":[` + list + `],` + fields + `}` }
+	const best = "the best match is worker 2, rank 0, with 16 tokens"
+	for _, c := range []struct {
+		asked   api.ExploreRequest
+		holders int
+		want    []string // a part of each ignored field and note
+	}{
+		{api.ExploreRequest{Prompt: list, Explain: true}, 2, nil},
+		{api.ExploreRequest{Prompt: list, Explain: true, Instance: "2"}, 2, nil},
+		{api.ExploreRequest{Prompt: list, Explain: true, Instance: "3"}, 2, []string{"worker 3 is explained for its own model, a", best}},
+		{api.ExploreRequest{Prompt: list, Rank: new(uint32(1))}, 2, []string{"the rank have no effect"}},
+		{api.ExploreRequest{Prompt: with(`"top_k":1`)}, 1, []string{"top_k limits the scores to the best 1"}},
+		{api.ExploreRequest{Prompt: with(`"candidates":[]`)}, 0, []string{"candidates limits the scores"}},
+		{api.ExploreRequest{Prompt: with(`"instance_id":1`)}, 2, []string{"the worker and the rank have no effect"}},
+		{api.ExploreRequest{Prompt: with(`"instance_id":1,"dp_rank":0`), Explain: true}, 2, []string{"instance_id selects", "dp_rank selects", best}},
+		{api.ExploreRequest{Prompt: with(`"instance_id":1`), Explain: true, Instance: "2"}, 2, []string{"worker 2 overrides"}},
+		{api.ExploreRequest{Prompt: with(`"model_name":"m","tenant_id":"eu","lora_id":3`)}, 2, []string{`"tenant_id"`, `"lora_id"`}},
+		{api.ExploreRequest{Prompt: `{"prompt":[` + list + `],"top_k":1}`}, 2, []string{`"top_k"`}},
+		{api.ExploreRequest{Prompt: fmt.Sprint(path), Hashes: true, Salt: "s"}, 2, []string{"the salt have no effect"}},
+	} {
+		found, _ := f.explore(c.asked)
+		var scores api.Scores
+		err := json.Unmarshal(found.Scores, &scores)
+		got := append(found.Ignored, found.Notes...)
+		if err != nil || len(scores.Instances) != c.holders || !slices.EqualFunc(got, c.want, strings.Contains) {
+			t.Errorf("%+v: got %s and %q, want %d holders and %q", c.asked, found.Scores, got, c.holders, c.want)
+		}
 	}
 }
 

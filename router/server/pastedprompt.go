@@ -20,6 +20,23 @@ var errSeveralPrompts = errors.New("the input contains more than one prompt; que
 type pastedPrompt struct {
 	Fields map[string]json.RawMessage
 	Hashes bool // the body is for /query_by_hash
+	// Dropped names the fields that were removed, because a query would misread them or skip them silently.
+	Dropped []string
+}
+
+// Take removes a field and returns its value, or nil.
+func (p pastedPrompt) Take(field string) json.RawMessage {
+	value := p.Fields[field]
+	delete(p.Fields, field)
+	return value
+}
+
+func (p *pastedPrompt) drop(fields ...string) {
+	for _, field := range fields {
+		if p.Take(field) != nil {
+			p.Dropped = append(p.Dropped, field)
+		}
+	}
 }
 
 // Set replaces a field, unless the value is empty.
@@ -37,26 +54,30 @@ func parsePastedPrompt(text string, hashes bool) (pastedPrompt, error) {
 	if text == "" {
 		return pastedPrompt{}, errors.New("the prompt is empty")
 	}
-	fields := map[string]json.RawMessage{}
+	p := pastedPrompt{Fields: map[string]json.RawMessage{}}
 	field := "token_ids"
 	if hashes {
 		field = "block_hashes"
 	}
 	var err error
 	if text[0] == '{' {
-		if fields, err = parseObject(text); err != nil {
+		if p.Fields, err = parseObject(text); err != nil {
 			return pastedPrompt{}, err
 		}
-		if err := useDynamoNames(fields); err != nil {
+		if err := p.readEngineTokens(); err != nil {
 			return pastedPrompt{}, err
 		}
-		if field, err = promptField(fields); err != nil {
+		if err := useDynamoNames(p.Fields); err != nil {
 			return pastedPrompt{}, err
 		}
-		text = string(fields[field])
+		p.drop("tenant_id", "lora_id", "block_size") // only Mooncake's dialect reads them
+		if field, err = promptField(p.Fields); err != nil {
+			return pastedPrompt{}, err
+		}
+		text = string(p.Fields[field])
 	}
-	p := pastedPrompt{Fields: fields, Hashes: field != "token_ids"}
-	fields[field], err = parseNumbers(text, p.Hashes)
+	p.Hashes = field != "token_ids"
+	p.Fields[field], err = parseNumbers(text, p.Hashes)
 	return p, err
 }
 
@@ -100,14 +121,41 @@ func parseObject(text string) (map[string]json.RawMessage, error) {
 	return fields, nil
 }
 
-// useDynamoNames renames the fields of an engine's /tokenize response and of Mooncake's dialect.
-func useDynamoNames(fields map[string]json.RawMessage) error {
-	if tokens := fields["tokens"]; tokens != nil && fields["token_ids"] == nil {
-		fields["token_ids"] = tokens
-		for _, name := range []string{"tokens", "count", "max_model_len", "token_strs"} {
-			delete(fields, name)
-		}
+// readEngineTokens sets token_ids from a tokenizer's output, or from a request to an engine.
+func (p *pastedPrompt) readEngineTokens() error {
+	if p.Fields["token_ids"] != nil {
+		return nil
 	}
+	field := ""
+	for _, name := range []string{"tokens", "input_ids", "prompt_token_ids", "prompt"} {
+		value := p.Fields[name]
+		isText := name == "prompt" && bytes.ContainsRune(value, '"') // even if it has only digits
+		if value == nil || isText {
+			continue
+		}
+		if field != "" {
+			return errSeveralPrompts
+		}
+		field = name
+	}
+	if field == "" {
+		return nil
+	}
+	p.Fields["token_ids"] = p.Take(field)
+	for _, name := range []string{"count", "max_model_len", "token_strs", "attention_mask", "token_type_ids"} { // they describe the tokens
+		delete(p.Fields, name)
+	}
+	if field != "tokens" {
+		p.drop("top_k") // an engine samples by it
+	}
+	if p.Fields["lora_path"] != nil && p.Fields["lora_name"] == nil { // SGLang's name for it
+		p.Fields["lora_name"] = p.Take("lora_path")
+	}
+	return nil
+}
+
+// useDynamoNames renames the fields of Mooncake's dialect.
+func useDynamoNames(fields map[string]json.RawMessage) error {
 	if fields["model_name"] != nil {
 		return nil
 	}
@@ -138,7 +186,7 @@ func promptField(fields map[string]json.RawMessage) (found string, err error) {
 		found = name
 	}
 	if found == "" {
-		return "", errors.New("the JSON object has no token_ids, tokens, block_hashes or seq_hashes; tokenize text prompts first")
+		return "", errors.New("the JSON object has no token_ids, tokens, input_ids, block_hashes or seq_hashes, and no prompt of token IDs; tokenize text prompts first")
 	}
 	return found, nil
 }

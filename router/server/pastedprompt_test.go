@@ -26,6 +26,15 @@ var pastedInputs = map[string]string{
 	`{"block_hashes":[18446744073709551615,-1]}`:                      `{"block_hashes":[18446744073709551615,-1]}`,
 	`{"model":"x","modelname":"y","token_ids":[1]}`:                   `modelname is "y", but its synonym is "x"`,
 
+	`{"input_ids":[[1,20]],"attention_mask":[[1,1]]}`: plainPrompt,
+	`{"prompt":[1,20],"top_k":-1}`:                    plainPrompt,
+	`{"prompt":"hi","prompt_token_ids":[1,20]}`:       `"token_ids":[1,20]`,
+	`{"input_ids":[1],"lora_path":"a"}`:               `{"lora_name":"a","token_ids":[1]}`,
+	`{"prompt":"123"}`:                                "tokenize text prompts first",
+	`{"prompt":["1","20"]}`:                           "tokenize text prompts first",
+	`{"prompt":[[1],[20]]}`:                           "more than one prompt",
+	`{"prompt":[1],"input_ids":[20]}`:                 "more than one prompt",
+
 	`{"block_hashes":[1.8e19]}`:          "was rounded",
 	`{"token_ids":[1],"seq_hashes":[1]}`: "more than one prompt",
 	"[[1],[2]]":                          "more than one prompt",
