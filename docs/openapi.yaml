@@ -279,7 +279,7 @@ paths:
   /ui:
     get:
       operationId: dashboard
-      summary: The dashboard
+      summary: The dashboard, to which / redirects
       responses:
         "200":
           description: The page
@@ -501,13 +501,13 @@ components:
       description: These fields override those of a request body in prompt.
       required: [prompt]
       properties:
-        prompt: {type: string, description: "A list of numbers, a /query or /query_by_hash body, or a /tokenize response"}
+        prompt: {type: string, description: "A list of numbers, a /query or /query_by_hash body, a tokenizer's output, or an engine's request with token IDs"}
         hashes: {type: boolean, description: A list has local block hashes}
-        model_name: {type: string, description: "Default: that of instance_id, or the best match among up to 64 models and routing groups"}
+        model_name: {type: string, description: "Default: the best match among up to 64 models and routing groups"}
         routing_group: {type: string}
         lora_name: {type: string}
         cache_salt: {type: string}
-        explain: {type: boolean, description: Explain one rank; instance_id and dp_rank default to the best match}
+        explain: {type: boolean, description: "Explain one rank. instance_id and dp_rank select it, and do not limit the scores. Default: the best match"}
         instance_id: {$ref: "#/components/schemas/ID"}
         dp_rank: {type: integer, minimum: 0}
     Exploration:
@@ -519,6 +519,7 @@ components:
         searched_groups: {type: integer, description: Present if the node chose the model}
         tokens: {type: integer, description: The length of the prompt}
         ignored_fields: {type: array, items: {type: string}, description: The quoted names of the first fields in the prompt that a query does not have}
+        notes: {type: array, items: {type: string}, description: "What else has shaped the response, such as a top_k in the prompt"}
         scores: {$ref: "#/components/schemas/Scores"}
         explanation: {$ref: "#/components/schemas/Explanation"}
         explanation_text: {type: string}
@@ -1028,6 +1029,7 @@ components:
         unreachable: {type: array, items: {type: string}, description: "Members, with their addresses"}
         node: {type: string}
         version: {type: string}
+        tls: {type: boolean, description: The node serves HTTPS}
         features: {type: array, items: {type: string}, description: "Request fields that all nodes apply and that older versions ignore: no_full_reports, dynamo_publisher_id, pools (pool, pool_url, pool_model and pool_parts), pool_standbys, model_path"}
         cannot_lose: {type: string, description: A node failure that the cluster would not tolerate; empty if there is none}
         refused_workers: {type: string, description: "The entries of this node's --workers that are not registered, and the cause"}

@@ -10,6 +10,7 @@ from pathlib import Path
 from local_cluster import Cluster
 from playwright.sync_api import Page, Route, expect, sync_playwright
 
+REMOTE_HOST = "dashboard.test"  # the browser takes it for another machine, and connects to loopback
 WIDTHS = (1280, 1024, 820, 390)
 HTML = '<img src=x onerror="document.title=1"><b>'
 # The cells of visible tables that have text, but are hidden or lack their column's name.
@@ -30,7 +31,8 @@ class BrowserTest(unittest.TestCase):
     def setUp(self) -> None:
         self.cluster = Cluster(options.binary, Path(self.enterContext(tempfile.TemporaryDirectory())))
         self.addCleanup(self.cluster.close)
-        self.browser = self.enterContext(sync_playwright()).chromium.launch(executable_path=shutil.which("chromium"))
+        chromium = self.enterContext(sync_playwright()).chromium
+        self.browser = chromium.launch(executable_path=shutil.which("chromium"), args=[f"--host-resolver-rules=MAP {REMOTE_HOST} 127.0.0.1"])
         self.addCleanup(self.browser.close)
         self.errors: list[str] = []
         self.stubs: dict[str, Callable[[Route], None]] = {}  # routes that the test answers in place of the node
@@ -43,16 +45,16 @@ class BrowserTest(unittest.TestCase):
         if not ok:
             self.errors.append(error)
 
-    def open(self, url: str, fragment: str = "", width: int = WIDTHS[0]) -> Page:
+    def open(self, url: str, fragment: str = "", width: int = WIDTHS[0], path: str = "/ui/") -> Page:
         """Opens the dashboard. Script errors, policy violations and other origins fail the test."""
-        page = self.browser.new_page(viewport={"width": width, "height": 900})
+        page = self.browser.new_page(viewport={"width": width, "height": 900}, ignore_https_errors=True)  # certificates are self-signed
         page.on("pageerror", lambda error: self.errors.append(str(error)))
         page.on("console", lambda m: self.check("Security Policy" not in m.text, m.text))
         page.on("request", lambda r: self.check(r.url.startswith(url + "/"), f"request to {r.url}"))
         page.on("request", lambda r: self.check(r.method == "GET" or r.url == f"{url}/explore", r.url))
         for pattern, handler in self.stubs.items():
             page.route(url + pattern, handler)
-        page.goto(url + "/ui/" + fragment)
+        page.goto(url + path + fragment)
         self.assertEqual(self.errors, [], "while the page loaded")
         return page
 

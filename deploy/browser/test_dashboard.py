@@ -7,6 +7,7 @@ import signal
 import socket
 import subprocess
 import time
+from contextlib import suppress
 
 from harness import HTML, BrowserTest, options
 from local_cluster import call, wait_for
@@ -203,7 +204,7 @@ class DashboardTest(BrowserTest):
             expect(page.locator("#explanation h3")).to_have_text(f"Worker {worker}, rank 0")
         self.check_layout(page, "html")
         expect(page.locator("main img, main b")).to_have_count(0)
-        expect(page).to_have_title("kvcluster")
+        expect(page).to_have_title("Overview · solo · kvcluster")
 
     def test_streams_of_dead_nodes_are_unknown(self) -> None:
         url = self.cluster.start("n1")
@@ -218,7 +219,7 @@ class DashboardTest(BrowserTest):
         expect(page.locator("#problems")).to_contain_text("kvcluster recover")
         expect(page.locator("#problems li", has_text="is dead")).to_have_text([re.compile(r"n2 is dead.*\(also n3\)")])
         page.fill("#search", "unknown")
-        expect(page.locator("#workers tbody tr").first).to_contain_text("unknown–––no ingest node")
+        expect(page.locator("#workers tbody tr").first).to_contain_text("unknown–––scores are missing: no ingest node reports this stream, and a failover needs a quorum")
         self.check_layout(page, "no-quorum")
 
     def test_long_remark_appears_once(self) -> None:
@@ -264,6 +265,25 @@ class DashboardTest(BrowserTest):
             del workers[0]
             expect(remarks).to_have_count(2)
             expect(button).to_be_focused()
+
+    def test_sign_in_at_a_starting_node(self) -> None:
+        tokens = self.cluster.directory / "query.token"
+        tokens.write_text("a-token-for-the-dashboard\n")
+        url = self.cluster.start("n1", "--seeds", self.cluster.addresses.pop(), "--query-token-file", str(tokens), wait=False)
+
+        def listens() -> bool:
+            with suppress(OSError):
+                return bool(call(url + "/health"))
+            return False
+
+        wait_for("the node's port", listens)
+        page = self.open(url)
+        with self.subTest("hint"):
+            expect(page.locator("#sign-in")).to_contain_text("--query-token-file")
+        page.get_by_label("Bearer token").fill("a-token-for-the-dashboard")
+        page.keyboard.press("Enter")
+        expect(page.locator("#problems")).to_contain_text("node n1 is starting")
+        expect(page.locator("#sign-in")).to_be_hidden()
 
     def test_starting_node(self) -> None:
         absent = self.cluster.addresses.pop()

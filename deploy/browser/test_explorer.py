@@ -59,6 +59,8 @@ class ExplorerTest(BrowserTest):
             (BODY | {"candidates": [103, 104]}, 2),
             ({"model": "m", "tenant_id": "eu", "token_ids": BLOCK}, 1),
             ({"count": 16, "max_model_len": 99, "tokens": BLOCK, "token_strs": None, "model": "m"}, HOLDERS),
+            ({"input_ids": BLOCK}, HOLDERS),
+            ({"model": "m", "prompt": BLOCK, "max_tokens": 5, "top_k": 3}, HOLDERS),
             ("0;" * 16, HOLDERS),
             ("7 " * 16, 0),
             ([], 0),
@@ -142,6 +144,67 @@ class ExplorerTest(BrowserTest):
         self.explain(page, BLOCK)
         expect(page.locator("#explanation")).to_contain_text("it is registered for model=m routing_group=eu")
         expect(page.locator("#ranking tbody tr")).to_have_count(25)
+
+    def test_worker_does_not_narrow_the_search(self) -> None:
+        url = self.cluster.start("two-models", member=False)
+        call(url + "/register", {"instance_id": "empty", "model_name": "a-first", "block_size": 16, "endpoint": "inproc://silent"})
+        self.cluster.run("mock", "mock", "--register", url, "--model", "m", "--workers", "1", "--requests", "2", "--stay", "--quiet")
+        wait_for("the mock's blocks", lambda: len(call(url + "/workers")) == 2 and call(url + "/query", BODY)["instances"])
+        page = self.open(url)
+        result = page.locator("#explanation")
+        holders = page.locator("#ranking tbody button")
+        with self.subTest("clicked"):
+            page.locator("#workers").get_by_role("button", name="empty").click()
+            self.explain(page, BLOCK)
+            expect(result).to_contain_text(re.compile("Model m,.*worker empty is explained for its own model, a-first.*Worker empty, rank 0"))
+            expect(holders).to_have_text(["1"])
+            self.check_layout(page, "explorer-other-model")
+        with self.subTest("mistyped"):
+            page.select_option("[name=group]", label="automatic")
+            page.fill("[name=worker]", HTML)
+            self.explain(page, BLOCK)
+            expect(result).to_contain_text(re.compile('Model m,.*worker "<img .* not found'))
+            expect(holders).to_have_text(["1"])
+            expect(page.locator("main img, main b")).to_have_count(0)
+
+    def test_notes_on_the_fields_of_a_body(self) -> None:
+        page = self.open_explorer()
+        for fields, rows, want in [
+            ({"top_k": 3}, 3, "top_k limits the scores to the best 3"),
+            ({"candidates": [103, 104]}, 2, "candidates limits the scores"),
+            ({"instance_id": 107}, 25, re.compile("instance_id selects the worker to explain.*Worker 107, rank 0")),
+        ]:
+            with self.subTest(fields):
+                self.explain(page, BODY | fields)
+                expect(page.locator("#explanation")).to_contain_text(want)
+                expect(page.locator("#ranking tbody tr")).to_have_count(rows)
+
+    def test_result_comes_into_view(self) -> None:
+        for width in (1280, 390):
+            with self.subTest(width):
+                page = self.open_explorer(width)
+                strip = page.locator("#explanation .strip")
+                self.explain(page, BLOCK)
+                expect(strip).to_be_in_viewport()
+                self.screenshot(page, f"explorer-result-{width}", full_page=False)
+                for table in ("#ranking", "#workers"):
+                    button = page.locator(f"{table} tbody button").last
+                    button.evaluate("button => button.scrollIntoView({ block: 'center' })")
+                    button.click()
+                    expect(page.locator("#explanation h3")).to_have_text(f"Worker {button.inner_text()}, rank 0")
+                    expect(strip).to_be_in_viewport()
+
+    def test_reload_keeps_the_search_and_the_form(self) -> None:
+        page = self.open_explorer()
+        page.fill("#search", "eu")
+        page.select_option("[name=group]", label="m (eu)")
+        page.fill("[name=salt]", HTML)
+        page.fill("[name=prompt]", "1, 2")
+        page.reload()
+        expect(page.locator("#worker-count")).to_have_text(f"1 of {HOLDERS + 1} ranks")
+        expect(page.locator("[name=prompt]")).to_have_value("1, 2")
+        expect(page.locator("[name=salt]")).to_have_value(HTML)
+        expect(page.locator("[name=group] :checked")).to_have_text("m (eu)")
 
     def test_search_finds_an_id_first(self) -> None:
         page = self.open_explorer()

@@ -38,7 +38,7 @@ class MissesTest(BrowserTest):
         expect(sections).to_have_count(10)
         expect(sections.first.locator("h2 span")).to_have_text(["model-7", "12% hit rate, collapsed"])
         expect(sections.nth(1)).to_contain_text("model-499")
-        for text in (HTML, "evicted 30%", "last used 14 s earlier", "tokens 1 to 16", "3% were held only by another worker", "2×50%", "±1.2 points"):
+        for text in (HTML, "evicted 30%", "last used 14 s earlier", "tokens 1 to 16", "3% were held only by another worker", "2×50%", "off by 1.2 percentage points"):
             expect(sections.first).to_contain_text(text)
         widths = sections.first.locator(".strip div").evaluate_all("all => all.map(e => e.offsetWidth / e.parentElement.offsetWidth)")
         for width, share in zip(widths, model("")["outcomes"].values(), strict=True):
@@ -56,7 +56,21 @@ class MissesTest(BrowserTest):
         response = {"models": [], "unavailable": "n2 is old"}
         expect(page.locator("#misses-note")).to_contain_text("n2 is old")
         self.stubs["/misses"] = lambda route: route.fulfill(status=404, body="")
-        expect(self.open(url, "#misses").locator("#misses-note")).to_contain_text("older than 1.2")
+        expect(self.open(url, "#misses").locator("#misses-note")).to_contain_text("cannot measure misses: HTTP 404 for /misses")
+
+    def test_page_explains_its_order_and_terms(self) -> None:
+        unique = model("unique", outcomes=dict.fromkeys(model("")["outcomes"], 0) | {"new": 1}, other_worker=0, hit_rate=0, error=0)
+        self.stubs["/misses"] = lambda route: route.fulfill(json={"models": [unique, model("large"), model("small", tokens=1000, collapsed=True)]})
+        page = self.open(self.cluster.start("n1", member=False), "#misses")
+        sections = page.locator("#miss-models section")
+        expect(sections.locator("h2 span:first-child")).to_have_text(["small", "large", "unique"])
+        expect(page.locator("#misses-note")).to_contain_text("collapsed come first. The others are sorted by their avoidable misses")
+        expect(sections).to_contain_text(["480 avoidable misses", "480K avoidable misses", ", 0 avoidable misses"])
+        for text in ("Collapsed: the causes below", "device 20%: held in a worker's GPU memory", "estimates of the best case"):
+            expect(sections.first).to_contain_text(text)
+        expect(sections.last).to_contain_text("may be off by 0.1 percentage points")
+        expect(sections.last).not_to_contain_text("Collapsed")
+        self.check_layout(page, "misses-terms")
 
     def test_verdict_of_routers_has_the_measured_cause(self) -> None:
         page = self.open(self.cluster.start("n1", member=False), "#misses")

@@ -16,13 +16,14 @@ from harness import HTML, BrowserTest, options
 from local_cluster import Cluster, call, wait_for
 from playwright.sync_api import expect
 
-COUNTERS = ("requests", "errors", "in_flight", "prompt_tokens", "predicted_cached_tokens", "reported_prompt_tokens", "reported_cached_tokens")
+COUNTERS = ("requests", "errors", "in_flight", "prompt_tokens", "predicted_cached_tokens", "reported_prompt_tokens", "reported_cached_tokens", "reported_predicted_tokens")
 
 
 def engine(name, requests, ms=100, predicted=0.6, reported=0.6, **fields):
     """Returns a row of GET /routing. With reported=None, the engine states no cached tokens."""
     tokens = 1000 * requests
-    counts = (requests, 0, requests // 20, tokens, int(predicted * tokens), 0 if reported is None else tokens, int((reported or 0) * tokens))
+    stated = 0 if reported is None else tokens
+    counts = (requests, 0, requests // 20, tokens, int(predicted * tokens), stated, int((reported or 0) * tokens), int(predicted * stated))
     row = {"instance_id": name, "rank": 0, "routing_group": "default"} | dict(zip(COUNTERS, counts))
     return row | ({"first_token_p50_ms": ms, "first_token_p90_ms": 2 * ms} if requests and ms else {}) | fields
 
@@ -113,6 +114,8 @@ class RoutingTest(BrowserTest):
         page.get_by_role("link", name="Workers").press("Enter")
         expect(page.locator("#workers tbody tr").first).to_contain_text(re.compile(f"{re.escape(HTML)}.*ejected by routers"))
         expect(page.locator("#routing-line")).to_contain_text("1 reporting, 1 vanished · 1 of 2 ranks out")
+        expect(page.locator("#totals")).to_contain_text("Hit rate75%")
+        expect(page.locator("#totals")).not_to_contain_text("Blocks matched")
         expect(page.locator("#problems")).to_contain_text("out of service")
         expect(page.locator("#problems")).not_to_contain_text("Healthy")
         self.check_layout(page, "routing-overview")
@@ -140,7 +143,7 @@ class RoutingTest(BrowserTest):
         page.emulate_media(color_scheme="dark")
         self.screenshot(page, "routing-dark", full_page=False)
         expect(page.locator("main img, main b")).to_have_count(0)
-        expect(page).to_have_title("kvcluster")
+        expect(page).to_have_title("Routing · solo · kvcluster")
 
         page.get_by_role("button", name="First token").press("Enter")
         expect(rows.first).to_contain_text("first token after 4 s")
@@ -151,7 +154,7 @@ class RoutingTest(BrowserTest):
         page.reload()
         expect(page.locator(".headline")).to_contain_text(["Unknown"] * 3)
         page.route("**/routing", lambda route: route.fulfill(status=404, body="404 page not found"))
-        expect(page.locator("#routing-unsupported")).to_be_visible()
+        expect(page.locator("#routing-error")).to_contain_text("HTTP 404 for /routing")
         expect(page.locator("#routing-data")).to_be_hidden()
 
         with page.expect_response("**/members"):

@@ -43,6 +43,8 @@ type Status struct {
 	Readiness
 	Node    string `json:"node"`
 	Version string `json:"version"`
+	// TLS means that the node serves HTTPS. A client behind a reverse proxy needs this to reach Member.HTTP.
+	TLS bool `json:"tls,omitempty"`
 	// Features lists the request fields that all nodes apply and that older versions ignore.
 	Features []string `json:"features,omitempty"`
 	// CannotLose names a node failure the cluster would not tolerate; empty if there is none.

@@ -29,7 +29,7 @@ var contentTypes = map[string]string{
 
 // isDashboardPath reports whether a URL path belongs to the dashboard.
 func isDashboardPath(urlPath string) bool {
-	return urlPath == dashboardPath || strings.HasPrefix(urlPath, dashboardPath+"/")
+	return urlPath == "/" || urlPath == dashboardPath || strings.HasPrefix(urlPath, dashboardPath+"/")
 }
 
 // serveDashboard responds to a GET of a path that the dashboard owns, and returns the HTTP status.
@@ -38,10 +38,10 @@ func serveDashboard(w http.ResponseWriter, r *http.Request) int {
 	switch name {
 	case dashboardPath:
 		name = "index.html"
+	case "/":
+		return redirect(w, "."+dashboardPath)
 	case "", "index.html": // the page's relative URLs resolve only from dashboardPath
-		w.Header().Set("Location", ".."+dashboardPath)
-		w.WriteHeader(http.StatusFound)
-		return http.StatusFound
+		return redirect(w, ".."+dashboardPath)
 	}
 	body, err := dashboardFiles.ReadFile("dashboard/" + name)
 	if err != nil {
@@ -57,7 +57,14 @@ func serveDashboard(w http.ResponseWriter, r *http.Request) int {
 	return http.StatusOK
 }
 
-// dashboard serves GET /ui and its assets.
+// redirect leaves the location relative, so that it works behind a path prefix. http.Redirect would make it absolute.
+func redirect(w http.ResponseWriter, location string) int {
+	w.Header().Set("Location", location)
+	w.WriteHeader(http.StatusFound)
+	return http.StatusFound
+}
+
+// dashboard serves GET /ui, its assets and the redirects to it.
 func (c *call) dashboard() error {
 	c.code = serveDashboard(c.w, c.r)
 	return nil

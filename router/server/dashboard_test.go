@@ -41,7 +41,7 @@ func TestDashboardIsSelfContained(t *testing.T) {
 	if !seen["/ui/plot.js"] || !seen["/ui/style.css"] {
 		t.Errorf("the page loads only %v", seen)
 	}
-	for target, want := range map[string]int{"/ui/": 302, "/ui/index.html": 302, "/ui/none.js": 404, "/ui/../ui.go": 404} {
+	for target, want := range map[string]int{"/": 302, "/ui/": 302, "/ui/index.html": 302, "/ui/none.js": 404, "/ui/../ui.go": 404} {
 		if got := get(target).Code; got != want {
 			t.Errorf("%s: HTTP %d, want %d", target, got, want)
 		}

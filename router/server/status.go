@@ -73,6 +73,7 @@ func (c *call) status() error {
 	node := r.cluster.Status()
 	out := node.Status
 	out.Readiness = r.cluster.Ready()
+	out.TLS = r.cfg.Access.TLS != nil
 	out.UptimeSeconds = uint64(time.Since(r.started) / time.Second)
 	out.WorkerGate.Workers = len(workers)
 	out.Models = len(r.cluster.View().Groups())

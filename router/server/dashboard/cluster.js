@@ -1,11 +1,14 @@
 // Problems, totals, nodes and moves.
-import { $, bar, bytes, cell, compact, duration, el, percent, plural, sum, update, updateRows, whole } from "./dom.js";
+import { $, bar, bytes, cell, compact, duration, el, percent, plural, sum, update, updateRows, updateText, whole } from "./dom.js";
+import { hitRate } from "./verdicts.js";
 
 const severityLabels = { critical: "Critical", warning: "Warning", good: "Healthy", muted: "Note" };
 
+// showProblems takes the worst problem first. That one stays at the top of the window, with its actions.
 export function showProblems(problems) {
-  update($("#problems"), problems.map(({ severity, text }) =>
-    el("li", { className: severity }, el("strong", {}, severityLabels[severity]), el("span", {}, text))));
+  update($("#problems"), problems.map(({ severity, text, actions = [] }) =>
+    el("li", { className: severity }, el("strong", {}, severityLabels[severity]), el("span", {}, text), ...actions)));
+  document.documentElement.style.scrollPaddingTop = `${$("#problems li").offsetHeight + 12}px`;
 }
 
 const maxAlso = 5;
@@ -31,10 +34,13 @@ export function showStatus(status) {
   const cannotLose = status.cannot_lose || (status.cluster?.machines?.[0]?.only && "this machine: all nodes run on it");
   if (cannotLose) problems.push({ severity: "muted", text: `the cluster cannot tolerate losing ${cannotLose}` });
   showProblems(problems);
-  $("#identity").textContent = `${status.cluster ? "" : "standalone "}node ${status.node} · ${status.version} · up ${duration(status.uptime_seconds)}`;
+  updateText($("#identity"), `${status.cluster ? "" : "standalone "}node ${status.node} · ${status.version} · up ${duration(status.uptime_seconds)}`);
 }
 
-export function showCluster(status, members, shards, ranks) {
+export function showCluster(status, listed, shards, ranks) {
+  // A node can die or return between two responses. The problems decide, so that no table contradicts them.
+  const dead = new Set(status.problems.filter((p) => p.kind === "node_dead").map((p) => p.node));
+  const members = listed.map((m) => ({ ...m, alive: !dead.has(m.name) }));
   showTotals(status, members, ranks);
   showNodes(status, members, shards);
   showMoves(shards.changes);
@@ -49,10 +55,17 @@ function showTotals(status, members, ranks) {
     "Workers": whole(status.worker_gate.workers),
     "Streams active": `${whole(status.listeners.active)} of ${whole(ranks.length)}${unknown ? `, ${whole(unknown)} unknown` : ""}`,
     "Events per second": rates.length || !ranks.length ? compact(sum(rates)) : "–",
-    ...(status.matches && { "Blocks matched": percent(status.matches.matched_blocks / status.matches.queried_blocks) }),
+    ...cacheTotal(status),
     "Blocks held": (unknown ? "≥ " : "") + compact(sum(ranks.map((r) => r.blocks))),
   };
   update($("#totals"), Object.entries(totals).map(([name, value]) => el("div", {}, el("dt", {}, name), el("dd", {}, value))));
+}
+
+// cacheTotal prefers the routers' hit rate. The share of matched blocks is all that is known under other routers.
+function cacheTotal({ routing, matches }) {
+  const { rate, reported } = routing ? hitRate(routing.total) : {};
+  if (rate !== undefined) return { [reported ? "Hit rate" : "Predicted hit rate"]: percent(rate) };
+  return matches && { "Blocks matched": percent(matches.matched_blocks / matches.queried_blocks) };
 }
 
 export function showUnknownTotals() {
@@ -66,11 +79,11 @@ function showNodes(status, members, shards) {
   }
   if (!status.cluster) blocks.set(status.node, sum(Object.values(status.index.held_blocks)));
   const { balance, event_balance: events, striped_partitions: striped, owners_per_query: owners } = status.cluster ?? {};
-  $("#balance").textContent = [
+  updateText($("#balance"), [
     balance && `balance ${balance.toFixed(2)} by blocks${events ? `, ${events.toFixed(2)} by events` : ""} (1.00 is even)`,
     striped && plural(striped, "striped partition"),
     owners && `${owners.toFixed(1)} owners per query`,
-  ].filter(Boolean).join(" · ");
+  ].filter(Boolean).join(" · "));
   const belowShare = members.filter((m) => m.alive && !m.reason && m.below_share)
     .map((m) => ({ node: m.name, text: `${m.name} has less than its share: ${m.below_share.reason}` }));
   update($("#shares"), mergeProblems(belowShare).map(({ text }) => el("p", {}, text)));

@@ -11,7 +11,7 @@ export function el(tag, properties, ...children) {
 
 export const cell = (className, ...children) => el("td", { className }, ...children);
 
-// update replaces the children only if they differ, which preserves text selection. The focus follows its element.
+// update changes only what differs, down to single words, which preserves selected text. The focus follows its element.
 export function update(parent, children) {
   const focused = document.activeElement;
   replaceChanged(parent, children);
@@ -19,6 +19,8 @@ export function update(parent, children) {
   const successor = [...parent.querySelectorAll("a, button")].find((node) => node.isEqualNode(focused));
   (successor ?? parent.closest("[tabindex]"))?.focus({ preventScroll: true });
 }
+
+export const updateText = (parent, text) => replaceChanged(parent, [new Text(text)]);
 
 // updateRows also gives each cell its column's name, which narrow screens show in place of the header.
 export function updateRows(body, rows) {
@@ -29,13 +31,25 @@ export function updateRows(body, rows) {
 
 function replaceChanged(parent, children) {
   children.forEach((child, i) => {
-    const old = parent.children[i];
+    const old = parent.childNodes[i];
     if (!old) parent.append(child);
     else if (old.isEqualNode(child)) return;
-    else if (old.tagName === "TR" && child.tagName === "TR") replaceChanged(old, [...child.children]);
+    else if (old instanceof Text && child instanceof Text) replaceWords(old, child.data);
+    else if (old.cloneNode().isEqualNode(child.cloneNode())) replaceChanged(old, [...child.childNodes]);
     else old.replaceWith(child);
   });
-  while (parent.children.length > children.length) parent.lastElementChild.remove();
+  while (parent.childNodes.length > children.length) parent.lastChild.remove();
+}
+
+function replaceWords(node, text) {
+  const oldWords = node.data.split(/( )/);
+  let offset = 0;
+  text.split(/( )/).forEach((word, i) => {
+    const old = oldWords[i] ?? "";
+    if (old !== word) node.replaceData(offset, old.length, word);
+    offset += word.length;
+  });
+  node.deleteData(offset, node.length);
 }
 
 export function bar(value, max, label) {

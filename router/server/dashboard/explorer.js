@@ -9,7 +9,8 @@ const maxDoubted = 10;
 const blockStates = { device: "on the device", lower: "in a lower tier", evicted: "evicted", absent: "not held" };
 const form = $("#explorer");
 const fields = form.elements;
-const groupKey = ({ model, group }) => JSON.stringify([model, group]);
+const groupKey = ({ model, group }) => JSON.stringify({ model, group });
+const parseGroupKey = (key) => JSON.parse(key || "{}");
 let latestRequest = 0;
 let promptTokens = 0;
 
@@ -31,15 +32,15 @@ const ranking = new Table($("#ranking-part"), {
 // showGroups keeps the chosen model when its last worker leaves, so that the choice never changes silently.
 export function showGroups(ranks) {
   const selected = fields.group.value;
-  const groups = new Map(ranks.map((r) => [groupKey(r), groupLabel(r)]));
-  if (selected) groups.set(selected, fields.group.selectedOptions[0].textContent);
-  const options = [...groups.keys()].sort().map((value) => el("option", { value }, groups.get(value)));
+  const keys = new Set([...ranks.map(groupKey), selected].filter(Boolean));
+  const options = [...keys].sort().map((value) => el("option", { value }, groupLabel(parseGroupKey(value))));
   update(fields.group, [el("option", { value: "" }, "automatic"), ...options]);
   fields.group.value = selected;
 }
 
+// selectWorker leaves the model on "automatic", or the next prompt would be searched only in this worker's model.
 export function selectWorker(rank) {
-  fields.group.value = groupKey(rank);
+  if (fields.group.value) fields.group.value = groupKey(rank);
   setWorker(rank.id, rank.rank);
   fields.prompt.focus();
   if (fields.prompt.value) form.requestSubmit();
@@ -66,7 +67,7 @@ form.onsubmit = (event) => {
 
 async function explore() {
   const id = ++latestRequest;
-  const [model, group] = JSON.parse(fields.group.value || "[]");
+  const { model, group } = parseGroupKey(fields.group.value);
   $("#explorer-section").ariaBusy = true;
   const { found, error } = await request("explore", {
     prompt: fields.prompt.value,
@@ -87,6 +88,8 @@ async function explore() {
   promptTokens = found?.tokens;
   ranking.show(rows);
   $("#ranking-part").hidden = rows.length === 0;
+  // The explanation comes last, so that it stays in view if the window cannot hold both.
+  for (const part of [$("#ranking-part"), $("#explanation")]) part.scrollIntoView({ block: "nearest" });
 }
 
 function rankingRows({ instances, doubts = [] }) {
@@ -98,18 +101,24 @@ function rankingRows({ instances, doubts = [] }) {
 }
 
 function summary(found) {
-  const searched = found.searched_groups > 1 ? ` (the best of ${whole(found.searched_groups)})` : "";
-  const parts = [el("p", {}, "Model ", el("strong", {}, found.model_name), ", routing group ", el("strong", {}, found.routing_group), searched)];
+  const held = Object.keys(found.scores.instances).length > 0;
+  const parts = [searchedModels(found, held)];
   const warnings = new Set([found.scores, found.explanation ?? {}].flatMap(incomplete));
   if (found.ignored_fields) warnings.add(`A query ignores the fields ${found.ignored_fields.join(", ")}; check their spelling.`);
   parts.push(...[...warnings].map((text) => el("p", { className: "warning" }, text)));
-  if (Object.keys(found.scores.instances).length === 0) {
-    const advice = found.explanation ? "" : " Enter a worker to see why.";
+  parts.push(...(found.notes ?? []).map((text) => el("p", {}, `Note: ${text}.`)));
+  if (!held) {
+    const advice = found.explanation || found.unexplained ? "" : " Enter a worker to see why.";
     parts.push(el("p", {}, `No worker holds the beginning of these ${whole(found.tokens)} tokens, or they are less than one block.${advice}`));
   }
   if (found.unexplained) parts.push(el("p", { className: "critical" }, found.unexplained.error));
   if (found.explanation) parts.push(...explanation(found.explanation, found.tokens));
   return parts;
+}
+
+function searchedModels({ model_name: model, routing_group: group, searched_groups: searched }, held) {
+  const choice = held ? ` (the best of ${whole(searched)})` : ` (none of the ${whole(searched)} searched has a match)`;
+  return el("p", {}, "Model ", el("strong", {}, model), ", routing group ", el("strong", {}, group), searched > 1 ? choice : "");
 }
 
 function incomplete(response) {

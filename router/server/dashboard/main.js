@@ -2,12 +2,13 @@
 import { probe, request, requestText, Unreachable } from "./api.js";
 import { showCluster, showStatus } from "./cluster.js";
 import { $, compact, duration } from "./dom.js";
+import { keepDrafts } from "./drafts.js";
 import { selectWorker, showGroups } from "./explorer.js";
 import { showFailure, showInterruption, showRecovered } from "./failure.js";
 import { showMisses } from "./misses.js";
 import { Plot } from "./plot.js";
 import { showRouting, showRoutingError, showRoutingLine } from "./routing.js";
-import { initSignIn } from "./signin.js";
+import { initSignIn, showSignIn } from "./signin.js";
 import { flatten, initWorkers, showWorkers } from "./workers.js";
 
 const pollMs = 2000;
@@ -22,6 +23,7 @@ const plots = [
 ];
 let previous; // the overview's last poll, for the workers' rates; undefined after a gap
 let names = { time: -Infinity, ranks: [], members: [] };
+let nodeName = "";
 let pageChosen = location.href.includes("#");
 let scrollPending = false; // the target of the URL's fragment will move when the tables fill
 let delayMs = pollMs; // before the next poll
@@ -32,8 +34,11 @@ const currentPage = () => (location.hash in pages ? location.hash : "#overview")
 
 async function refresh() {
   const status = await request("status?activity=true");
+  nodeName = status.node;
+  showTitle();
   if ("waiting_seconds" in status) {
     previous = undefined;
+    showSignIn(false);
     if (currentPage() === "#metrics") await refreshMetricsText();
     return showInterruption(`node ${status.node} is starting: ${status.waiting_for ?? status.reason}`);
   }
@@ -49,15 +54,16 @@ async function refresh() {
   }
 }
 
-async function refreshNames() {
+// refreshNames does not wait at a node that is not ready, which may be about to leave.
+async function refreshNames(status) {
   previous = undefined;
-  if (performance.now() - names.time < namesMs) return;
+  if (status.ready && performance.now() - names.time < namesMs) return;
   const [workers, members] = await Promise.all([request("workers"), request("members")]);
   names = { time: performance.now(), ranks: flatten(workers, [], 0), members };
 }
 
 async function refreshRouting(status) {
-  await refreshNames();
+  await refreshNames(status);
   try {
     const [routing, misses] = await Promise.all([request("routing"), requestMisses()]);
     showRouting(routing, names.ranks, status, misses.models ?? []);
@@ -73,17 +79,17 @@ async function requestMisses() {
     return await request("misses");
   } catch (error) {
     if (error instanceof Unreachable || error.status === 401) throw error;
-    return { unavailable: error.status === 404 ? "the node that responded is older than 1.2. Upgrade all nodes." : error.message };
+    return { unavailable: error.message };
   }
 }
 
-async function refreshMisses() {
-  const [misses] = await Promise.all([requestMisses(), refreshNames()]);
+async function refreshMisses(status) {
+  const [misses] = await Promise.all([requestMisses(), refreshNames(status)]);
   showMisses(misses);
 }
 
-async function refreshMetrics() {
-  await Promise.all([refreshNames(), refreshMetricsText()]);
+async function refreshMetrics(status) {
+  await Promise.all([refreshNames(status), refreshMetricsText()]);
 }
 
 // refreshMetricsText reads the text once per visit, so that it can be searched and selected. A link could not send the token.
@@ -104,7 +110,7 @@ async function refreshOverview(status) {
 
   showCluster(status, members, shards, ranks);
   showRoutingLine(status.routing);
-  showWorkers(ranks, ejected);
+  showWorkers(ranks, ejected, status);
   showGroups(ranks);
   for (const [plot, fields] of plots) {
     const samples = (status.activity ?? []).map((s) => ({ time: -1000 * s.age_seconds, values: fields.map((name) => s[name]) }));
@@ -119,12 +125,17 @@ function scrollToSection() {
   document.getElementById(location.hash.slice(1))?.scrollIntoView();
 }
 
+const navLinks = [...document.querySelectorAll("nav a")];
+const currentLink = () => navLinks.find((link) => link.hash === location.hash) ?? navLinks[0];
+
+function showTitle() {
+  document.title = [currentLink().textContent, nodeName, "kvcluster"].filter(Boolean).join(" · ");
+}
+
 function showPage() {
-  for (const link of document.querySelectorAll("nav [data-page]")) {
-    const current = link.dataset.page === currentPage();
-    $(link.dataset.page).hidden = !current;
-    link.ariaCurrent = current ? "page" : null;
-  }
+  for (const page of Object.keys(pages)) $(page).hidden = page !== currentPage();
+  for (const link of navLinks) link.ariaCurrent = link === currentLink() ? "page" : null;
+  showTitle();
   $("#metrics pre").textContent = "";
   const toSection = location.hash.endsWith("-section");
   scrollPending = toSection && !previous;
@@ -168,6 +179,7 @@ async function poll() {
   poll();
 }
 
+keepDrafts();
 initWorkers(selectWorker);
 initSignIn(pollSoon);
 addEventListener("hashchange", showPage);

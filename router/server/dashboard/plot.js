@@ -1,5 +1,5 @@
 // Plots: time series of the last minutes, and the distribution of requests over ranks.
-import { compact, duration, el, whole } from "./dom.js";
+import { compact, duration, el, update, whole } from "./dom.js";
 
 const minSpanMs = 60000;
 const maxBars = 50;
@@ -69,7 +69,7 @@ export class Plot extends Chart {
 
   draw() {
     const { samples, now, current, format, right } = this;
-    this.legend.replaceChildren(...this.names.map((name, i) =>
+    update(this.legend, this.names.map((name, i) =>
       el("span", { className: `line series-${i}` }, `${name} ${current?.[i] === undefined ? "–" : format(current[i])}`)));
     const values = samples.flatMap((s) => s.values ?? []).filter((value) => value !== undefined);
     if (values.length === 0) return this.drawText(this.emptyText);
@@ -98,9 +98,10 @@ export class Profile extends Chart {
 
   draw() {
     const { counts, mean, right } = this;
-    this.legend.replaceChildren(
+    update(this.legend, [
       el("span", { className: "series-0 clipped" }, `requests per rank${this.poolName ? ` of ${this.poolName}` : ""}`),
-      el("span", { className: "line series-1" }, `mean ${mean ? compact(mean) : "–"}`));
+      el("span", { className: "line series-1" }, `mean ${mean ? compact(mean) : "–"}`),
+    ]);
     if (!counts[0]) return this.drawText("No requests");
 
     const y = this.drawAxes(Math.max(2, counts[0]), compact, "busiest", counts.length > 1 ? `least busy of ${whole(counts.length)}` : "");

@@ -1,9 +1,9 @@
 // The routing page, and the overview's line about it.
 import { nodeUrl } from "./api.js";
-import { $, bar, cell, compact, duration, el, milliseconds, optional, percent, plural, update, updateRows, whole } from "./dom.js";
+import { $, bar, cell, compact, duration, el, milliseconds, optional, percent, plural, update, updateRows, updateText, whole } from "./dom.js";
 import { Plot, Profile } from "./plot.js";
 import { Table } from "./table.js";
-import { cacheAnswer, engineRows, healthAnswer, hitRate, loadAnswer, matchAnswer, pools, predictedRate, reportedRate } from "./verdicts.js";
+import { cacheAnswer, engineRows, healthAnswer, loadAnswer, matchAnswer, pools, predictedRate, reportedRate } from "./verdicts.js";
 import { groupLabel, modelCell, rankLabel } from "./workers.js";
 
 const toneMarks = { good: "✓", warning: "!", critical: "✕", muted: "–" };
@@ -62,8 +62,8 @@ function showNotice(id) {
 }
 
 export function showRoutingError(error) {
-  $("#routing-error p").textContent = error.message;
-  showNotice(error.status === 404 ? "routing-unsupported" : "routing-error");
+  updateText($("#routing-error p"), error.message);
+  showNotice("routing-error");
 }
 
 // showRouting draws a response of GET /routing. The registered ranks are rows of the worker table, and misses has the models of GET /misses.
@@ -73,7 +73,7 @@ export function showRouting(response, registered, status, misses) {
   const deployments = status.deployments ?? [];
   if (!response.routers?.length && !status.matches && !deployments.length) return showNotice("routing-empty");
   showNotice(undefined);
-  for (const label of document.querySelectorAll(".window")) label.textContent = `last ${duration(routing.window_seconds)}`;
+  for (const label of document.querySelectorAll(".window")) updateText(label, `last ${duration(routing.window_seconds)}`);
   $("#matches").hidden = routers.length > 0 && servers.length === 0; // their hit rate says more
   showMatches(status, misses);
   showDeployments(deployments);
@@ -166,7 +166,7 @@ function showQueryServers(servers) {
 }
 
 function showRouters(routers) {
-  $("#router-count").textContent = [routerCount(routers), ...clientFigures(routers)].join(" · ");
+  updateText($("#router-count"), [routerCount(routers), ...clientFigures(routers)].join(" · "));
   updateRows($("#routers tbody"), routers.toSorted((a, b) => Boolean(b.vanished) - Boolean(a.vanished)).map((r) => el("tr", {},
     cell("", r.name, el("span", { className: "muted" }, ` ${r.kind} ${r.version}`)),
     cell("", r.routing_group),
@@ -191,13 +191,11 @@ function routerCount(routers) {
 export function showRoutingLine(summary) {
   $("#routing-line").hidden = !summary?.routers?.length;
   if ($("#routing-line").hidden) return;
-  const { rate, reported } = hitRate(summary.total);
   const seesEngines = !summary.routers.every(isQueryServer);
-  $("#routing-line span").textContent = [
+  updateText($("#routing-line span"), [
     `${seesEngines ? "Routers" : "Query servers"}: ${routerCount(summary.routers)}`,
     seesEngines && `${whole(summary.ranks_out)} of ${plural(summary.ranks, "rank")} out`,
     `${plural(summary.total.requests, "request")} in the last ${duration(summary.window_seconds)}`,
-    rate !== undefined && `${percent(rate)} ${reported ? "" : "predicted "}hit rate`,
     ...clientFigures(summary.routers),
-  ].filter(Boolean).join(" · ");
+  ].filter(Boolean).join(" · "));
 }

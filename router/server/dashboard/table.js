@@ -1,5 +1,6 @@
 // A table that is filtered, sorted and paged in the browser, so that its DOM stays small.
-import { plural, updateRows, whole } from "./dom.js";
+import { plural, updateRows, updateText, whole } from "./dom.js";
+import { hasTerm, searchTerms } from "./search.js";
 
 const pageSize = 25;
 const collator = new Intl.Collator("en", { numeric: true });
@@ -44,23 +45,23 @@ export class Table {
   }
 
   draw() {
-    const terms = this.search.value.toLowerCase().split(/\s+/);
+    const terms = searchTerms(this.search);
     const isNamed = (row) => terms.includes(row.id.toLowerCase());
     const matches = this.rows
-      .filter((row) => terms.every((term) => this.searchText(row, term).toLowerCase().includes(term)))
+      .filter((row) => terms.every((term) => hasTerm(this.searchText(row, term), term)))
       .sort((a, b) => isNamed(b) - isNamed(a) || this.compare(a, b));
     const pages = Math.max(1, Math.ceil(matches.length / pageSize));
     this.page = Math.max(0, Math.min(this.page, pages - 1));
 
-    this.count.textContent = this.rows.length === 0
+    updateText(this.count, this.rows.length === 0
       ? this.emptyText
-      : `${matches.length < this.rows.length ? `${whole(matches.length)} of ` : ""}${plural(this.rows.length, this.noun)}`;
+      : `${matches.length < this.rows.length ? `${whole(matches.length)} of ` : ""}${plural(this.rows.length, this.noun)}`);
     for (const th of this.headers) {
       th.ariaSort = th.dataset.sort !== this.column ? null : this.descending ? "descending" : "ascending";
     }
     updateRows(this.body, matches.slice(this.page * pageSize, (this.page + 1) * pageSize).map(this.render));
     this.pager.hidden = pages === 1;
-    this.position.textContent = `Page ${this.page + 1} of ${pages}`;
+    updateText(this.position, `Page ${this.page + 1} of ${pages}`);
     // A disabled button would lose the focus.
     this.previous.ariaDisabled = this.page === 0;
     this.next.ariaDisabled = this.page === pages - 1;

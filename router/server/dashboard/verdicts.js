@@ -85,7 +85,7 @@ function condition(r, typicalMs, routers) {
 }
 
 // avoidableMisses returns the tokens that larger caches, stable prefixes and better routing could have hit.
-const avoidableMisses = (m) => m.prompt_tokens * (m.outcomes.evicted + m.outcomes.changed_prefix + m.other_worker);
+export const avoidableMisses = (m) => m.prompt_tokens * (m.outcomes.evicted + m.outcomes.changed_prefix + m.other_worker);
 
 // worstFirst orders the models of GET /misses as kvcluster misses does.
 export const worstFirst = (models) => models.toSorted((a, b) => Boolean(b.collapsed) - Boolean(a.collapsed) || avoidableMisses(b) - avoidableMisses(a));
@@ -112,14 +112,13 @@ export function cacheAnswer(total, misses) {
     return answer("muted", "Cannot tell", "The index predicts no hits, which is normal without KV events, and engines report no cached tokens.", howToReport);
   }
   const coverage = total.reported_prompt_tokens / total.prompt_tokens;
-  // The prediction for the requests that engines report. Routers up to 0.9 give only that for all.
-  const paired = total.reported_predicted_tokens / total.reported_prompt_tokens || (coverage >= 0.9 ? predicted : undefined);
+  const paired = (total.reported_predicted_tokens ?? 0) / total.reported_prompt_tokens; // the prediction for the requests that engines report
   const best = total.best_cached_tokens >= total.predicted_cached_tokens ? ` The best ranks held ${percent(total.best_cached_tokens / total.prompt_tokens)} of all.` : "";
   const figure = `${percent(rate)} ${reported ? "hit rate" : "predicted"}`;
   const source = actual === undefined
     ? `This is the index's prediction; engines report no cached tokens. ${howToReport}${best}`
     : `Engines found ${percent(actual)} of prompt tokens in their caches${coverage < 0.9 ? `, in the ${percent(coverage)} of traffic for which they report it` : ""}. `
-      + `The index predicted ${percent(paired ?? predicted ?? 0)}.${best}`;
+      + `The index predicted ${percent(paired)}.${best}`;
   if (total.requests < minRequests) return answer("muted", `${figure} so far`, `Only ${plural(total.requests, "request")}.`, source);
   if (total.requests * coverage >= minRequests && paired - actual > 0.2) {
     return answer("warning", `Less than predicted: ${percent(actual)}`, source, "Look for stream warnings under Workers.");

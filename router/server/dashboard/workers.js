@@ -3,17 +3,23 @@ import { $, cell, compact, duration, el, optional, sum, whole } from "./dom.js";
 import { Table } from "./table.js";
 import { outText, rankKey } from "./verdicts.js";
 
-const statusColors = { active: "good", failed: "critical", unknown: "absent" };
+const statusColors = { active: "good", failed: "critical", unknown: "critical" };
 const table = new Table($("#workers-section"), {
   column: "notes",
   emptyText: "none yet; a router adds its engines once they have loaded, and kvcluster register adds others",
   // The endpoint is only in a tooltip, so only a term that looks like an address searches it.
-  searchText: (r, term) => [r.id, r.model, r.group, r.status, r.node, r.out, r.notes, r.info,
+  searchText: (r, term) => [r.id, r.model, r.group, r.status, r.node, r.out, r.unreported, r.notes, r.info,
     ...r.doubts.map((d) => `${doubtText(d)} ${d.text}`), /[.:]/.test(term) ? r.endpoint : ""].join(" "),
-  // Warnings sort by presence: their texts contain ages, which would reorder rows on every poll.
-  sortKey: (r, column) => (column === "notes" ? 2 * Boolean(r.out) + Boolean(r.notes || r.doubts.length) : r[column] ?? -1),
+  sortKey: (r, column) => (column === "notes" ? urgency(r) : r[column] ?? -1),
   render: row,
 });
+
+// urgency sorts remarks by their kind, because their texts contain ages, which would reorder rows on every poll.
+// Each kind outweighs all later ones. The last is the warning about a silent stream, which every idle worker has.
+function urgency(r) {
+  const kinds = [r.out, r.unknown || r.failing, r.doubts.length > 0, r.warned, r.notes];
+  return kinds.reduce((total, applies) => 2 * total + Boolean(applies), 0);
+}
 
 // flatten turns /workers into rows. Rates compare with the rows of the previous poll, and are undefined without one.
 export function flatten(workers, previous, seconds) {
@@ -31,17 +37,20 @@ export function flatten(workers, previous, seconds) {
       blocks: sum(Object.values(l.held ?? {})), events: l.events, rate: earlier && !unknown ? events / seconds : undefined,
       age: (l.last_event_age_ms ?? Infinity) / 1e3, lag: (l.lag_us ?? 0) / 1e6,
       notes: [l.last_error, ...(l.warnings ?? [])].filter(Boolean).join("; "),
-      info: [unknown && "no ingest node reports this stream", w.draining && "draining", ...(l.notes ?? [])].filter(Boolean).join("; "),
+      failing: Boolean(l.last_error), warned: (l.warning_kinds ?? []).some((kind) => kind !== "silent"),
+      info: [w.draining && "draining", ...(l.notes ?? [])].filter(Boolean).join("; "),
       doubts: l.doubts ?? [],
     };
   }));
 }
 
 // showWorkers marks the ranks that routers have ejected. The engines are rows of GET /routing.
-export function showWorkers(ranks, engines) {
+export function showWorkers(ranks, engines, status) {
   const ejected = new Map(engines.filter((e) => e.out && e.out !== "draining").map((e) =>
     [rankKey(e.routing_group, e.instance_id, e.rank), `ejected by routers: ${outText(e)}`]));
-  table.show(ranks.map((r) => ({ ...r, out: ejected.get(rankKey(r.group, r.id, r.rank)) ?? "" })));
+  const remedy = status.cluster?.leader === "" ? ", and a failover needs a quorum" : "";
+  const unreported = `scores are missing: no ingest node reports this stream${remedy}`;
+  table.show(ranks.map((r) => ({ ...r, out: ejected.get(rankKey(r.group, r.id, r.rank)) ?? "", unreported: r.unknown ? unreported : "" })));
 }
 
 // initWorkers calls onSelect with the row whose worker ID is clicked.
@@ -71,6 +80,7 @@ function row(r, _, page) {
     cell("number", r.age === Infinity ? "–" : r.age < 1 ? "now" : `${duration(Math.round(r.age))} ago`),
     cell("remarks warning",
       r.out && el("div", { className: "critical" }, r.out),
+      r.unreported && el("div", { className: "critical" }, r.unreported),
       remark(r, r.notes, page, (other) => [other.notes]),
       ...r.doubts.map((d) => el("div", {}, `score may be ${doubtText(d)}: `, remark(r, d.text, page, (other) => other.doubts.map(({ text }) => text)))),
       r.info && el("div", { className: "muted" }, remark(r, r.info, page, (other) => [other.info]))));
@@ -80,5 +90,5 @@ export const doubtText = (d) => `${[d.too_low && "too low", d.too_high && "too h
 export const rankLabel = (r) => (r.multiRank || Number(r.rank) ? el("span", { className: "muted" }, ` rank ${r.rank}`) : "");
 export const groupLabel = ({ model, group }) => (group === "default" ? model : `${model} (${group})`);
 
-// modelCell keeps a name on one line. A name that is too long is clipped, and complete in the tooltip.
-export const modelCell = (r) => cell("", el("span", { className: "model", title: groupLabel(r) }, groupLabel(r)));
+// modelCell keeps a name on one line if it can. A longer name wraps, because names often differ only at their end.
+export const modelCell = (r) => cell("", el("span", { className: "model" }, groupLabel(r)));
