@@ -2,6 +2,7 @@
 import { nodeUrl } from "./api.js";
 import { $, bar, cell, compact, duration, el, milliseconds, optional, percent, plural, update, updateRows, updateText, whole } from "./dom.js";
 import { Plot, Profile } from "./plot.js";
+import { showQueues } from "./queues.js";
 import { Table } from "./table.js";
 import { cacheAnswer, engineRows, healthAnswer, loadAnswer, matchAnswer, pools, predictedRate, reportedRate } from "./verdicts.js";
 import { groupLabel, modelCell, rankLabel } from "./workers.js";
@@ -89,6 +90,7 @@ export function showRouting(response, registered, status, misses) {
 
   profile.show(load.pool, load.mean, pools(rows).length > 1 ? groupLabel(load.pool[0]) : "");
   showHistory(routing);
+  showQueues(routing);
   mostRequests = rows.reduce((most, r) => Math.max(most, r.requests), 0);
   engines.show(rows);
   showRouters(routing.routers);
@@ -196,6 +198,7 @@ export function showRoutingLine(summary) {
     `${seesEngines ? "Routers" : "Query servers"}: ${routerCount(summary.routers)}`,
     seesEngines && `${whole(summary.ranks_out)} of ${plural(summary.ranks, "rank")} out`,
     `${plural(summary.total.requests, "request")} in the last ${duration(summary.window_seconds)}`,
+    summary.waiting && `${whole(summary.waiting)} waiting`,
     ...clientFigures(summary.routers),
   ].filter(Boolean).join(" · "));
 }
