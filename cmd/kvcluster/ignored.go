@@ -203,7 +203,12 @@ var (
 		"query":  {without("explain", "rank")},
 		"leave":  {with("no-wait", "wait")},
 		"import": {with("dry-run", "server timeout token-file key-file ca-file")},
-		"mock":   {with("trace", "seed"), without("register", "keep token-file key-file ca-file")},
+		"mock": {
+			with("chat", "ranks format trace generate requests seed repeat speedup max-block-rate stay group first-instance fault"),
+			without("chat", "slots"),
+			with("trace", "seed"),
+			without("register", "keep token-file key-file ca-file"),
+		},
 		"register": {{"engine-key-file", "without an engine's HTTP URL", func(line *kong.Context) bool {
 			return !slices.ContainsFunc(line.Selected().Positional, func(v *kong.Value) bool { return isHTTP(v.Target.String()) })
 		}}},

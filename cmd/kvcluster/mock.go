@@ -40,6 +40,7 @@ type mockCmd struct {
 	BasePort  int      `help:"Port of the first publisher, the next ones follow, then the replay ports; 0 = the system chooses." default:"0"`
 	Fault     []string `help:"Faults, kind[:count]@batch[/publisher]: restart, restart-in-place, lose, drop, reset-sequence, garbage, clear, stop." placeholder:"FAULT"`
 	Quiet     bool     `help:"No progress, only the summary." short:"q"`
+	mockChatFlags
 	credentialFlags
 }
 
@@ -50,8 +51,13 @@ trace the workers are unregistered, and no query finds them any more; --stay kee
 
 The fault lose:3@20/2 has publisher 2 lose 3 batches after its 20th; without /2 all do.
 
+With --chat, the workers play no trace. They serve vLLM's chat and completion routes until
+interrupted, and the command prints their URLs, for kvcluster proxy or kvcluster register. A word is
+a token, and a response has max_tokens of them. Their HTTP ports begin at --base-port.
+
 Examples:
   kvcluster mock --register http://127.0.0.1:8090 --stay
+  kvcluster mock --chat -n 2 --base-port 8000 --slots 8 --decode-rate 20
   kvcluster mock -n 16 --format sglang-map --trace conversation_trace.jsonl --speedup 20 --register http://127.0.0.1:8090
   kvcluster mock --generate --requests 500 --fault lose:3@20 --fault restart@60/2 --register http://127.0.0.1:8090`
 }
@@ -61,6 +67,9 @@ func (c *mockCmd) Run(a *app) error {
 	cfg, err := c.config(a)
 	if err != nil {
 		return err
+	}
+	if c.Chat {
+		return c.serveChats(a, cfg)
 	}
 	if c.Register != "" { // fail early if no node responds
 		opts, err := c.clientOptions(10 * time.Second)
@@ -126,10 +135,14 @@ func (c *mockCmd) config(a *app) (mockengine.Config, error) {
 		Workers: c.Workers, Ranks: c.Ranks, Repeat: c.Repeat, BlockSize: c.BlockSize, Capacity: c.Capacity, HostCapacity: c.Host, Buffer: c.Buffer,
 		AnnounceCopies: c.Copies, HashOnlyOffload: c.HashOnly, Window: c.Window,
 		Speedup: c.Speedup, MaxBlockRate: c.MaxRate, Host: c.BindHost, BasePort: c.BasePort, Register: c.Register, Unregister: !c.Keep,
+		PrefillRate: c.PrefillRate, DecodeRate: c.DecodeRate,
 		FirstInstance: c.First, Model: c.Model, RoutingGroup: c.Group, Stay: c.Stay, Logger: a.log,
 	}
 	if c.Requests < 0 || c.Workers < 1 || c.Buffer < 1 {
 		return cfg, fmt.Errorf("%w: --workers and --buffer must be at least 1, --requests not below 0", errUsage)
+	}
+	if !(c.PrefillRate >= 1 && c.DecodeRate >= 0.01) || max(c.PrefillRate, c.DecodeRate) > 1e9 {
+		return cfg, fmt.Errorf("%w: --prefill-rate must be 1 to 1e9, and --decode-rate 0.01 to 1e9", errUsage)
 	}
 	var err error
 	if cfg.Formats, err = mockengine.ParseFormats(c.Format); err != nil {

@@ -1,16 +1,20 @@
 // Package mockfleet runs mock engines with HTTP APIs and a proxy in front of them, inside
-// this process and on loopback ports. The demo and the routing benchmark use it.
+// this process. The demo, kvcluster mock --chat and the routers' benchmarks use it.
 package mockfleet
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
+	"strconv"
 	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/kvcluster/kvcluster/chaos/mock/mockengine"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -21,12 +25,9 @@ import (
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 
-const (
-	startTimeout = time.Minute
-	anyPort      = "127.0.0.1:0"
-)
+const startTimeout = time.Minute
 
-// Fleet is a set of engines. The caller advances their clocks.
+// Fleet is a set of engines. The caller advances their clocks, or calls Run.
 type Fleet struct {
 	Engines []*mockengine.Server
 	URLs    []string
@@ -39,22 +40,30 @@ type Fleet struct {
 // Front returns the handler that serves engine i.
 type Front func(i int, engine *mockengine.Server) http.Handler
 
-// Start starts n engines. front may be nil.
+// Start starts n engines on cfg.Host, by default on loopback. front may be nil. With cfg.BasePort, the first n ports
+// serve HTTP, and each engine has two further ones for its events.
 func Start(n int, cfg mockengine.Config, front Front, log *slog.Logger) (*Fleet, error) {
 	network, err := zmq.New(zmq.Config{Logger: log})
 	if err != nil {
 		return nil, err
 	}
 	f := &Fleet{log: log, closers: []func() error{network.Close}}
-	for range n {
-		if err := f.add(cfg, network, front); err != nil {
+	host := cmp.Or(cfg.Host, "127.0.0.1")
+	base := cfg.BasePort
+	for i := range n {
+		port := 0
+		if base > 0 {
+			port = base + i
+			cfg.BasePort = base + n + 2*i
+		}
+		if err := f.add(net.JoinHostPort(host, strconv.Itoa(port)), cfg, network, front); err != nil {
 			return nil, errors.Join(err, f.Close())
 		}
 	}
 	return f, nil
 }
 
-func (f *Fleet) add(cfg mockengine.Config, network transport.Network, front Front) error {
+func (f *Fleet) add(address string, cfg mockengine.Config, network transport.Network, front Front) error {
 	engine, err := mockengine.NewServer(cfg, network)
 	if err != nil {
 		return err
@@ -64,7 +73,7 @@ func (f *Fleet) add(cfg mockengine.Config, network transport.Network, front Fron
 	if front != nil {
 		handler = front(len(f.Engines), engine)
 	}
-	l, err := net.Listen("tcp", anyPort)
+	l, err := net.Listen("tcp", address)
 	if err != nil {
 		return err
 	}
@@ -72,6 +81,15 @@ func (f *Fleet) add(cfg mockengine.Config, network transport.Network, front Fron
 	f.serving.Go(func() { _ = server.Serve(l) }) // returns when closed
 	f.Engines, f.URLs, f.closers = append(f.Engines, engine), append(f.URLs, "http://"+l.Addr().String()), append(f.closers, server.Close)
 	return nil
+}
+
+// Run advances the engines in real time, until ctx ends or one fails.
+func (f *Fleet) Run(ctx context.Context) error {
+	running, ctx := errgroup.WithContext(ctx)
+	for _, engine := range f.Engines {
+		running.Go(func() error { return engine.Run(ctx) })
+	}
+	return running.Wait()
 }
 
 // Proxy registers the engines as prefix1, prefix2, ... and serves a proxy on l until Close.

@@ -31,7 +31,7 @@ type Host interface {
 	// requests can reuse them at once.
 	Scheduled(id, tokens int)
 	FirstToken(id int, now time.Duration)
-	// Finished follows FirstToken. It must release the request's memory.
+	// Finished follows FirstToken. It must release the request's memory, as the caller of Abort must.
 	Finished(id int, now time.Duration)
 }
 
@@ -96,6 +96,33 @@ func (e *Engine) Submit(now time.Duration, id, promptTokens, outputTokens int) {
 // SubmitWithAdapter is Submit for a request that needs a LoRA adapter, unless that is 0.
 func (e *Engine) SubmitWithAdapter(now time.Duration, id, promptTokens, outputTokens, adapter int) {
 	e.waiting = append(e.waiting, request{id: id, prompt: max(promptTokens, 1), output: max(outputTokens, 1), adapter: adapter})
+	e.interrupt(now)
+}
+
+// Abort drops a request, as an engine does when the client has gone. The Host hears no more of the request. now must
+// lie between the last Advance and Next.
+func (e *Engine) Abort(now time.Duration, id int) {
+	aborted := func(r request) bool { return r.id == id }
+	if i := slices.IndexFunc(e.loading, func(l load) bool { return aborted(l.request) }); i >= 0 {
+		e.adapters.Release(e.loading[i].adapter)
+		e.loading = slices.Delete(e.loading, i, i+1)
+	}
+	if i := slices.IndexFunc(e.prefilling, aborted); i >= 0 {
+		e.adapters.Release(e.prefilling[i].adapter)
+		e.prefilling = slices.Delete(e.prefilling, i, i+1)
+	}
+	if i := slices.IndexFunc(e.decoding, aborted); i >= 0 {
+		r := e.decoding[i]
+		e.context -= r.prompt + e.generated(r, e.passes)
+		e.adapters.Release(r.adapter)
+		e.decoding = slices.Delete(e.decoding, i, i+1)
+	}
+	e.waiting = slices.DeleteFunc(e.waiting, aborted)
+	e.interrupt(now)
+}
+
+// interrupt ends the batch with the pass under way, so that the next pass is planned anew.
+func (e *Engine) interrupt(now time.Duration) {
 	if e.planned == 0 {
 		e.next = now
 		return
@@ -117,8 +144,13 @@ func (e *Engine) Advance(to time.Duration) {
 func (e *Engine) Generated(now time.Duration, f func(id, tokens int)) {
 	passes := e.passes + e.passesBy(now)
 	for _, r := range e.decoding {
-		f(r.id, 1+(e.decodePasses(r)-(r.lastPass-passes))*(1+e.hardware.Drafts))
+		f(r.id, e.generated(r, passes))
 	}
+}
+
+// generated returns the output tokens of a decoding request once the engine has completed a number of passes.
+func (e *Engine) generated(r request, passes int) int {
+	return 1 + (e.decodePasses(r)-(r.lastPass-passes))*(1+e.hardware.Drafts)
 }
 
 // decodePasses returns the passes that follow a request's first token.

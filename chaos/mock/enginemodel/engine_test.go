@@ -3,6 +3,7 @@ package enginemodel
 import (
 	"math"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 )
@@ -118,6 +119,24 @@ func TestGeneratedCountsPassesWithinABatch(t *testing.T) {
 	got := 0
 	if e.Generated(7500*time.Millisecond, func(_, tokens int) { got = tokens }); got != 7 || e.Next() != 100*time.Second {
 		t.Errorf("%d tokens, and the next event at %v", got, e.Next())
+	}
+}
+
+func TestAbortedRequestsLeaveTheirSlots(t *testing.T) {
+	host := &memoryHost{jobs: make([]job, 4)}
+	e := New(Hardware{Pass: 1, BatchTokens: 100, Slots: 2, KVTokens: 1}, host)
+	for id, prompt := range []int{10, 10_000, 10, 10} {
+		e.Submit(0, id, prompt, 100)
+	}
+	now := 7500 * time.Millisecond
+	e.Advance(now)
+	for id := range 3 { // one decodes, one prefills, and one waits
+		e.Abort(now, id)
+	}
+	e.Advance(Never)
+	want := []job{{first: time.Second}, {}, {}, {first: 9 * time.Second, last: 108 * time.Second}}
+	if !slices.Equal(host.jobs, want) || e.context != 0 {
+		t.Errorf("requests %+v, and context %d", host.jobs, e.context)
 	}
 }
 

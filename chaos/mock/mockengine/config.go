@@ -73,6 +73,7 @@ type Config struct {
 	DecodeRate   float64       // tokens in a second for each request, default 50
 	PrefillChunk int           // tokens of one prefill step; 0 = a whole prompt
 	Step         time.Duration // scheduler step in trace time: one batch at most; default 20 ms
+	Slots        int           // requests that a Server without Hardware runs at once; 0 = any number
 	// Hardware sets the timing of a Server, whose cache size remains Capacity. By default a
 	// forward pass takes 1/DecodeRate, plus 1/PrefillRate for each token that it computes.
 	Hardware enginemodel.Hardware

@@ -29,6 +29,8 @@ type job struct {
 	task   *task
 	queued time.Duration
 	cached int // valid once first is closed
+	// admitted is set once the job has its slot and memory.
+	admitted bool
 	// first is closed at the first output token, and done at the last.
 	first, done chan struct{}
 }
@@ -71,6 +73,8 @@ type Server struct {
 	model  *enginemodel.Engine
 	now    time.Duration
 	next   int
+	// endedOutput is the output tokens of the requests that have ended.
+	endedOutput int
 }
 
 // NewServer opens the sockets of one engine. Of cfg it uses the model, format, cache, speed
@@ -96,7 +100,7 @@ func NewServer(cfg Config, net transport.Network) (*Server, error) {
 func hardwareOf(cfg *Config) enginemodel.Hardware {
 	return cmp.Or(cfg.Hardware, enginemodel.Hardware{
 		Pass: 1 / cfg.DecodeRate, Token: 1 / cfg.PrefillRate,
-		BatchTokens: cmp.Or(cfg.PrefillChunk, math.MaxInt), Slots: math.MaxInt, KVTokens: math.MaxInt,
+		BatchTokens: cmp.Or(cfg.PrefillChunk, math.MaxInt), Slots: cmp.Or(cfg.Slots, math.MaxInt), KVTokens: math.MaxInt,
 	})
 }
 
@@ -121,6 +125,26 @@ func (s *Server) submit(j *job) error {
 	j.task = s.sched.newTask(s.next)
 	s.model.Submit(s.now, s.next, j.prompt, len(j.tokens)-j.prompt)
 	return nil
+}
+
+// abort drops a job whose client has gone, unless the job has ended. Its computed blocks stay cached.
+func (s *Server) abort(j *job) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	id := j.task.request
+	if s.jobs[id] == nil {
+		return
+	}
+	s.model.Generated(s.now, func(decoding, tokens int) {
+		if decoding == id {
+			s.endedOutput += tokens
+		}
+	})
+	s.model.Abort(s.now, id)
+	if j.admitted {
+		s.sched.pool.release(j.task.held)
+	}
+	delete(s.jobs, id)
 }
 
 // Advance runs the engine up to a time, publishes the events as one batch, and returns the
@@ -154,9 +178,9 @@ type serverHost Server
 
 func (s *serverHost) Admit(id int) (cached int, ok bool) {
 	j := s.jobs[id]
-	ok = s.sched.reserve(j.task)
+	j.admitted = s.sched.reserve(j.task)
 	j.cached = j.task.computed
-	return j.cached, ok
+	return j.cached, j.admitted
 }
 
 func (s *serverHost) Scheduled(id, tokens int) {
@@ -184,6 +208,7 @@ func (s *serverHost) Finished(id int, now time.Duration) {
 		s.storeOutput(id, len(j.tokens)-j.prompt)
 	}
 	s.sched.finish(j.task)
+	s.endedOutput += len(j.tokens) - j.prompt
 	close(j.done)
 	s.report(id, now, true)
 	delete(s.jobs, id)

@@ -1,6 +1,9 @@
 package mockengine
 
 import (
+	"context"
+	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
@@ -36,5 +39,29 @@ func TestServerQueuesPrefillsAndReusesThoseAhead(t *testing.T) {
 	want := []Progress{{1, false, 0, 3000 * ms}, {2, false, 200, 5010 * ms}, {1, true, 0, 8070 * ms}, {2, true, 200, 9080 * ms}}
 	if !slices.Equal(got, want) {
 		t.Errorf("progress %v, want %v", got, want)
+	}
+}
+
+func TestServerDropsTheRequestOfAClientThatLeft(t *testing.T) {
+	s, err := NewServer(Config{Model: "m", BlockSize: 1, Capacity: 100, Slots: 1}, transporttest.NewNetwork(transporttest.NetworkConfig{}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	ctx, leave := context.WithCancel(t.Context())
+	s.OnRequest = func(time.Time) {
+		defer leave()
+		if err := s.Submit(make([]uint32, 10), 5); err != nil {
+			t.Error(err)
+		}
+		if _, err := s.Advance(100 * time.Millisecond); err != nil || !strings.Contains(s.metrics(), "waiting 1\n") {
+			t.Errorf("error %v, and with one slot:\n%s", err, s.metrics())
+		}
+	}
+	body := strings.NewReader(`{"model":"m","prompt":"a b c","max_completion_tokens":80}`)
+	s.ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, http.MethodPost, "/v1/completions", body))
+	finished, err := s.Advance(500 * time.Millisecond)
+	if m := s.metrics(); finished != 1 || err != nil || !strings.Contains(m, "running 0\n") || !strings.Contains(m, "usage_perc 0\n") {
+		t.Errorf("%d finished, error %v:\n%s", finished, err, m)
 	}
 }

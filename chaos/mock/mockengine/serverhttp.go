@@ -31,9 +31,10 @@ type completion struct {
 	Messages []struct {
 		Role, Content string
 	} `json:"messages"`
-	MaxTokens int    `json:"max_tokens"`
-	Stream    bool   `json:"stream"`
-	Salt      string `json:"cache_salt"`
+	MaxTokens           int    `json:"max_tokens"`
+	MaxCompletionTokens int    `json:"max_completion_tokens"`
+	Stream              bool   `json:"stream"`
+	Salt                string `json:"cache_salt"`
 }
 
 // tokens makes one token of each word.
@@ -81,12 +82,14 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// metrics returns the block size and the load gauges that routers poll. llm-d reads an untyped gauge as 0.
+// metrics returns the block size, the load gauges that routers poll, and the output. llm-d reads an untyped gauge as 0.
 func (s *Server) metrics() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	pool := s.sched.pool
 	running, waiting := s.model.Requests()
+	output := s.endedOutput
+	s.model.Generated(s.now, func(_, tokens int) { output += tokens })
 	return fmt.Sprintf(`# TYPE vllm:cache_config_info gauge
 vllm:cache_config_info{block_size="%d"} 1
 # TYPE vllm:num_requests_running gauge
@@ -95,7 +98,9 @@ vllm:num_requests_running %d
 vllm:num_requests_waiting %d
 # TYPE vllm:kv_cache_usage_perc gauge
 vllm:kv_cache_usage_perc %g
-`, s.sched.cfg.BlockSize, running, waiting, 1-float64(pool.numFree+pool.cached)/float64(pool.capacity()))
+# TYPE vllm:generation_tokens_total counter
+vllm:generation_tokens_total %d
+`, s.sched.cfg.BlockSize, running, waiting, 1-float64(pool.numFree+pool.cached)/float64(pool.capacity()), output)
 }
 
 func readCompletion(w http.ResponseWriter, r *http.Request) (c completion, tokens []uint32, err error) {
@@ -125,7 +130,7 @@ func (s *Server) complete(w http.ResponseWriter, r *http.Request) error {
 		respond(w, http.StatusOK, object{"tokens": tokens, "count": len(tokens)})
 		return nil
 	}
-	output := cmp.Or(c.MaxTokens, 8)
+	output := cmp.Or(c.MaxCompletionTokens, c.MaxTokens, 8)
 	if output < 0 || output > maxOutputTokens {
 		return fmt.Errorf("max_tokens is %d; expected 1 to %d", output, maxOutputTokens)
 	}
@@ -141,6 +146,7 @@ func (s *Server) complete(w http.ResponseWriter, r *http.Request) error {
 		s.OnRequest(received)
 	}
 	c.reply(r.Context(), w, j)
+	s.abort(j)
 	return nil
 }
 
