@@ -42,6 +42,16 @@ func TestGoodputOfAnOwnTraceAndFleet(t *testing.T) {
 	}
 }
 
+func TestGoodputPrintsAndWritesSituations(t *testing.T) {
+	dir := t.TempDir()
+	args := strings.Fields("bench goodput --situations kill --batches slots --policies kvcluster-no-queue --seeds 1 --replicas 3 --fleet 2:dense,slots=4")
+	out := ok(t, append(args, "--out", dir)...)
+	figures, err := os.ReadFile(filepath.Join(dir, "situations.json"))
+	if !strings.Contains(out, "kvcluster-no-queue/3") || !strings.Contains(string(figures), `"kill"`) {
+		t.Errorf("error %v:\n%s%s", err, out, figures)
+	}
+}
+
 func TestGoodputRefusesATraceThatCannotLoadTheFleet(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "short.jsonl")
 	line := `{"timestamp":0,"input_length":512,"output_length":8,"hash_ids":[1]}` + "\n"
@@ -57,7 +67,7 @@ func TestGoodputRefusesATraceThatCannotLoadTheFleet(t *testing.T) {
 func TestGoodputRefusesInvalidFlags(t *testing.T) {
 	for _, args := range []string{
 		"goodput --replicas 0", "goodput --scales NaN", "goodput --pace 0.5", "goodput --first-token 0s", "goodput --requests 1000001", "goodput --fleet 1:huge",
-		"goodput --streamed 2",
+		"goodput --streamed 2", "goodput --situations flood", "goodput --batches disk",
 	} {
 		var out, errs strings.Builder
 		if code := run(t.Context(), strings.Fields("bench "+args), &out, &errs); code != exitUsage || !strings.Contains(errs.String(), strings.Fields(args)[1]) {

@@ -68,7 +68,7 @@ func (c *conversations) previous(id int) policy.Turn {
 func (c *conversations) score(id int, scores []score) bool {
 	r := &c.requests[id]
 	home, unseen, known := c.recall(id)
-	if home < 0 || known < 0 {
+	if home < 0 || known < 0 || home >= len(scores) { // dead engines have no score
 		c.replace(known, id)
 		return false
 	}

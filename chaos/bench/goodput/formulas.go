@@ -9,11 +9,12 @@ import (
 // Policy is a way to choose the engine.
 type Policy string
 
-// The policies. All but the first four are formulas with default settings, not the programs themselves.
+// The policies. All but kvcluster's are formulas with default settings, not the programs themselves.
 const (
 	Kvcluster     Policy = "kvcluster"
-	Exact         Policy = "kvcluster-exact"   // it tokenizes every request, at no cost
-	NoPool        Policy = "kvcluster-no-pool" // it gives no credit for a pool
+	Exact         Policy = "kvcluster-exact"    // it tokenizes every request, at no cost
+	NoPool        Policy = "kvcluster-no-pool"  // it gives no credit for a pool
+	NoQueue       Policy = "kvcluster-no-queue" // it holds no request, and sends none again
 	Previous      Policy = "kvcluster-0.3"
 	LeastRequests Policy = "least-requests"
 	Affinity      Policy = "session-affinity" // least requests for a first turn; it knows every session and never moves one
@@ -21,12 +22,19 @@ const (
 	LLMD          Policy = "llm-d"
 	Dynamo        Policy = "dynamo"
 	LMetric       Policy = "lmetric"
+
+	SMGQueue    Policy = "smg-queue" // see rivalQueue
+	LLMDQueue   Policy = "llm-d-queue"
+	DynamoQueue Policy = "dynamo-queue"
+
+	LLMDAgents   Policy = "llm-d-agents" // see agentLedger
+	DynamoAgents Policy = "dynamo-agents"
 )
 
 // replicated reports whether the policy is simulated replica by replica. The others always run as
 // one router that sees all load, which is the best that their replicas could do.
 func (p Policy) replicated() bool {
-	return p == Kvcluster || p == Exact || p == NoPool || p == Previous
+	return p == Kvcluster || p == Exact || p == NoPool || p == NoQueue || p == Previous
 }
 
 // formula routes to the lowest of a published cost, and breaks ties at random. Every formula gets
@@ -112,6 +120,8 @@ func (f *formula) finish(now time.Duration, id, engine, _ int) {
 	}
 }
 
+func (f *formula) abandon(now time.Duration, id, engine int) { f.finish(now, id, engine, 0) }
+
 // activeWith returns the distinct blocks of the requests in flight and r.
 func (v *rankView) activeWith(r *request) int32 {
 	for _, s := range r.path {
@@ -126,7 +136,7 @@ func (f *formula) cost(r *request, scores []score) func(engine int) float64 {
 	input := float64(r.input)
 	prefill := func(i int) float64 { return f.ranks[i].queued + input - float64(scores[i].held) }
 	switch f.policy {
-	case SMG: // the best match above 30 % of the prompt, unless requests in flight differ by over 64 and 1.5 times
+	case SMG, SMGQueue: // the best match above 30 % of the prompt, unless requests in flight differ by over 64 and 1.5 times
 		low, high, longest := math.Inf(1), 0.0, int32(0)
 		for i, v := range f.ranks {
 			low, high = min(low, v.requests), max(high, v.requests)
@@ -134,7 +144,7 @@ func (f *formula) cost(r *request, scores []score) func(engine int) float64 {
 		}
 		sticky := float64(longest) > 0.3*input && (high-low <= 64 || high <= 1.5*low)
 		return func(i int) float64 { return unless(sticky && scores[i].held < longest, f.ranks[i].requests) }
-	case LLMD: // engines with 80 % of the prompt, unless their queue is 18 s longer; then the fewest uncached tokens
+	case LLMD, LLMDQueue: // engines with 80 % of the prompt, unless their queue is 18 s longer; then the fewest uncached tokens
 		holds := func(i int) bool { return float64(scores[i].held) >= 0.8*input }
 		holders, others := math.Inf(1), math.Inf(1)
 		for i, v := range f.ranks {
@@ -142,7 +152,7 @@ func (f *formula) cost(r *request, scores []score) func(engine int) float64 {
 		}
 		sticky := holders-others <= 18/f.token
 		return func(i int) float64 { return unless(sticky && !holds(i), prefill(i)) }
-	case Dynamo: // uncached tokens with the queue, plus the distinct tokens of the requests in flight
+	case Dynamo, DynamoQueue: // uncached tokens with the queue, plus the distinct tokens of the requests in flight
 		return func(i int) float64 { return prefill(i) + float64(f.ranks[i].activeWith(r)*blockTokens) }
 	case LMetric: // uncached tokens with the queue, times the batch size
 		return func(i int) float64 { return prefill(i) * (f.ranks[i].requests + 1) }

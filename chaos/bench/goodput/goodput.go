@@ -35,6 +35,11 @@
 // also tested on traffic that its author did not choose. It has 2,000 to 12,000 requests, so that
 // new sessions still arrive during the later turns of earlier ones.
 //
+// # Situations
+//
+// RunSituations loads the fleet beyond its capacity, and measures what a queue at the router is for (situations.go).
+// The rivals then also run with their published rules for holding requests (rivalqueue.go and agentledger.go).
+//
 // # What the model leaves out
 //
 // All policies get scores that are 50 ms old, and tokenize at no cost. The rivals always run as one
@@ -117,12 +122,7 @@ type Point struct {
 	P99    float64 `json:"p99"`
 }
 
-func (r Result) goodput() (mean float64) {
-	for _, g := range r.Goodputs {
-		mean += g / float64(len(r.Goodputs))
-	}
-	return mean
-}
+func (r Result) goodput() float64 { return mean(r.Goodputs) }
 
 // Run measures every case.
 func Run(ctx context.Context, cfg Config) (Report, error) {
@@ -131,10 +131,7 @@ func Run(ctx context.Context, cfg Config) (Report, error) {
 	running.SetLimit(cfg.Parallel)
 	for i, w := range cfg.Workloads {
 		running.Go(func() error {
-			b := bench{Config: cfg, ctx: ctx, workload: w}
-			for _, seed := range cfg.Seeds {
-				b.scripts = append(b.scripts, w.script(seed))
-			}
+			b := newBench(ctx, cfg, w)
 			for n, scale := range cfg.Scales {
 				cfg.Log.Info("simulating", "workload", w.Name, "scale", scale)
 				b.scale = scale
@@ -160,6 +157,14 @@ type bench struct {
 	scale    float64
 }
 
+func newBench(ctx context.Context, cfg Config, w Workload) *bench {
+	b := &bench{Config: cfg, ctx: ctx, workload: w, scale: 1}
+	for _, seed := range cfg.Seeds {
+		b.scripts = append(b.scripts, w.script(seed))
+	}
+	return b
+}
+
 func (b *bench) measure(withLatency bool) (Case, error) {
 	c := Case{Workload: b.workload.Name, Generated: b.workload.Generated, Scale: b.scale}
 	for _, p := range b.Policies {
@@ -170,14 +175,10 @@ func (b *bench) measure(withLatency bool) (Case, error) {
 		for _, n := range replicas {
 			r := Result{Policy: p, Replicas: n, Goodputs: make([]float64, len(b.Seeds))}
 			for seed := range b.Seeds {
-				r.Goodputs[seed], step = search(b.workload.guess/b.scale, step, func(load float64) float64 {
-					if b.ctx.Err() != nil {
-						return 0
-					}
-					return b.simulate(r, seed, load, hopeless).timely
-				})
-				if step == maxSteps {
-					return c, fmt.Errorf("workload %s has no goodput: %s %w; give more requests or a smaller --fleet", c.Workload, p, errTooLight)
+				var err error
+				r.Goodputs[seed], step, err = b.goodput(r, seed, step)
+				if err != nil {
+					return c, err
 				}
 			}
 			c.Results = append(c.Results, r)
@@ -187,6 +188,20 @@ func (b *bench) measure(withLatency bool) (Case, error) {
 		b.measureLatency(&c)
 	}
 	return c, nil
+}
+
+// goodput searches from a step on, and returns the step just below its result.
+func (b *bench) goodput(r Result, seed, from int) (load float64, step int, err error) {
+	load, step = search(b.workload.guess/b.scale, from, func(load float64) float64 {
+		if b.ctx.Err() != nil {
+			return 0
+		}
+		return b.simulate(r, seed, load, hopeless).timely
+	})
+	if step == maxSteps {
+		err = fmt.Errorf("workload %s has no goodput: %s %w; give more requests or a smaller --fleet", b.workload.Name, r.Policy, errTooLight)
+	}
+	return load, step, err
 }
 
 func (b *bench) measureLatency(c *Case) {
@@ -219,6 +234,13 @@ func (b *bench) point(r Result, seeds int, load float64) Point {
 }
 
 func (b *bench) simulate(r Result, seed int, load, giveUp float64) outcome {
+	s := b.newSimulation(seed)
+	s.setRouter(r.Policy, r.Replicas, b.Seeds[seed])
+	return s.run(load, giveUp)
+}
+
+// newSimulation returns a simulation without a router.
+func (b *bench) newSimulation(seed int) *simulation {
 	s := &simulation{script: b.scripts[seed], targets: b.Targets, streamed: share(b.workload.Streamed), hybrid: b.workload.Hybrid}
 	s.hidesHits = b.workload.HidesHits
 	s.hidesSlots = b.workload.HidesSlots
@@ -230,12 +252,25 @@ func (b *bench) simulate(r Result, seed int, load, giveUp float64) outcome {
 	for _, h := range b.workload.Fleet {
 		s.fleet = append(s.fleet, h.Slower(b.scale))
 	}
-	if random := rand.New(rand.NewPCG(b.Seeds[seed], 2)); r.Policy.replicated() {
-		s.router = newReplicas(s, r.Replicas, r.Policy, random)
-	} else {
-		s.router = newFormula(s, r.Policy, random)
+	return s
+}
+
+func (s *simulation) setRouter(p Policy, replicas int, seed uint64) {
+	random := rand.New(rand.NewPCG(seed, 2))
+	switch p {
+	case Kvcluster, Exact, NoPool, NoQueue, Previous:
+		s.router = newReplicas(s, replicas, p, random)
+	case SMGQueue, LLMDQueue, DynamoQueue:
+		q := newRivalQueue(s, newFormula(s, p, random))
+		s.router = q.formula
+		s.queue = q
+	case LLMDAgents, DynamoAgents:
+		l := newAgentLedger(s, p)
+		s.router = l
+		s.queue = l
+	default:
+		s.router = newFormula(s, p, random)
 	}
-	return s.run(load, giveUp)
 }
 
 // search returns the load at which timely falls below timelyShare, and the step just below it. Step

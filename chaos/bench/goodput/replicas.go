@@ -12,19 +12,11 @@ import (
 // peerDelay is how long a replica's load takes to reach the others: one batch and the network.
 const peerDelay = 2 * time.Millisecond
 
-// router sees what a real one does: delayed scores, and the first token (of a stream) and the end
-// of its requests, with their usage.
-type router interface {
-	route(now time.Duration, id int, scores []score) (engine int)
-	firstToken(now time.Duration, id, engine int)
-	finish(now time.Duration, id, engine, cached int)
-}
-
 // replicas runs package policy behind a load balancer that picks replicas at random. As in the
 // routing core, a replica reads its peers' updates just before its own events.
 type replicas struct {
 	requests  []request
-	streamed  share
+	streams   func(id int) bool
 	previous  bool // decide by the cost function of version 0.3
 	usesPool  bool
 	balancer  *rand.Rand
@@ -47,8 +39,11 @@ type replica struct {
 	recent []float64     // by engine, for the cost function of version 0.3
 }
 
+// ticket is a replica's record of a request.
 type ticket struct {
 	replica *replica
+	prompt  *policy.Prompt
+	scores  []score // as the replica assumes them
 	booking policy.Booking
 }
 
@@ -62,11 +57,11 @@ type update struct {
 func newReplicas(s *simulation, n int, p Policy, balancer *rand.Rand) *replicas {
 	engines := len(s.fleet)
 	r := &replicas{
-		requests: s.requests, streamed: s.streamed, previous: p == Previous, balancer: balancer,
+		requests: s.requests, streams: s.streams, previous: p == Previous, balancer: balancer,
 		tickets: make([]ticket, len(s.requests)), candidates: make([]policy.Candidate, engines),
 	}
 	r.hidesHits = s.hidesHits
-	r.usesPool = s.pool != nil && (p == Kvcluster || p == Exact)
+	r.usesPool = s.pool != nil && p != NoPool && p != Previous
 	for _, h := range s.fleet {
 		r.slots = append(r.slots, policy.AdapterSlots{Total: h.AdapterSlots})
 	}
@@ -80,7 +75,7 @@ func newReplicas(s *simulation, n int, p Policy, balancer *rand.Rand) *replicas 
 		for engine := range engines {
 			r.all[i].loads[engine].SetPool(true)
 		}
-		if p == Kvcluster || p == NoPool {
+		if p != Exact && p != Previous {
 			r.all[i].memory = newConversations(s.requests, served)
 		}
 	}
@@ -111,6 +106,20 @@ func (r *replicas) change(now time.Duration, at *replica, engine int, f func()) 
 }
 
 func (r *replicas) route(now time.Duration, id int, scores []score) int {
+	t := r.accept(now, id, scores)
+	candidates := r.list(t, len(scores))
+	engine, start := 0, t.replica.Discount(now, t.prompt, candidates)
+	if r.previous {
+		engine = t.replica.choosePrevious(t.prompt.Tokens, candidates, start)
+	} else {
+		engine = t.replica.Cheapest(now, t.prompt, candidates, start)
+	}
+	r.book(now, t, candidates, engine)
+	return engine
+}
+
+// accept gives a request to a replica, which describes the prompt. The ticket keeps scores.
+func (r *replicas) accept(now time.Duration, id int, scores []score) *ticket {
 	at := &r.all[r.balancer.IntN(len(r.all))]
 	request := &r.requests[id]
 	blocks := request.blocks
@@ -132,10 +141,20 @@ func (r *replicas) route(now time.Duration, id int, scores []score) int {
 			p.Previous.Evidence = policy.Marked
 		}
 	}
-	p.Streamed = r.streamed.has(id)
+	p.Streamed = r.streams(id)
 	p.Samples = request.samples
 	p.SkipsCache = request.skipsCache
 	p.Adapter = uint64(request.adapter)
+	r.tickets[id] = ticket{replica: at, prompt: p, scores: scores}
+	return &r.tickets[id]
+}
+
+// list returns a request's candidates among the first engines, until the next call.
+func (r *replicas) list(t *ticket, engines int) []policy.Candidate {
+	at := t.replica
+	p := t.prompt
+	scores := t.scores[:engines]
+	r.candidates = r.candidates[:engines]
 	for i, s := range scores {
 		c := &r.candidates[i]
 		*c = policy.Candidate{Load: &at.loads[i], Cached: int(s.reusable), ID: rankID(i)}
@@ -154,20 +173,18 @@ func (r *replicas) route(now time.Duration, id int, scores []score) int {
 			return int(fleet.Value(api.Tiers{GPU: uint64(scores[i].reusable), CPU: together, Disk: together}))
 		})
 	}
-	engine, start := 0, at.Discount(now, p, r.candidates)
-	if r.previous {
-		engine = at.choosePrevious(p.Tokens, r.candidates, start)
-	} else {
-		engine = at.Cheapest(now, p, r.candidates, start)
-	}
-	r.change(now, at, engine, func() { r.tickets[id] = ticket{at, at.Assign(now, p, r.candidates, engine)} })
-	if r.usesPool && !p.SkipsCache {
-		r.tickets[id].booking.ExpectRemote(p, int(scores[engine].reusable), int(scores[engine].pooled), !scores[engine].partial)
+	return r.candidates
+}
+
+func (r *replicas) book(now time.Duration, t *ticket, candidates []policy.Candidate, engine int) {
+	p := t.prompt
+	r.change(now, t.replica, engine, func() { t.booking = t.replica.Assign(now, p, candidates, engine) })
+	if s := t.scores[engine]; r.usesPool && !p.SkipsCache {
+		t.booking.ExpectRemote(p, int(s.reusable), int(s.pooled), !s.partial)
 	}
 	if p.Adapter != 0 {
 		r.adapters[engine].Begin(p.Adapter)
 	}
-	return engine
 }
 
 func rankID(engine int) uint64 { return uint64(engine) + 1 }
@@ -198,6 +215,12 @@ func (r *replicas) finish(now time.Duration, id, engine, cached int) {
 		t.booking.Reported(cached)
 	}
 	r.change(now, t.replica, engine, func() { t.replica.Complete(now, t.booking, request.output*request.sequences()) })
+}
+
+func (r *replicas) abandon(now time.Duration, id, engine int) {
+	t := &r.tickets[id]
+	r.receive(now, t.replica)
+	r.change(now, t.replica, engine, func() { t.replica.Refund(t.booking) })
 }
 
 // choosePrevious is the decision of version 0.3, whose cost is in tokens and has fixed weights.

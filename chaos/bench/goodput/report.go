@@ -15,6 +15,7 @@ import (
 const (
 	minGoodputRatio = 0.95 // kvcluster's over the best rival's
 	minVariantRatio = 0.98 // over that with exact scores, and that without the credit for a pool
+	minHoldingRatio = 0.97 // its goodput, and its throughput beside a batch, over those without a queue
 	maxLightRatio   = 1.05 // its median time to first token at light load over the previous version's
 	// maxTailRatio bounds the same ratio of the p99 at the previous version's goodput, on tailWorkload.
 	maxTailRatio, tailWorkload = 1.0 / 3, "one-small"
@@ -85,8 +86,12 @@ func (r Report) Check() error {
 				missed("goodput is %.2f times that of %s", ratio, best)
 			}
 			ours, previous := c.find(Kvcluster, n), c.find(Previous, n)
-			for _, p := range []Policy{Exact, NoPool} {
-				if variant := c.find(p, n); ours != nil && variant != nil && ours.goodput() < minVariantRatio*variant.goodput() {
+			for _, p := range []Policy{Exact, NoPool, NoQueue} {
+				least := minVariantRatio
+				if p == NoQueue {
+					least = minHoldingRatio
+				}
+				if variant := c.find(p, n); ours != nil && variant != nil && ours.goodput() < least*variant.goodput() {
 					missed("goodput is %.3f times that of %s", ours.goodput()/variant.goodput(), p)
 				}
 			}

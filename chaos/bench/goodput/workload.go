@@ -39,6 +39,7 @@ type request struct {
 	samples       int           // 0 = one
 	adapter       int           // 0 = none
 	skipsCache    bool
+	group         int // its index in simulation.groups
 }
 
 func (r *request) sequences() int { return max(r.samples, 1) }
@@ -52,7 +53,8 @@ type session struct {
 // script is a workload drawn with one seed. Simulations only read it.
 type script struct {
 	requests []request
-	sessions []session
+	sessions []session     // of the first group
+	loops    map[int][]int // by further group: the first requests of its sessions
 	segments int
 }
 
@@ -77,14 +79,17 @@ type Workload struct {
 
 func (w *Workload) script(seed uint64) *script {
 	random := rand.New(rand.NewPCG(seed, 1))
-	s, at := &script{requests: w.draw(random)}, 0.0
+	s, at := &script{requests: w.draw(random), loops: map[int][]int{}}, 0.0
 	s.segments = segmentize(s.requests)
 	for i := range s.requests {
 		switch {
 		case s.requests[i].forked:
 			last := &s.sessions[len(s.sessions)-1]
 			last.forks = append(last.forks, i)
-		case i == 0 || !s.requests[i-1].continued:
+		case i > 0 && s.requests[i-1].continued:
+		case s.requests[i].group > 0:
+			s.loops[s.requests[i].group] = append(s.loops[s.requests[i].group], i)
+		default:
 			at += random.ExpFloat64()
 			s.sessions = append(s.sessions, session{at: at, first: i})
 		}
