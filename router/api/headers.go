@@ -61,6 +61,10 @@ func ParseWholePrompt(header string) WholePrompt {
 // responses to queries; other nodes respond to it with 415.
 const PackedQuery = "application/vnd.kvcluster.packed"
 
+// SketchHeader carries hashes of a prompt that do not depend on their position, from which Misses recognizes a
+// rewritten history. Proxies and pickers send it. Its format is private to them.
+const SketchHeader = "X-Kvcluster-Sketch"
+
 // HeldBeforeHeader carries a HeldBefore as "DEVICE,HOST,DISK,POOL". It changes Matches and Misses, and no score.
 const HeldBeforeHeader = "X-Kvcluster-Held-Before"
 

@@ -42,6 +42,8 @@ type Query struct {
 	SentBefore uint32 `json:"-"`
 	// HeldBefore is the value of api.HeldBeforeHeader; nil = none.
 	HeldBefore *api.HeldBefore `json:"-"`
+	// Sketch is the value of api.SketchHeader; "" = none.
+	Sketch string `json:"-"`
 }
 
 // Media is a multimodal item of a prompt: the engine's identifier for it, and its placeholder tokens.

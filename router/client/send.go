@@ -68,6 +68,9 @@ func (c *Client) headerOf(r *call) http.Header {
 	if r.query != nil && r.query.HeldBefore != nil {
 		h[api.HeldBeforeHeader] = []string{r.query.HeldBefore.String()}
 	}
+	if r.query != nil && r.query.Sketch != "" {
+		h[api.SketchHeader] = []string{r.query.Sketch}
+	}
 	if r.cluster != nil {
 		h[api.ClusterHeader] = r.cluster
 	}

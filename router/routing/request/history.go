@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"github.com/tidwall/gjson"
+
+	"github.com/kvcluster/kvcluster/router/internal/sketch"
 )
 
 const (
@@ -37,13 +39,16 @@ type Mark struct {
 	Open    Traits // the traits of the messages since the last user message, which templates often render in more detail
 }
 
-// History describes the messages of a request without their text.
+// History describes the messages of a request.
 type History struct {
 	Marks          []Mark // one for each message; none unless the request is a chat, Messages or Responses request
 	Template       uint64 // a digest of the scope, the API and the options of the chat template
 	ReplyEnd       int    // Mark.Bytes of the model's last message
 	Media          bool   // the request has an image, a video, audio or a file
 	OpensWithMedia bool   // some media comes before the model's first reply
+
+	// Texts shares the body's memory. Without media, its offsets are those of Mark.Bytes.
+	Texts sketch.Texts
 }
 
 // Last returns the end of the last message, or a zero Mark.
@@ -170,6 +175,7 @@ func (w *historyWriter) content(from string, depth int) (rest string) {
 	if !strings.HasPrefix(value[1:], billingPrefix) {
 		w.label(value)
 		w.mark.Bytes += len(value)
+		w.Texts.Add(value)
 	}
 	return rest
 }

@@ -32,6 +32,9 @@ func holdsAll(found *api.RankScores, tokens int) bool {
 func (p *pass) count(q *client.Query) {
 	q.SentBefore = uint32(p.sentBefore(q.Hashed))
 	q.Uncounted = p.counting != countNow
+	if p.counting != countedBefore {
+		p.addSketch(q)
+	}
 	size := p.Model.BlockSize
 	if p.counting != countIfChosen || size <= 0 {
 		return
@@ -41,7 +44,7 @@ func (p *pass) count(q *client.Query) {
 		hashes = prompthash.Blocks(*q, size)
 	}
 	if blocks := min(len(hashes), len(q.Tokens)/size); blocks > 0 {
-		p.out.uncounted = &client.Query{Model: p.Model.Base, Hashes: hashes[:blocks], TopK: 1, SentBefore: q.SentBefore}
+		p.out.uncounted = &client.Query{Model: p.Model.Base, Hashes: hashes[:blocks], TopK: 1, SentBefore: q.SentBefore, Sketch: q.Sketch}
 	}
 }
 

@@ -324,5 +324,6 @@ func (d *deferredPrompt) countLate(q client.Query) {
 	q.Salt = d.Fields.Salt()
 	q.Candidates = []api.ID{} // the engine may hold the prompt by now, so HeldBefore replaces the scores
 	q.HeldBefore = d.headScores
+	d.addSketch(&q)
 	_, _ = d.cfg.Query(d.ctx, q) // a failure loses only the count
 }

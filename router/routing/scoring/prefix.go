@@ -80,7 +80,9 @@ func (p *pass) byPrefix(ctx context.Context) verdict {
 	}
 	cached := p.estimateWhole()
 	whole := api.WholePrompt{Blocks: uint32(p.out.tokens / known.blockSize), Matched: uint32(cached / known.blockSize)}
-	found := p.query(ctx, client.Query{Hashes: known.hashes, Whole: whole})
+	q := client.Query{Hashes: known.hashes, Whole: whole}
+	p.addSketch(&q)
+	found := p.query(ctx, q)
 	if found == nil {
 		return failed
 	}

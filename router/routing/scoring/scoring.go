@@ -15,7 +15,7 @@
 // most a cache hit, because the request is always forwarded whole.
 //
 // If several models serve the requested name, each is scored separately, but never by a head (parts.go). Of all the
-// queries for one request, exactly one counts in the index's statistics (counting.go).
+// queries for one request, exactly one counts in the index's statistics (counting.go, sketch.go).
 package scoring
 
 import (
@@ -24,6 +24,8 @@ import (
 	"errors"
 	"hash/maphash"
 	"sync/atomic"
+
+	"golang.org/x/time/rate"
 
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -83,6 +85,7 @@ type Scorer struct {
 	hashUntil  atomic.Int64                 // see placeByHash; Unix seconds
 	turnChecks turnChecks
 	refreshes  *budget.Memory // for the bodies and tokens of prompts that are tokenized in the background
+	sketches   *rate.Limiter
 }
 
 // New returns a scorer whose background work ends with ctx.
@@ -93,6 +96,7 @@ func New(ctx context.Context, cfg Config) *Scorer {
 		seed:       maphash.MakeSeed(),
 		replies:    recent.NewShared[uint64, bool](maxKinds),
 		refreshes:  budget.New(refreshMemory),
+		sketches:   rate.NewLimiter(sketchedPerSecond, sketchedPerSecond),
 		turnChecks: turnChecks{kinds: recent.New[turnKind, kindChecks](maxKinds)},
 		memory:     memory{limit: cfg.Memory, ranks: recent.New[uint64, turn](maxTurns(cfg.Memory)), prefixes: map[uint64]*list.Element{}},
 	}
@@ -126,6 +130,8 @@ type conversation struct {
 	history request.History
 	known   earlierTurns
 	out     *Result
+
+	textSketch string // see addSketch
 }
 
 // pass is the scoring of one request under one model.
