@@ -27,10 +27,10 @@ The models that lose most come first.
 
 Terms:
   device, host, disk, pool   held in that tier
-  evicted          computed before, and no longer held
+  evicted          held before, and no longer held
   changed prefix   queried before, but after other tokens, such as a timestamp
   new              not queried before
-  unknown          the history is too short, the response was partial, or several fit
+  unknown          not scored or never stored, the history is too short, or several fit
   hit rate         the held share, without the requests that went to another worker
   capacity         the best possible hit rate with multiples of what the workers hold now
 
@@ -78,7 +78,7 @@ func (c *missesCmd) Run(a *app) error {
 
 const noMissesYet = `No figures yet. They appear about 5 s after a router's first query.
 Send requests through your router, and run this again. kvcluster query does not count.
-If requests are arriving, kvcluster status says whether their router fails to get scores.
+If requests are arriving, check that their router queries this cluster.
 `
 
 // requireModel keeps a mistyped name from looking like an idle model.

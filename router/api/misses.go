@@ -43,10 +43,14 @@ type ModelMisses struct {
 	// Under other routers, it is estimated from blocks that gain holders.
 	OtherWorker          float64 `json:"other_worker"`
 	OtherWorkerEstimated bool    `json:"other_worker_estimated,omitempty"`
-	// Unscored is the share of their own prompt tokens that proxies and pickers routed without scores.
+	// Unscored is the part of the unknown tokens that proxies and pickers routed without scores.
 	Unscored float64 `json:"unscored"`
-	// HitRate is the held share without OtherWorker.
-	HitRate float64 `json:"hit_rate"`
+	// HitRate is the held share without OtherWorker, plus the hits that only the engines have reported. It may be higher
+	// by MaybeHeld: the unknown tokens that had no complete score or were never stored, and that no engine has reported on.
+	HitRate   float64 `json:"hit_rate"`
+	MaybeHeld float64 `json:"maybe_held,omitempty"`
+	// MissRise is the missed share over the model's usual one. It is 0 unless that share has about doubled.
+	MissRise float64 `json:"miss_rise,omitempty"`
 
 	// CachedTokens is what the model's workers hold together. Curve gives the best possible hit rate for multiples of
 	// that, and Unlimited for caches that evict nothing.
@@ -57,7 +61,7 @@ type ModelMisses struct {
 	// Cause is the main reason for the misses, and Advice has a sentence about it and about each of a similar size.
 	Cause  string `json:"cause"`
 	Advice string `json:"advice"`
-	// Collapsed means that those causes have taken most of the possible hits. /status then has a problem.
+	// Collapsed means that misses have risen, or that those causes take most possible hits. /status then has a problem.
 	Collapsed bool `json:"collapsed,omitempty"`
 }
 
@@ -67,10 +71,10 @@ type Outcomes struct {
 	Host          float64 `json:"host"`
 	Disk          float64 `json:"disk"`
 	Pool          float64 `json:"pool"`
-	Evicted       float64 `json:"evicted"`        // computed before with the same prefix, and no longer held
+	Evicted       float64 `json:"evicted"`        // held before with the same prefix, and no longer held
 	ChangedPrefix float64 `json:"changed_prefix"` // queried before with another prefix
 	New           float64 `json:"new"`
-	Unknown       float64 `json:"unknown"` // the history is too short, the response was partial, or several outcomes fit
+	Unknown       float64 `json:"unknown"` // the history is too short, the tokens were not scored or stored, or several outcomes fit
 }
 
 // Held returns the share that a worker or pool held.
@@ -116,6 +120,10 @@ const UncountedHeader = "X-Kvcluster-Uncounted"
 // SentBeforeHeader gives the number of leading blocks that an engine has already computed for an earlier turn. A client
 // that did not query all of that turn sends it, so that Misses does not take those blocks for new.
 const SentBeforeHeader = "X-Kvcluster-Sent-Before"
+
+// LowerBoundHeader, with any value, says that engines may hold more than the scores show, as beyond an image. Misses then
+// counts the rest of the prompt as unknown, and Matches omits the query.
+const LowerBoundHeader = "X-Kvcluster-Lower-Bound"
 
 // TailHeader gives the number of tokens that follow the last whole block of a query by hashes. They never hit.
 // Without it, Misses assumes half a block.

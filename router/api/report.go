@@ -77,8 +77,11 @@ type ModelReport struct {
 	PromptTokens uint64 `json:"prompt_tokens,omitempty"`
 	// OtherWorkerTokens were held by the best rank, and not by the chosen one.
 	OtherWorkerTokens uint64 `json:"other_worker_tokens,omitempty"`
-	// UnscoredTokens are those of the requests for which the tokenizer or the index failed.
+	// UnscoredTokens are those of the requests that were routed without scores.
 	UnscoredTokens uint64 `json:"unscored_tokens,omitempty"`
+	// ReportedPromptTokens is as in Traffic. UnpredictedTokens are the hits that those responses state beyond the best score.
+	ReportedPromptTokens uint64 `json:"reported_prompt_tokens,omitempty"`
+	UnpredictedTokens    uint64 `json:"unpredicted_tokens,omitempty"`
 }
 
 // EngineReport is one rank in a RouterReport.

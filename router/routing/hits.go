@@ -21,22 +21,20 @@ func (a *Attempt) countHits(c *api.Counts) {
 	c.PredictedTokens = ofPrompt(a.predicted.Expected)
 	// Some engines omit the count of cached tokens when it is 0. Until such an engine's first hit, it looks like
 	// one that never reports the count, so its predicted misses are set aside in EarlyMisses and added later.
-	engine := a.target.Engine
+	usage := a.target.Engine.Usage(a.route.path)
 	switch {
 	case !a.route.work.ReportsItsHit():
-	case s.HasCached || engine.StatesCached.Load() && s.Generated > 0:
-		engine.StatesCached.Store(true)
-		c.ReportedPromptTokens = c.PromptTokens + engine.EarlyMisses.Swap(0)
+	case s.HasCached || usage.StatesCached.Load() && s.Generated > 0:
+		usage.StatesCached.Store(true)
+		c.ReportedPromptTokens = c.PromptTokens + usage.EarlyMisses.Swap(0)
 		c.ReportedPredictedTokens = c.PredictedTokens
 		c.ReportedTokens = ofPrompt(s.Cached)
-		if a.predicted.Tokens < 0 { // without a score, only the reported hit shows what was possible
-			c.BestTokens = max(c.BestTokens, c.ReportedTokens)
-		}
+		c.BestTokens = max(c.BestTokens, c.ReportedTokens) // a hit was possible, even if no score showed it
 	case s.Generated == 0: // the response has no usage
 	case a.predicted.Expected == 0:
-		engine.EarlyMisses.Add(c.PromptTokens)
+		usage.EarlyMisses.Add(c.PromptTokens)
 	default: // a predicted hit went unreported, so the earlier responses may not have been misses either
-		engine.EarlyMisses.Store(0)
+		usage.EarlyMisses.Store(0)
 	}
 }
 
@@ -67,6 +65,12 @@ func (a *Attempt) heldElsewhere() uint64 {
 	}
 	best := min(uint64(a.predicted.BestOfModel), c.PromptTokens)
 	return best - min(best, max(c.PredictedTokens, c.ReportedTokens))
+}
+
+// unpredictedHit returns the tokens that the engine has hit beyond the score of the model's best rank.
+func (a *Attempt) unpredictedHit() uint64 {
+	reported := a.outcome.Counts.ReportedTokens
+	return reported - min(reported, uint64(a.predicted.BestOfModel))
 }
 
 // expectPool lets the policy learn from the response whether the rank loads from its pool. A partial or stale

@@ -86,6 +86,36 @@ func (c *engineCounts) front(_ int, engine *mockengine.Server) http.Handler {
 	})
 }
 
+// Without --enable-prompt-tokens-details, vLLM states its cached tokens only in the Responses API.
+func TestHitsCountAsReportedOnlyForTheAPIThatReportsThem(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		for _, e := range s.engines {
+			e.Reply(request.ResponsesPath, `{"usage":{"input_tokens":5,"output_tokens":1,"input_tokens_details":{"cached_tokens":4}}}`)
+			e.Reply(request.CompletionsPath, `{"usage":{"prompt_tokens":5,"completion_tokens":1}}`)
+		}
+		s.engines = s.engines[:1]
+		s.start(1)
+		s.post(request.ResponsesPath, `{"model":"m","input":"a"}`)
+		s.await("proxy_reported_prompt_tokens_total 5\n")
+		s.complete(tokenPrompt(0, 5))
+		s.await("proxy_prompt_tokens_total 10\n")
+		s.await("requests_in_flight 0\n")
+		s.await("proxy_reported_prompt_tokens_total 5\n")
+	})
+}
+
+// The engine has loaded more from its host memory than the index knew of.
+func TestBestHitIsNotBelowTheReportedOne(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		s.engines[1].Reply(request.CompletionsPath, `{"usage":{"prompt_tokens":20,"prompt_tokens_details":{"cached_tokens":16}}}`)
+		s.start(1)
+		s.credit("e1", 12)
+		s.complete(tokenPrompt(0, 20))
+		s.await("proxy_actual_cached_tokens_total 16\n")
+		s.await("proxy_best_cached_tokens_total 16\n")
+	})
+}
+
 func TestEveryScreenShowsTheEnginesHitRate(t *testing.T) {
 	testtier.System.Require(t)
 	if out, err := exec.Command(repository + "deploy/promtool.sh").CombinedOutput(); err != nil {

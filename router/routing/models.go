@@ -12,7 +12,7 @@ import (
 
 // maxModelsBytes bounds the JSON of a report's models. That is enough for about 1,500 models with names of usual
 // length.
-const maxModelsBytes = 256 << 10
+const maxModelsBytes = 384 << 10
 
 // modelTokens sums the successful requests since the last report, by the model of the index.
 type modelTokens struct {
@@ -31,9 +31,12 @@ func (m *modelTokens) add(a *Attempt) {
 	sum := m.sums[a.target.Model]
 	sum.Model = a.target.Model
 	sum.PromptTokens += prompt
-	if scoring.Failed(a.predicted.Basis) {
+	sum.ReportedPromptTokens += a.outcome.Counts.ReportedPromptTokens
+	sum.UnpredictedTokens += a.unpredictedHit()
+	switch a.scored.Basis {
+	case scoring.IndexFailed, scoring.TokenizerFailed, scoring.NoPrompt, scoring.NoEvents:
 		sum.UnscoredTokens += prompt
-	} else {
+	default:
 		sum.OtherWorkerTokens += a.heldElsewhere()
 	}
 	m.sums[sum.Model] = sum
@@ -42,7 +45,7 @@ func (m *modelTokens) add(a *Attempt) {
 // take returns the sums since the last call, for the busiest models that fit into a report. It also returns an
 // upper bound for the size of their JSON.
 func (m *modelTokens) take() (models []api.ModelReport, bytes int) {
-	const rowBytes = 130 // without the name
+	const rowBytes = 210 // without the name
 	m.mu.Lock()
 	sums := m.sums
 	m.sums = map[string]api.ModelReport{}

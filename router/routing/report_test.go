@@ -121,7 +121,7 @@ func TestReportsSayWhatEachModelLostToRouting(t *testing.T) {
 		serve(0, hit) // lacks 8, as its engine shows
 		in.query = func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) }
 		serve(1, hit)
-		want := []api.ModelReport{{Model: "m", PromptTokens: 200, OtherWorkerTokens: 48, UnscoredTokens: 50}}
+		want := []api.ModelReport{{Model: "m", PromptTokens: 200, OtherWorkerTokens: 48, UnscoredTokens: 50, ReportedPromptTokens: 100, UnpredictedTokens: 32}}
 		for range 2 {
 			if got := in.after(api.ReportInterval).Models; !reflect.DeepEqual(got, want) {
 				in.Errorf("got %+v, want %+v", got, want)
@@ -215,7 +215,8 @@ func TestOversizedReportKeepsTheRanksThatAreOut(t *testing.T) {
 		tokens := modelTokens{sums: map[string]api.ModelReport{}}
 		for i := range 3000 {
 			name := fmt.Sprintf("organization/model-%40d", i)
-			tokens.sums[name] = api.ModelReport{Model: name, PromptTokens: 1<<40 - uint64(i), OtherWorkerTokens: 1 << 38, UnscoredTokens: 1 << 38}
+			tokens.sums[name] = api.ModelReport{Model: name, PromptTokens: 1<<40 - uint64(i), OtherWorkerTokens: 1 << 38, UnscoredTokens: 1 << 38,
+				ReportedPromptTokens: 1 << 40, UnpredictedTokens: 1 << 40}
 		}
 		models, modelBytes := tokens.take()
 		if encoded, _ := json.Marshal(models); len(models) < 1000 || len(encoded) > modelBytes || models[0].PromptTokens != 1<<40 {

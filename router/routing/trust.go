@@ -90,7 +90,7 @@ func (c *Call) Responded(attempt *Attempt, status int) http.Header {
 // hideFromRemoteClient removes from the headers what the attempt's engine would not tell.
 func (a *Attempt) hideFromRemoteClient(headers http.Header) {
 	t := a.target
-	if !t.Engine.StatesCached.Load() {
+	if !t.Engine.Usage(a.route.path).StatesCached.Load() {
 		headers.Del(predictedHeader)
 		headers.Del(doubtHeader)
 	}

@@ -39,6 +39,12 @@ func TestRemoteClientSeesAPredictionOnlyIfTheEngineStatesItsHits(t *testing.T) {
 		want("e1", "")
 		want("e1", "4")
 		want("e0", "")
+
+		s.credit("e1", 4)
+		res, _ := s.post(request.ChatPath, `{"model":"m","messages":[{"role":"user","content":"a"}]}`, "X-Forwarded-For", "192.0.2.1")
+		if h := res.Header; h.Get(workerHeader) != "e1" || h.Get(predictedHeader) != "" {
+			s.Errorf("e1 has stated no hit of a chat: %v", h)
+		}
 	})
 }
 

@@ -1,10 +1,12 @@
 package server
 
 import (
+	"context"
 	"net/http"
 	"slices"
 	"strconv"
 
+	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/server/internal/misses"
 	"github.com/kvcluster/kvcluster/router/server/internal/query"
@@ -55,6 +57,33 @@ func (r *Router) cacheFills() map[catalog.GroupKey]misses.Fill {
 	return fills
 }
 
+// heldNow implements misses.Probe. Its reads count nowhere.
+func (r *Router) heldNow(ctx context.Context, prompt *misses.Query) (blocks uint32) {
+	search := r.pool.Acquire(noRequest{})
+	defer r.pool.Release(search)
+	search.Begin(indexer.WithUncounted(ctx), nil, nil)
+	q := query.Query{Prompt: query.Prompt{Kind: query.LocalHashes}, Limits: query.Limits{TopK: 1}}
+	if prompt.Sequence {
+		q.Kind = query.SequenceHashes
+	}
+	for _, path := range [][]uint64{prompt.Hashes, prompt.SecondPath} {
+		if len(path) == 0 {
+			continue
+		}
+		q.Hashes = path
+		found := search.Score(prompt.Group, &q, 0, nil)
+		blocks = max(blocks, found.HeldByTier()[indexer.External])
+		found.Path = nil
+	}
+	_, _ = search.End(false) // even a stale read shows that the blocks were held
+	return blocks
+}
+
+// noRequest is a query.Borrower that has nothing to free.
+type noRequest struct{}
+
+func (noRequest) BeforeWait() {}
+
 // count adds a user's query to the match share and to the measurement of misses. A beginning that no rank holds in full
 // does not count, because its client then asks about the whole prompt.
 func (c *call) count(g *catalog.Group, q *query.Query, found *query.Result) {
@@ -72,14 +101,18 @@ func (c *call) count(g *catalog.Group, q *query.Query, found *query.Result) {
 	}
 	whole.Matched = max(whole.Matched, best)
 	whole.Blocks = max(whole.Blocks, blocks)
-	c.router.matches.Count(uint64(whole.Blocks), uint64(whole.Matched))
+	lowerBound := len(c.r.Header[api.LowerBoundHeader]) > 0
+	if !lowerBound {
+		c.router.matches.Count(uint64(whole.Blocks), uint64(whole.Matched))
+	}
 
 	c.observed = misses.Query{
 		Group:      g,
 		Hashes:     found.Path,
+		SecondPath: found.SecondPath,
 		Sequence:   q.Kind == query.SequenceHashes,
 		Held:       held,
-		Partial:    found.Completeness.Partial && !stated,
+		Partial:    found.Completeness.Partial && !stated || lowerBound,
 		SentBefore: c.headerNumber(api.SentBeforeHeader, 0),
 		MoreHeld:   found.Tokens(whole.Matched - best),
 		MoreNew:    found.Tokens(whole.Blocks-max(whole.Matched, blocks)) + c.tail(g, q),

@@ -63,6 +63,7 @@ func TestMissesByTier(t *testing.T) {
 		"more held than sent":          {header: []string{api.HeldBeforeHeader, "99,99,99,99"}, want: api.Outcomes{Device: 1}},
 		"tiers that shrink":            {header: []string{api.HeldBeforeHeader, "2,1,1,1"}, want: all},
 		"five tiers":                   {header: []string{api.HeldBeforeHeader, "1,1,1,1,1"}, want: all},
+		"a lower bound":                {header: []string{api.LowerBoundHeader, "1"}, want: api.Outcomes{Device: 0.1, Host: 0.2, Disk: 0.3, Pool: 0.2, Unknown: 0.2}},
 		"uncounted":                    {header: []string{api.UncountedHeader, "1"}},
 		"a beginning that is not held": {header: []string{api.WholePromptHeader, "15/20"}},
 	} {
@@ -105,6 +106,7 @@ func TestMissesCountTheTailOfAQueryByHashes(t *testing.T) {
 func TestUncountedQueriesLeaveTheMatchShare(t *testing.T) {
 	missesAfter(t, func(f *fixture) {
 		f.queryTenBlocks("", api.UncountedHeader, "1")
+		f.queryTenBlocks("", api.LowerBoundHeader, "1")
 		if got := f.router.matches.Totals(); got != (api.Matches{}) {
 			t.Errorf("%+v", got)
 		}
@@ -176,6 +178,7 @@ func TestMissesOfOtherCandidatesAreUnknown(t *testing.T) {
 func TestLateQueryIsNoChangeOfCandidates(t *testing.T) {
 	m := missesAfter(t, func(f *fixture) {
 		f.queryTenBlocks("")
+		f.fake.hold("a", 0, indexer.Device, 0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10)
 		time.Sleep(20 * time.Second)
 		f.queryTenBlocks(`,"candidates":[]`, api.HeldBeforeHeader, "4,4,4,4")
 		if got := f.router.matches.Totals().MatchedBlocks; got != 4 {
@@ -183,6 +186,22 @@ func TestLateQueryIsNoChangeOfCandidates(t *testing.T) {
 		}
 	})
 	if m.Outcomes != (api.Outcomes{Device: 0.2, Evicted: 0.3, New: 0.5}) {
+		t.Errorf("%+v", m)
+	}
+}
+
+func TestRepeatedPromptIsEvictedOnlyAsFarAsAWorkerHeldIt(t *testing.T) {
+	m := missesAfter(t, func(f *fixture) {
+		f.queryTenBlocks("")
+		time.Sleep(3 * time.Second)
+		f.fake.hold("pool", 0, indexer.Host, 0, 1, 2, 3, 4)
+		time.Sleep(20 * time.Second)
+		f.queryTenBlocks("", api.HeldBeforeHeader, "0,0,0,0")
+		if got := f.router.matches.Totals().Queries; got != 2 {
+			t.Errorf("%d queries have counted", got)
+		}
+	})
+	if m.Outcomes != (api.Outcomes{Evicted: 0.2, Unknown: 0.3, New: 0.5}) {
 		t.Errorf("%+v", m)
 	}
 }

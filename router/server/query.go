@@ -70,6 +70,7 @@ func (c *call) score(g *catalog.Group, q *query.Query) (found *query.Result, err
 		c.count(g, q, found)
 	}
 	found.Path = nil
+	found.SecondPath = nil
 	// Text for all workers of a large fleet costs several times their scores.
 	if err == nil && asText && q.Limits.TopK == 0 && c.ticket.Return(c.r.Context()) != nil {
 		err = errClientLeft

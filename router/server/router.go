@@ -91,7 +91,7 @@ func New(cfg Config, cluster Cluster, logger *slog.Logger) *Router {
 	})
 	r.memory.init(cfg.Memory)
 	r.reports = reports.New(r.cluster.CutOff)
-	r.misses = misses.New(cluster, r.cacheFills, r.reports.ByModel)
+	r.misses = misses.New(cluster, r.cacheFills, r.reports.TakeModels, r.heldNow)
 	r.access = accesslog.New(cfg.AccessLog)
 	r.metrics = newNodeMetrics(r.collect)
 	r.ownDigestKey = cryptorand.Text()

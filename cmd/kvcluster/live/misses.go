@@ -22,6 +22,8 @@ const (
 	minMissColumns, maxMissColumns = 32, 80
 	// textColumn is where the text beside a label begins.
 	textColumn = len(indent) - 1
+	// minRange is the least doubt that turns the hit rate into a range.
+	minRange = 0.01
 )
 
 // outcomeMarks differ in shape, so the bar needs no color.
@@ -78,6 +80,9 @@ func (p *missPage) paragraph(label, text string) { p.line(label, wrap(text, p.co
 func (p *missPage) model(m *api.ModelMisses) {
 	fmt.Fprintln(p, modelLabel(m, client.Printable))
 	rate := shareText(m.HitRate)
+	if m.MaybeHeld >= minRange {
+		rate += " to " + shareText(m.HitRate+m.MaybeHeld)
+	}
 	if m.Collapsed {
 		rate += ", COLLAPSED"
 	}
@@ -97,7 +102,9 @@ func (p *missPage) model(m *api.ModelMisses) {
 	if losses := routerLosses(m); losses != "" {
 		p.paragraph("routers", losses)
 	}
-	p.curve(m)
+	if m.Queries > 0 {
+		p.curve(m)
+	}
 	p.paragraph("window", windowText(m))
 	p.paragraph("advice", client.Printable(m.Advice))
 }

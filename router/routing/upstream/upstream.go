@@ -12,6 +12,7 @@ import (
 	"net/netip"
 	"net/url"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -41,14 +42,12 @@ type Config struct {
 // Engine is one HTTP server, which may serve several ranks. An Engine persists across refreshes of the fleet, and
 // is safe for concurrent use.
 type Engine struct {
-	URL          *url.URL
-	Context      context.Context // ends when the engine leaves the fleet
-	Stop         context.CancelFunc
-	Down         atomic.Bool   // the last probe failed, or a connection has failed since
-	Frozen       atomic.Bool   // the last probe timed out
-	StatesCached atomic.Bool   // a response has stated its cached tokens
-	EarlyMisses  atomic.Uint64 // prompt tokens of the predicted misses before StatesCached was set
-	Ranks        atomic.Uint32 // the number of data-parallel ranks that the server fronts; 0 = unknown
+	URL     *url.URL
+	Context context.Context // ends when the engine leaves the fleet
+	Stop    context.CancelFunc
+	Down    atomic.Bool   // the last probe failed, or a connection has failed since
+	Frozen  atomic.Bool   // the last probe timed out
+	Ranks   atomic.Uint32 // the number of data-parallel ranks that the server fronts; 0 = unknown
 
 	cfg     *Config
 	cards   atomic.Pointer[[]engineapi.Model]
@@ -71,6 +70,23 @@ type Engine struct {
 	versioned  atomic.Uint32 // the request.Dialect of the engine's version; 0 = not read yet
 	adapters   adapterFacts
 	names      names
+	usage      sync.Map // of *Usage, by the path of an API
+}
+
+// Usage is what an engine's responses in one API have shown. vLLM states its cached tokens in the Responses API even
+// if it does not in the others.
+type Usage struct {
+	StatesCached atomic.Bool   // a response has stated its cached tokens
+	EarlyMisses  atomic.Uint64 // prompt tokens of the predicted misses before StatesCached was set
+}
+
+// Usage returns the record of an API, whose path comes from request.Classify.
+func (e *Engine) Usage(path string) *Usage {
+	usage, known := e.usage.Load(path)
+	if !known {
+		usage, _ = e.usage.LoadOrStore(path, new(Usage))
+	}
+	return usage.(*Usage)
 }
 
 // New returns an engine. It does no I/O.

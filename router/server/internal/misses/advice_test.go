@@ -255,7 +255,7 @@ func TestCommonEndingIsNoChangeOfVaryingLength(t *testing.T) {
 		s.add("m", newFleet(1, 1000))
 		text := chats{}.begin(1)
 		suffix := text.blocks(nil, 3)
-		play(20*time.Second, func() { s.query("m", append(text.blocks(nil, 60), suffix...), nil) })
+		play(youngHistory, func() { s.query("m", append(text.blocks(nil, 60), suffix...), nil) })
 		if m := s.expectAdvice(api.CauseNoReuse, "share little"); m.MaybeChanged > almostNone {
 			t.Errorf("%+v", m)
 		}
@@ -335,11 +335,12 @@ func TestCausesOfASimilarSizeAreAllNamed(t *testing.T) {
 	} {
 		var r report
 		r.Queries = minQueries
+		r.HistorySeconds = seconds(youngHistory)
 		r.Outcomes = api.Outcomes{Device: 1 - c.evicted - c.changed, Evicted: c.evicted, ChangedPrefix: c.changed}
 		r.EvictedAfter = &api.Ages{}
 		r.DivergesAt = new(uint64)
 		r.Curve = []api.CapacityRate{{Capacity: 2, HitRate: 1 - c.changed}}
-		m := advise(r, reports.ModelTokens{})
+		m := advise(r)
 		says := []bool{strings.Contains(m.Advice, "too small"), strings.Contains(m.Advice, "timestamp")}
 		if !slices.Equal(says, c.says) || m.Collapsed != c.collapsed {
 			t.Errorf("%s: %+v", name, m)
@@ -355,7 +356,7 @@ func TestTrafficThatCannotHitIsNoProblem(t *testing.T) {
 		cause, says    string
 	}{
 		"nothing is shared":           {copies: 1, blocks: 20, cause: api.CauseNoReuse, says: "share little"},
-		"nothing is shared or scored": {copies: 1, blocks: 20, unscored: 75, cause: api.CauseNoReuse, says: "share little"},
+		"nothing is shared or scored": {copies: 1, blocks: 20, unscored: 3 * 10 * 20 * blockSize, cause: api.CauseNoReuse, says: "share little"},
 		"shorter than a block":        {copies: 1, edit: func(q *Query) { q.MoreNew = 12 }, cause: api.CauseUnknown, says: "average 12 tokens"},
 		"copies that come at once":    {copies: 8, blocks: 20, edit: unmatched, cause: api.CauseUnknown, says: "still computing"},
 	} {
@@ -363,9 +364,9 @@ func TestTrafficThatCannotHitIsNoProblem(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := newSite(t, 1)
 				s.add("m", newFleet(1, 1000))
-				s.routed = map[catalog.GroupKey]reports.ModelTokens{keyOf("m"): {Prompt: 100, Unscored: c.unscored}}
+				s.routeEachSecond("m", reports.ModelTokens{Prompt: 100 + c.unscored, Unscored: c.unscored}, youngHistory)
 				text := chats{}.begin(1)
-				play(20*time.Second, func() {
+				play(youngHistory, func() {
 					for _, prompt := range slices.Repeat([][]uint64{text.blocks(nil, c.blocks)}, c.copies) {
 						s.query("m", prompt, c.edit)
 					}
@@ -381,7 +382,7 @@ func TestPartialResponsesAreNoProofOfHealth(t *testing.T) {
 		s := newSite(t, 1)
 		s.add("m", newFleet(1, 1000))
 		traffic := chats{open: 1, turns: 1, system: 10, turn: 10}.begin(1)
-		play(20*time.Second, func() { s.query("m", traffic.next(), func(q *Query) { q.Partial = true }) })
+		play(youngHistory, func() { s.query("m", traffic.next(), func(q *Query) { q.Partial = true }) })
 		s.expectAdvice(api.CauseUnknown, "partial")
 	})
 }

@@ -155,7 +155,7 @@ type site struct {
 	index  uint64
 	alive  []string
 	fleets map[catalog.GroupKey]*fleet
-	routed map[catalog.GroupKey]reports.ModelTokens
+	routed []map[catalog.GroupKey]reports.ModelTokens // by node, until it takes them
 }
 
 type siteNode struct {
@@ -186,7 +186,9 @@ func newSite(t testing.TB, nodes int) *site {
 	for i := range nodes {
 		name := fmt.Sprint("n", i)
 		s.alive = append(s.alive, name)
-		s.meters = append(s.meters, New(siteNode{s, name}, s.fills, func() map[catalog.GroupKey]reports.ModelTokens { return s.routed }))
+		s.routed = append(s.routed, map[catalog.GroupKey]reports.ModelTokens{})
+		takeRouted := func() map[catalog.GroupKey]reports.ModelTokens { return s.takeRouted(i) }
+		s.meters = append(s.meters, New(siteNode{s, name}, s.fills, takeRouted, s.probe))
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
@@ -216,6 +218,45 @@ func (s *site) fills() map[catalog.GroupKey]Fill {
 		fills[key] = fill
 	}
 	return fills
+}
+
+func (s *site) takeRouted(node int) map[catalog.GroupKey]reports.ModelTokens {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	taken := s.routed[node]
+	s.routed[node] = map[catalog.GroupKey]reports.ModelTokens{}
+	return taken
+}
+
+// route passes a router's report to all nodes.
+func (s *site) route(model string, tokens reports.ModelTokens) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, sums := range s.routed {
+		sum := sums[keyOf(model)]
+		sum.Add(tokens)
+		sums[keyOf(model)] = sum
+	}
+}
+
+// routeEachSecond repeats a report for a time.
+func (s *site) routeEachSecond(model string, tokens reports.ModelTokens, d time.Duration) {
+	for at := time.Duration(0); at < d; at += time.Second {
+		time.AfterFunc(at, func() { s.route(model, tokens) })
+	}
+}
+
+func (s *site) probe(_ context.Context, q *Query) (held uint32) {
+	chain := q.Hashes
+	if !q.Sequence {
+		chain = blockhash.AppendSequence(nil, chain)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, c := range s.fleets[q.Group.Key].caches {
+		held = max(held, uint32(c.match(chain)))
+	}
+	return held
 }
 
 func keyOf(model string) catalog.GroupKey {
@@ -257,6 +298,16 @@ func (s *site) query(model string, prompt []uint64, edit func(*Query)) {
 		edit(&q)
 	}
 	s.meters[node[1]-'0'].Observe(&q)
+}
+
+// ask shows a prompt to a random node, and lets no engine serve it.
+func (s *site) ask(model string, prompt []uint64) (held uint32) {
+	g, _ := s.View().Group(keyOf(model))
+	q := Query{Group: g, Hashes: prompt}
+	held = s.probe(s.t.Context(), &q)
+	q.Held = [numTiers]uint32{held, held, held, held}
+	s.meters[s.rng.IntN(len(s.meters))].Observe(&q)
+	return held
 }
 
 // find returns what the last live node says about a model.

@@ -5,6 +5,17 @@ import "time"
 // maxHistory is how long a block counts as seen.
 const maxHistory = time.Hour
 
+// evidence says whether a worker has ever held a block. It concerns the time up to the block's next use.
+type evidence uint8
+
+const (
+	unfollowed  evidence = iota // it missed, and its prompt was not followed
+	sought                      // its prompt was followed, and no read has found it
+	foundByRead                 // such a read has found it
+	proved                      // it was held at a use, or found after an earlier one
+	claimed                     // the history lacks it, but a client says that an engine has computed it
+)
+
 // use is the latest use of a sampled block.
 type use struct {
 	chain, content uint32
@@ -14,6 +25,7 @@ type use struct {
 	superseded     bool
 	first          bool // the history had no earlier use
 	held           bool
+	evidence       evidence
 	missing        uint8 // the seconds for which frequent uses have missed it, up to storeSeconds
 	candidates     uint8 // as in a sample
 }
@@ -49,6 +61,7 @@ type reuse struct {
 	distance float64 // the distinct blocks that were used since, with itself
 	seconds  float64
 	holders  uint16
+	evidence evidence
 	once     bool // it had been used only once
 	// awaited means that it was first missed so recently that an engine may still be computing it.
 	awaited bool
@@ -86,6 +99,7 @@ func (h *history) touch(s *sample, at time.Time) (r reuse) {
 		r.seconds = max(float64(now.second)-float64(last.second), 0)
 		r.holders = last.holders
 		r.once = last.first
+		r.evidence = last.evidence
 		r.otherCandidates = s.Candidates != 0 && s.Candidates != last.candidates
 		if !last.held && r.seconds < storeSeconds {
 			now.missing = min(last.missing+uint8(r.seconds), storeSeconds)
@@ -97,8 +111,28 @@ func (h *history) touch(s *sample, at time.Time) (r reuse) {
 		}
 	}
 	now.first = !r.samePrefix
+	switch {
+	case now.held || r.evidence == foundByRead || r.evidence == proved:
+		now.evidence = proved
+	case s.Flags&isSought != 0 || r.awaited && r.evidence == sought:
+		now.evidence = sought
+	}
 	h.push(now)
 	return r
+}
+
+// confirm notes that a read has found a block held.
+func (h *history) confirm(chain uint32) {
+	i, ok := h.byChain[chain]
+	if !ok {
+		return
+	}
+	switch u := &h.uses[i]; u.evidence {
+	case sought:
+		u.evidence = foundByRead
+	case unfollowed:
+		u.evidence = proved
+	}
 }
 
 func (h *history) push(u use) {

@@ -54,6 +54,7 @@ type Meter struct {
 
 	observers atomic.Pointer[map[uint32]*observer] // by group ID; replaced under mu
 	frequent  frequentBlocks
+	follower  *follower
 	kept      map[catalog.GroupKey]*model // belongs to the goroutine of Run
 
 	mu      sync.Mutex
@@ -62,8 +63,9 @@ type Meter struct {
 	counted map[catalog.GroupKey]api.Outcomes // of this one
 }
 
-// New returns a meter. fills describes each model's caches, and routed returns what routers report.
-func New(node Node, fills func() map[catalog.GroupKey]Fill, routed func() map[catalog.GroupKey]reports.ModelTokens) *Meter {
+// New returns a meter. fills describes each model's caches, and routed returns what routers have reported since its
+// last call.
+func New(node Node, fills func() map[catalog.GroupKey]Fill, routed func() map[catalog.GroupKey]reports.ModelTokens, probe Probe) *Meter {
 	m := &Meter{
 		node:    node,
 		fills:   fills,
@@ -72,17 +74,19 @@ func New(node Node, fills func() map[catalog.GroupKey]Fill, routed func() map[ca
 		reports: map[catalog.GroupKey]report{},
 		counted: map[catalog.GroupKey]api.Outcomes{},
 	}
+	m.follower = newFollower(probe, m.observerOf)
 	m.observers.Store(&map[uint32]*observer{})
 	return m
 }
 
 // Observe counts a query. It does not keep q.
-func (m *Meter) Observe(q *Query) {
-	o := (*m.observers.Load())[q.Group.ID]
-	if o == nil {
-		o = m.addObserver(q.Group)
+func (m *Meter) Observe(q *Query) { m.observerOf(q).observe(q, &m.frequent) }
+
+func (m *Meter) observerOf(q *Query) *observer {
+	if o := (*m.observers.Load())[q.Group.ID]; o != nil {
+		return o
 	}
-	o.observe(q, &m.frequent)
+	return m.addObserver(q.Group)
 }
 
 func (m *Meter) addObserver(g *catalog.Group) *observer {
@@ -90,7 +94,10 @@ func (m *Meter) addObserver(g *catalog.Group) *observer {
 	defer m.mu.Unlock()
 	all := maps.Clone(*m.observers.Load())
 	if all[g.ID] == nil {
-		all[g.ID] = newObserver(g, m.reports[g.Key].Level, len(all)+1)
+		o := newObserver(g, m.reports[g.Key].Level, len(all)+1)
+		o.following = following{follower: m.follower, delay: minFollowDelay}
+		o.following.earn(math.Inf(1), len(all)+1)
+		all[g.ID] = o
 		m.observers.Store(&all)
 	}
 	return all[g.ID]
@@ -127,6 +134,9 @@ func (r *report) key() catalog.GroupKey {
 
 // Run exchanges batches and reports until ctx ends.
 func (m *Meter) Run(ctx context.Context) {
+	var running sync.WaitGroup
+	defer running.Wait()
+	running.Go(func() { m.follower.run(ctx) })
 	ticker := time.NewTicker(batchEvery)
 	defer ticker.Stop()
 	for elapsed := batchEvery; ; elapsed += batchEvery {
@@ -185,14 +195,14 @@ func (m *Meter) sendBatches(dropIdle bool) {
 	}
 }
 
-// takeBatches returns the batches with queries. An observer is idle if it has had none since the last dropIdle.
+// takeBatches returns the batches that are not empty. An observer is idle if it has had none since the last dropIdle.
 func (m *Meter) takeBatches(dropIdle bool) (batches []batch) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	all := *m.observers.Load()
 	for _, o := range all {
 		r, known := m.reports[o.group.Key]
-		if b := o.take(r.Level, known, len(all)); b.Totals.Queries > 0 {
+		if b := o.take(r.Level, known, len(all)); b.Totals.Queries+b.Totals.Sought > 0 || len(b.Found) > 0 {
 			o.used = true
 			batches = append(batches, b)
 		}
@@ -221,17 +231,40 @@ func (m *Meter) classify() {
 	m.mu.Unlock()
 	for i := range batches {
 		b := &batches[i]
-		kept := m.kept[b.key()]
-		if kept == nil || kept.blockSize != b.BlockSize {
-			kept = newModel(b.BlockSize, b.ended)
-			m.kept[b.key()] = kept
-		}
-		kept.accept(b, b.ended)
+		m.keep(b.key(), b.BlockSize, b.ended).accept(b, b.ended)
 	}
+	m.takeRouted()
 	m.inspectCaches()
 	now := time.Now()
 	for _, kept := range m.kept {
 		kept.classify(m.historyLimit(), now)
+	}
+}
+
+// keep returns a model, which begins anew if its block size has changed.
+func (m *Meter) keep(key catalog.GroupKey, blockSize uint32, now time.Time) *model {
+	if kept := m.kept[key]; kept == nil || kept.blockSize != blockSize {
+		m.kept[key] = newModel(blockSize, now)
+		m.mu.Lock()
+		_, m.kept[key].takenOver = m.reports[key]
+		m.mu.Unlock()
+	}
+	return m.kept[key]
+}
+
+// takeRouted passes the routers' counts to this keeper's models. Every node receives all of them.
+func (m *Meter) takeRouted() {
+	routed := m.routed()
+	if len(routed) == 0 {
+		return
+	}
+	now, view := time.Now(), m.node.View()
+	self, keepers := m.node.Keepers()
+	for key, tokens := range routed {
+		g, exists := view.Group(key)
+		if keeper, ok := keeperOf(key, keepers); exists && ok && keeper == self {
+			m.keep(key, g.BlockSize, now).acceptRouted(tokens, now)
+		}
 	}
 }
 
@@ -282,7 +315,7 @@ func (m *Meter) sendReports(upkeep bool) {
 	var out message
 	for key, kept := range m.kept {
 		keeper, _ := keeperOf(key, keepers)
-		active := now.Sub(kept.lastQuery) < reportEvery+settle
+		active := now.Sub(kept.lastNews) < reportEvery+settle
 		if keeper != self || !active && !upkeep {
 			continue
 		}
@@ -312,14 +345,14 @@ func (m *Meter) Misses() api.Misses {
 	if len(all) == 0 {
 		return out
 	}
-	view, routed := m.node.View(), m.routed()
+	view := m.node.View()
 	for _, r := range all {
 		_, exists := view.Group(r.key())
 		if keeper, _ := keeperOf(r.key(), keepers); exists && keeper == r.Node && r.PromptTokens > 0 {
 			age := seconds(time.Since(r.received))
 			r.IdleSeconds += age
 			r.HistorySeconds += age
-			out.Models = append(out.Models, advise(r, routed[r.key()]))
+			out.Models = append(out.Models, advise(r))
 		}
 	}
 	slices.SortFunc(out.Models, func(a, b api.ModelMisses) int {
@@ -344,13 +377,18 @@ func (m *Meter) CollectMetrics(out metric.Sink) {
 	}
 	self, _ := m.node.Keepers()
 	for _, x := range m.Misses().Models {
-		if x.Node != self || x.IdleSeconds >= seconds(maxIdle) {
+		if x.Node != self || isIdle(&x) {
+			continue
+		}
+		out.Gauge("kvcluster_miss_cause", "1 for the main cause of a model's recent misses.",
+			1, "model", x.Model, "routing_group", x.Group, "cause", x.Cause)
+		out.Gauge("kvcluster_miss_rise", "A model's missed share over its usual one, once it has risen, and otherwise 0.",
+			x.MissRise, "model", x.Model, "routing_group", x.Group, "cause", x.Cause)
+		if x.MaybeHeld > 0.5 && !x.Collapsed { // the rates are only lower bounds
 			continue
 		}
 		out.Gauge("kvcluster_hit_rate", "Share of a model's recent prompt tokens that the chosen workers held.",
 			x.HitRate, "model", x.Model, "routing_group", x.Group)
-		out.Gauge("kvcluster_miss_cause", "1 for the main cause of a model's recent misses.",
-			1, "model", x.Model, "routing_group", x.Group, "cause", x.Cause)
 		for _, p := range append(x.Curve, api.CapacityRate{Capacity: math.Inf(1), HitRate: x.Unlimited}) {
 			capacity := strconv.FormatFloat(p.Capacity, 'g', -1, 64)
 			out.Gauge("kvcluster_hit_rate_by_capacity", "Best possible hit rate of a model's recent prompts, with a multiple of today's caches.",

@@ -51,6 +51,20 @@ func awaitReport() { time.Sleep(reportEvery + 2*settle) }
 
 func unmatched(q *Query) { q.Held = [numTiers]uint32{} }
 
+// otherTokens returns a prompt's hashes under another tokenizer.
+func otherTokens(prompt []uint64) []uint64 {
+	other := make([]uint64, len(prompt))
+	for i, hash := range prompt {
+		other[i] = ^hash
+	}
+	return other
+}
+
+func mistokenized(q *Query) {
+	q.Hashes = otherTokens(q.Hashes)
+	unmatched(q)
+}
+
 // Each cause is planted beside a healthy model.
 func TestPlantedCauses(t *testing.T) {
 	bySequence := func(q *Query) {
@@ -71,7 +85,7 @@ func TestPlantedCauses(t *testing.T) {
 		"scores are ignored":             {chats: chats{open: 41, turns: 4, system: 8, turn: 50}, capacity: 1e5, ignoreScores: true, cause: api.CauseRouting, says: "follow the scores", collapsed: true},
 		"no reuse":                       {chats: chats{open: 1, turns: 1, system: 4, turn: 100}, capacity: 1e4, cause: api.CauseNoReuse, says: "are new"},
 		"a timestamp in sequence hashes": {chats: chats{open: 30, turns: 4, system: 60, turn: 20, stamped: true}, capacity: 1e5, edit: bySequence, cause: api.CauseUnknown, says: "either new or follow a changed prefix"},
-		"another tokenizer":              {chats: healthyChats, capacity: 1e5, edit: unmatched, cause: api.CauseNoMatch, says: "tokenizer", collapsed: true},
+		"another tokenizer":              {chats: healthyChats, capacity: 1e5, edit: mistokenized, cause: api.CauseNoMatch, says: "tokenizer", collapsed: true},
 	} {
 		for _, nodes := range []int{1, 3} {
 			t.Run(fmt.Sprint(name, "/", nodes), func(t *testing.T) {
@@ -193,10 +207,14 @@ func TestFiguresWithoutAnErrorAreExact(t *testing.T) {
 func TestPromptWithAPartialResponseIsRemembered(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1)
-		s.add("m", newFleet(1, 0))
-		prompt := chats{}.begin(1).blocks(nil, 20)
+		f := s.add("m", newFleet(1, 20))
+		text := chats{}.begin(1)
+		prompt := text.blocks(nil, 20)
 		s.query("m", prompt, func(q *Query) { q.Partial = true })
 		time.Sleep(20 * time.Second)
+		s.mu.Lock()
+		f.serve(text.blocks(nil, 20))
+		s.mu.Unlock()
 		s.query("m", prompt, nil)
 		awaitReport()
 		if m := s.find("m"); m.Outcomes != (api.Outcomes{Evicted: 0.5, Unknown: 0.5}) {
@@ -235,6 +253,7 @@ func TestTurnsThatTheIndexHasNotSeenCountAsEvicted(t *testing.T) {
 		first := traffic.blocks(nil, 20)
 		second := traffic.blocks(slices.Clone(first), 60)
 		s.query("m", first, nil)
+		time.Sleep(time.Second)
 		s.mu.Lock()
 		f.serve(second)
 		s.mu.Unlock()
@@ -252,7 +271,7 @@ func TestExactTotals(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
 		s.add("m", newFleet(1, 1000))
-		s.routed = map[catalog.GroupKey]reports.ModelTokens{keyOf("m"): {Prompt: 100, OtherWorker: 7, Unscored: 40}}
+		s.route("m", reports.ModelTokens{Prompt: 2000, OtherWorker: 140, Unscored: 100 * blockSize})
 		traffic := chats{}.begin(1)
 		s.query("m", traffic.blocks(nil, 50), func(q *Query) {
 			q.Held = [numTiers]uint32{5, 15, 30, 50}
@@ -262,8 +281,8 @@ func TestExactTotals(t *testing.T) {
 		s.query("m", traffic.blocks(nil, 30), func(q *Query) { q.Partial = true })
 		awaitReport()
 		m := s.find("m")
-		want := api.Outcomes{Device: 0.08, Host: 0.10, Disk: 0.15, Pool: 0.20, New: 0.17, Unknown: 0.30}
-		if m.Outcomes != want || m.HitRate != 0.46 || m.OtherWorkerEstimated || m.Cause != api.CauseUnscored || m.PromptTokens != 100*blockSize {
+		want := api.Outcomes{Device: 0.04, Host: 0.05, Disk: 0.075, Pool: 0.10, New: 0.085, Unknown: 0.65}
+		if m.Outcomes != want || m.HitRate != 0.195 || m.MaybeHeld != 0.65 || m.Unscored != 0.5 || m.OtherWorkerEstimated || m.Cause != api.CauseUnscored || m.PromptTokens != 200*blockSize {
 			t.Errorf("%+v", m)
 		}
 	})
@@ -274,7 +293,7 @@ func TestIdleModelKeepsItsFiguresForAnHour(t *testing.T) {
 		s := newSite(t, 3)
 		s.add("m", newFleet(1, 1000))
 		traffic := chats{open: 1, turns: 1, system: 10, turn: 10}.begin(1)
-		play(20*time.Second, func() { s.query("m", traffic.next(), unmatched) })
+		play(20*time.Second, func() { s.query("m", traffic.next(), mistokenized) })
 		awaitReport()
 		if m := s.find("m"); !m.Collapsed {
 			t.Errorf("without any match: %+v", m)
@@ -345,6 +364,7 @@ func TestMemoryOfManyModels(t *testing.T) {
 
 func FuzzMessage(f *testing.F) {
 	b := batch{Model: "m", BlockSize: 1, Totals: totals{Queries: 1, Missed: 2}, samples: []sample{{Chain: 1}, {Chain: 1, Flags: wasSent}}}
+	b.Found = []foundBlock{{Chain: 1}}
 	kept := newModel(1, time.Now())
 	f.Add((&message{Batches: []batch{b}, Reports: []report{kept.report(time.Now())}}).encode())
 	f.Fuzz(func(t *testing.T, body []byte) {
@@ -355,11 +375,11 @@ func FuzzMessage(f *testing.F) {
 			kept.accept(&b, now)
 			kept.classify(minBlocks, now.Add(time.Minute))
 			if r := kept.report(now); r.isValid() {
-				advise(r, reports.ModelTokens{})
+				advise(r)
 			}
 		}
 		for _, r := range received.Reports {
-			if m := advise(r, reports.ModelTokens{}); m.Advice == "" {
+			if m := advise(r); m.Advice == "" {
 				t.Errorf("no advice for %+v", r)
 			}
 		}
@@ -391,6 +411,7 @@ func TestErrorCoversAFewBlocksThatAreMostMisses(t *testing.T) {
 			s.meters[0].deliver(&message{Batches: []batch{{Model: "m", Group: "default", BlockSize: blockSize, Level: 3, Thinned: true}}})
 			play(110*time.Second, func() {
 				s.query("m", traffic.blocks(nil, 4), nil)
+				time.Sleep(20 * time.Millisecond)
 				s.query("m", lost, nil)
 			})
 			awaitReport()

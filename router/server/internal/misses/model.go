@@ -1,17 +1,21 @@
 package misses
 
 import (
+	"math"
 	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/server/internal/reports"
 )
 
 // A window has the latest steps. A step lasts longer while queries are rare, so that the window has enough of them.
 const (
-	windowSteps      = 4
-	minStep, maxStep = 30 * time.Second, 10 * time.Minute
-	minStepQueries   = 25
+	windowSteps    = 4
+	minStep        = 30 * time.Second
+	minStepQueries = 25
+	// maxPause without a request ends the window.
+	maxPause = 10 * time.Minute
 )
 
 const (
@@ -23,7 +27,8 @@ const (
 
 // step is a part of the window.
 type step struct {
-	began time.Time
+	began    time.Time
+	requests uint64 // its queries, and the routers' reports with unscored requests
 	tally
 }
 
@@ -37,20 +42,24 @@ type model struct {
 	blockSize uint32
 	history   *history
 	waiting   []timedSample
-	steps     []*step // oldest first, and never empty
-	lastQuery time.Time
-	crowded   bool // a node could not have afforded denser samples, since the last call of age
+	steps     []*step   // oldest first, and never empty
+	lastQuery time.Time // or unscored request
+	lastNews  time.Time // of any kind
+	takenOver bool      // the model had been measured before this history began
+	crowded   bool      // a node could not have afforded denser samples, since the last call of age
 
 	caches
 	firstTokens  uint64 // that were queried in the first reportEvery
 	lastEviction reuse
+	stored       storedShare
+	usual        usual
 
 	uncounted totals       // since the last report
 	counted   api.Outcomes // in tokens, since the history began
 }
 
 func newModel(blockSize uint32, now time.Time) *model {
-	return &model{blockSize: blockSize, history: newHistory(now), steps: []*step{{began: now}}}
+	return &model{blockSize: blockSize, history: newHistory(now), steps: []*step{{began: now}}, lastQuery: now}
 }
 
 // accept takes a batch that has just ended.
@@ -60,35 +69,68 @@ func (m *model) accept(b *batch, now time.Time) {
 		h.raise(b.Level, now)
 	}
 	m.crowded = m.crowded || b.Crowded
-	m.advance(now)
-	m.lastQuery = now
+	m.advance(b.Totals.Queries, now)
 	m.uncounted.add(&b.Totals)
 	if now.Sub(m.history.began) < reportEvery {
 		m.firstTokens += b.Totals.tokens()
 	}
 	current := m.current()
 	current.totals.add(&b.Totals)
+	current.share.addBatch(float64(b.Totals.tokens()-b.Totals.Unknown), float64(b.Totals.Missed+b.Totals.New))
 	for _, d := range b.Divergences {
 		current.divergesAt.add(float64(d.Matched), float64(d.Blocks))
 	}
-	for _, s := range b.samples {
+	wait := func(s sample) {
 		age := time.Duration(b.Millis-min(s.Millis, b.Millis)) * time.Millisecond
 		m.waiting = append(m.waiting, timedSample{s, now.Add(-age)})
 	}
+	for _, s := range b.samples {
+		wait(s)
+	}
+	for _, f := range b.Found {
+		wait(sample{Chain: f.Chain, Millis: f.Millis, Flags: isFound})
+	}
+}
+
+// acceptRouted takes what routers have just reported. No query has shown the unscored tokens, so they are unknown.
+func (m *model) acceptRouted(routed reports.ModelTokens, now time.Time) {
+	m.advance(min(routed.Unscored, 1), now)
+	m.uncounted.Unknown += routed.Unscored
+	current := m.current()
+	current.Unknown += routed.Unscored
+	current.routed.Add(routed)
+	current.share.addBatch(0, float64(routed.OtherWorker))
 }
 
 func (m *model) current() *step { return m.steps[len(m.steps)-1] }
 
-// advance begins a step if the current one is complete. Only queries move the window, so an idle model keeps its figures.
-func (m *model) advance(now time.Time) {
-	if now.Sub(m.lastQuery) > maxStep {
-		m.steps = []*step{{began: now}}
+// advance counts requests, and first begins a step if the current one is complete. Only requests move the window, so an
+// idle model keeps its figures.
+func (m *model) advance(requests uint64, now time.Time) {
+	m.lastNews = now
+	if requests == 0 {
 		return
 	}
-	current := m.current()
-	if age := now.Sub(current.began); age >= maxStep || age >= minStep && current.Queries >= minStepQueries {
-		m.steps = append(slices.Delete(m.steps, 0, max(len(m.steps)+1-windowSteps, 0)), &step{began: now})
+	switch current := m.current(); {
+	case now.Sub(m.lastQuery) > maxPause:
+		m.beginStep(0, now)
+	case now.Sub(current.began) >= minStep && current.requests >= minStepQueries:
+		m.beginStep(windowSteps-1, now)
 	}
+	m.current().requests += requests
+	m.lastQuery = now
+}
+
+// beginStep keeps some of the latest steps. The others become part of what is usual.
+func (m *model) beginStep(keep int, now time.Time) {
+	m.steps = append(m.steps, &step{began: now})
+	for len(m.steps) > keep+1 {
+		oldest := m.steps[0]
+		r := m.describe(&oldest.tally, now)
+		m.usual.learn(&oldest.tally, &r, m.steps[1].began.Sub(oldest.began))
+		m.steps = slices.Delete(m.steps, 0, 1)
+	}
+	m.stored.fade()
 }
 
 // classify passes the samples that have settled through a history of at most limit blocks.
@@ -99,6 +141,10 @@ func (m *model) classify(limit int, now time.Time) {
 	done := 0
 	for ; done < len(m.waiting) && now.Sub(m.waiting[done].at) >= settle; done++ {
 		s := &m.waiting[done]
+		if s.Flags&isFound != 0 {
+			h.confirm(s.Chain)
+			continue
+		}
 		if s.Level < h.keptLevel {
 			continue
 		}
@@ -115,7 +161,7 @@ func (m *model) add(t *tally, s *timedSample, before reuse, blind bool) {
 	weight := m.history.weight()
 	if !before.samePrefix && s.Flags&wasSent != 0 {
 		// The index has not seen that turn, but it left the cache with the turns before it.
-		before = reuse{samePrefix: true, distance: m.lastEviction.distance, seconds: m.lastEviction.seconds}
+		before = reuse{samePrefix: true, evidence: claimed, distance: m.lastEviction.distance, seconds: m.lastEviction.seconds}
 	}
 	lost := 0.0
 	if before.samePrefix {
@@ -124,8 +170,8 @@ func (m *model) add(t *tally, s *timedSample, before reuse, blind bool) {
 	}
 	if s.Flags&isHeld != 0 {
 		t.addHeld(&s.sample, &before, weight, blind)
-	} else if evicted := m.addMissed(t, &s.sample, before); evicted && lost > 0 {
-		t.acrossLoss += weight
+	} else if evicted := m.addMissed(t, s, before); lost > 0 {
+		t.acrossLoss += evicted
 	}
 }
 
@@ -150,35 +196,47 @@ func (t *tally) addHeld(s *sample, before *reuse, weight float64, blind bool) {
 	}
 }
 
-func (m *model) addMissed(t *tally, s *sample, before reuse) (evicted bool) {
+// addMissed returns the part of the sample's weight that was evicted.
+func (m *model) addMissed(t *tally, s *timedSample, before reuse) (evicted float64) {
 	weight := m.history.weight()
 	t.variance += weight * (weight - 1)
 	unstored := before.awaited && (!m.evicting || before.distance <= m.capacity/8)
-	evicted = before.samePrefix && !unstored
-	if evicted && (!m.evicting || before.distance <= m.capacity/2) {
-		t.fitting += weight
-	}
+	repeated := before.samePrefix && !unstored
 	excluded := before.otherCandidates && (!m.evicting || before.distance <= m.capacity)
-	evicted = evicted && !excluded
-	if evicted {
+	unheld := 0.0
+	if repeated && !excluded {
+		share, margin := m.stored.shareOf(before.evidence, s.at)
+		if m.hybrid && !m.evicting && len(m.losses) == 0 { // the block is still there, and only lacks a checkpoint
+			share = 0
+		}
+		evicted = weight * share
+		unheld = weight - evicted
+		t.misjudged += weight * margin
+	}
+	if repeated && (!m.evicting || before.distance <= m.capacity/2) {
+		t.fitting += weight
+	} else {
+		t.fitting += unheld
+	}
+	if evicted > 0 {
 		m.lastEviction = before
 		if before.once && s.Flags&wasSent == 0 { // otherwise the client has counted the reply
-			t.evictedAgain += weight
+			t.evictedAgain += evicted
 		}
-		t.evictedAt.add(before.distance, weight)
-		t.evictedAfter.add(before.seconds, weight)
+		t.evictedAt.add(before.distance, evicted)
+		t.evictedAfter.add(before.seconds, evicted)
 	}
 
 	switch {
 	case s.Flags&isFrequent != 0:
 		t.frequent += weight
-		if evicted {
-			t.frequentEvicted += weight
-		}
-	case evicted:
-		t.evicted += weight
+		t.frequentEvicted += evicted
+		t.frequentUnheld += unheld
 	case excluded:
 		t.excluded += weight
+	case repeated:
+		t.evicted += evicted
+		t.unheld += unheld
 	case before.samePrefix:
 		t.unstored += weight
 	case before.sameContent:
@@ -188,6 +246,45 @@ func (m *model) addMissed(t *tally, s *sample, before reuse) (evicted bool) {
 		t.unseen += weight
 	}
 	return evicted
+}
+
+// storedShare counts the repeated, missed blocks whose earlier prompt was followed. They stand for the unfollowed ones.
+type storedShare struct {
+	blocks, found, prompts float64
+	promptAt               time.Time // of the latest one
+	latest                 float64   // the last result of shareOf
+}
+
+// shareOf returns the chance that a worker has held a block which misses again, and two standard deviations of that.
+func (s *storedShare) shareOf(e evidence, at time.Time) (share, margin float64) {
+	switch e {
+	case proved:
+		share = 1
+	case claimed: // it shares the fate of the blocks before it
+		share = s.latest
+	case unfollowed:
+		share = ratio(s.found, s.blocks)
+		margin = 2 * math.Sqrt(share*(1-share)/max(s.prompts, 1))
+	case foundByRead:
+		share = 1
+		fallthrough
+	case sought:
+		s.blocks++
+		s.found += share
+		if !at.Equal(s.promptAt) {
+			s.promptAt = at
+			s.prompts++
+		}
+	}
+	s.latest = share
+	return share, margin
+}
+
+// fade lets the next step's blocks outweigh the earlier ones. The share remains until there are any.
+func (s *storedShare) fade() {
+	s.blocks /= 2
+	s.found /= 2
+	s.prompts /= 2
 }
 
 // age expires the history, and lets it take denser samples if it and the nodes can afford them.
@@ -207,9 +304,11 @@ func (m *model) isBlind(now time.Time) bool {
 	return m.isRestarted(now) && m.history.blocks() < m.capacity
 }
 
-// isRestarted reports whether the workers held much more at first than the first queries explain.
+// isRestarted reports whether the caches are older than the history. After a restart of all nodes, the only sign is that
+// the workers held much more at first than the first queries explain.
 func (m *model) isRestarted(now time.Time) bool {
-	return m.atFirst*float64(m.blockSize) > 2*float64(m.firstTokens) && now.Sub(m.history.began) < maxHistory
+	warm := m.atFirst*float64(m.blockSize) > 2*float64(m.firstTokens)
+	return (m.takenOver || warm) && now.Sub(m.history.began) < maxHistory
 }
 
 func (m *model) window() *tally {

@@ -18,6 +18,8 @@ import (
 type Query struct {
 	Group  *catalog.Group
 	Hashes []uint64
+	// SecondPath has the hashes under which engines with a look-ahead store the prompt, if any.
+	SecondPath []uint64
 	// Sequence means that each hash covers its whole prefix. Otherwise it covers only its block.
 	Sequence bool
 	// Held has the longest prefix on a device, and then with host memory, disks and pools.
@@ -52,6 +54,10 @@ type totals struct {
 	Unknown uint64           `msgpack:"unknown"`
 	Opaque  uint64           `msgpack:"opaque"` // the part of Missed that had sequence hashes
 	Scans   scans            `msgpack:"scans"`
+
+	// These count blocks: the missed ones of the prompts that were followed to the end, and those that no read found.
+	Sought  uint64 `msgpack:"sought"`
+	Unfound uint64 `msgpack:"unfound"`
 }
 
 func (t *totals) add(o *totals) {
@@ -64,6 +70,8 @@ func (t *totals) add(o *totals) {
 	t.Unknown += o.Unknown
 	t.Opaque += o.Opaque
 	t.Scans.add(&o.Scans)
+	t.Sought += o.Sought
+	t.Unfound += o.Unfound
 }
 
 func (t *totals) tokens() uint64 {
@@ -93,6 +101,8 @@ const (
 	wasSent
 	hasFewHolders
 	isPartial // it may be held nevertheless, so it only enters the history
+	isSought  // its prompt is followed
+	isFound   // it is no use, but a foundBlock that waits at the keeper
 )
 
 // divergence is a scanned prompt with frequent blocks under another prefix.
@@ -112,6 +122,7 @@ type batch struct {
 	Crowded     bool         `msgpack:"crowded"` // the node could not afford a lower one
 	Totals      totals       `msgpack:"totals"`
 	Divergences []divergence `msgpack:"divergences"`
+	Found       []foundBlock `msgpack:"found"`
 	Packed      []byte       `msgpack:"samples"` // the samples on the wire
 
 	samples []sample
@@ -134,6 +145,9 @@ func scanCost(blocks uint64) uint64 { return min(max(blocks, scannedPerNode/512)
 // maxLevel samples one of a billion blocks.
 const maxLevel = 30
 
+// highestOf returns the highest content of a block that has a level or more.
+func highestOf(level uint32) uint64 { return math.MaxUint64 >> level }
+
 // observer collects one model's batches on a node. It is safe for concurrent use.
 type observer struct {
 	group     *catalog.Group
@@ -146,6 +160,7 @@ type observer struct {
 	maxSamples int
 	scanned    uint64 // the scanCost since the batch began, or since scans last became rarer
 	current    batch
+	following  following
 }
 
 func newObserver(g *catalog.Group, level uint8, models int) *observer {
@@ -201,6 +216,7 @@ func (o *observer) observe(q *Query, frequent *frequentBlocks) {
 		o.raiseLocked(uint8(level))
 	}
 	if len(samples) > 0 {
+		o.following.seek(q, samples)
 		o.addLocked(samples)
 	}
 }
@@ -244,7 +260,7 @@ func (q *Query) totals() totals {
 // appendSamples appends the prompt's blocks of a level or more, and returns that level. It raises the level whenever
 // the prompt alone has more samples than a batch may hold, so that a very long prompt takes little memory.
 func (q *Query) appendSamples(dst []sample, level uint32, frequent *frequentBlocks) ([]sample, uint32) {
-	highest := uint64(math.MaxUint64) >> level
+	highest := highestOf(level)
 	var b block
 	for i, hash := range q.Hashes {
 		b = b.next(hash)
@@ -349,6 +365,7 @@ func (o *observer) take(level uint8, known bool, models int) batch {
 	o.maxSamples = max(minSamples, samplesPerNode/models)
 	o.current = batch{Level: level}
 	o.scanned = 0
+	o.following.earn(followsPerNode, models)
 	o.level.Store(uint32(level))
 	meanMissed := b.Totals.Missed / uint64(b.BlockSize) / max(b.Totals.Queries, 1)
 	o.scanEvery.Store(uint32(1 + b.Totals.Queries*scanCost(meanMissed)/uint64(max(minScanned, scannedPerNode/models))))

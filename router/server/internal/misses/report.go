@@ -7,11 +7,11 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// report is what a keeper tells all nodes about a model. It lacks the routers' figures and the advice.
+// report is what a keeper tells all nodes about a model. It lacks the hit rate and the advice.
 type report struct {
 	api.ModelMisses
 	Level uint8 `json:"level"` // that the nodes sample at
-	// Fitting is the share that was repeated and missed, although the caches had the capacity to keep it.
+	// Fitting is the share that was repeated and missed, although the caches had the capacity to keep it or never held it.
 	Fitting float64 `json:"fitting"`
 	// Unstored is the share that repeated a prompt which an engine may still have been computing.
 	Unstored float64 `json:"unstored"`
@@ -24,6 +24,15 @@ type report struct {
 	Hybrid      bool    `json:"hybrid"`
 	// Unfollowed is the held share of which no later use has shown whether the chosen rank had it.
 	Unfollowed float64 `json:"unfollowed"`
+	// These are parts of the unknown tokens. Incomplete ones follow a score that may be too low. Unheld ones belong to
+	// prompts that no worker has stored.
+	Incomplete float64 `json:"incomplete"`
+	Unheld     float64 `json:"unheld"`
+	// Unpredicted is the share that the engines have hit beyond the best score. Unannounced is the part of it that
+	// complete scores lacked, as with a tier that publishes no events.
+	Unpredicted float64 `json:"unpredicted"`
+	Unannounced float64 `json:"unannounced"`
+	Rise        *rise   `json:"rise,omitempty"`
 
 	received time.Time
 }
@@ -34,16 +43,24 @@ var capacities = []float64{0.5, 1, 2, 4, 8}
 // report describes the window, and adds the tokens since the last report to m.counted.
 func (m *model) report(now time.Time) report {
 	w := m.window()
-	tokens := float64(w.tokens())
-	causes := w.causes(m.isBlind(now), m.hybrid)
+	causes, _ := w.causes(m.isBlind(now), m.hybrid)
 	addOutcomes(&m.counted, &m.uncounted, &causes, 1)
 	m.uncounted = totals{}
 
-	r := report{Level: m.history.keptLevel}
+	r := m.describe(w, now)
+	r.Rise = m.usual.judge(w, &r)
+	r.Level = m.history.keptLevel
 	r.WindowSeconds = seconds(m.lastQuery.Sub(m.steps[0].began) + batchEvery)
 	r.IdleSeconds = seconds(now.Sub(m.lastQuery))
 	r.HistorySeconds = seconds(min(now.Sub(m.history.began), maxHistory))
 	r.Restarted = m.isRestarted(now)
+	return r
+}
+
+// describe returns the shares and the curve of a period.
+func (m *model) describe(w *tally, now time.Time) (r report) {
+	tokens := float64(w.tokens())
+	causes, unheld := w.causes(m.isBlind(now), m.hybrid)
 	r.Queries = w.Queries
 	r.PromptTokens = w.tokens()
 	r.BlockSize = m.blockSize
@@ -56,10 +73,11 @@ func (m *model) report(now time.Time) report {
 	r.Fitting = missed * ratio(w.fitting, sampled)
 	r.Unstored = missed * ratio(w.unstored, sampled)
 	r.Excluded = missed * ratio(w.excluded, sampled)
+	r.Unheld = missed * unheld
 	ofSamples := w.samplingError(m.blockSize)
 	_, ofScans := w.frequentShare()
 	ofReplies := ratio(w.evictedReplies(), sampled) // they are only inferred
-	r.Error = missed * min(math.Hypot(ofSamples, ofScans)+ofReplies, 1)
+	r.Error = missed * min(math.Hypot(ofSamples, ofScans)+ofReplies+ratio(w.misjudged, sampled), 1)
 	if r.Outcomes.Evicted > 0 {
 		r.EvictedAfter = &api.Ages{P50Seconds: w.evictedAfter.quantile(0.5), P90Seconds: w.evictedAfter.quantile(0.9)}
 	}
@@ -73,6 +91,7 @@ func (m *model) report(now time.Time) report {
 	r.OtherWorker = min(w.misrouted()*perBlock, r.Outcomes.Held())
 	r.OtherWorkerEstimated = true
 	r.Unfollowed = max(w.contested-maxUsesPerResult*w.followed, 0) * perBlock
+	r.addRouted(w)
 	r.Hybrid = m.hybrid
 	r.Lost = r.Outcomes.Evicted * ratio(min(w.acrossLoss, w.exposed), w.evictedAt.total())
 	capacity := w.effectiveCapacity(m.capacity)
@@ -80,13 +99,35 @@ func (m *model) report(now time.Time) report {
 		r.Unexplained = max(r.Outcomes.Evicted*early-r.Lost, 0)
 		capacity = m.capacity // the reuse distances do not show it
 	}
-	r.Curve = w.curve(r.Outcomes.Held(), r.forCapacity(), capacity, perBlock)
-	r.Unlimited = r.Outcomes.Held() + r.forCapacity()
+	r.Curve = w.curve(r.best(), r.forCapacity(), capacity, perBlock)
+	r.Unlimited = r.best() + r.forCapacity()
 	return r
 }
 
+// addRouted adds what proxies and pickers have counted, and so what the engines have said about the unknown tokens.
+func (r *report) addRouted(w *tally) {
+	routed, tokens := &w.routed, float64(w.tokens())
+	if routed.Prompt > 0 {
+		r.OtherWorker = min(float64(routed.OtherWorker)/float64(routed.Prompt), r.Outcomes.Held())
+		r.OtherWorkerEstimated = false
+	}
+	r.Unscored = ratio(float64(routed.Unscored), tokens)
+	r.Incomplete = ratio(float64(w.Unknown-routed.Unscored), tokens)
+	unseen := r.Unscored + r.Incomplete + r.Unheld
+	all := max(float64(routed.Prompt), tokens) // only the engines count the tokens of an image
+	r.Unpredicted = min(ratio(float64(routed.Unpredicted), all), 1-r.Outcomes.Held())
+	r.Unannounced = max(r.Unpredicted-unseen, 0)
+	unreported := 1 - ratio(float64(routed.ReportedPrompt), all)
+	r.MaybeHeld = max(min(unseen*unreported, unseen-r.Unpredicted), 0)
+}
+
+// best returns the hit rate of the best workers, as far as the scores and the engines have shown it.
+func (r *report) best() float64 { return r.Outcomes.Held() + r.Unpredicted }
+
 // forCapacity returns the share that larger caches would have kept.
-func (r *report) forCapacity() float64 { return max(r.Outcomes.Evicted-r.Lost-r.Unexplained, 0) }
+func (r *report) forCapacity() float64 {
+	return max(r.Outcomes.Evicted-r.Lost-r.Unexplained-r.Unannounced, 0)
+}
 
 // missedEarly returns the part of the evicted blocks that were missed too soon for a lack of capacity, or else 0.
 //
@@ -126,7 +167,9 @@ func (t *tally) misrouted() float64 {
 }
 
 // rare returns the missed blocks that were not among the frequent ones.
-func (t *tally) rare() float64 { return t.evicted + t.changed + t.excluded + t.unstored + t.unseen }
+func (t *tally) rare() float64 {
+	return t.evicted + t.changed + t.excluded + t.unstored + t.unheld + t.unseen
+}
 
 // samplingError returns the error of a cause's share of the missed blocks.
 //
@@ -167,14 +210,15 @@ func (t *tally) frequentShare() (share, margin float64) {
 }
 
 // causes returns the parts of totals.Missed. The scans tell how many of those blocks were frequent, and the samples
-// divide that group and the rest.
-func (t *tally) causes(blind, hybrid bool) (c api.Outcomes) {
+// divide that group and the rest. unheld is the part of the unknown ones that no worker has stored.
+func (t *tally) causes(blind, hybrid bool) (c api.Outcomes, unheld float64) {
 	frequent, _ := t.frequentShare()
 	c.Evicted = frequent * ratio(t.frequentEvicted, t.frequent)
-	c.ChangedPrefix = frequent - c.Evicted
+	unheld = frequent * ratio(t.frequentUnheld, t.frequent)
+	c.ChangedPrefix = max(frequent-c.Evicted-unheld, 0)
 	if t.rare() == 0 {
-		c.Unknown = 1 - frequent
-		return c
+		c.Unknown = 1 - frequent + unheld
+		return c, unheld
 	}
 	perBlock := (1 - frequent) / t.rare()
 	replies := t.evictedReplies()
@@ -186,12 +230,21 @@ func (t *tally) causes(blind, hybrid bool) (c api.Outcomes) {
 	} else {
 		c.New = t.unstored * perBlock
 	}
-	if blind {
-		c.Unknown += (t.unseen - replies) * perBlock
-	} else {
-		c.New += (t.unseen - replies) * perBlock
+	unheld += t.unheld * perBlock
+	unseen := (t.unseen - replies) * perBlock
+	if !hybrid { // its reads end at a checkpoint
+		// The followed prompts also show the blocks that no worker has stored after their first query.
+		uncomputed := min(max(ratio(float64(t.Unfound), float64(t.Sought))-unheld, 0), unseen)
+		unheld += uncomputed
+		unseen -= uncomputed
 	}
-	return c
+	c.Unknown += unheld
+	if blind {
+		c.Unknown += unseen
+	} else {
+		c.New += unseen
+	}
+	return c, unheld
 }
 
 // addOutcomes adds the totals to sum, multiplied by scale.

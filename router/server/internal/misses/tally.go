@@ -3,19 +3,25 @@ package misses
 import (
 	"math"
 	"math/bits"
+
+	"github.com/kvcluster/kvcluster/router/server/internal/reports"
 )
 
-// tally has the outcomes of a period. Apart from the totals, it counts the blocks that the samples stand for.
+// tally has the outcomes of a period. Apart from its first three fields, it counts the blocks that the samples stand for.
 type tally struct {
 	totals
+	routed reports.ModelTokens
+	share  missedShare
 
 	// The missed blocks that were not among the frequent ones. A worker beyond a query's candidates may hold the
-	// excluded ones, and an engine may still be computing the unstored ones.
-	evicted, changed, excluded, unstored, unseen float64
-	// The missed blocks that were, and the part that had also been seen with the same prefix.
-	frequent, frequentEvicted float64
-	variance                  float64 // of the sum of the missed blocks
-	fitting                   float64 // the missed blocks that the caches had the capacity to keep
+	// excluded ones, and an engine may still be computing the unstored ones. The unheld ones were repeated later than
+	// that, but no worker is known to have held them.
+	evicted, changed, excluded, unstored, unheld, unseen float64
+	// The missed blocks that were, and the parts that had also been seen with the same prefix.
+	frequent, frequentEvicted, frequentUnheld float64
+	variance                                  float64 // of the sum of the missed blocks
+	fitting                                   float64 // the missed blocks that the caches had the capacity to keep, or never held
+	misjudged                                 float64 // the error of dividing the unfollowed blocks between evicted and unheld
 
 	// Engines also cache their replies, which the next turn is the first to query. So a held block that was never queried
 	// is a reply. It comes with the second use of the turn before it.
@@ -36,13 +42,18 @@ type tally struct {
 
 func (t *tally) add(o *tally) {
 	t.totals.add(&o.totals)
+	t.routed.Add(o.routed)
+	t.share.add(o.share, 1)
 	t.evicted += o.evicted
 	t.changed += o.changed
 	t.excluded += o.excluded
 	t.unstored += o.unstored
+	t.unheld += o.unheld
 	t.unseen += o.unseen
 	t.frequent += o.frequent
 	t.frequentEvicted += o.frequentEvicted
+	t.frequentUnheld += o.frequentUnheld
+	t.misjudged += o.misjudged
 	t.variance += o.variance
 	t.fitting += o.fitting
 	t.heldReplies += o.heldReplies

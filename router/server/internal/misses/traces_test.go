@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/mock/trace"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // request is a prompt and its reply, in blocks.
@@ -27,17 +29,49 @@ type request struct {
 // maxRequests is the length at which a trace is cut.
 const maxRequests = 4000
 
+var traceReaders = map[string]func(*testing.T, string) []request{
+	"conversation_trace": readMooncake,
+	"synthetic_trace":    readMooncake,
+	"coding_sessions":    func(t *testing.T, path string) []request { return readSessions(t, path, 2*time.Second) },
+}
+
 // The traces play in their own time. The figures are compared in the window before each one's 1,500th and last request.
 func TestPublicTraces(t *testing.T) {
-	for name, read := range map[string]func(*testing.T, string) []request{
-		"conversation_trace": readMooncake,
-		"synthetic_trace":    readMooncake,
-		"coding_sessions":    readSessions,
-	} {
+	for name, read := range traceReaders {
 		for nodes, capacity := range map[int]int{1: 15_000, 3: 50_000} {
 			t.Run(fmt.Sprint(name, "/", nodes), func(t *testing.T) {
 				requests := read(t, filepath.Join(os.Getenv("KVCLUSTER_TEST_TRACES"), name+".jsonl"))
 				synctest.Test(t, func(t *testing.T) { playTrace(t, requests, nodes, capacity) })
+			})
+		}
+	}
+}
+
+// The requests keep their order, and arrive at random at each rate. The caches are ample.
+func TestPublicTracesGiveNoWarning(t *testing.T) {
+	for name, read := range traceReaders {
+		path := filepath.Join(os.Getenv("KVCLUSTER_TEST_TRACES"), name+".jsonl")
+		requests := read(t, path)
+		if name == "coding_sessions" { // about 15 at a time, so that they begin and end all the time
+			requests = readSessions(t, path, 40*time.Second)
+		}
+		for _, rate := range []float64{0.2, 1, 4, 12} {
+			t.Run(fmt.Sprint(name, "/", rate), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					r := &mixRun{site: newSite(t, 1), rng: rand.New(rand.NewPCG(*firstMix, 1)), rate: rate}
+					r.fleet = r.add("m", newFleet(4, 1<<20))
+					left := requests
+					next := func() []uint64 {
+						request := left[0]
+						left = left[1:]
+						r.fleet.reply = request.reply
+						return request.prompt
+					}
+					m, took := r.watch(usualTime, next, func(m *api.ModelMisses) bool { return m.Collapsed || len(left) < 50 })
+					if m.Collapsed {
+						t.Errorf("after %v, with %d requests left: %+v", took, len(left), m)
+					}
+				})
 			})
 		}
 	}
@@ -54,9 +88,9 @@ func readMooncake(t *testing.T, path string) (requests []request) {
 	return requests
 }
 
-// readSessions reads coding sessions, and begins one every two seconds. A line has the length of the shared tool
+// readSessions reads coding sessions, and begins them at an interval. A line has the length of the shared tool
 // definitions, and each turn's input, output, tokens in common with the previous turn, and pause in seconds.
-func readSessions(t *testing.T, path string) (requests []request) {
+func readSessions(t *testing.T, path string, interval time.Duration) (requests []request) {
 	const tokensPerBlock = 64 // as recorded
 	data, err := os.ReadFile(path)
 	if err != nil {
@@ -73,7 +107,7 @@ func readSessions(t *testing.T, path string) (requests []request) {
 		if err := json.Unmarshal(line, &session); err != nil {
 			t.Fatal(err)
 		}
-		began += 2 * time.Second
+		began += interval
 		r := request{at: began, prompt: tools}
 		for i, turn := range session.Turns {
 			input, output, common := int(turn[0])/tokensPerBlock, int(turn[1])/tokensPerBlock, int(turn[2])/tokensPerBlock

@@ -214,6 +214,8 @@ type Result struct {
 	Roster *Roster
 	// Path has the hashes of the prompt's blocks. It may refer to the request's body.
 	Path []uint64
+	// SecondPath is the other result of Scorer.Paths.
+	SecondPath []uint64
 	// Details are the requested tables that the index has supplied.
 	Details indexer.Details
 	// Doubts has the ranks whose scores may be wrong, or is nil.

@@ -27,6 +27,7 @@ func (s *Scorer) Score(g *catalog.Group, q *Query, want indexer.Details, hints H
 
 	found := s.resetResult(g, want)
 	found.Path = paths[0]
+	found.SecondPath = paths[1]
 	found.topK = q.Limits.TopK
 	if s.counted && q.Limits.None() { // a limited query is no evidence about the ranks that it drops
 		found.Roster.queries.Add(1)

@@ -9,70 +9,52 @@ const (
 	// maxModelBytes bounds the models with their names. It is apart from maxBytes, so that models never make a node
 	// refuse a router's load and health. modelBytes is an upper bound for one model, without text.
 	maxModelBytes = 2 << 20
-	modelBytes    = 320
+	modelBytes    = 160
 )
 
-// ModelTokens is what the proxies and pickers have routed for one model in the window.
+// ModelTokens sums the api.ModelReport of one model.
 type ModelTokens struct {
-	Prompt      uint64
-	OtherWorker uint64 // that the best rank held, and the chosen one lacked
-	Unscored    uint64 // of requests for which the tokenizer or the index failed
+	Prompt, OtherWorker, Unscored, ReportedPrompt, Unpredicted uint64
 }
 
-func (m *ModelTokens) add(x ModelTokens) {
+// Add adds x to m.
+func (m *ModelTokens) Add(x ModelTokens) {
 	m.Prompt += x.Prompt
 	m.OtherWorker += x.OtherWorker
 	m.Unscored += x.Unscored
+	m.ReportedPrompt += x.ReportedPrompt
+	m.Unpredicted += x.Unpredicted
 }
 
-// modelWindows holds the last windowSteps steps of each model that has tokens in one of them.
-type modelWindows struct {
-	steps map[catalog.GroupKey]*[windowSteps]ModelTokens
+// modelSums holds the tokens that have not been taken yet. The zero value is empty.
+type modelSums struct {
+	sums  map[catalog.GroupKey]ModelTokens
 	bytes int
 }
 
-func bytesOfModel(key catalog.GroupKey) int {
-	return modelBytes + len(key.Model) + len(key.RoutingGroup)
-}
-
 // add ignores a new model that does not fit.
-func (w *modelWindows) add(step int64, group string, m api.ModelReport) {
+func (s *modelSums) add(group string, m api.ModelReport) {
 	key := catalog.GroupKey{Model: m.Model, RoutingGroup: group}
-	if w.steps[key] == nil {
-		if m.PromptTokens == 0 || w.bytes+bytesOfModel(key) > maxModelBytes {
+	sum, known := s.sums[key]
+	if !known {
+		bytes := modelBytes + len(m.Model) + len(group)
+		if m.PromptTokens == 0 || s.bytes+bytes > maxModelBytes {
 			return
 		}
-		w.steps[key] = new([windowSteps]ModelTokens)
-		w.bytes += bytesOfModel(key)
+		s.bytes += bytes
 	}
-	w.steps[key][step%windowSteps].add(ModelTokens{m.PromptTokens, m.OtherWorkerTokens, m.UnscoredTokens})
+	if s.sums == nil {
+		s.sums = map[catalog.GroupKey]ModelTokens{}
+	}
+	sum.Add(ModelTokens{m.PromptTokens, m.OtherWorkerTokens, m.UnscoredTokens, m.ReportedPromptTokens, m.UnpredictedTokens})
+	s.sums[key] = sum
 }
 
-// advance drops the steps that leave the window between two steps, and the models that have no others.
-func (w *modelWindows) advance(from, to int64) {
-	for key, steps := range w.steps {
-		for s := max(from, to-windowSteps) + 1; s <= to; s++ {
-			steps[s%windowSteps] = ModelTokens{}
-		}
-		if *steps == [windowSteps]ModelTokens{} {
-			delete(w.steps, key)
-			w.bytes -= bytesOfModel(key)
-		}
-	}
-}
-
-// ByModel returns the tokens of each model that has had requests.
-func (t *Table) ByModel() map[catalog.GroupKey]ModelTokens {
+// TakeModels returns the tokens that routers have reported for each model since the last call.
+func (t *Table) TakeModels() map[catalog.GroupKey]ModelTokens {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.advance()
-	sums := make(map[catalog.GroupKey]ModelTokens, len(t.models.steps))
-	for key, steps := range t.models.steps {
-		var sum ModelTokens
-		for _, step := range steps {
-			sum.add(step)
-		}
-		sums[key] = sum
-	}
+	sums := t.models.sums
+	t.models = modelSums{}
 	return sums
 }

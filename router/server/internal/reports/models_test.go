@@ -10,12 +10,12 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-func TestModelsAreSummedOverRoutersForOneWindow(t *testing.T) {
+func TestModelsAreSummedOverRoutersUntilTheyAreTaken(t *testing.T) {
 	run(t, func(r *rig) {
 		send := func(router, group, model string) {
 			report := r.report(router)
 			report.Group = group
-			report.Models = []api.ModelReport{{Model: model, PromptTokens: 100, OtherWorkerTokens: 20, UnscoredTokens: 3}}
+			report.Models = []api.ModelReport{{Model: model, PromptTokens: 100, OtherWorkerTokens: 20, UnscoredTokens: 3, ReportedPromptTokens: 50, UnpredictedTokens: 4}}
 			r.accept(report, report)
 		}
 		send("p", "default", "a")
@@ -24,16 +24,14 @@ func TestModelsAreSummedOverRoutersForOneWindow(t *testing.T) {
 		send("q", "default", "a")
 		send("q", "default", "b")
 		key := func(model, group string) catalog.GroupKey { return catalog.GroupKey{Model: model, RoutingGroup: group} }
-		once := ModelTokens{100, 20, 3}
+		once := ModelTokens{100, 20, 3, 50, 4}
 		for _, want := range []map[catalog.GroupKey]ModelTokens{
-			{key("a", "default"): {200, 40, 6}, key("a", "eu"): once, key("b", "default"): once},
-			{key("a", "default"): once, key("b", "default"): once},
+			{key("a", "default"): {200, 40, 6, 100, 8}, key("a", "eu"): once, key("b", "default"): once},
 			{},
 		} {
-			if got := r.ByModel(); !maps.Equal(got, want) {
+			if got := r.TakeModels(); !maps.Equal(got, want) {
 				r.Errorf("got %v, want %v", got, want)
 			}
-			time.Sleep(3 * stepLength)
 		}
 	})
 }
@@ -50,13 +48,12 @@ func TestModelsAreBoundedAndRefuseNoReport(t *testing.T) {
 		for i := range 20 {
 			send("%4000d", 500*i, 500)
 		}
-		if n := len(r.ByModel()); n == 0 || n*4000 > maxModelBytes {
+		if n := len(r.TakeModels()); n == 0 || n*4000 > maxModelBytes {
 			r.Errorf("%d models with long names", n)
 		}
-		time.Sleep(windowSteps * stepLength)
 		send("%100d", 0, 2000)
-		if n := len(r.ByModel()); n != 2000 {
-			r.Errorf("%d of 2000 models after the long ones have expired", n)
+		if n := len(r.TakeModels()); n != 2000 {
+			r.Errorf("%d of 2000 models after the long ones were taken", n)
 		}
 	})
 }

@@ -197,6 +197,10 @@ func (p parser) model(r *api.RouterReport) error {
 			m.OtherWorkerTokens, err = p.Uint(maxCount)
 		case "unscored_tokens":
 			m.UnscoredTokens, err = p.Uint(maxCount)
+		case "reported_prompt_tokens":
+			m.ReportedPromptTokens, err = p.Uint(maxCount)
+		case "unpredicted_tokens":
+			m.UnpredictedTokens, err = p.Uint(maxCount)
 		default:
 			err = p.Skip()
 		}

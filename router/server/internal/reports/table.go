@@ -123,7 +123,7 @@ type Table struct {
 	ranks        map[rankKey]*rank
 	bytes        int
 	total        window
-	models       modelWindows
+	models       modelSums
 	history      []sample
 	dependencies dependencies
 	doubted      map[*rank]catalog.Doubts            // those whose scores are in doubt
@@ -148,7 +148,6 @@ func New(cutOff func() bool) *Table {
 		dependencies: dependencies{},
 		routers:      map[routerKey]*router{},
 		ranks:        map[rankKey]*rank{},
-		models:       modelWindows{steps: map[catalog.GroupKey]*[windowSteps]ModelTokens{}},
 		doubted:      map[*rank]catalog.Doubts{},
 	}
 }
@@ -214,7 +213,7 @@ func (t *Table) apply(r *router, report *api.RouterReport, rows []api.EngineRepo
 	r.clients.add(t.step, report.Clients)
 	t.total.add(t.step, &counts)
 	for _, m := range report.Models {
-		t.models.add(t.step, report.Group, m)
+		t.models.add(report.Group, m)
 	}
 	t.stepReported = true
 	t.addRows(r, rows)
@@ -401,7 +400,6 @@ func (t *Table) endStep(next int64) {
 		t.history = append(t.history, sample{t.step, s})
 	}
 	t.history = slices.DeleteFunc(t.history, func(s sample) bool { return next-s.step > historySteps })
-	t.models.advance(t.step, next)
 	t.step = next
 	t.stepReported = false
 }
