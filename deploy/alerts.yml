@@ -481,13 +481,13 @@ groups:
           description: "The index credits blocks that the engines lack. Check kvcluster workers for stream warnings, and that each serving URL belongs to the engine that publishes the worker's events."
           runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterpredictedhitsmissing
       - alert: KVClusterHitRateFell
-        # Compares the last 5 minutes with the last day, across the nodes that have measured the model.
-        # It leaves out models that usually hit less than 10 %, or that get less than 100 tokens a second.
-        expr: avg_over_time(max by (job, namespace, service, model, routing_group) (kvcluster_hit_rate)[5m:30s]) / (avg_over_time(max by (job, namespace, service, model, routing_group) (kvcluster_hit_rate)[1d:5m]) > 0.1 and sum by (job, namespace, service, model, routing_group) (rate(kvcluster_prompt_tokens_total[5m])) > 100) < 0.5
-        for: 15m
+        # The node that measures a model finds a rise within minutes, and weighs its evidence, so this needs no "for".
+        # A failover resets that node's usual share. The second part therefore compares the best of the last 20 minutes with
+        # the day before them, for models that get 100 tokens a second.
+        expr: max by (job, namespace, service, model, routing_group, cause) (kvcluster_miss_rise) > 0 or on (job, namespace, service, model, routing_group) ((1 - max_over_time(max by (job, namespace, service, model, routing_group) (kvcluster_hit_rate)[20m:1m])) / clamp_min(1 - avg_over_time(max by (job, namespace, service, model, routing_group) (kvcluster_hit_rate offset 20m)[1d:5m]), 0.02) and max by (job, namespace, service, model, routing_group) (kvcluster_hit_rate offset 20m) and sum by (job, namespace, service, model, routing_group) (rate(kvcluster_prompt_tokens_total[5m])) > 100) > 2
         labels: {severity: warn}
         annotations:
-          summary: "the hit rate of {{ $labels.model }} is {{ $value | humanizePercentage }} of its usual one"
+          summary: "{{ $labels.model }} misses {{ $value | humanize }} times its usual share of tokens{{ with $labels.cause }} (cause: {{ . }}){{ end }}"
           description: "Engines compute more prompts again. Run kvcluster misses for the cause and its remedy."
           runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterhitratefell
       - alert: KVClusterDynamoUnconfirmed

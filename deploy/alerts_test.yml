@@ -702,6 +702,27 @@ tests:
         eval_time: 40m
         exp_samples:
           - {labels: 'ALERTS{alertname="KVClusterHitRateFell", alertstate="firing", severity="warn", job="kvcluster", model="chat", routing_group="default"}', value: 1}
+  - name: KVClusterHitRateFell for a fivefold prefill at half the hits
+    interval: 1m
+    input_series:
+      - {series: 'kvcluster_hit_rate{instance="n1", job="kvcluster", model="chat", routing_group="default"}', values: 0.89x59 0.46x60}
+      - {series: 'kvcluster_prompt_tokens_total{instance="n1", job="kvcluster", model="chat", routing_group="default", outcome="new"}', values: 0+30000x120}
+    promql_expr_test:
+      - expr: *KVClusterHitRateFell
+        eval_time: 85m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterHitRateFell", alertstate="firing", severity="warn", job="kvcluster", model="chat", routing_group="default"}', value: 1}
+  - name: KVClusterHitRateFell at once, with the cause that a node has found
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_miss_rise{instance="n1", job="kvcluster", model="chat", routing_group="default", cause="capacity"}', values: 0x10 1.7x10}
+      - {series: 'kvcluster_miss_rise{instance="n1", job="kvcluster", model="code", routing_group="default", cause="none"}', values: 0x21}
+    promql_expr_test:
+      - {expr: *KVClusterHitRateFell, eval_time: 5m}
+      - expr: *KVClusterHitRateFell
+        eval_time: 6m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterHitRateFell", alertstate="firing", severity="warn", job="kvcluster", model="chat", routing_group="default", cause="capacity"}', value: 1}
   - name: KVClusterHitRateFell not for an idle model, one that never had hits, or a failover
     interval: 30s
     input_series:

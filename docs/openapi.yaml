@@ -1107,10 +1107,10 @@ components:
             host: {type: number}
             disk: {type: number}
             pool: {type: number}
-            evicted: {type: number, description: "Computed before with the same prefix, and no longer held"}
+            evicted: {type: number, description: "Held before with the same prefix, and no longer held"}
             changed_prefix: {type: number, description: Queried before with another prefix}
             new: {type: number}
-            unknown: {type: number, description: "The history is too short, the response was partial, or several outcomes fit"}
+            unknown: {type: number, description: "Not scored or never stored, the history is too short, or several outcomes fit"}
         error: {type: number, description: "Estimates the sampling error of each outcome that is not held, as two standard deviations. The held ones are exact."}
         evicted_after:
           type: object
@@ -1124,8 +1124,10 @@ components:
         sequence_hashes: {type: boolean, description: "Most queries had only such hashes, in which a changed prefix looks new"}
         other_worker: {type: number, description: "Held, but not by the worker that the router chose"}
         other_worker_estimated: {type: boolean, description: No proxy or picker reported other_worker}
-        unscored: {type: number, description: The share of their own prompt tokens that proxies and pickers routed without scores}
-        hit_rate: {type: number, description: The held share without other_worker}
+        unscored: {type: number, description: The part of unknown that proxies and pickers routed without scores}
+        hit_rate: {type: number, description: "The held share without other_worker, plus hits that only the engines report"}
+        maybe_held: {type: number, description: Unknown tokens by which hit_rate may be too low}
+        miss_rise: {type: number, description: "The missed share over its usual one, once it has about doubled"}
         cached_tokens: {type: integer, description: What the model's workers hold together}
         curve:
           type: array
@@ -1138,7 +1140,7 @@ components:
         unlimited_hit_rate: {type: number, description: For caches that evict nothing}
         cause: {type: string, enum: [none, capacity, changed_prefix, routing, unscored, no_match, no_reuse, unknown]}
         advice: {type: string, description: "A sentence about the cause, and one about each cause of a similar size"}
-        collapsed: {type: boolean, description: "The cause has taken most of the possible hits, and /status has a problem"}
+        collapsed: {type: boolean, description: "Misses have risen, or the cause takes most possible hits. So /status has a problem"}
     Matches:
       type: object
       description: The recent queries at all nodes; absent without any
@@ -1333,7 +1335,9 @@ components:
         model_name: {type: string, maxLength: 4096}
         prompt_tokens: {type: integer, description: "Of successful generations"}
         other_worker_tokens: {type: integer, description: "Held by the best rank, and not by the chosen one"}
-        unscored_tokens: {type: integer, description: "Of the requests for which the tokenizer or the index failed"}
+        unscored_tokens: {type: integer, description: "Of the requests that were routed without scores"}
+        reported_prompt_tokens: {type: integer, description: "Of the responses that state their cached tokens"}
+        unpredicted_tokens: {type: integer, description: "Their hits beyond the best score"}
     Deployment:
       type: object
       description: A Dynamo namespace with its rollouts

@@ -251,27 +251,23 @@ func TestAlertOfAFallingHitRate(t *testing.T) {
 	prompt := makePrompt(1, 0, 64, 0)
 	e.store(prompt, 0, 64, indexer.Device)
 	e.settle(prompt)
-	var usual float64
-	await(t, time.Minute, func() string {
+	rise := func() float64 {
+		time.Sleep(200 * time.Millisecond)
 		e.score(prompt)
 		_, text := call(t, "GET", node+"/metrics", nil, nil)
-		if usual = routerSeries(t, alertRules(t)[alert], text)[0]; usual < 0.8 {
-			time.Sleep(100 * time.Millisecond)
-			return fmt.Sprintf("the hit rate is %v before the fault", usual)
+		return routerSeries(t, alertRules(t)[alert], text)[0]
+	}
+	for began := time.Now(); time.Since(began) < 150*time.Second; { // the node learns the usual share
+		if factor := rise(); factor > 0 {
+			t.Fatalf("misses have risen by %v before the fault", factor)
+		}
+	}
+	await(t, 2*time.Minute, func() string {
+		prompt[0]++
+		if rise() == 0 {
+			return "misses have not risen"
 		}
 		return ""
-	})
-	fell := expectRouterAlert(t, node, alert, func(sums []float64) float64 {
-		if rate, tokens := sums[0], sums[2]; tokens > 0 {
-			return rate / usual
-		}
-		return 1
-	})
-	fell(func() {
-		for range 100 { // a problem needs that many
-			prompt[0]++
-			e.score(prompt)
-		}
 	})
 	awaitProblem(t, node, "low_hit_rate")
 }

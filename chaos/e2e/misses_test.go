@@ -209,7 +209,7 @@ func TestMissesAgreeWithTheEngines(t *testing.T) {
 
 	for _, url := range urls {
 		await(t, 20*time.Second, func() string { return healthy.differences(url) + small.differences(url) })
-		if got := healthy.figures(url); got.Cause != api.CauseNone || got.Collapsed {
+		if got := healthy.figures(url); got.Collapsed {
 			t.Errorf("the healthy model: %+v", got)
 		}
 		if got := small.figures(url); got.Cause != api.CauseCapacity || !got.Collapsed {
@@ -235,6 +235,14 @@ func TestMissesAgreeWithTheEngines(t *testing.T) {
 			t.Errorf("%s: the metrics sum up to %.0f tokens and a hit rate of %.3f", m.name, tokens, hitRate)
 		}
 	}
+
+	await(t, 90*time.Second, func() string { // this verdict needs a history of a minute
+		time.Sleep(time.Second)
+		if got := healthy.figures(urls[0]); got.Cause != api.CauseNone {
+			return fmt.Sprintf("the healthy model: %+v", got)
+		}
+		return ""
+	})
 
 	keeper := small.figures(urls[0]).Node
 	c.kill(keeper)

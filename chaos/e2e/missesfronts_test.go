@@ -60,7 +60,7 @@ func (m *observedModel) playAndCompare(t *testing.T, url string) {
 		m.turn(url)
 	}
 	truth := []float64{m.truth.Device / m.tokens, m.truth.Evicted / m.tokens, m.truth.ChangedPrefix / m.tokens, m.truth.New / m.tokens}
-	await(t, 30*time.Second, func() string {
+	await(t, 90*time.Second, func() string { // the verdict "none" needs a history of a minute
 		time.Sleep(500 * time.Millisecond) // a report comes every 5 s
 		got := m.figures(url)
 		// The engines cannot tell a block that another one holds from an evicted one.

@@ -96,11 +96,11 @@ func TestHitsCountAsReportedOnlyForTheAPIThatReportsThem(t *testing.T) {
 		s.engines = s.engines[:1]
 		s.start(1)
 		s.post(request.ResponsesPath, `{"model":"m","input":"a"}`)
-		s.await("proxy_reported_prompt_tokens_total 5\n")
+		s.await("reported_prompt_tokens_total 5\n")
 		s.complete(tokenPrompt(0, 5))
-		s.await("proxy_prompt_tokens_total 10\n")
+		s.await("prompt_tokens_total 10\n")
 		s.await("requests_in_flight 0\n")
-		s.await("proxy_reported_prompt_tokens_total 5\n")
+		s.await("reported_prompt_tokens_total 5\n")
 	})
 }
 
@@ -111,8 +111,8 @@ func TestBestHitIsNotBelowTheReportedOne(t *testing.T) {
 		s.start(1)
 		s.credit("e1", 12)
 		s.complete(tokenPrompt(0, 20))
-		s.await("proxy_actual_cached_tokens_total 16\n")
-		s.await("proxy_best_cached_tokens_total 16\n")
+		s.await("actual_cached_tokens_total 16\n")
+		s.await("best_cached_tokens_total 16\n")
 	})
 }
 
