@@ -254,6 +254,7 @@ func (x *exchange) passUnrouted(b *extprocv3.HttpBody) error {
 func (x *exchange) forward(reply replyKind) error {
 	route, refusal := x.call.Route(x.stream.Context(), x.request)
 	if refusal == nil {
+		x.routed() // the request has arrived, and may now wait for its turn
 		x.attempt, refusal = x.call.Next(x.stream.Context(), route)
 	}
 	if refusal != nil {

@@ -176,7 +176,7 @@ func responseTrailersReply() *extprocv3.ProcessingResponse {
 func immediateReply(e *request.Error) *extprocv3.ProcessingResponse {
 	return &extprocv3.ProcessingResponse{Response: &extprocv3.ProcessingResponse_ImmediateResponse{ImmediateResponse: &extprocv3.ImmediateResponse{
 		Status:  &typev3.HttpStatus{Code: typev3.StatusCode(e.Status)},
-		Headers: setHeaders(http.Header{"content-type": {"application/json"}}),
+		Headers: setHeaders(e.Header()),
 		Body:    e.Body,
 	}}}
 }

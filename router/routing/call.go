@@ -165,10 +165,12 @@ func (c *Call) hasKey(ctx context.Context) bool {
 // a keyless route, Next first has that engine check the client's key. Except for the first call, Route.HasNext
 // must have been true.
 func (c *Call) Next(ctx context.Context, route *Route) (*Attempt, *request.Error) {
+	route.request.Arrived = c.began
+	route.request.Bytes = c.body.Size()
 	for {
 		attempt, err := route.next(ctx)
 		if err != nil {
-			return nil, request.ErrCanceled
+			return nil, bookingError(err)
 		}
 		if !route.servesModel(ctx, attempt) {
 			attempt.End(Withheld, nil)

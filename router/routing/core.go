@@ -184,6 +184,7 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 		Log:           log,
 		Warn:          c.warn,
 		Returned:      c.watcher.recheck,
+		HeldMemory:    c.bodies.Holdable,
 		Ejected: func(reason string) {
 			c.metrics.ejections.WithLabelValues(reason).Inc()
 			c.ejected.send()

@@ -5,6 +5,7 @@
 //	parse     Call.Route       classify the path (call.go), screen the body (body.go), find the model's ranks (route.go)
 //	score     Scorer.Score     ask the index what each rank caches of the prompt
 //	book      Call.Next        the scheduler lists the ranks that health allows, and the policy chooses one;
+//	                           while they are full, the queue holds the request and decides its turn (queueing.go);
 //	                           an engine that may have restarted must list the model again (scheduler/identify.go)
 //	          Attempt.Headers  the attempt says what to send to its rank (outgoing.go)
 //	exchange  Attempt.Observe  the front end forwards the request, and shows the response (attempt.go, trust.go)
@@ -34,6 +35,7 @@
 //	engineapi  calls of vLLM's and SGLang's HTTP APIs
 //	peers      the exchange with other routers
 //	health     which ranks may receive requests
+//	queue      the requests that wait for a rank, and their order
 //	policy     the cost of each candidate
 //	budget     the memory of request bodies
 //	scan       JSON that passes by in chunks: responses, and forbidden fields of requests
@@ -42,8 +44,8 @@
 //
 // # Locking
 //
-// A fleet is immutable, and a Route with its attempts belongs to one goroutine. The load and health
-// of all ranks lie behind the scheduler's mutex, which no other package can take. A request holds
+// A fleet is immutable, and a Route with its attempts belongs to one goroutine. The queues, and the load
+// and health of all ranks, lie behind the scheduler's mutex, which no other package can take. A request holds
 // it to book, at its first token and at its end. The lock order is watcher, scheduler, peers. Every
 // other mutex guards one cache or budget, and none is held during a call to an engine or the index.
 package routing

@@ -103,11 +103,11 @@ func (c *Core) awaitRequests(limit time.Duration, finished <-chan struct{}) bool
 	}
 }
 
-// advancing reports whether bytes have passed since its last call, or an engine still works on a request. Silence
-// alone is no stall, because an engine holds a stream back while the request is preempted, or while the engine
-// parses a long tool call.
+// advancing reports whether bytes have passed since its last call, a request waits for its turn, or an engine still
+// works on a request. Silence alone is no stall, because an engine holds a stream back while the request is preempted,
+// or while the engine parses a long tool call.
 func (c *Core) advancing() bool {
-	if c.activity.moved.Swap(false) {
+	if c.activity.moved.Swap(false) || c.scheduler.Waiting() != nil {
 		return true
 	}
 	for a := range c.activity.attempts.Range {

@@ -179,6 +179,8 @@ func (r *Route) findTargets(ctx context.Context, req Request, p *parsed) (refusa
 		p.stored = usage
 		targets = []*scheduler.Target{owner}
 		r.scored.Basis = scoring.StoredResponse
+	} else {
+		r.acceptJoiningRanks(req, strings.Clone(p.Model.Lora))
 	}
 	if len(targets) == 0 {
 		return noEngineAmong(holders)
@@ -239,7 +241,7 @@ func (r *Route) HasNext() bool {
 }
 
 // next books the request on an engine that it has not tried. Except for the first call, HasNext must have been true.
-// Booking may wait, and fails if ctx ends meanwhile.
+// Booking may wait, and fails if ctx ends meanwhile or the queue refuses the request.
 func (r *Route) next(ctx context.Context) (*Attempt, error) {
 	targets := r.request.Targets
 	if r.tried != nil {

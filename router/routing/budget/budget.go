@@ -151,6 +151,12 @@ func (m *Memory) limitFor(size int) int64 {
 	return limit / 4 * 3
 }
 
+// Holdable returns the bytes that requests may keep while they wait for an engine. The rest admits new requests, which
+// may be more urgent. With the default budget, even a body of MaxBody bytes still fits.
+func (m *Memory) Holdable() int {
+	return int(max(m.limitFor(MaxBody)-MaxBody, m.limitFor(0)/4))
+}
+
 // NewBody returns an empty body of a declared length, which is negative if unknown.
 func (m *Memory) NewBody(length int64) (*Body, *request.Error) {
 	if length > MaxBody {
@@ -375,6 +381,9 @@ func (b *Body) content() ([]byte, bool) {
 	defer b.mu.Unlock()
 	return b.data, !b.released
 }
+
+// Size returns the memory that the body holds.
+func (b *Body) Size() int { return int(b.grant.Bytes()) }
 
 // Sent allows the body to be evicted when other requests need its memory. A sent body is useful only for a retry,
 // and a response that is not streamed would keep the body for the whole generation.

@@ -165,6 +165,9 @@ func (l *LoadBalancer) FirstToken(now time.Duration, b *Booking) {
 	b.become(decoding)
 	waited := b.blocked || l.waitedForSlot(now, b)
 	passes := firstTokenPasses * (1 + b.context/contextPerPass)
+	if !waited {
+		l.timeResponse(now, b)
+	}
 	switch {
 	case waited:
 	case b.workKnown():
@@ -184,6 +187,10 @@ func (l *LoadBalancer) Complete(now time.Duration, b Booking, outputTokens int) 
 		samples = b.share.Requests
 	}
 	if perSample := outputTokens / samples; perSample > 0 {
+		if b.phase != decoding {
+			l.timeResponse(now, &b)
+			b.load.capacity.ran(float32(b.running()))
+		}
 		l.learnFromDuration(now, &b, perSample)
 		length := min(float64(perSample), 16*l.meanOutput())
 		for range b.share.Requests {
@@ -243,6 +250,7 @@ func (l *LoadBalancer) Refund(b Booking) {
 	k.prefillEnd -= token * b.work
 	k.arrivals -= b.share.Requests
 	k.work -= b.work
+	k.prefills = max(k.prefills-token*b.work, 0)
 	k.recent = max(k.recent-b.recent, 0)
 	b.release()
 	l.credits.revoke(k, b.credited)

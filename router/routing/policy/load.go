@@ -12,6 +12,8 @@ const (
 	// When another router's count on a rank jumps from 0 to more than maxBurst requests, that router has probably
 	// just connected and sent its totals. Most of those prefills are then over already.
 	maxBurst = 4
+	// prefillWindow is the decay constant of Load.prefills, in seconds.
+	prefillWindow = 4
 )
 
 // Work is the part of a Load that routers exchange with each other.
@@ -46,7 +48,15 @@ type Load struct {
 	recent                      float32 // the tokens that this router has recently sent here, decaying
 	slowerPrefill, slowerDecode float32 // relative to the fleet; 1 = the rank takes twice as long
 	credited                    int32   // scratch space of credits.apply; 0 outside that call
-	slots                       slots
+	// Parked is the seconds that a request would wait for the rank at the router. Package queue sets it for one
+	// decision.
+	Parked float32
+	slots  slots
+
+	capacity capacity
+	quickest float64 // the seconds of the quickest recent first token; 0 = the rank has not responded yet
+	// prefills is the seconds of prefill that the rank was given, which have faded up to the time prefillsAt.
+	prefills, prefillsAt float64
 
 	hybrid bool    // the index has reported a junction for the rank
 	held   average // the share of recent assumed hits that the reported cached tokens confirmed
@@ -94,6 +104,7 @@ func (k *Load) add(w Work) {
 func (k *Load) age(noise float64) {
 	k.recent = float32(fade(float64(k.recent), 1-1.0/recentWindow))
 	k.slots.age()
+	k.capacity.age()
 	k.ageSpeed(noise)
 }
 
@@ -139,6 +150,13 @@ func (l *LoadBalancer) enqueue(now time.Duration, k *Load, work float64) {
 	token, _ := l.seconds(k)
 	k.prefillEnd = max(k.prefillEnd, now.Seconds()) + token*work
 	k.work += work
+	k.prefills = k.prefillShare(now.Seconds())*prefillWindow + token*work
+	k.prefillsAt = now.Seconds()
+}
+
+// prefillShare returns the share of the rank's recent time that went into prefills.
+func (k *Load) prefillShare(now float64) float64 {
+	return k.prefills * math.Exp((k.prefillsAt-now)/prefillWindow) / prefillWindow
 }
 
 // backlog returns the seconds of prefill that a new request would wait for on the rank.

@@ -29,7 +29,8 @@
 // conversations' next turns. Only this term leaves out the work of other routers, so that routers which decide at the
 // same moment prefer different candidates.
 //
-// The ranks' speeds (speed.go), their request slots (slots.go) and the output length are learned from responses.
+// The ranks' speeds (speed.go), their request slots (slots.go) and the output length are learned from responses. They
+// also tell whether a rank has room for a request (room.go).
 //
 // # Discounts
 //
@@ -182,7 +183,7 @@ func (l *LoadBalancer) Cheapest(now time.Duration, p *Prompt, candidates []Candi
 				wait += p.spill.wait(k, token, l.meanOutput()*emptyPass)
 			}
 		}
-		cost += waitWeight*wait + output*(samples*pass+n*(emptyPass*length+samples*token))
+		cost += waitWeight*(wait+float64(k.Parked)) + output*(samples*pass+n*(emptyPass*length+samples*token))
 		winsTie := cost == lowest && best < first && first <= i
 		if cost < lowest || winsTie {
 			best = i
@@ -216,28 +217,33 @@ func Home(p *Prompt, candidates []Candidate) (index int, ok bool) {
 // of all earlier ones. There must be at least one candidate. The caller sets each Cached from the index's score,
 // and Book overwrites the field. The time now may come from any monotonic clock.
 func (l *LoadBalancer) Book(now time.Duration, p *Prompt, candidates []Candidate) Booking {
-	start := l.Discount(now, p, candidates)
-	i, atHome := Home(p, candidates)
-	if !atHome {
-		i = l.Cheapest(now, p, candidates, start)
-	}
+	i, _ := l.Choose(now, p, candidates, l.Discount(now, p, candidates))
 	return l.Assign(now, p, candidates, i)
+}
+
+// Choose is the second step of Book. It returns the conversation's Home, or else the Cheapest candidate.
+func (l *LoadBalancer) Choose(now time.Duration, p *Prompt, candidates []Candidate, start uint64) (i int, atHome bool) {
+	if i, ok := Home(p, candidates); ok {
+		return i, true
+	}
+	return l.Cheapest(now, p, candidates, start), false
 }
 
 // Discount is the first step of Book. It raises each candidate's Cached by the candidate's credits and by popular
 // prefixes, or clears Cached for a request that reads no cache. It returns the position at which Cheapest starts
-// to break ties.
+// to break ties. A request that waits or is retried is discounted again, but counted only once.
 func (l *LoadBalancer) Discount(now time.Duration, p *Prompt, candidates []Candidate) (start uint64) {
-	// Age one candidate. Steps of the golden ratio reach every candidate evenly, even if the requests of several
-	// models alternate.
-	l.turn += 0x9e3779b9
-	candidates[uint64(l.turn)*uint64(len(candidates))>>32].Load.age(l.misses.noise.value)
 	l.credits.expire(now)
 	if !p.counted {
+		// Age one candidate. Steps of the golden ratio reach every candidate evenly, even if the requests of several
+		// models alternate.
+		l.turn += 0x9e3779b9
+		candidates[uint64(l.turn)*uint64(len(candidates))>>32].Load.age(l.misses.noise.value)
 		p.loadCosts = l.adapters.count(p, candidates)
 		p.counted = true
 	}
 	if p.SkipsCache {
+		p.hashAfter = nil
 		for i, c := range candidates {
 			candidates[i] = Candidate{Load: c.Load, ID: c.ID, Adapter: c.Adapter}
 		}

@@ -41,6 +41,9 @@ type prefix struct {
 // that too few candidates hold, apply raises Cached on other candidates as if they held the prefix too.
 func (t *popularity) apply(p *Prompt, candidates []Candidate) {
 	if p.hashAfter == nil {
+		for i := 0; p.popular > 0 && i < len(candidates); i++ {
+			candidates[i].Cached = max(candidates[i].Cached, p.popular)
+		}
 		return
 	}
 	if t.prefixes == nil {
@@ -175,6 +178,9 @@ func (h *holders) spread(copies float32, candidates []Candidate) {
 	everywhere := copies > float32(h.ready+h.pending)
 	if h.ready == 0 && !everywhere {
 		return // the pending holders' junctions already attract the request
+	}
+	if everywhere {
+		h.prompt.popular = h.least
 	}
 	for i := range candidates {
 		if c := &candidates[i]; everywhere || h.covers(int(c.Junction)) {

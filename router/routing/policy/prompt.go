@@ -54,6 +54,7 @@ type Prompt struct {
 	counted   bool // the request is in its adapter's uses, which a retry must not raise again
 	loadCosts loadCosts
 	spill     spill
+	popular   int // the leading tokens that no candidate is charged for, once popularity has counted the request
 
 	hashed    int                       // the leading tokens that strides and hashAfter cover; see Extend
 	strides   []uint64                  // element i is the hash of the first (i+1) × Stride tokens

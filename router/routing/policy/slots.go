@@ -114,6 +114,11 @@ func (s *slots) age() {
 	}
 }
 
+// running returns the least number of requests that run on the rank while the booking's request has output.
+func (b *Booking) running() float64 {
+	return max(float64(b.load.Total().Requests-(b.load.arrivals-b.arrivals)), 1)
+}
+
 // waitedForSlot reports whether a stream's first token was delayed by full slots, and updates the estimate of the
 // rank's slots. Two signs together show such a wait: the token came long after even an uncached prefill was due,
 // and it came soon after another request had finished. A request that was booked beyond a known limit also counts
@@ -121,12 +126,17 @@ func (s *slots) age() {
 func (l *LoadBalancer) waitedForSlot(now time.Duration, b *Booking) bool {
 	k := b.load
 	token, pass := l.seconds(k)
-	running := max(float64(k.Total().Requests-(k.arrivals-b.arrivals)), 1)
+	running := b.running()
 	own := token*prefillWork(0, b.prompt) + firstTokenPasses*pass*(1+b.context/contextPerPass)
 	late := (now - b.since).Seconds() > lateFactor*(own+token*b.ahead)+lateSeconds
 	freed := running < b.requests && (now-k.lastFinish).Seconds() < lateFactor*own+lateSeconds
 	waited := late && freed
 	k.slots.observe(float32(running), waited)
+	if waited {
+		k.capacity.waited(float32(running))
+	} else {
+		k.capacity.ran(float32(running))
+	}
 	return waited || k.slots.confidence > 0 && float32(b.requests) > k.slots.limit
 }
 
@@ -154,8 +164,13 @@ func (l *LoadBalancer) endedLate(now time.Duration, b *Booking, work, passes flo
 	tolerance := lateMisses*l.misses.whole.value*max(predicted, duration) + lateSeconds
 	running := float32(max(roughShare*b.requests/(1+max(wait, tolerance)/duration), 1))
 	if wait > tolerance {
-		return b.requests > 1 && k.slots.observeRoughWait(running)
+		waited := b.requests > 1 && k.slots.observeRoughWait(running)
+		if waited {
+			k.capacity.waitedRoughly(running)
+		}
+		return waited
 	}
+	k.capacity.ran(running)
 	k.slots.observe(running, false)
 	return false
 }

@@ -186,6 +186,8 @@ func (k *Load) ageSpeed(noise float64) {
 func (k *Load) Forget() {
 	k.speed = speed{}
 	k.slots = slots{}
+	k.capacity = capacity{}
+	k.quickest = 0
 	k.held = average{}
 	k.early = average{}
 	for kind, use := range k.remote {

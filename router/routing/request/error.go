@@ -4,7 +4,10 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
+	"strconv"
+	"time"
 )
 
 // Error is a response that a front end sends in place of an engine's.
@@ -12,6 +15,8 @@ type Error struct {
 	Status int
 	Body   []byte // JSON
 	Code   string // as in the body; "" for an engine's rejection of a key
+	// RetryAfter is when the client should send the request again; 0 = unknown.
+	RetryAfter time.Duration
 }
 
 // NewError returns an error that both OpenAI's and Anthropic's clients can read. The text may go to a client that
@@ -39,9 +44,18 @@ func UnlessCanceled(ctx context.Context, e *Error) *Error {
 	return e
 }
 
+// Header returns the headers of the error's response.
+func (e *Error) Header() http.Header {
+	h := http.Header{"Content-Type": {"application/json"}}
+	if e.RetryAfter > 0 {
+		h.Set("Retry-After", strconv.Itoa(int(e.RetryAfter.Round(time.Second).Seconds())))
+	}
+	return h
+}
+
 // Write sends the error as an HTTP response.
 func (e *Error) Write(w http.ResponseWriter) {
-	w.Header().Set("Content-Type", "application/json")
+	maps.Copy(w.Header(), e.Header())
 	w.WriteHeader(e.Status)
 	_, _ = w.Write(e.Body) // fails only if the client is gone
 }

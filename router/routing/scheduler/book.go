@@ -31,7 +31,14 @@ type Request struct {
 
 	Terms queue.Terms
 	// Waited is how long the queue has held the request, over all attempts. Book sets it, even if it fails.
-	Waited time.Duration
+	Waited  time.Duration
+	Arrived time.Time // from when Terms.Deadline counts; zero = from the call of Book
+	Bytes   int       // the memory of the request's body
+	// Accepts reports whether a rank of the request's model may take the request, if the rank joins the fleet while
+	// the request waits. If Accepts is nil, the request keeps its targets.
+	Accepts func(*Target) bool
+
+	waiter waiter
 }
 
 // Credit is what the index reports for a request on one rank. The fields mean the same as in policy.Candidate.
@@ -46,6 +53,7 @@ type Booking struct {
 	policy.Booking
 	request *Request
 	began   time.Duration
+	line    *line // nil if the request has not passed through a queue
 }
 
 // Outcome is the one classification of how an attempt ended. Health, learning, metrics and reports all read it.
@@ -85,13 +93,17 @@ func (s *Scheduler) Fallbacks(r *Request, n int, passes func(*Target) bool) (eng
 
 // Book books the request on the best of the targets, of which there must be at least one.
 //
-// Book may wait. If the chosen engine has been silent, Book waits briefly for a probe of that engine, and chooses again
-// unless the probe passes. If ctx ends during a wait, Book returns the context's error, and nothing stays booked.
+// Book may wait. The queue holds a generation while the ranks are full, and may end it with a *queue.Refusal. If the
+// chosen engine has been silent, Book waits briefly for a probe of that engine, and chooses again unless the probe
+// passes. If ctx ends during a wait, Book returns the context's error. After an error, nothing stays booked.
 func (s *Scheduler) Book(ctx context.Context, r *Request, targets []*Target) (*Booking, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for choices := 1; ; choices++ {
-		b := s.reserve(r, targets)
+		b, err := s.awaitTurn(ctx, r, targets)
+		if err != nil {
+			return nil, err
+		}
 		if len(targets) == 1 || choices > maxChoices {
 			return s.commit(b), nil
 		}
@@ -110,15 +122,20 @@ func (s *Scheduler) Book(ctx context.Context, r *Request, targets []*Target) (*B
 func (s *Scheduler) BookSent(r *Request, targets []*Target) *Booking {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.commit(s.reserve(r, targets))
+	return s.commit(s.reserveAtOnce(r, targets))
 }
 
-// reserve chooses a target and adds the request to its load, so that other decisions see the request while this one
-// waits. Either commit or withdraw must follow.
-func (s *Scheduler) reserve(r *Request, targets []*Target) *Booking {
+// reserveAtOnce chooses a target without the queue, and reserves it.
+func (s *Scheduler) reserveAtOnce(r *Request, targets []*Target) *Booking {
 	now := s.syncPeers()
 	s.list.build(r, targets, now)
-	b := &Booking{Booking: s.balancer.Book(now, r.Prompt, s.list.candidates), request: r, began: now}
+	return s.reserve(now, r, s.balancer.Book(now, r.Prompt, s.list.candidates))
+}
+
+// reserve completes the policy's booking on a rank of s.list, so that other decisions see the request while this one
+// waits. Either commit or withdraw must follow.
+func (s *Scheduler) reserve(now time.Duration, r *Request, booked policy.Booking) *Booking {
+	b := &Booking{Booking: booked, request: r, began: now}
 	b.Target = *s.list.targets[b.Index]
 	for _, share := range s.list.failing {
 		share.PassOver()
@@ -145,6 +162,7 @@ func (s *Scheduler) withdraw(b *Booking) {
 	s.endAdapter(b, false)
 	s.balancer.Refund(b.Booking)
 	s.count(b, -1)
+	s.endTurn(b, 0)
 }
 
 // syncPeers passes the changes in the other routers' work to the policy, and returns the current time.
@@ -202,6 +220,7 @@ func (s *Scheduler) FirstToken(b *Booking) time.Duration {
 	now := s.syncPeers()
 	s.balancer.FirstToken(now, &b.Booking)
 	s.count(b, 0)
+	s.dispatch(now, b.Target.Model)
 	if bucket := api.FirstTokenBucket(now - b.began); b.request.Generation {
 		for _, c := range []*api.Counts{&s.traffic, &b.Target.state.traffic} {
 			c.FirstTokens = append(c.FirstTokens, make([]uint32, max(bucket+1-len(c.FirstTokens), 0))...)
@@ -223,7 +242,9 @@ func (s *Scheduler) End(b *Booking, o *Outcome) {
 	if o.Compared {
 		k.hidden.add(o)
 	}
+	engineTime := 0.0
 	if o.Computed {
+		engineTime = s.balancer.EngineTime(&b.Booking, o.OutputTokens)
 		s.balancer.Complete(s.syncPeers(), b.Booking, o.OutputTokens)
 	} else {
 		s.balancer.Refund(b.Booking)
@@ -245,6 +266,7 @@ func (s *Scheduler) End(b *Booking, o *Outcome) {
 	if message := warnings[event]; message != "" && (event != health.Rejected || k.health.KeepsFailing()) {
 		s.cfg.Warn(message, "engine", t.Engine.URL.String(), "status", o.Label, "error", o.Cause)
 	}
+	s.endTurn(b, engineTime)
 }
 
 // trackGeneration records whether the rank and its model generate, and returns the event for the

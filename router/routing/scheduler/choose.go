@@ -59,7 +59,12 @@ func (l *shortlist) build(r *Request, targets []*Target, now time.Duration) {
 			c.Adapter = t.state.adapters.State(key, t.Engine.AdapterSlots(), c.Cached > 0)
 		}
 	}
-	together := func(i int) int { return int(l.credit[l.targets[i].Index].Cached) }
+	together := func(i int) int {
+		if index := l.targets[i].Index; index != unscored {
+			return int(l.credit[index].Cached)
+		}
+		return 0
+	}
 	for kind := range policy.RemoteKinds {
 		if credits := r.RemoteCredits[kind]; credits != nil {
 			l.credit = credits(l.credit)
@@ -126,7 +131,7 @@ func (l *shortlist) listHealthiest(r *Request, targets []*Target, now time.Durat
 		listed[n] = t
 		c.Load = &t.state.load
 		c.ID = t.ID
-		if r.Credits != nil {
+		if r.Credits != nil && t.Index != unscored {
 			credit := l.credit[t.Index]
 			c.Cached = int(credit.Cached)
 			c.Junction = credit.Junction

@@ -1,7 +1,7 @@
 // Package scheduler owns everything about the ranks that requests change: load, health and traffic.
 //
 //   - choose.go lists the ranks that may take a request, and book.go books the request on the one that the policy
-//     chooses.
+//     chooses. wait.go holds the request in a queue until a rank has room.
 //   - supervise.go runs the probes and tests that package health needs.
 //   - identify.go keeps requests from an engine that may have restarted with another model.
 //   - doubt.go notices ranks that contradict their scores, and snapshot.go reports all ranks.
@@ -48,7 +48,7 @@ const (
 type Target struct {
 	state     *rank
 	ID        uint64 // policy.RankID
-	Index     int32  // the position in Fleet.All
+	Index     int32  // the position in Fleet.All, or unscored
 	Draining  bool   // the rank gets no new requests: it is being drained, or RoleOut is set
 	Unindexed bool   // the index has no scores for the rank
 	Pool      PoolUse
@@ -94,6 +94,7 @@ type rank struct {
 	load   policy.Load
 	target *Target       // the rank's target in the current fleet; nil = the rank is not listed
 	used   time.Duration // when the rank left the fleet; see keepUnlisted
+	joined int           // the Scheduler.fleets since which the rank's engine has been listed, and not draining
 
 	generations, streams      int           // requests in flight; streams are the generations whose output is visible as it comes
 	waitingSince              time.Duration // since when the rank has had generations in flight, or since its last test
@@ -131,6 +132,7 @@ type Config struct {
 	Warn                        func(message string, args ...any) // logs at a bounded rate
 	Ejected                     func(reason string)
 	Returned                    func(*upstream.Engine) // called when an engine that was down is back in service
+	HeldMemory                  func() int             // returns the bytes that waiting requests may hold
 }
 
 // Scheduler books requests on ranks, and tracks the ranks' load and health. It is safe for concurrent use.
@@ -146,11 +148,16 @@ type Scheduler struct {
 	generates map[string]bool // by model: true once a rank has generated; false while only other requests were served
 	traffic   api.Counts      // of all ranks
 	list      shortlist
+
+	fleets  int // counts the calls of Attach
+	lines   map[lineKey]*line
+	waiting []*line     // the lines that may have waiting requests
+	poll    *time.Timer // dispatches those lines; nil = it is not running
 }
 
 // New returns a scheduler without ranks.
 func New(cfg Config) *Scheduler {
-	return &Scheduler{cfg: cfg, began: time.Now(), ranks: map[Key]*rank{}, generates: map[string]bool{}}
+	return &Scheduler{cfg: cfg, began: time.Now(), ranks: map[Key]*rank{}, generates: map[string]bool{}, lines: map[lineKey]*line{}}
 }
 
 func (s *Scheduler) now() time.Duration { return time.Since(s.began) }
@@ -161,6 +168,7 @@ func (s *Scheduler) Attach(targets []*Target, engines []*upstream.Engine) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.now()
+	s.fleets++
 	servers := make(map[*upstream.Engine]*server, len(engines))
 	models := map[string]bool{}
 	for _, e := range engines {
@@ -190,6 +198,7 @@ func (s *Scheduler) Attach(targets []*Target, engines []*upstream.Engine) {
 		return k.target == nil && k.traffic.InFlight == 0 && now-k.used > keepUnlisted
 	})
 	maps.DeleteFunc(s.generates, func(model string, _ bool) bool { return !models[model] })
+	maps.DeleteFunc(s.lines, func(key lineKey, _ *line) bool { return !models[key.first] || !models[key.last] })
 	s.targets = targets
 	s.servers = servers
 }
@@ -205,6 +214,9 @@ func (s *Scheduler) attach(t *Target, now time.Duration) {
 	t.state = k
 	k.target = t
 	t.server.targets = append(t.server.targets, t)
+	if was.Engine != t.Engine || was.Draining {
+		k.joined = s.fleets
+	}
 	if was.Engine != t.Engine { // the recorded faults and speed belong to another engine
 		k.health = health.Rank{}
 		k.generationFailed = false

@@ -1,0 +1,248 @@
+package policy
+
+import (
+	"cmp"
+	"math"
+	"time"
+)
+
+// A rank has room for a request unless its responses show that the request would wait inside the engine: behind
+// prefills, or for a request slot. Package queue holds a request while no rank has room.
+//
+// Prefills are limited by time, and the limit follows the rank's quickest first token. That delay covers everything
+// besides a wait, such as the network and the tokenizer. The limit exceeds that delay, so an engine that works on
+// several prompts at once responds earlier than predicted, and its learned speed rises until nothing is held.
+
+const (
+	// A request that yields finds room up to a backlog of tightBacklog times the rank's quickest first token.
+	tightBacklog = 1.5
+	// Any other request finds room up to ampleBacklog times that delay, plus ampleSeconds.
+	ampleBacklog = 4
+	ampleSeconds = 2
+	// quickestRise is the factor by which a slower response raises the quickest first token.
+	quickestRise = 1.02
+	// ampleSlots is the share by which a rank's slots are overbooked if no other client needs them.
+	ampleSlots = 0.25
+	// In a full fleet, a rank without a known capacity gets up to unprovenGrowth times what it has run at once.
+	unprovenGrowth = 2
+	// handoverPasses is how long a slot would stay empty if its next request were sent only after the last one's end.
+	handoverPasses = 1.5
+	// reservedShare of a fleet's slots stays free for urgent requests, while there are any.
+	reservedShare = 0.02
+	// A rank is well used while it runs at least busyShare of the most requests that it has run at once.
+	busyShare = 0.25
+	// paceShare of a request's Need.Pace may be used up when the request is sent. Later prefills take the rest.
+	paceShare = 0.8
+)
+
+// Stance says how much may wait inside an engine ahead of a request.
+type Stance uint8
+
+const (
+	// Alone is the stance of a request that competes with no other client. A backlog then delays nothing more
+	// urgent, and protects the throughput against a wrong estimate.
+	Alone Stance = iota
+	// Urgent is the stance of a request that goes before other clients' requests.
+	Urgent
+	// Yielding is the stance of a request that must leave the engines' queues short.
+	Yielding
+)
+
+// Need is what a request asks of a rank.
+type Need struct {
+	Stance Stance
+	// Shared says that other routers compete for the slots. They refill a slot before this router learns that it was
+	// free, so an urgent request waits inside the engine.
+	Shared bool
+	// Reserved says that the fleet's free slots are kept for urgent requests.
+	Reserved bool
+	// Deferred says that the request's prefill would evict running conversations, so only an underused rank has room.
+	Deferred bool
+	// Pace is the longest mean time between two output tokens; 0 = any.
+	Pace time.Duration
+	// Usual stands in for the limits that a rank has not shown yet. A rank that joins a full fleet would otherwise get
+	// all waiting requests at once.
+	Usual Limits
+}
+
+// Limits is the mean of what several ranks have shown. A field is 0 if no rank has.
+type Limits struct {
+	capacity float32
+	quickest float64
+}
+
+// Room tells which ranks can take a request at one moment.
+type Room struct {
+	need        Need
+	now         float64
+	token, pass float64 // of the fleet
+	output      float64
+	speedKnown  bool
+}
+
+// Room returns the test for a need.
+func (l *LoadBalancer) Room(now time.Duration, need Need) Room {
+	token, pass := l.fleet.seconds()
+	return Room{need: need, now: now.Seconds(), token: token, pass: pass, output: l.meanOutput(), speedKnown: l.speedKnown()}
+}
+
+func (l *LoadBalancer) speedKnown() bool { return l.fleet.prefill.evidence >= 1 }
+
+// Idle reports whether no router has a request in flight on the rank.
+func (k *Load) Idle() bool { return k.requests == 0 }
+
+// On reports whether a rank has room. An idle rank always has.
+func (r *Room) On(k *Load) bool {
+	switch {
+	case k.Idle():
+		return true
+	case r.need.Deferred && k.requests >= busyShare*k.slots.peak:
+		return false
+	}
+	return r.hasSlot(k) && r.backlog(k) < r.allowedBacklog(k) && r.keepsPace(k)
+}
+
+func (r *Room) hasSlot(k *Load) bool {
+	c := &k.capacity
+	if c.confidence == 0 {
+		usual := r.need.Usual.capacity
+		return usual == 0 || k.requests < max((1+ampleSlots)*usual, unprovenGrowth*c.requests)
+	}
+	if r.need.Reserved && k.requests < c.full() {
+		return false
+	}
+	allowed := c.trial() + c.requests*float32(handoverPasses/r.output)
+	if r.need.Stance == Alone || r.need.Stance == Urgent && r.need.Shared {
+		allowed += max(ampleSlots*c.requests, 1)
+	}
+	return k.requests+1 <= allowed
+}
+
+// backlog returns the seconds that a request is known to wait for its prefill to begin.
+func (r *Room) backlog(k *Load) (seconds float64) {
+	if r.speedKnown {
+		seconds = k.backlog(r.now, r.token*float64(1+k.slowerPrefill))
+	}
+	if k.waiting > 0 {
+		seconds = max(seconds, r.now-k.due)
+	}
+	return seconds
+}
+
+func (r *Room) allowedBacklog(k *Load) float64 {
+	quickest := cmp.Or(k.quickest, r.need.Usual.quickest, math.Inf(1))
+	if r.need.Stance == Yielding {
+		return tightBacklog * quickest
+	}
+	return ampleBacklog*quickest + ampleSeconds
+}
+
+// keepsPace reports whether the rank's passes, with the recent share of prefills between them, are short enough.
+func (r *Room) keepsPace(k *Load) bool {
+	if r.need.Pace == 0 || !r.speedKnown {
+		return true
+	}
+	token := r.token * float64(1+k.slowerPrefill)
+	pass := r.pass*float64(1+k.slowerDecode)*(1+float64(k.context)/contextPerPass) + token*float64(k.requests)
+	return pass < paceShare*r.need.Pace.Seconds()*(1-k.prefillShare(r.now))
+}
+
+// FirstToken returns the least time that a request is expected to take from its booking on a candidate to its first
+// token.
+func (r *Room) FirstToken(p *Prompt, c *Candidate) time.Duration {
+	return r.Prefill(p, c.Cached) + time.Duration(r.backlog(c.Load)*float64(time.Second))
+}
+
+// Prefill returns the time that a rank needs for a prompt's uncached part, or 0 while the speed is unknown.
+func (r *Room) Prefill(p *Prompt, cached int) time.Duration {
+	if !r.speedKnown {
+		return 0
+	}
+	return time.Duration(r.token * prefillWork(cached, p.Tokens) * float64(time.Second))
+}
+
+// Usage sums up the load of several ranks.
+type Usage struct {
+	Idle       bool // a rank has no request
+	Scarce     bool // no more slots are free than urgent requests should find
+	Own, Peers int  // the requests in flight of this router, and of the others
+	Usual      Limits
+}
+
+// UsageOf returns the usage of the ranks.
+func UsageOf(ranks []*Load) (u Usage) {
+	var slots, free, limited float32
+	var quickest, timed float64
+	for _, k := range ranks {
+		u.Idle = u.Idle || k.Idle()
+		u.Own += k.own.Requests
+		u.Peers += k.peers.Requests
+		if k.capacity.confidence > 0 {
+			limited++
+			slots += k.capacity.full()
+			free += max(k.capacity.full()-k.requests, 0)
+		}
+		if k.quickest > 0 {
+			timed++
+			quickest += k.quickest
+		}
+	}
+	u.Usual = Limits{slots / max(limited, 1), quickest / max(timed, 1)}
+	u.Scarce = free <= reservedShare*slots
+	return u
+}
+
+// timeResponse takes the delay of a request's first output as a sample of the rank's quickest one. A slower sample
+// counts only if the backlog does not explain it. Otherwise the allowed backlog would raise itself.
+func (l *LoadBalancer) timeResponse(now time.Duration, b *Booking) {
+	k := b.load
+	token, _ := l.seconds(k)
+	delay := max((now - b.since).Seconds(), time.Millisecond.Seconds())
+	switch {
+	case k.quickest == 0 || delay < k.quickest:
+		k.quickest = delay
+	case token*b.ahead < delay/2:
+		k.quickest = min(quickestRise*k.quickest, delay)
+	}
+}
+
+// ExpectedTime returns the engine time that a request is expected to use on a candidate; see EngineTime.
+func (l *LoadBalancer) ExpectedTime(p *Prompt, c *Candidate) float64 {
+	passes := l.meanOutput()
+	if p.MaxOutput > 0 {
+		passes = min(passes, float64(p.MaxOutput))
+	}
+	share := Work{Requests: p.sequences(), Context: p.context()}
+	return l.engineTime(c.Load, prefillWork(c.Cached, p.Tokens), passes, share, float64(c.Load.requests)+float64(share.Requests))
+}
+
+// EngineTime returns the seconds of its rank that a request has used: its prefill, and its part of each pass. The
+// argument outputTokens is as in Complete. Call EngineTime before the booking ends.
+func (l *LoadBalancer) EngineTime(b *Booking, outputTokens int) float64 {
+	passes := l.meanOutput()
+	if outputTokens > 0 {
+		passes = float64(outputTokens) / float64(b.share.Requests)
+	}
+	batch := (b.requests + float64(b.load.requests)) / 2
+	return l.engineTime(b.load, prefillWork(b.prompt-b.share.Tokens, b.prompt), passes, b.share, batch)
+}
+
+func (l *LoadBalancer) engineTime(k *Load, work, passes float64, share Work, batch float64) float64 {
+	token, pass := l.seconds(k)
+	samples := float64(share.Requests)
+	return token*work + passes*(samples*token+pass*(samples/batch+float64(share.Context)/contextPerPass))
+}
+
+// Known returns the longest prefix of a request that a candidate has cached, by its score or by evidence of a silent
+// tier. Call it after Discount.
+func Known(p *Prompt, candidates []Candidate) (tokens int) {
+	for i := range candidates {
+		c := &candidates[i]
+		cached := c.Cached
+		if c.assumed > c.remote && p.Previous.Evidence == Scored && !c.Load.SilentTier() && c.Load.early.value < minEarlyShare {
+			cached = int(c.indexed + max(c.remote, c.Awaited))
+		}
+		tokens = max(tokens, cached)
+	}
+	return tokens
+}

@@ -1,0 +1,180 @@
+package queue
+
+import (
+	"cmp"
+	"container/list"
+	"math"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/routing/policy"
+)
+
+const (
+	// A tenant that has used less than its share may be ahead of the others by headStart mean requests. It counts
+	// as light while it has half of that left.
+	headStart = 16
+	// contestFor is how long a client is expected to send further requests.
+	contestFor = time.Minute
+	// memory is the number of requests that the queue's means cover.
+	memory = 32
+)
+
+type classKey struct {
+	priority Priority
+	tenant   string
+}
+
+// class is one tenant's requests of one priority. It exists while any of them waits or is in flight.
+type class struct {
+	classKey
+	level  *level
+	listed bool
+	weight float64
+	// used is the class's engine time, divided by its weight. The class with the least has the next turn.
+	used     float64
+	promised float64 // what the parked requests will add to used
+	requests int     // waiting or in flight
+
+	waiting    list.List // of *Request, oldest first
+	warm, cold list.List // the waiting requests that are not parked
+	bytes      int       // of the waiting requests
+
+	// While requests wait, one is sent every interval seconds. The last was sent at advanced, or the wait began then.
+	interval float64
+	advanced time.Duration
+
+	turnPosition, sizePosition int
+}
+
+// level is the classes of one priority.
+type level struct {
+	classes     int
+	clock       float64       // the highest class.used at which a request was sent
+	sharedUntil time.Duration // several tenants have had requests lately
+}
+
+// compareTurns orders classes by priority, and then by the engine time that they have used.
+func compareTurns(a, b *class) int {
+	return cmp.Or(cmp.Compare(b.priority, a.priority), cmp.Compare(a.used, b.used))
+}
+
+// shedsBefore orders classes by which should give up its memory first.
+func shedsBefore(a, b *class) bool {
+	return cmp.Or(cmp.Compare(a.priority, b.priority), cmp.Compare(b.bytes, a.bytes)) < 0
+}
+
+func (c *class) inLine() int { return c.warm.Len() + c.cold.Len() }
+
+// join adds a request to its class, and notes who competes for the engines.
+func (q *Queue) join(now time.Duration, r *Request) {
+	key := classKey{r.Priority, r.Tenant}
+	c := q.classes[key]
+	if c == nil {
+		c = q.newClass(key)
+	}
+	c.listed = r.Listed
+	c.weight = cmp.Or(r.Weight, 1)
+	c.requests++
+	r.class = c
+	if c.waiting.Len() == 0 { // a tenant saves up no turns while it sends nothing
+		c.used = max(c.used, c.level.clock-q.headStart(c))
+	}
+	if c.level.classes > 1 {
+		c.level.sharedUntil = now + contestFor
+	}
+	if r.Priority >= q.highest || now >= q.highestUntil {
+		q.highest = r.Priority
+		q.highestUntil = now + contestFor
+	}
+	if q.stance(now, c) == policy.Urgent {
+		q.urgentUntil = now + contestFor
+	}
+}
+
+func (q *Queue) newClass(key classKey) *class {
+	l := q.levels[key.priority]
+	if l == nil {
+		l = new(level)
+		q.levels[key.priority] = l
+	}
+	l.classes++
+	c := &class{classKey: key, level: l, used: math.Inf(-1)}
+	q.classes[key] = c
+	return c
+}
+
+// leave takes a request out of its class.
+func (q *Queue) leave(r *Request) {
+	c := r.class
+	r.class = nil
+	r.state = outside
+	c.requests--
+	if c.requests > 0 {
+		return
+	}
+	delete(q.classes, c.classKey)
+	c.level.classes--
+	if c.level.classes == 0 {
+		delete(q.levels, c.priority)
+	}
+}
+
+func (q *Queue) headStart(c *class) float64 { return headStart * q.meanTime / c.weight }
+
+// stance returns how a class's requests relate to those of the other clients.
+func (q *Queue) stance(now time.Duration, c *class) policy.Stance {
+	shared := now < c.level.sharedUntil
+	light := c.used <= c.level.clock-q.headStart(c)/2
+	switch {
+	case c.priority < q.highest && now < q.highestUntil, shared && !light:
+		return policy.Yielding
+	case shared || len(q.levels) > 1:
+		return policy.Urgent
+	}
+	return policy.Alone
+}
+
+// charge adds engine time to a class. The time is negative if a request has used less than was expected.
+func (q *Queue) charge(c *class, seconds float64) {
+	c.used += seconds / c.weight
+	if c.inLine() > 0 {
+		q.turns.moved(c)
+	}
+}
+
+// expectedWait returns how long a request would wait behind the class's other requests, by the class's recent
+// progress.
+func (c *class) expectedWait(now time.Duration, r *Request) time.Duration {
+	ahead := c.waiting.Len() - 1
+	if r.warmth == warm {
+		ahead -= c.cold.Len()
+	}
+	if ahead <= 0 {
+		return 0
+	}
+	return max(seconds(float64(ahead)*c.interval), now-c.advanced)
+}
+
+func seconds(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }
+
+// Backlogs returns a row for each class with waiting requests, without its Model.
+func (q *Queue) Backlogs(now time.Duration) (rows []Backlog) {
+	for _, c := range q.sizes.items {
+		rows = append(rows, Backlog{
+			Priority: c.priority,
+			Tenant:   c.tenant,
+			Listed:   c.listed,
+			Requests: c.waiting.Len(),
+			Oldest:   now - front(&c.waiting).added,
+		})
+	}
+	return rows
+}
+
+// front returns the first request of a list, or nil.
+func front(l *list.List) *Request {
+	if l.Len() == 0 {
+		return nil
+	}
+	return l.Front().Value.(*Request)
+}

@@ -1,0 +1,301 @@
+package queue
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/routing/policy"
+)
+
+const (
+	// pollInterval is the mean time between two calls of Dispatch while requests wait. Room also appears without
+	// an event at this router: a prefill advances, another router's request ends, or a rank returns to service.
+	pollInterval = 10 * time.Millisecond
+	// reviewInterval is how often a lane's first request is decided again, although its rank is still full.
+	reviewInterval = 250 * time.Millisecond
+	// A router is deprived if it has fewer requests in flight than deprivedShare of the other routers' mean.
+	deprivedShare = 0.7
+)
+
+// laneKey says what the requests of a lane wait for. If the first one cannot be sent, the others cannot either.
+type laneKey struct {
+	home       *policy.Load // the rank that caches their prompts; nil = any
+	candidates uint64       // a sum over the IDs of the ranks that may take them
+	cold       bool
+	paced      bool
+}
+
+// lane holds parked requests.
+type lane struct {
+	laneKey
+	requests sorted[*Request] // by priority and turn
+	time     float64          // the requests' expected engine time
+	review   time.Duration
+	round    uint64 // the last Queue.round in which the first request stayed parked
+}
+
+// fleet is the state of a queue's ranks at one moment.
+type fleet struct {
+	policy.Usage
+	ranks []*policy.Load
+	peers int
+}
+
+// deprived reports whether the other routers keep the engines to themselves. A router sees its own requests end
+// first, and so refills their slots first. A router with few requests in flight would never get more.
+func (f *fleet) deprived() bool {
+	return f.peers > 0 && float64(f.Own*f.peers) < deprivedShare*float64(f.Peers)
+}
+
+// need returns what a request asks of a rank.
+func (q *Queue) need(now time.Duration, r *Request, f *fleet) policy.Need {
+	need := policy.Need{
+		Stance:   q.stance(now, r.class),
+		Shared:   f.peers > 0,
+		Deferred: q.thrash.defers(now, r),
+		Pace:     r.Pace,
+		Usual:    f.Usual,
+	}
+	if need.Stance == policy.Alone && r.Deadline > 0 { // a request can no longer be refused once it waits in an engine
+		need.Stance = policy.Yielding
+	}
+	if need.Stance == policy.Yielding && f.deprived() {
+		need.Stance = policy.Urgent
+	}
+	need.Reserved = need.Stance == policy.Yielding && f.Scarce && now < q.urgentUntil
+	return need
+}
+
+// hasRoom reports whether any rank meets a need. If no rank is in service, nothing is held, so that each request
+// gets its engine's error.
+func (q *Queue) hasRoom(now time.Duration, need policy.Need, f *fleet) bool {
+	room := q.balancer.Room(now, need)
+	return len(f.ranks) == 0 || slices.ContainsFunc(f.ranks, room.On)
+}
+
+// Dispatch sends the waiting requests for which there is room, and ends the waits that have run out. Call it after
+// each first token and each end of a request, and at the time that Next returns.
+func (q *Queue) Dispatch(now time.Duration) {
+	if q.Len() == 0 {
+		return
+	}
+	q.round++
+	// Routers that polled at the same moments would all fill the same room, so the interval varies.
+	jitter := (uint64(now) + q.round) * 0x9e3779b97f4a7c15 >> 32 % uint64(pollInterval)
+	q.nextPoll = now + pollInterval/2 + time.Duration(jitter)
+	for q.Len() > 0 && q.expiries.first().expires <= now {
+		if r := q.expiries.first(); r.Deadline > 0 {
+			q.refuse(now, r, TooLate)
+		} else {
+			q.force(now, r)
+		}
+	}
+	f := fleet{ranks: q.cfg.Ranks(), peers: q.cfg.Peers()}
+	for q.Len() > 0 {
+		f.Usage = policy.UsageOf(f.ranks)
+		r := q.next(now, &f)
+		if r == nil {
+			return
+		}
+		q.place(now, r, &f)
+	}
+}
+
+// next returns the first of the requests that may find room, or nil.
+func (q *Queue) next(now time.Duration, f *fleet) *Request {
+	var best *Request
+	if q.turns.Len() > 0 {
+		r := q.firstInLine(now, q.turns.first())
+		need := q.need(now, r, f)
+		need.Deferred = false // a request with a special need is parked, so that it blocks no other
+		need.Pace = 0
+		if q.hasRoom(now, need, f) {
+			best = r
+		}
+	}
+	for _, l := range q.lanes {
+		r := l.requests.first()
+		if l.round != q.round && (best == nil || !q.before(now, best, r)) && q.mayLeave(now, l, f) {
+			best = r
+		}
+	}
+	return best
+}
+
+func (q *Queue) firstInLine(now time.Duration, c *class) *Request {
+	warm, cold := front(&c.warm), front(&c.cold)
+	if warm == nil || cold != nil && q.before(now, cold, warm) {
+		return cold
+	}
+	return warm
+}
+
+// before reports whether a goes before b.
+func (q *Queue) before(now time.Duration, a, b *Request) bool {
+	return cmp.Or(compareTurns(a.class, b.class), cmp.Compare(q.thrash.due(now, a), q.thrash.due(now, b))) < 0
+}
+
+// mayLeave reports whether a lane's first request is worth a new decision.
+func (q *Queue) mayLeave(now time.Duration, l *lane, f *fleet) bool {
+	if f.Idle || now >= l.review || len(f.ranks) == 0 {
+		return true
+	}
+	need := q.need(now, l.requests.first(), f)
+	if l.home == nil {
+		return q.hasRoom(now, need, f)
+	}
+	room := q.balancer.Room(now, need)
+	return room.On(l.home)
+}
+
+// place gives a request its turn: the request is sent, parked or refused.
+func (q *Queue) place(now time.Duration, r *Request, f *fleet) {
+	candidates := r.Host.Candidates(now)
+	start := q.balancer.Discount(now, r.Prompt, candidates)
+	room := q.balancer.Room(now, q.need(now, r, f))
+	i, atHome := q.choose(now, r, candidates, start, &room)
+	late := func(i int) bool {
+		return r.Deadline > 0 && now+room.FirstToken(r.Prompt, &candidates[i]) > r.deadline()
+	}
+	if !room.On(candidates[i].Load) {
+		other, found := q.cheapestWithRoom(now, r, candidates, start, &room)
+		switch {
+		case found && (late(i) || !atHome && !suitsBetter(&candidates[i], &candidates[other])):
+			i = other
+		case len(f.ranks) > 0 && !slices.ContainsFunc(candidates, isIdle):
+			q.park(now, r, candidates, i, found || r.warmth == warm)
+			return
+		}
+	}
+	if now > r.added && late(i) {
+		q.refuse(now, r, TooLate)
+		return
+	}
+	if r.warmth != warm {
+		prefill := room.Prefill(r.Prompt, candidates[i].Cached)
+		q.thrash.sent(now, r, prefill*time.Duration(f.peers+1)/time.Duration(len(candidates)))
+	}
+	q.send(now, r, candidates, i)
+}
+
+func isIdle(c policy.Candidate) bool { return c.Load.Idle() }
+
+// suitsBetter reports whether a request loses a cached prefix or a loaded adapter if it goes to b instead of a.
+func suitsBetter(a, b *policy.Candidate) bool {
+	return a.Cached > b.Cached+policy.Stride || a.Junction > b.Junction || a.Adapter < b.Adapter
+}
+
+// choose is the policy's choice, with the wait behind the parked requests added to each rank's cost. A request that
+// is parked already expects to wait as long again for its rank, so it leaves a rank that has stalled.
+func (q *Queue) choose(now time.Duration, r *Request, candidates []policy.Candidate, start uint64, room *policy.Room) (i int, atHome bool) {
+	for _, l := range q.lanes {
+		switch {
+		case l.home == nil:
+		case l != r.lane && !q.passes(r, l.requests.first()):
+			l.home.Parked += float32(l.time)
+		case l == r.lane && !room.On(l.home):
+			l.home.Parked += float32((now - r.parkedAt).Seconds())
+		}
+	}
+	i, atHome = q.balancer.Choose(now, r.Prompt, candidates, start)
+	for _, l := range q.lanes {
+		if l.home != nil {
+			l.home.Parked = 0
+		}
+	}
+	return i, atHome
+}
+
+// passes reports whether r would go clearly before a parked request, and so before the others of its lane.
+func (q *Queue) passes(r, parked *Request) bool {
+	if r.Priority != parked.Priority {
+		return r.Priority > parked.Priority
+	}
+	return r.class.used < parked.turn-q.headStart(r.class)/2
+}
+
+func (q *Queue) cheapestWithRoom(now time.Duration, r *Request, candidates []policy.Candidate, start uint64, room *policy.Room) (i int, found bool) {
+	q.roomy = q.roomy[:0]
+	for _, c := range candidates {
+		if room.On(c.Load) {
+			q.roomy = append(q.roomy, c)
+		}
+	}
+	if len(q.roomy) == 0 {
+		return 0, false
+	}
+	best := q.roomy[q.balancer.Cheapest(now, r.Prompt, q.roomy, start)].Load
+	return slices.IndexFunc(candidates, func(c policy.Candidate) bool { return c.Load == best }), true
+}
+
+// force sends a request, whether or not a rank has room.
+func (q *Queue) force(now time.Duration, r *Request) {
+	candidates := r.Host.Candidates(now)
+	i, _ := q.balancer.Choose(now, r.Prompt, candidates, q.balancer.Discount(now, r.Prompt, candidates))
+	q.send(now, r, candidates, i)
+}
+
+// park moves a request to the lane for candidate i, or for any of its candidates unless it is bound to that one.
+func (q *Queue) park(now time.Duration, r *Request, candidates []policy.Candidate, i int, bound bool) {
+	key := laneKey{cold: r.warmth != warm, paced: r.Pace > 0}
+	if bound {
+		key.home = candidates[i].Load
+	}
+	for _, c := range candidates {
+		key.candidates += c.ID * (c.ID | 1)
+	}
+	l := q.laneFor(now, key)
+	if r.state == parked { // one decision for each lane and round, or a request could move between two lanes forever
+		q.reviewed(now, l)
+		if r.lane.candidates == key.candidates {
+			q.reviewed(now, r.lane)
+		}
+	}
+	if l == r.lane {
+		return
+	}
+	c := r.class
+	q.stepOut(r)
+	r.time = q.balancer.ExpectedTime(r.Prompt, &candidates[i])
+	if r.state == inLine {
+		r.state = parked
+		r.turn = c.used + c.promised/c.weight
+		r.parkedAt = now
+	}
+	c.promised += r.time
+	r.lane = l
+	l.time += r.time
+	l.requests.add(r)
+}
+
+func (q *Queue) reviewed(now time.Duration, l *lane) {
+	l.round = q.round
+	l.review = now + reviewInterval
+}
+
+func (q *Queue) laneFor(now time.Duration, key laneKey) *lane {
+	if i := slices.IndexFunc(q.lanes, func(l *lane) bool { return l.laneKey == key }); i >= 0 {
+		return q.lanes[i]
+	}
+	l := &lane{laneKey: key}
+	q.reviewed(now, l)
+	l.requests.position = func(r *Request) *int { return &r.lanePosition }
+	l.requests.less = func(a, b *Request) bool {
+		return cmp.Or(cmp.Compare(b.Priority, a.Priority), cmp.Compare(a.turn, b.turn)) < 0
+	}
+	q.lanes = append(q.lanes, l)
+	return l
+}
+
+func (q *Queue) leaveLane(r *Request) {
+	l := r.lane
+	r.lane = nil
+	r.class.promised -= r.time
+	l.time -= r.time
+	l.requests.remove(r)
+	if l.requests.Len() == 0 {
+		i := slices.Index(q.lanes, l)
+		q.lanes = slices.Delete(q.lanes, i, i+1)
+	}
+}

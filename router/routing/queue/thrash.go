@@ -1,0 +1,91 @@
+package queue
+
+import (
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/routing/policy"
+)
+
+// If the caches are too small for all conversations, each cold prefill evicts a conversation that is between two
+// turns, whose next turn is then cold too. The engines end up computing the same prompts again and again.
+//
+// The queue breaks that cycle by deferring cold requests. Its evidence is a conversation that returns, and that the
+// index no longer finds. Each such prefill defers the next cold request in proportion to its length. New
+// conversations thus enter freely while none is evicted.
+
+const (
+	// coldDelay is how much later than a cold request a warm one may have arrived, and still go first.
+	coldDelay = 5 * time.Second
+	// maxDeferral replaces coldDelay while caches thrash. Clients commonly give up after 5 or 10 minutes.
+	maxDeferral = 4 * time.Minute
+	// recomputeShare is the share of the engines' time that evicted conversations get while caches thrash.
+	recomputeShare = 0.15
+	// Deferring pays only if at least repeatedShare of the prompts' tokens repeat their conversation's last turn.
+	repeatedShare = 0.6
+	// A fleet counts as overloaded for overloadFor after a cold request has waited for overloadWait. Evictions in a
+	// fleet with spare time delay nothing.
+	overloadWait = time.Second
+	overloadFor  = 10 * time.Second
+)
+
+// warmth says how much of a request's prompt is cached.
+type warmth uint8
+
+const (
+	warm    warmth = iota // at least half
+	cold                  // less
+	evicted               // less, although the conversation's last turn had most of the prompt
+)
+
+func warmthOf(p *policy.Prompt, cached int) warmth {
+	switch {
+	case 2*cached >= p.Tokens || p.Home != 0:
+		return warm
+	case 2*p.Previous.Tokens >= p.Tokens:
+		return evicted
+	}
+	return cold
+}
+
+// thrash decides when cold requests are deferred.
+type thrash struct {
+	tokens, repeated float64 // fading sums over the prompts
+	overloadedUntil  time.Duration
+	deferredUntil    time.Duration
+}
+
+// arrived counts a request's prompt.
+func (t *thrash) arrived(p *policy.Prompt) {
+	const kept = 1 - 1.0/(8*memory)
+	t.tokens = kept*t.tokens + float64(p.Tokens)
+	t.repeated = kept*t.repeated + float64(min(p.Previous.Tokens, p.Tokens))
+}
+
+func (t *thrash) overloaded(now time.Duration) bool { return now < t.overloadedUntil }
+
+// sent records a request that is not warm. Its prefill takes the given time of this router's part of the fleet.
+func (t *thrash) sent(now time.Duration, r *Request, prefill time.Duration) {
+	if now-r.added >= overloadWait {
+		t.overloadedUntil = now + overloadFor
+	}
+	if r.warmth == evicted && t.overloaded(now) && t.repeated >= repeatedShare*t.tokens {
+		t.deferredUntil = now + seconds(prefill.Seconds()/recomputeShare)
+		t.overloadedUntil = max(t.overloadedUntil, t.deferredUntil)
+	}
+}
+
+// defers reports whether a request must leave the busy ranks to the cached conversations.
+func (t *thrash) defers(now time.Duration, r *Request) bool {
+	return r.warmth != warm && now < t.deferredUntil && now-r.Arrival < maxDeferral
+}
+
+// due returns the time by which a class's requests are ordered.
+func (t *thrash) due(now time.Duration, r *Request) time.Duration {
+	switch {
+	case r.warmth == warm:
+		return r.Arrival
+	case now < t.deferredUntil:
+		return r.Arrival + maxDeferral
+	}
+	return r.Arrival + coldDelay
+}
