@@ -228,17 +228,30 @@ def check_node_kill(client: openai.OpenAI, system: str, cluster: Cluster) -> Non
     wait_for("complete scores", lambda: Chat(client, system, False).ask(1).basis == "cache")
 
 
+def vllm_command(model: Path, port: int, *flags: str) -> list[str]:
+    """The server takes the next two ports for its events."""
+    return [
+        VLLM, "serve", str(model), f"--served-model-name={MODEL}",
+        "--host=127.0.0.1", f"--port={port}", f"--block-size={BLOCK}", "--num-gpu-blocks-override=2000", "--max-model-len=2048", "--enforce-eager",
+        "--enable-prefix-caching", "--enable-prompt-tokens-details", "--kv-events-config", json.dumps(events_config("vllm", port + 1)), *flags]
+
+
+def serve_slowly(directory: Path, port: int, slots: int, decode_rate: float, prefill_rate: float) -> None:
+    """Become one server with the speeds of kvcluster mock --chat, for kvbench queue."""
+    write_model(directory / "model")
+    os.environ["NOMODEL_PASS_SECONDS"] = str(1 / decode_rate)
+    os.environ["NOMODEL_TOKEN_SECONDS"] = str(1 / prefill_rate)
+    os.execv(VLLM, vllm_command(directory / "model", port, f"--max-num-seqs={slots}"))
+
+
 def run(stack: ExitStack, binary: Path, directory: Path, port: int) -> None:
     write_model(directory / "model")
     (directory / "key").write_text(KEY)
     engines = {}
     os.environ["VLLM_ENABLE_RESPONSES_API_STORE"] = "1"
     for own, render in (port + 20, ["--enable-scale-out"]), (port + 24, []):
-        engines[f"http://127.0.0.1:{own}"] = start(stack, directory / f"vllm{own}.log", [
-            VLLM, "serve", str(directory / "model"), f"--served-model-name={MODEL}", f"--api-key={KEY}",
-            "--host=127.0.0.1", f"--port={own}", f"--block-size={BLOCK}", "--num-gpu-blocks-override=2000", "--max-model-len=2048", "--enforce-eager",
-            "--exclude-tools-when-tool-choice-none", *render,
-            "--enable-prefix-caching", "--enable-prompt-tokens-details", "--kv-events-config", json.dumps(events_config("vllm", own + 1))])
+        command = vllm_command(directory / "model", own, f"--api-key={KEY}", "--exclude-tools-when-tool-choice-none", *render)
+        engines[f"http://127.0.0.1:{own}"] = start(stack, directory / f"vllm{own}.log", command)
     for url, process in engines.items():
         await_http(process, url + "/health")
     cluster = Cluster(stack, binary, directory, port, 3)
@@ -284,9 +297,16 @@ def run(stack: ExitStack, binary: Path, directory: Path, port: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--binary", type=Path, required=True, help="kvcluster binary to check")
+    task = parser.add_mutually_exclusive_group(required=True)
+    task.add_argument("--binary", type=Path, help="kvcluster binary to check")
+    task.add_argument("--serve", type=Path, metavar="DIR", help="check nothing; write the model to DIR, and run one slow server")
+    parser.add_argument("--slots", type=int, default=8, help="requests that the slow server runs at once")
+    parser.add_argument("--decode-rate", type=float, default=4, help="its passes a second")
+    parser.add_argument("--prefill-rate", type=float, default=4000, help="its prompt tokens a second")
     parser.add_argument("--port", type=int, default=16300, help="first of 30 loopback ports")
     args = parser.parse_args()
+    if args.serve:
+        serve_slowly(args.serve, args.port, args.slots, args.decode_rate, args.prefill_rate)
     directory = Path(tempfile.mkdtemp(prefix="kvcluster-chat-"))
     print(f"logs are in {directory} and are kept on failure", flush=True)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))

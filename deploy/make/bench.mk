@@ -51,6 +51,13 @@ bench.goodput: build # each routing policy's highest load within latency targets
 bench.streams: kvbench smg-router $(ENVOY) # CPU per streamed request of the proxy, the picker with Envoy, and smg (6 minutes)
 	$(IN_NAMESPACE) $(KVBENCH) streams $(ARGS)
 
+bench.queue: kvbench # chat beside a batch, tenants' shares and a killed engine, through real proxies (5 minutes; 8 with BASELINE)
+	$(KVBENCH) queue --parallel 6 $(WITH_BASELINE) $(ARGS)
+
+bench.queue-vllm: kvbench # the same in front of vLLM servers without a model (installs 7 GB; 35 minutes)
+	@chaos/engines/install.sh $(ENGINES_ENV)
+	$(KVBENCH) queue --vllm $(ENGINES_ENV) $(ARGS)
+
 bench.delay: build smg-router # time to first byte and API CPU on vLLM, beside direct requests and smg (installs 7 GB)
 	@chaos/engines/install.sh $(ENGINES_ENV) && deploy/venv.sh $(ENGINES_ENV) --no-deps trl==1.20.0
 	@chaos/engines/delay.sh $(abspath $(ENGINES_ENV)) --binary $(BIN) --smg bin/.routers/bin/smg $(ARGS)

@@ -33,6 +33,7 @@ type commands struct {
 	Release   releaseCmd   `cmd:"" help:"Ingest CPU, query CPU and query latency beside another kvcluster binary."`
 	Fleet     fleetCmd     `cmd:"" help:"Registration, failover, join, stop, rollout, memory and tools on three nodes with thousands of workers."`
 	Streams   streamsCmd   `cmd:"" help:"CPU per streamed request of the proxy and the picker beside smg."`
+	Queue     queueCmd     `cmd:"" help:"Chat beside a batch, the shares of tenants and the death of an engine, through proxies in front of slow engines."`
 	Peer      peerCmd      `cmd:"" help:"Ingest rate, memory, query CPU and lag beside Dynamo's standalone indexer and smg's chain index."`
 	Size      sizeCmd      `cmd:"" help:"Failover time, restart time and peak memory with 10 and 100 million held blocks."`
 	Floor     floorCmd     `cmd:"" hidden:"" help:"The trivial server of the served rows."`

@@ -62,29 +62,48 @@ func appendMessages(dst []byte, tr *trace.Trace, request int, turnEnds map[uint3
 	return append(dst, `"}]`...)
 }
 
-// stream posts a request, and returns at the end of the response.
-func stream(ctx context.Context, client *http.Client, url string, body []byte) error {
+// post returns a response of status 200. key may be empty.
+func post(ctx context.Context, client *http.Client, url, key string, body []byte) (*http.Response, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url, bytes.NewReader(body))
 	if err != nil {
-		return err
+		return nil, err
 	}
 	req.Header.Set("Content-Type", "application/json")
+	if key != "" {
+		req.Header.Set("Authorization", "Bearer "+key)
+	}
 	res, err := client.Do(req)
+	if err != nil || res.StatusCode == http.StatusOK {
+		return res, err
+	}
+	defer res.Body.Close()
+	reason, _ := io.ReadAll(io.LimitReader(res.Body, 500)) // the status is the error
+	return nil, fmt.Errorf("%s: %q", res.Status, reason)
+}
+
+// stream posts a request, and returns at the end of the response.
+func stream(ctx context.Context, client *http.Client, url string, body []byte) error {
+	res, err := post(ctx, client, url, "", body)
 	if err != nil {
 		return err
 	}
 	defer res.Body.Close()
-	if res.StatusCode != http.StatusOK {
-		reason, _ := io.ReadAll(io.LimitReader(res.Body, 500)) // the status is the error
-		return fmt.Errorf("%s: %q", res.Status, reason)
-	}
-	lines, complete := bufio.NewScanner(res.Body), false
+	return readEvents(res.Body, func([]byte) {})
+}
+
+// readEvents passes the data of each event to seen. It fails unless the stream ends normally.
+func readEvents(body io.Reader, seen func(data []byte)) error {
+	lines, complete := bufio.NewScanner(body), false
 	lines.Buffer(nil, 1<<20)
 	for lines.Scan() {
 		data, ok := bytes.CutPrefix(lines.Bytes(), []byte("data: "))
 		if !ok {
 			continue // a separator or a keep-alive comment
 		}
+		if bytes.HasPrefix(data, []byte(`{"error"`)) {
+			return fmt.Errorf("the stream failed: %q", data)
+		}
+		seen(data)
 		complete = string(data) == "[DONE]"
 	}
 	if !complete {

@@ -1,5 +1,7 @@
-// Package streamsbench measures the CPU that a router spends on a streamed chat: the proxy, the picker behind Envoy,
-// and smg. The chats run in real time, and the mock engines compute at once.
+// Package streamsbench sends chats through routers that run as processes, in real time.
+//
+// Streams measures the CPU that a router spends on a streamed chat: the proxy, the picker behind Envoy, and smg. Its
+// mock engines compute at once. Queue overloads slow engines, and measures what the proxy's queue makes of that.
 package streamsbench
 
 import (

@@ -2,9 +2,11 @@
 
 NOMODEL_LAYERS names the model's kinds of layers: "full", "swa:128,full", "mamba,full", "local:256,full", "dflash:128,full", ...
 A suffix gives a layer its own block size, as in "swa:128@16,full@64".
+NOMODEL_PASS_SECONDS and NOMODEL_TOKEN_SECONDS make a step take time: a fixed part, and one for each computed token.
 """
 
 import os
+import time
 from typing import Any
 
 import torch
@@ -13,6 +15,9 @@ from vllm.v1.core import single_type_kv_cache_manager as managers
 from vllm.v1.kv_cache_interface import AttentionSpec, MambaSpec
 from vllm.v1.outputs import KVConnectorOutput, ModelRunnerOutput
 from vllm.v1.worker.worker_base import CompilationTimes, WorkerBase
+
+PASS_SECONDS = float(os.environ.get("NOMODEL_PASS_SECONDS", "0"))
+TOKEN_SECONDS = float(os.environ.get("NOMODEL_TOKEN_SECONDS", "0"))
 
 # vLLM binds wildcard addresses only; tests stay on the loopback.
 ZmqEventPublisher._is_bind_endpoint = staticmethod(lambda endpoint: True)
@@ -55,6 +60,8 @@ class Worker(WorkerBase):
         for new in step.scheduled_new_reqs:
             self.texts[new.req_id] = list(new.prefill_token_ids or new.prompt_token_ids)
             done[new.req_id] = self.reused = new.num_computed_tokens
+        if tokens := step.total_num_scheduled_tokens:
+            time.sleep(PASS_SECONDS + TOKEN_SECONDS * tokens)
         sampled = []
         for name, count in step.num_scheduled_tokens.items():
             text = self.texts[name]
