@@ -231,14 +231,22 @@ func (t *trial) besideBatch(b Batch) error {
 		work := s.sum(batchBegins, func(id int) float64 { return reuse(s.requests, id).engineTime(b.Fleet[0], job.atOnce/len(b.Fleet)) })
 		return result{s.waits(0, batchBegins, end), work}
 	}
+	controls := map[[2]int]result{} // by replicas and clients
+	playControl := func(a Arm, batch group) result {
+		key := [2]int{a.control().Replicas, batch.clients}
+		if _, played := controls[key]; !played {
+			controls[key] = play(a.control(), batch)
+		}
+		return controls[key]
+	}
 	for _, a := range t.arms() {
-		idle := play(a.control(), group{}).chats
+		idle := playControl(a, group{}).chats
 		if len(idle.firstTokens) == 0 {
 			return fmt.Errorf("batch %s ends before a chat arrives; give a larger --fleet", b.Name)
 		}
 		for _, multiple := range multiples {
 			batch := group{clients: multiple * job.atOnce, begins: batchBegins, ramp: batchRamp, unstreamed: b.unstreamed}
-			control := play(a.control(), batch)
+			control := playControl(a, batch)
 			for _, sender := range []string{"another key", "flex"} {
 				batch.flex = sender == "flex"
 				batch.tenant = 1
