@@ -236,6 +236,7 @@ func TestFaultsLeaveNothingBooked(t *testing.T) {
 	r, engines, workers := newFleetRig(t, fastProbes, func(c *Config) {
 		c.ResponseTimeout = 50 * time.Millisecond
 		c.TokenizeTimeout = 20 * time.Millisecond
+		c.ProbeTimeout = 200 * time.Millisecond // a failed request waits for a probe, which may stall
 	})
 	status := func(code int) http.HandlerFunc {
 		return func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(code) }

@@ -5,8 +5,9 @@
 //	meteredConn.Read    conn.go      counts its headers against the memory budget
 //	Proxy.serve         proxy.go     refuses unlisted routes, and calls routing.Call.Route
 //	Proxy.readBody      upload.go    holds its body within that budget, for scores and for retries
-//	delivery.run        forward.go   takes one routing.Attempt after another, until an engine accepts it
-//	response.Read       response.go  shows the engine's response to the attempt on its way to the client
+//	delivery.open       forward.go   takes one routing.Attempt after another, until an engine serves it
+//	exchange.Read       exchange.go  shows the engine's response to the attempt on its way to the client
+//	eventStream.Read    stream.go    continues a stream on another engine, or ends it with an error event
 //
 // Requests in flight may finish after a stop (drain.go).
 package proxy
@@ -186,7 +187,7 @@ func (p *Proxy) serve(w http.ResponseWriter, r *http.Request, call *routing.Call
 	if refusal != nil {
 		return refusal
 	}
-	return (&delivery{p, w, r, call, route, body}).run()
+	return (&delivery{Proxy: p, call: call, route: route, body: body}).run(w, r)
 }
 
 func headerBytes(r *http.Request) int {

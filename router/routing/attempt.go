@@ -29,6 +29,7 @@ type Attempt struct {
 	predicted scoring.Prediction
 	status    int // 0 until the engine responds
 	key       keyCheck
+	knownDown bool // the engine was down already when the attempt began
 	scanner   scan.Response
 	outcome   *scheduler.Outcome // nil until the attempt has ended
 
@@ -132,6 +133,18 @@ func (a *Attempt) Observe(chunk []byte) {
 	if eventsBefore == 0 {
 		a.recordFirstOutput()
 	}
+	if r.stream && a.scanner.Opening == scan.Served && a.scanner.Status == 0 && r.request.Targets != nil {
+		r.forgetChoices()
+	}
+}
+
+// forgetChoices frees the scores and the targets. Only a retry needs them, and a stream with output is never retried,
+// but may last for minutes.
+func (r *Route) forgetChoices() {
+	r.scored.DropScores()
+	r.request.Credits = nil
+	clear(r.request.RemoteCredits[:])
+	r.request.Targets = nil
 }
 
 func (a *Attempt) recordFirstOutput() {
@@ -142,13 +155,6 @@ func (a *Attempt) recordFirstOutput() {
 		return
 	}
 	a.firstToken = time.Now()
-	// Only a retry needs the scores and the targets, and a stream with output is never retried. Free them, because
-	// the stream may last for minutes.
-	r.scored.DropScores()
-	r.request.Credits = nil
-	clear(r.request.RemoteCredits[:])
-	r.request.Targets = nil
-
 	a.correctLength()
 	a.booking.Buffered = a.scanner.Buffered()
 	waited := r.core.scheduler.FirstToken(a.booking)
@@ -180,6 +186,9 @@ func (a *Attempt) End(ending Ending, cause error) {
 	c := a.route.core
 	c.activity.attempts.Delete(a)
 	a.outcome = a.classify(ending, cause)
+	if ending == Unreachable {
+		a.noteLost()
+	}
 	served := a.outcome.Event == health.Served
 	if served && ending == Completed {
 		c.scheduler.Progress(a.booking)

@@ -172,7 +172,7 @@ func (c *Call) Next(ctx context.Context, route *Route) (*Attempt, *request.Error
 		if err != nil {
 			return nil, bookingError(err)
 		}
-		if !route.servesModel(ctx, attempt) {
+		if !attempt.survives(ctx) || !route.servesModel(ctx, attempt) {
 			attempt.End(Withheld, nil)
 			if ctx.Err() != nil || !route.HasNext() {
 				return nil, request.UnlessCanceled(ctx, errNoEngine)

@@ -120,6 +120,7 @@ type Core struct {
 	models    modelTokens
 	activity  activity
 	ejected   signal
+	deaths    deaths
 
 	responses   *recent.Shared[uint64, storedResponse] // by the hash of a response's ID
 	lookups     chan struct{}                          // bounds the searches for responses that are not in that map
@@ -142,6 +143,7 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 		servedNames: recent.NewShared[uint64, struct{}](maxServedNames),
 		transport:   upstream.NewTransport(),
 	}
+	c.deaths.suspects = recent.NewShared[uint64, time.Time](maxSuspects)
 	c.bodies.OnLongQueue = cfg.OnLongQueue
 	c.peers.Token = cfg.IndexToken
 	c.watcher = watcher{core: c, relisted: make(signal, 1), sweepWanted: make(signal, 1), settled: make(chan struct{}), listed: make(chan struct{})}

@@ -72,6 +72,10 @@ type Route struct {
 	discreet bool   // the scores may cover other tenants' prompts, so the client is not told the decision
 	tried    []*upstream.Engine
 
+	lost       int  // the tried engines that turned out to be dead, and do not count against maxAttempts
+	resent     bool // an engine has died with the request
+	background bool // see Background
+
 	// For the access log.
 	model string        // the name in the request
 	delay time.Duration // the time for parsing and scoring
@@ -134,6 +138,7 @@ func (r *Route) parse(req Request) *parsed {
 	p.HasKey = req.HasKey
 	r.work = p.Work
 	r.stream = p.Fields["stream"].Bool()
+	r.background = p.Fields["background"].Bool()
 	r.request = scheduler.Request{
 		Generation:  p.Path != "",
 		Fingerprint: maphash.Bytes(r.core.seed, body),
@@ -237,7 +242,7 @@ func (r *Route) untried(t *scheduler.Target) bool { return !slices.Contains(r.tr
 
 // HasNext reports whether another engine may be tried.
 func (r *Route) HasNext() bool {
-	return len(r.tried) < maxAttempts && r.core.scheduler.Available(&r.request, r.untried)
+	return len(r.tried)-r.lost < maxAttempts && r.core.scheduler.Available(&r.request, r.untried)
 }
 
 // next books the request on an engine that it has not tried. Except for the first call, HasNext must have been true.
@@ -279,6 +284,7 @@ func (r *Route) newAttempt(b *scheduler.Booking) *Attempt {
 		route:     r,
 		booking:   b,
 		target:    t,
+		knownDown: t.Engine.Down.Load(),
 		scored:    scored,
 		predicted: scored.Predict(&r.request, t, b.LoadsRemote),
 		scanner:   scan.Response{Dialect: t.Engine.Dialect(), WantID: r.path == request.ResponsesPath},

@@ -16,7 +16,8 @@ type Opening int
 const (
 	// Pending means that nothing but keep-alive comments has arrived.
 	Pending Opening = iota
-	// Announced means that events have arrived, but only those that an engine sends before the prefill.
+	// Announced means that events have arrived, but only those that an engine sends before the prefill, and at most
+	// an empty first chunk.
 	Announced
 	// Refused means that the body reported 429 or 503 before any output. This state is final.
 	Refused
@@ -40,6 +41,8 @@ const (
 	labelGenerated
 	labelText
 	labelToolCall
+	labelRole
+	labelSequence
 )
 
 // responsePaths are the only places that the scanner reads. Elsewhere, a response may hold JSON that the model or
@@ -50,6 +53,9 @@ var responsePaths = NewPaths(map[string]int{
 	"type":        labelType,
 	"object":      labelObject,
 	"code":        labelCode,
+
+	"sequence_number":       labelSequence,
+	"choices.[].delta.role": labelRole,
 
 	"error":                  labelError,
 	"error.code":             labelErrorCode,
@@ -133,6 +139,8 @@ type Response struct {
 	Status  int // of the first error that the body reports; 0 = none
 	Opening Opening
 
+	NextSequence int // the sequence number for the next event of the Responses API
+
 	input int // the last count of prompt tokens
 	// The Messages API counts tokens that were read from the cache or written to it apart from its input tokens.
 	cacheRead, cacheWritten int
@@ -150,6 +158,7 @@ type Response struct {
 type event struct {
 	begun        bool // the event's data has begun, but has not ended
 	announcement bool
+	mayBeEmpty   bool // the event is of a kind that has no content unless it has text, a tool call or an end
 	isError      bool
 	stored       bool // the document is a response object, whose error may be an old one that a client polls for
 	aborted      bool
@@ -263,6 +272,7 @@ func (s *Response) Value(label int, kind Kind, text []byte) {
 			e.isError = true
 		case "message_start":
 			e.announcement = !s.Dialect.Has(request.StartsAfterPrefill)
+			e.mayBeEmpty = true
 		case "ping", "response.created", "response.queued", "response.in_progress":
 			e.announcement = true
 		case "message_stop", "response.completed", "response.incomplete":
@@ -289,7 +299,10 @@ func (s *Response) Value(label int, kind Kind, text []byte) {
 	case labelText:
 		if kind == String { // some engines repeat the reasoning under both names
 			e.text = max(e.text, s.json.Length())
+			e.mayBeEmpty = true
 		}
+	case labelRole:
+		e.mayBeEmpty = true
 	case labelToolCall:
 		s.toolCall = true
 	default:
@@ -301,6 +314,8 @@ func (s *Response) Value(label int, kind Kind, text []byte) {
 
 func (s *Response) count(label, tokens int) {
 	switch label {
+	case labelSequence:
+		s.NextSequence = tokens + 1
 	case labelGenerated:
 		s.Generated = tokens
 	case labelInput:
@@ -329,6 +344,9 @@ func (s *Response) End() {
 		s.fail(cmp.Or(e.numbered, e.named, e.code, http.StatusBadRequest))
 	case e.announcement:
 		s.Opening = max(s.Opening, Announced)
+	case s.Events == 0 && s.Status == 0 && e.mayBeEmpty && s.text == 0 && !s.toolCall && !s.Finished:
+		s.Opening = Announced // an empty first chunk ends the prefill, but gives the client nothing
+		s.Events++
 	default:
 		s.produced()
 	}
@@ -347,9 +365,10 @@ func (s *Response) fail(status int) {
 		return
 	}
 	s.Status = status
-	s.Opening = Served
-	if s.Events == 0 && Refusal(status) {
+	if s.Opening != Served && Refusal(status) {
 		s.Opening = Refused
+	} else {
+		s.Opening = Served
 	}
 }
 

@@ -34,6 +34,7 @@ func eventStream(data ...string) string { return "data: " + strings.Join(data, "
 
 const (
 	tokenEvent   = `{"choices":[{"delta":{"content":"a"},"finish_reason":null}],"usage":null}`
+	roleEvent    = `{"choices":[{"delta":{"role":"assistant","content":""},"finish_reason":null}]}`
 	createdEvent = `{"type":"response.created","response":{"id":"resp_1","object":"response","error":null,"metadata":{"id":"x"}}}`
 )
 
@@ -57,6 +58,11 @@ var scannedResponses = []struct{ name, body, want string }{
 	{"an aborted choice", eventStream(tokenEvent, `{"choices":[{"finish_reason":"stop"},{"finish_reason":"abort"}]}`), "served output=1 status=500"},
 	{"a failed response", eventStream(createdEvent, `{"type":"response.failed","response":{"error":{"code":"server_error"}}}`), "served status=500 resp_1"},
 	{"a stored failure", `{"id":"resp_2","object":"response","error":{"code":"server_error"}}`, "served output=1 resp_2"},
+	{"an empty first chunk", eventStream(roleEvent), "announced output=1"},
+	{"a token after an empty chunk", eventStream(roleEvent, tokenEvent), "served output=2"},
+	{"two empty chunks", eventStream(`{"choices":[{"text":"","token_ids":[1]}]}`, `{"choices":[{"text":"","token_ids":[2]}]}`), "served output=2"},
+	{"a tool call in the first chunk", eventStream(`{"choices":[{"delta":{"role":"assistant","tool_calls":[{"id":"a"}]}}]}`), "served output=1"},
+	{"an empty answer", eventStream(`{"choices":[{"text":"","finish_reason":"stop"}]}`), "served output=1"},
 	{"announcements", eventStream(createdEvent, `{"type":"ping"}`), "announced resp_1"},
 	{"usage in the first message event", eventStream(`{"type":"message_start","message":{"usage":{"cache_read_input_tokens":3}}}`), "announced cached=3"},
 	{"an event that is not JSON", eventStream(`{"a`, `{"error":{"code":500}}`), "served output=1 status=500"},
