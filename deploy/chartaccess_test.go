@@ -86,6 +86,19 @@ func TestChartGivesQueryServersNoEngineKey(t *testing.T) {
 	}
 }
 
+func TestChartGivesOnlyRoutersTheTenants(t *testing.T) {
+	testtier.System.Require(t)
+	for _, w := range renderChart[renderedWorkload](t, "kvcluster", "inference", monitoredValues+"tenantsSecret: teams") {
+		if pod := w.Spec.Template.Spec; len(pod.Containers) > 0 {
+			args := pod.Containers[0].Args
+			routes := args[0] == "proxy" || args[0] == "picker"
+			if slices.Contains(pod.credentials(), "tenants.yaml") != routes || slices.Contains(args, "--tenants-file=/etc/kvcluster/tenants.yaml") != routes {
+				t.Errorf("%q can read %q", args, pod.credentials())
+			}
+		}
+	}
+}
+
 type labelSelector struct {
 	MatchLabels      labelSet `yaml:"matchLabels"`
 	MatchExpressions []struct {

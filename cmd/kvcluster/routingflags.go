@@ -19,6 +19,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/routing"
 	"github.com/kvcluster/kvcluster/router/routing/peers"
+	"github.com/kvcluster/kvcluster/router/routing/tenancy"
 )
 
 // engineKeyFlag is shared by the commands that call an engine's HTTP API.
@@ -60,6 +61,8 @@ type routingFlags struct {
 	Drain           *time.Duration `help:"Time for requests in flight to finish at shutdown. Default: as long as their engines work on them, up to 30m." placeholder:"DURATION"`
 
 	ConversationMemory string `help:"Memory for the block hashes of conversations, whose later turns then wait for no tokenizer. As much again, and at least 16M, remembers their ranks. 0 = tokenize every request." default:"32M"`
+
+	TenantsFile string `help:"YAML file with the names, API keys, weights and priorities of tenants. Default: each API key is a tenant with an equal share." type:"existingfile" placeholder:"FILE"`
 
 	AccessLog   string `help:"File for the JSON access log, one line per request." type:"path"`
 	TraceHeader string `help:"Request header that is copied into the access log." name:"trace-id-header" default:"x-trace-id"`
@@ -124,6 +127,9 @@ func (f *routingFlags) routingConfig(engines []string) (routing.Config, error) {
 	}
 	if cfg.EngineKey, err = f.engineKey(f.files); err != nil {
 		return cfg, err
+	}
+	if cfg.Tenants, err = auth.Follow(f.files, "--tenants-file", f.TenantsFile, tenancy.ParseFile); err != nil {
+		return cfg, fmt.Errorf("%w: %w", errUsage, err)
 	}
 	index, err := f.clientOptions(0)
 	cfg.IndexRole = index.Role

@@ -79,6 +79,9 @@ strictMesh: false
 # A Secret whose entry "key" is the engines' API key, for discovery, the proxy and the pickers.
 engineKeySecret: ""
 
+# A Secret whose entry "tenants.yaml" names the tenants of the proxy and the pickers (docs/sharing.md).
+tenantsSecret: ""
+
 discovery:
   # Label selector of the engine pods. Empty disables discovery.
   selector: ""

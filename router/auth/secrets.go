@@ -24,20 +24,21 @@ func follow[T any](files *Files, flag string, parse func(contents [][]byte) (T, 
 	return func() T { return *current.Load() }, nil
 }
 
-// followText is follow for a secret that does not expire. It returns nil without a path.
-func (f *Files) followText(flag, path string, parse func(content []byte) (string, error)) (func() string, error) {
+// Follow returns a function that gives the latest valid value of a secret file that does not expire. It returns nil
+// without a path. The errors of parse must not quote the content.
+func Follow[T any](f *Files, flag, path string, parse func(content []byte) (T, error)) (func() T, error) {
 	if path == "" {
 		return nil, nil
 	}
-	return follow(f, flag, func(contents [][]byte) (string, validity, error) {
-		text, err := parse(contents[0])
-		return text, validity{}, err
+	return follow(f, flag, func(contents [][]byte) (T, validity, error) {
+		value, err := parse(contents[0])
+		return value, validity{}, err
 	}, path)
 }
 
 // Token follows the first token of a file. It returns nil without a path.
 func (f *Files) Token(flag, path string) (func() string, error) {
-	return f.followText(flag, path, func(content []byte) (string, error) {
+	return Follow(f, flag, path, func(content []byte) (string, error) {
 		tokens, err := ParseTokens(content)
 		if err != nil {
 			return "", err
@@ -51,7 +52,7 @@ func (f *Files) Token(flag, path string) (func() string, error) {
 
 // KeyToken follows a role's token for the first key of a file. It returns nil without a path.
 func (f *Files) KeyToken(path string, role Role) (func() string, error) {
-	return f.followText("--key-file", path, func(content []byte) (string, error) {
+	return Follow(f, "--key-file", path, func(content []byte) (string, error) {
 		keys, err := ParseKeys(content)
 		if err != nil {
 			return "", err
@@ -62,7 +63,7 @@ func (f *Files) KeyToken(path string, role Role) (func() string, error) {
 
 // EngineKey follows the engines' API key. It returns nil without a path.
 func (f *Files) EngineKey(path string) (func() string, error) {
-	return f.followText("--engine-key-file", path, parseEngineKey)
+	return Follow(f, "--engine-key-file", path, parseEngineKey)
 }
 
 // Roots follows the certificates that a client trusts. It returns nil without a path.

@@ -107,3 +107,12 @@ func TestTheEnginesKeyFetchesNoMediaForOtherClients(t *testing.T) {
 		}
 	}
 }
+
+func TestPriorityThatCannotBeRemovedIsRefused(t *testing.T) {
+	r := newRig(t, func(c *Config) { c.GatewayAuth = true })
+	for mode, want := range map[filterv3.ProcessingMode_BodySendMode]int{buffered: http.StatusOK, streaming: http.StatusBadRequest} {
+		if got := r.verdict(mode, requestLine("POST /v1/completions", false), `{"model":"m","priority":-1}`); got != want {
+			t.Errorf("in mode %v: got %d, want %d", mode, got, want)
+		}
+	}
+}

@@ -106,9 +106,14 @@ func (c *Call) admitContent(ctx context.Context, body *budget.Body, content []by
 	if refusal := c.refusalFor(found.Findings); refusal != nil {
 		return nil, refusal
 	}
+	c.bodyPriority = found.Priority
 	isPlain := !isForm && !found.ExtraKey
+	mayBeCapped := compressed && c.exceedsPriority(found.Priority)
+	mayChange := mayBeCapped || compressed && c.route == request.GeneratePath
 	switch {
-	case isPlain && c.route == request.GeneratePath && compressed && content != nil: // addMembers needs the plain JSON
+	case content == nil && mayBeCapped:
+		return nil, budget.ErrOverloaded
+	case isPlain && mayChange && content != nil: // capPriority and addMembers need the plain JSON
 		return nil, c.rewrite(body, bytes.Clone(content))
 	case isPlain:
 		return nil, nil
@@ -174,12 +179,15 @@ func (c *Call) AdmitChunk(chunk []byte) *request.Error {
 	if c.passing.ExtraKey {
 		return errFixedBody
 	}
+	if c.exceedsPriority(c.passing.Priority) {
+		return errFixedPriority
+	}
 	return c.refusalFor(c.passing.Findings)
 }
 
 // HeadersToRemove returns the lower-case names of the request headers that must not reach the engine.
 func (c *Call) HeadersToRemove() []string {
-	names := []string{rankOverrideHeader}
+	names := append([]string{rankOverrideHeader}, c.priorityHeaders...)
 	if !c.front.core.cfg.AllowSidecarHeaders {
 		names = append(names, peerHeaders...)
 	}

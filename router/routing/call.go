@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/routing/budget"
+	"github.com/kvcluster/kvcluster/router/routing/queue"
 	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/scan"
 )
@@ -27,6 +28,10 @@ type Call struct {
 	rewritten                           bool         // see Rewritten
 	addedMembers                        []string     // the names that the attempts so far have set in the body
 	passing                             *scan.Screen // see AdmitChunk
+
+	terms           queue.Terms   // as far as the headers decide them
+	priorityHeaders []string      // the engines' priority headers that the request has, but may not have
+	bodyPriority    scan.Priority // see capPriority
 
 	listed   bool // the path is exactly a client route
 	prefixed bool
@@ -68,6 +73,7 @@ func (f *Front) NewCall(method, target string, header func(name string) (values 
 	if name := f.core.cfg.SessionHeader; name != "" {
 		c.session = cmp.Or(header(name)...)
 	}
+	c.readTerms(header)
 	if path != "" {
 		c.classifyPath(path)
 	}
@@ -126,6 +132,7 @@ func (c *Call) Route(ctx context.Context, req Request) (*Route, *request.Error) 
 	req.Authorization = c.authorization
 	req.Client = c.authorization
 	req.Session = c.session
+	req.Terms = c.terms
 	req.Lenient = f.cfg.Gateway || !isGuarded(req.Path)
 	if f.cfg.Gateway { // a gateway often replaces the client's key after routing
 		req.Authorization = cmp.Or(f.core.EngineAuthorization(), c.authorization)
@@ -133,6 +140,9 @@ func (c *Call) Route(ctx context.Context, req Request) (*Route, *request.Error) 
 	req.HasKey = c.hasKey
 	route, refusal := f.core.Route(ctx, req)
 	c.routed = route
+	if refusal == nil {
+		refusal = c.capPriority()
+	}
 	confirmsModel := refusal == errNoEngine || refusal == errDisaggregated
 	if confirmsModel && req.Lenient && !f.cfg.Gateway {
 		refusal = cmp.Or(f.Authenticate(ctx, c.authorization), refusal)

@@ -25,6 +25,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
 	"github.com/kvcluster/kvcluster/router/routing/scoring"
+	"github.com/kvcluster/kvcluster/router/routing/tenancy"
 	"github.com/kvcluster/kvcluster/router/routing/upstream"
 )
 
@@ -41,6 +42,7 @@ type Config struct {
 	Zone            string                // see client.Options.Zone
 	Group           string                // routing group
 	EngineKey       func() string         // API key for model lists and probes; nil = none
+	Tenants         func() *tenancy.File  // the operator's file of tenants; nil = none
 	Secrets         *auth.Files           // the secret files whose faults the router reports; may be nil
 	Static          StaticEngines         // engines that are served even without the index; nil = none
 	Tokenizers      []*url.URL            // servers that tokenize instead of the engines
@@ -121,6 +123,7 @@ type Core struct {
 	activity  activity
 	ejected   signal
 	deaths    deaths
+	tenants   *tenancy.Tenants
 
 	responses   *recent.Shared[uint64, storedResponse] // by the hash of a response's ID
 	lookups     chan struct{}                          // bounds the searches for responses that are not in that map
@@ -138,6 +141,7 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 		peers:       peers.New(cfg.Group, log),
 		models:      modelTokens{sums: map[string]api.ModelReport{}},
 		ejected:     make(signal, 1),
+		tenants:     tenancy.New(cfg.Tenants),
 		responses:   recent.NewShared[uint64, storedResponse](maxResponseOwners),
 		lookups:     make(chan struct{}, maxLookups),
 		servedNames: recent.NewShared[uint64, struct{}](maxServedNames),

@@ -13,10 +13,12 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/routing/budget"
 	"github.com/kvcluster/kvcluster/router/routing/policy"
+	"github.com/kvcluster/kvcluster/router/routing/queue"
 	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/scan"
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
 	"github.com/kvcluster/kvcluster/router/routing/scoring"
+	"github.com/kvcluster/kvcluster/router/routing/tenancy"
 	"github.com/kvcluster/kvcluster/router/routing/upstream"
 )
 
@@ -48,6 +50,8 @@ type Request struct {
 	HasKey func(context.Context) bool
 	// Session is the value of Config.SessionHeader.
 	Session string
+	// Terms is what the headers say about the request's turn. The body may lower the priority.
+	Terms queue.Terms
 	// Eligible limits the engines by IP address and port. If it is nil, all engines are eligible, even those whose
 	// address is not resolved yet.
 	Eligible func(netip.AddrPort) bool
@@ -64,6 +68,7 @@ type Route struct {
 	request  scheduler.Request
 	path     string // the path of the request's API; "" = the request has no prompt
 	work     request.Work
+	dialects request.Dialect // the traits that any engine of the model has
 	scored   scoring.Result
 	unlisted uint64 // the hash of a model name that no engine lists; 0 = the name is listed
 	adapter  bool   // the request names a LoRA adapter
@@ -140,6 +145,7 @@ func (r *Route) parse(req Request) *parsed {
 	r.stream = p.Fields["stream"].Bool()
 	r.background = p.Fields["background"].Bool()
 	r.request = scheduler.Request{
+		Terms:       req.Terms,
 		Generation:  p.Path != "",
 		Fingerprint: maphash.Bytes(r.core.seed, body),
 		Prompt:      &policy.Prompt{Tokens: scoring.Estimate(len(body))},
@@ -192,6 +198,8 @@ func (r *Route) findTargets(ctx context.Context, req Request, p *parsed) (refusa
 	}
 	r.request.Targets = targets
 	r.adapter = p.Model.Lora != ""
+	r.dialects = p.Model.Dialects
+	r.request.Terms.Priority = tenancy.Lower(req.Terms.Priority, p.Fields, r.dialects)
 	r.discreet = p.Model.Dialects.Has(request.EventsOmitSalts)
 	return nil
 }

@@ -104,6 +104,15 @@ topologySpreadConstraints:
 {{- end }}
 {{- end }}
 
+{{/* The flag of a router for its file of tenants, and that file as a source of the volume secrets. */}}
+{{- define "kvcluster.tenantsArg" -}}
+{{ if .Values.tenantsSecret }}- --tenants-file=/etc/kvcluster/tenants.yaml{{ end }}
+{{- end }}
+
+{{- define "kvcluster.tenantsSource" -}}
+{{ with .Values.tenantsSecret }}- secret: {name: {{ quote . }}, items: [{key: tenants.yaml, path: tenants.yaml}]}{{ end }}
+{{- end }}
+
 {{/* Ends a port that is reached by pod address. Istio routes HTTP by host name, so it would send such a request without
 mutual TLS. All Services of a pod must agree on a port's protocol. */}}
 {{- define "kvcluster.opaque" -}}

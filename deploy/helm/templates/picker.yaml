@@ -55,6 +55,7 @@ spec:
             - --zone=$(POD_ZONE)
             - --load-peers={{ $peers }}.{{ $.Release.Namespace }}.svc:9090
             {{- include "kvcluster.clientArgs" (list $ $role) | nindent 12 }}
+            {{- include "kvcluster.tenantsArg" $ | nindent 12 }}
             {{- if $picker.tlsSecret }}
             - --tls-cert-file=/etc/kvcluster/tls.crt
             - --tls-key-file=/etc/kvcluster/tls.key
@@ -79,6 +80,7 @@ spec:
             {{- include "kvcluster.clientMounts" (list $ $role) | nindent 12 }}
       volumes:
         {{- include "kvcluster.clientVolume" (list $ $role) | nindent 8 }}
+              {{- include "kvcluster.tenantsSource" $ | nindent 14 }}
               {{- with $picker.tlsSecret }}
               - secret: {name: {{ quote . }}, items: [{key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]}
               {{- end }}

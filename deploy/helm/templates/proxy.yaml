@@ -35,6 +35,7 @@ spec:
             {{- end }}
             - --load-peers={{ $peers }}.{{ .Release.Namespace }}.svc:9090
             {{- include "kvcluster.clientArgs" (list . $role) | nindent 12 }}
+            {{- include "kvcluster.tenantsArg" . | nindent 12 }}
             {{- range .Values.proxy.extraArgs }}
             - {{ include "kvcluster.text" . | quote }}
             {{- end }}
@@ -59,6 +60,7 @@ spec:
             {{- include "kvcluster.clientMounts" (list . $role) | nindent 12 }}
       volumes:
         {{- include "kvcluster.clientVolume" (list . $role) | nindent 8 }}
+              {{- include "kvcluster.tenantsSource" . | nindent 14 }}
 ---
 apiVersion: v1
 kind: Service

@@ -27,13 +27,15 @@ const (
 	AdapterMetric                              // /metrics names the adapters that were used, and the number of adapter slots
 	MaySleep                                   // /health passes during sleep, and the loss of the cache is published only with the next step
 	EventsOmitSalts                            // the events show a salted prompt as a plain one
+	AnyPriorityMayLead                         // a request with any value in the field "priority" may go before those without one
 )
 
-// The dialects. An unknown engine is read as vLLM, but may still refuse after message_start.
+// The dialects. An unknown engine is read as vLLM, but may still refuse after message_start, and order
+// priorities in another way.
 const (
-	UnknownDialect = ScoresMedia | Truncates | TemplateOptions | RenamesReasoning | TokenizeOmitsOptions | PromptLogprobs | AdapterMetric
-	VLLM           = UnknownDialect | StartsAfterPrefill | MaySleep
-	SGLang         = ColonAdapters | SlowHealth | FailsWithoutGeneration | EventsMayOmitAdapters | HoldsAfterClear | ReportsRole
+	UnknownDialect = ScoresMedia | Truncates | TemplateOptions | RenamesReasoning | TokenizeOmitsOptions | PromptLogprobs | AdapterMetric | AnyPriorityMayLead
+	VLLM           = UnknownDialect&^AnyPriorityMayLead | StartsAfterPrefill | MaySleep
+	SGLang         = ColonAdapters | SlowHealth | FailsWithoutGeneration | EventsMayOmitAdapters | HoldsAfterClear | ReportsRole | AnyPriorityMayLead
 )
 
 // DialectOf returns the dialect for the field owned_by of an engine's model list.

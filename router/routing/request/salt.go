@@ -132,7 +132,10 @@ func WithMembers(body []byte, members map[string]string) []byte {
 	return withMembers(strings.TrimSpace(stringOf(body)), members)
 }
 
-// withMembers returns a valid JSON object with some members replaced or added, at its end.
+// removed is the value of a member that withMembers leaves out.
+const removed = ""
+
+// withMembers returns a valid JSON object with some members removed, or replaced or added at its end.
 func withMembers(object string, members map[string]string) []byte {
 	size := len(object)
 	for name, value := range members {
@@ -155,7 +158,9 @@ func withMembers(object string, members map[string]string) []byte {
 		return rest
 	})
 	for _, name := range slices.Sorted(maps.Keys(members)) {
-		add(quote(name), members[name])
+		if members[name] != removed {
+			add(quote(name), members[name])
+		}
 	}
 	return append(out, '}')
 }

@@ -51,6 +51,7 @@ const (
 	namesPeer
 	connectorObject
 	extraKey
+	priority
 )
 
 // screenRules is indexed by the labels of paths.
@@ -65,6 +66,7 @@ func compileRules() (*Paths, []rule) {
 	}
 	for _, request := range requestObjects {
 		add(request+"extra_key", extraKey, "")
+		add(request+"priority", priority, "")
 		for _, options := range optionObjects {
 			for _, field := range peerFields {
 				add(request+options+field, namesPeer, field)
@@ -96,15 +98,36 @@ func canonicalKey(written []byte) string {
 	return key
 }
 
+// Priority says what a body has in the engines' field "priority". Of several values, the last kind in this list counts.
+type Priority int
+
+// The kinds of priority.
+const (
+	NoPriority       Priority = iota
+	UnsignedPriority          // a whole number from 0 on
+	OtherPriority             // a negative number, or another value, which Python may convert to one
+)
+
+func priorityOf(kind Kind, text []byte) Priority {
+	if kind == Literal && string(text) == "null" {
+		return NoPriority
+	}
+	if _, unsigned := parseCount(text); unsigned && kind == Literal {
+		return UnsignedPriority
+	}
+	return OtherPriority
+}
+
 // Findings is what a body has shown so far.
 type Findings struct {
 	Peer     string // the first field that names a peer; "" = none
-	ExtraKey bool   // the body has SGLang's extra_key
-	Wide     bool   // the body is JSON in UTF-16 or UTF-32, which Python reads and Screen does not
+	Priority Priority
+	ExtraKey bool // the body has SGLang's extra_key
+	Wide     bool // the body is JSON in UTF-16 or UTF-32, which Python reads and Screen does not
 }
 
 // Screen reads a request body that is written to it in chunks. It finds the fields by which a client could make an
-// engine call a peer, or use a cache namespace that the engine's events do not name.
+// engine call a peer, use a cache namespace that the engine's events do not name, or serve the client first.
 //
 // Screen accepts more than strict JSON, because Python's parser does, and it reads every occurrence of a repeated
 // key. An engine therefore cannot read a field that Screen has missed.
@@ -161,6 +184,8 @@ type screenVisitor Findings
 func (v *screenVisitor) Value(label int, kind Kind, text []byte) {
 	unset := kind == Literal && (string(text) == "null" || string(text) == "false")
 	switch r := screenRules[label]; {
+	case r.kind == priority:
+		v.Priority = max(v.Priority, priorityOf(kind, text))
 	case unset, r.kind == harmless:
 	case r.kind == extraKey:
 		v.ExtraKey = v.ExtraKey || kind != String || len(text) > 0
