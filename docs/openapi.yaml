@@ -1180,6 +1180,8 @@ components:
         outages: {type: array, items: {$ref: "#/components/schemas/Outage"}}
         ranks_unindexed: {type: integer, description: "Those with an unindexed_reason"}
         unindexed: {type: array, items: {$ref: "#/components/schemas/RoutedEngine"}, description: "The first few of them"}
+        waiting: {type: integer, description: "Requests that the routers hold"}
+        saturated: {type: array, items: {$ref: "#/components/schemas/Saturation"}}
     Routing:
       type: object
       description: RoutingSummary with the engines and the history
@@ -1193,7 +1195,10 @@ components:
         outages: {type: array, items: {$ref: "#/components/schemas/Outage"}}
         ranks_unindexed: {type: integer, description: "Those with an unindexed_reason"}
         unindexed: {type: array, items: {$ref: "#/components/schemas/RoutedEngine"}, description: "The first few of them"}
+        waiting: {type: integer, description: "Requests that the routers hold"}
+        saturated: {type: array, items: {$ref: "#/components/schemas/Saturation"}}
         engines: {type: array, items: {$ref: "#/components/schemas/RoutedEngine"}, description: "Omits idle ranks that are in service and indexed"}
+        queues: {type: array, items: {$ref: "#/components/schemas/Queue"}, description: "The longest mean wait first"}
         history: {type: array, items: {$ref: "#/components/schemas/RoutingSample"}, description: "The last 10 minutes, oldest first"}
         step_seconds: {type: integer}
     Router:
@@ -1312,6 +1317,7 @@ components:
         standby: {type: boolean, description: "Dynamo's own indexer serves its requests, so they do not depend on query servers"}
         deployments: {type: array, maxItems: 1024, items: {$ref: "#/components/schemas/DeploymentReport"}}
         models: {type: array, maxItems: 2048, items: {$ref: "#/components/schemas/ModelReport"}}
+        queues: {type: array, maxItems: 1024, items: {$ref: "#/components/schemas/QueueReport"}}
         ranks: {type: integer}
         ranks_out: {type: integer}
         ranks_drained: {type: integer}
@@ -1328,6 +1334,45 @@ components:
         reported_predicted_tokens: {type: integer, description: "Predicted for those responses"}
         best_cached_tokens: {type: integer, description: "Predicted for each request's best rank"}
         first_tokens: {type: array, maxItems: 32, items: {type: integer}, description: "Streamed responses by time to first token; bucket i ends at 4 * 2^(i/2) ms"}
+    QueueReport:
+      type: object
+      properties:
+        model_name: {type: string, maxLength: 4096}
+        priority: {type: string, maxLength: 256, description: "low, normal or high"}
+        tenant: {type: string, maxLength: 256, description: "Never an API key"}
+        waiting: {type: integer, description: "Now"}
+        oldest_ms: {type: integer, description: "The wait so far of the oldest waiting request"}
+        in_flight: {type: integer}
+        requests: {type: integer, description: "Those whose wait ended, or that were sent at once"}
+        wait_ms: {type: integer, description: "The sum of their waits"}
+        longest_ms: {type: integer}
+    Queue:
+      type: object
+      description: QueueReport, summed over the routers and the window
+      required: [routing_group, model_name, priority, tenant, waiting, oldest_ms, in_flight, requests, wait_ms, longest_ms, mean_ms]
+      properties:
+        routing_group: {type: string}
+        model_name: {type: string, maxLength: 4096}
+        priority: {type: string, maxLength: 256, description: "low, normal or high"}
+        tenant: {type: string, maxLength: 256, description: "Never an API key"}
+        waiting: {type: integer, description: "Now"}
+        oldest_ms: {type: integer, description: "The wait so far of the oldest waiting request"}
+        in_flight: {type: integer}
+        requests: {type: integer, description: "Those whose wait ended, or that were sent at once"}
+        wait_ms: {type: integer, description: "The sum of their waits"}
+        longest_ms: {type: integer}
+        mean_ms: {type: integer, description: "Includes the oldest waiting request"}
+    Saturation:
+      type: object
+      description: A model whose queues are mostly slow, not counting those of low priority
+      required: [routing_group, model_name, queues, slow_queues, waiting, mean_ms]
+      properties:
+        routing_group: {type: string}
+        model_name: {type: string}
+        queues: {type: integer}
+        slow_queues: {type: integer, description: "Those with a mean wait of 5 s or more"}
+        waiting: {type: integer, description: "In the slow queues"}
+        mean_ms: {type: integer, description: "Of the slow queues"}
     ModelReport:
       type: object
       required: [model_name]

@@ -46,6 +46,8 @@ With --details:
 With a proxy or picker, for the last minute:
   REQS       requests that ended; ERRS are those that an engine failed or refused
   LOAD       requests in flight now
+  WAITING    requests that routers hold now, until an engine has room
+  WAIT       their mean wait; TTFT does not include it
   ranks out  ranks that get no requests at present
   unscored   share of requests that were routed without the index's scores
   PREDICTED  share of prompt tokens that the index expected to be cached

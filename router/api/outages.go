@@ -11,7 +11,8 @@ import (
 // maxNamed bounds the engines or routers in the text of a problem.
 const maxNamed = 3
 
-// routing adds one problem for each routing group with ranks out of service, those of their clients, and one for all vanished routers.
+// routing adds one problem for each routing group with ranks out of service, those of their clients and
+// queues, and one for all vanished routers.
 func (d *diagnosis) routing(s *RoutingSummary) {
 	if s == nil {
 		return
@@ -20,6 +21,7 @@ func (d *diagnosis) routing(s *RoutingSummary) {
 		d.outage(o)
 	}
 	d.clients(s)
+	d.saturation(s.Saturated)
 	var vanished []string
 	for _, r := range s.Routers {
 		if r.Vanished {

@@ -67,6 +67,8 @@ type RouterReport struct {
 	Deployments []DeploymentReport `json:"deployments,omitempty"`
 	// Models has those with successful requests. Nodes before 1.2 ignore it.
 	Models []ModelReport `json:"models,omitempty"`
+	// Queues has those with requests, the longest first. Nodes before 1.3 ignore it.
+	Queues []QueueReport `json:"queues,omitempty"`
 	// Secrets has texts of up to MaxReportReason. Nodes before 1.3 ignore it.
 	Secrets SecretFaults `json:"secret_faults,omitzero"`
 }

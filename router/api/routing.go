@@ -8,6 +8,8 @@ type Routing struct {
 	// Engines has a row for each rank that had requests in the window, is out of service or is
 	// unindexed. The other ranks of Ranks are idle.
 	Engines []RoutedEngine `json:"engines"`
+	// Queues has those that had requests in the window, the longest mean wait first.
+	Queues []Queue `json:"queues,omitempty"`
 	// History covers the last minutes in equal steps, oldest first. It omits steps without a report.
 	History     []RoutingSample `json:"history"`
 	StepSeconds uint64          `json:"step_seconds"`
@@ -25,6 +27,9 @@ type RoutingSummary struct {
 	// RanksUnindexed counts the ranks that have an UnindexedReason, and Unindexed holds the first few.
 	RanksUnindexed int            `json:"ranks_unindexed,omitempty"`
 	Unindexed      []RoutedEngine `json:"unindexed,omitempty"`
+	// Waiting counts the requests that the routers hold.
+	Waiting   uint64       `json:"waiting,omitempty"`
+	Saturated []Saturation `json:"saturated,omitempty"`
 }
 
 // Outage describes the ranks of one routing group that are out of service and not drained.

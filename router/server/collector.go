@@ -122,6 +122,9 @@ func (r *Router) collect(e emitter) {
 	e.backlogs(r.describeBacklogs(), node.Node)
 	e.loads(r.describeMembers(), node.Node)
 	e.routing(new(r.reports.Summary()), r.describeDeployments())
+	for key, saturated := range r.reports.Saturation() {
+		e.Gauge(descSaturated, oneIf(saturated), key.Model, key.RoutingGroup)
+	}
 	e.matches(r.matches.Totals())
 }
 
@@ -227,6 +230,8 @@ var (
 
 	descRouters  = desc("kvcluster_routers", "Proxies, endpoint pickers and query servers that report to the cluster, or have stopped without a shutdown.", "state")
 	descRanksOut = desc("kvcluster_routed_ranks_out", "Ranks that are out of service at one router or more, not counting drained ranks.")
+
+	descSaturated = desc("kvcluster_model_saturated", "1 when most of a model's queues at the routers have a mean wait of 5 s or more, not counting low priority.", "model", "routing_group")
 )
 
 func (e emitter) routing(s *api.RoutingSummary, deployments []api.Deployment) {

@@ -76,6 +76,7 @@ type layout struct {
 	workers int  // lines for engines and workers
 
 	deployments int // rows of Dynamo's deployments
+	queues      int // rows of the routers' queues
 }
 
 // maxNodes keeps the summary of a healthy cluster within 24 lines.
@@ -84,13 +85,13 @@ const maxNodes = 6
 // Summary writes the verdict, the totals and the worst nodes.
 func Summary(w io.Writer, title string, prev, now *Snapshot) error {
 	_, _, columns := terminal(w)
-	return layout{columns: columns, nodes: maxNodes, deployments: maxDeployments}.draw(w, title, prev, now)
+	return layout{columns: columns, nodes: maxNodes, deployments: maxDeployments, queues: maxQueues}.draw(w, title, prev, now)
 }
 
 // Table writes the summary with the internals, and all nodes. top limits the lines for engines and workers.
 func Table(w io.Writer, title string, prev, now *Snapshot, top int) error {
 	_, _, columns := terminal(w)
-	return layout{details: true, columns: columns, nodes: len(now.Nodes), routers: maxRouters, workers: top, deployments: len(now.Deployments)}.draw(w, title, prev, now)
+	return layout{details: true, columns: columns, nodes: len(now.Nodes), routers: maxRouters, workers: top, deployments: len(now.Deployments), queues: top}.draw(w, title, prev, now)
 }
 
 // indent begins a line that continues the one above.
@@ -131,6 +132,9 @@ func (l layout) draw(w io.Writer, title string, prev, now *Snapshot) error {
 		return err
 	}
 	if err := deploymentTable(w, now.Deployments, l.deployments); err != nil {
+		return err
+	}
+	if err := queueTable(w, "  ", now.Routing, l.queues); err != nil {
 		return err
 	}
 	lines := l.workers

@@ -49,10 +49,13 @@ func trueFirst(a, b bool) int {
 	return 1
 }
 
-// RoutingTables writes all routers and engines, with the error behind each ejection.
+// RoutingTables writes all routers, queues and engines, with the error behind each ejection.
 func RoutingTables(w io.Writer, r *api.Routing) error {
 	fmt.Fprintf(w, "\nRouted in the last %d s:\n", r.WindowSeconds)
-	if err := routerTable(w, "", r.Routers, nil, len(r.Routers)); err != nil || len(r.Engines) == 0 {
+	if err := routerTable(w, "", r.Routers, nil, len(r.Routers)); err != nil {
+		return err
+	}
+	if err := queueTable(w, "", r, len(r.Queues)); err != nil || len(r.Engines) == 0 {
 		return err
 	}
 	return engineTable(w, "", r.Engines, len(r.Engines), true)
@@ -122,8 +125,8 @@ func (s *Snapshot) routingFields() string {
 			reporting++
 		}
 	}
-	return fmt.Sprintf(" routers=%d/%d ranks_out=%d/%d requests/s=%.1f load=%d predicted=%s reported=%s ttft=%s", reporting, len(r.Routers),
-		r.RanksOut, r.Ranks, float64(t.Requests)/float64(max(r.WindowSeconds, 1)), t.InFlight, predicted(t), reported(t), milliseconds(t.FirstTokenP50Ms))
+	return fmt.Sprintf(" routers=%d/%d ranks_out=%d/%d requests/s=%.1f load=%d predicted=%s reported=%s ttft=%s waiting=%d", reporting, len(r.Routers),
+		r.RanksOut, r.Ranks, float64(t.Requests)/float64(max(r.WindowSeconds, 1)), t.InFlight, predicted(t), reported(t), milliseconds(t.FirstTokenP50Ms), r.Waiting)
 }
 
 func routerTable(w io.Writer, indent string, routers []api.Router, deployments []api.Deployment, limit int) error {

@@ -116,8 +116,8 @@ func page(title string, prev, now *Snapshot, lines, columns int, footer Footer) 
 		layout
 		snapshot *Snapshot
 	}{
-		{layout{columns: columns, nodes: maxNodes, routers: maxRouters, deployments: maxDeployments}, now},
-		{layout{columns: columns, nodes: maxNodes, deployments: maxDeployments}, now},
+		{layout{columns: columns, nodes: maxNodes, routers: maxRouters, deployments: maxDeployments, queues: maxQueues}, now},
+		{layout{columns: columns, nodes: maxNodes, deployments: maxDeployments, queues: maxQueues}, now},
 		{layout{columns: columns, nodes: fewestRows}, now},
 		{layout{columns: columns, nodes: fewestRows}, &withoutRouting},
 		{layout{columns: columns}, &withoutRouting},

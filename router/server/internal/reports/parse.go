@@ -88,6 +88,8 @@ func (p parser) reportField(r *api.RouterReport, key []byte) (err error) {
 		err = p.Array(func() error { return p.deployment(r) })
 	case "models":
 		err = p.Array(func() error { return p.model(r) })
+	case "queues":
+		err = p.Array(func() error { return p.queue(r) })
 	case "engines":
 		err = p.Array(func() error { return p.engine(r) })
 	default:

@@ -76,6 +76,7 @@ type router struct {
 	outRows, unindexedRows        int
 	deployments                   []api.DeploymentReport
 	rowBytes                      int // of rows and deployments
+	queueRows                     []queueRow
 }
 
 // row is a rank that has load or a doubt, is out or is unindexed at one router.
@@ -124,6 +125,7 @@ type Table struct {
 	bytes        int
 	total        window
 	models       modelSums
+	queues       queueWindows
 	history      []sample
 	dependencies dependencies
 	doubted      map[*rank]catalog.Doubts            // those whose scores are in doubt
@@ -148,6 +150,7 @@ func New(cutOff func() bool) *Table {
 		dependencies: dependencies{},
 		routers:      map[routerKey]*router{},
 		ranks:        map[rankKey]*rank{},
+		queues:       queueWindows{queues: map[queueKey]*queue{}},
 		doubted:      map[*rank]catalog.Doubts{},
 	}
 }
@@ -215,6 +218,7 @@ func (t *Table) apply(r *router, report *api.RouterReport, rows []api.EngineRepo
 	for _, m := range report.Models {
 		t.models.add(report.Group, m)
 	}
+	r.queueRows = t.queues.add(t.step, report)
 	t.stepReported = true
 	t.addRows(r, rows)
 	t.addDeployments(r, report.Deployments)
@@ -294,6 +298,7 @@ func (t *Table) become(r *router, s state) {
 	r.rowBytes = 0
 	r.clients.last = api.Clients{}
 	r.deployments = nil
+	r.queueRows = nil
 }
 
 func (t *Table) addRows(r *router, engines []api.EngineReport) {
@@ -400,6 +405,7 @@ func (t *Table) endStep(next int64) {
 		t.history = append(t.history, sample{t.step, s})
 	}
 	t.history = slices.DeleteFunc(t.history, func(s sample) bool { return next-s.step > historySteps })
+	t.queues.advance(t.step, next)
 	t.step = next
 	t.stepReported = false
 }

@@ -289,6 +289,10 @@ func fullReport() *api.RouterReport {
 		Name: "<p>\x1b", Kind: "proxy", Group: "g", Version: "v", Boot: math.MaxUint64, Number: 9, Final: true, Ranks: 12, RanksOut: 10, RanksDrained: 2, Counts: counts,
 		Clients: api.Clients{Requests: 9, Failed: 4, Rejected: 3, Routed: 8, Unscored: 2, RoutingMicros: 70, LastFailure: "f", LastRejection: "r", ModelsWithoutWorkers: "m", RouteWithoutScores: "/r", HistoryRewritten: "h"},
 		Engines: []api.EngineReport{{Instance: "é", Rank: 11, Counts: counts, Out: "probe", OutDetail: `"why"`, Unindexed: true}},
+		Queues: []api.QueueReport{{
+			QueueName: api.QueueName{Model: "m", Priority: "low", Tenant: "t"},
+			Waits:     api.Waits{Waiting: 1, OldestMs: 2, InFlight: 3, Requests: 4, WaitMs: 6, LongestMs: 5},
+		}},
 		Secrets: api.SecretFaults{Invalid: "i", Expiring: "s", Expired: "e"},
 		Models:  []api.ModelReport{{Model: "m", PromptTokens: 7, OtherWorkerTokens: 2, UnscoredTokens: 1}},
 	}
@@ -318,6 +322,7 @@ func TestParseRefuses(t *testing.T) {
 		head + `"models":[{}]}`:                                                "model_name is required",
 		head + `"models":[{"model_name":"m","unscored_tokens":1}]}`:            "exceed the prompt tokens",
 		head + `"models":[` + strings.Repeat(`{"model_name":"m"},`, 2048+1):    "more than 2048 models",
+		head + `"queues":[` + strings.Repeat(`{"model_name":"m"},`, 1024+1):    "more than 1024 queues",
 		head + `"first_tokens":[` + strings.Repeat("0,", 33):                   "more than 32 buckets",
 		head + `"engines":[` + strings.Repeat(`{"instance_id":"a"},`, 16384+1): "more than 16384 rows",
 	} {

@@ -12,7 +12,7 @@ import (
 // maxOutageEngines bounds api.Outage.Engines and api.RoutingSummary.Unindexed.
 const maxOutageEngines = 8
 
-// Summary describes the routers. Its cost follows the ranks that are out or unindexed, not the size of the fleet.
+// Summary describes the routers. Its cost follows the queues, and the ranks that are out or unindexed, not the size of the fleet.
 func (t *Table) Summary() api.RoutingSummary {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -26,6 +26,7 @@ func (t *Table) Routing(onlyOut bool) api.Routing {
 	slices.SortFunc(out.Engines, func(a, b api.RoutedEngine) int {
 		return cmp.Or(cmp.Compare(a.Group, b.Group), cmp.Compare(a.Instance, b.Instance), cmp.Compare(a.Rank, b.Rank))
 	})
+	slices.SortFunc(out.Queues, longestWaitFirst)
 	return out
 }
 
@@ -46,6 +47,7 @@ func (t *Table) unsorted(onlyOut bool) api.Routing {
 		}
 		return out
 	}
+	out.Queues = t.describeQueues()
 	out.Engines = slices.Grow(out.Engines, len(t.ranks))
 	reasons := unindexedReasons(t.sortedRouters())
 	for _, k := range t.ranks {
@@ -109,6 +111,11 @@ func (t *Table) summary() api.RoutingSummary {
 		}
 	}
 	s.RanksUnindexed, s.Unindexed = t.unindexed()
+	queues := t.describeQueues()
+	for _, q := range queues {
+		s.Waiting += q.Waiting
+	}
+	s.Saturated = saturatedModels(queues)
 	return s
 }
 
