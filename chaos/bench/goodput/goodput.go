@@ -2,8 +2,8 @@
 // simulates engines (package enginemodel) in virtual time, so its results are a model's, and
 // depend only on the seeds.
 //
-// kvcluster runs as the real package policy (replicas.go) with a model of its conversation memory
-// (conversations.go), and its rivals as their published formulas (formulas.go).
+// kvcluster runs as the real packages policy (replicas.go) and queue (queues.go), with a model of its conversation
+// memory (conversations.go), and its rivals as their published formulas (formulas.go).
 //
 // A load holds if 90 % of the requests meet two targets. The first token may take 1 s longer than an idle engine's
 // prefill of the whole prompt. The later tokens may take four times as long as on an idle engine, plus 0.5 s in all.
@@ -258,7 +258,11 @@ func (b *bench) newSimulation(seed int) *simulation {
 func (s *simulation) setRouter(p Policy, replicas int, seed uint64) {
 	random := rand.New(rand.NewPCG(seed, 2))
 	switch p {
-	case Kvcluster, Exact, NoPool, NoQueue, Previous:
+	case Kvcluster, Exact, NoPool:
+		q := newQueuedReplicas(s, newReplicas(s, replicas, p, random))
+		s.router = q
+		s.queue = q
+	case NoQueue, Previous:
 		s.router = newReplicas(s, replicas, p, random)
 	case SMGQueue, LLMDQueue, DynamoQueue:
 		q := newRivalQueue(s, newFormula(s, p, random))
