@@ -40,6 +40,8 @@ type Query struct {
 	Uncounted bool `json:"-"`
 	// SentBefore is the value of api.SentBeforeHeader, in blocks; 0 = none.
 	SentBefore uint32 `json:"-"`
+	// LowerBound sends api.LowerBoundHeader.
+	LowerBound bool `json:"-"`
 	// HeldBefore is the value of api.HeldBeforeHeader; nil = none.
 	HeldBefore *api.HeldBefore `json:"-"`
 	// Sketch is the value of api.SketchHeader; "" = none.

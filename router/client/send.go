@@ -65,6 +65,9 @@ func (c *Client) headerOf(r *call) http.Header {
 	if r.query != nil && r.query.SentBefore > 0 {
 		h[api.SentBeforeHeader] = []string{strconv.FormatUint(uint64(r.query.SentBefore), 10)}
 	}
+	if r.query != nil && r.query.LowerBound {
+		h[api.LowerBoundHeader] = []string{"1"}
+	}
 	if r.query != nil && r.query.HeldBefore != nil {
 		h[api.HeldBeforeHeader] = []string{r.query.HeldBefore.String()}
 	}

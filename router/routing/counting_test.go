@@ -20,9 +20,10 @@ import (
 
 // countedQueries records the queries that a node counts for its misses.
 type countedQueries struct {
-	mu         sync.Mutex
-	models     []string
-	sentBefore int // of the last one
+	mu          sync.Mutex
+	models      []string
+	sentBefore  int // of the last one
+	lowerBounds int
 }
 
 func (s *chatSite) countQueries() *countedQueries {
@@ -40,6 +41,7 @@ func (s *chatSite) countQueries() *countedQueries {
 			c.mu.Lock()
 			c.models = append(c.models, q.Model)
 			c.sentBefore, _ = strconv.Atoi(r.Header.Get(api.SentBeforeHeader)) // none is 0
+			c.lowerBounds += len(r.Header[api.LowerBoundHeader])
 			c.mu.Unlock()
 		}
 		_, _ = w.Write(response.Body.Bytes())
@@ -103,6 +105,27 @@ func TestEachTurnCountsOnceAndNamesTheBlocksSentBefore(t *testing.T) {
 		c.ask(s.frontEnd)
 		want(7, 0, 0)
 	})
+}
+
+func TestScoresThatEndAtAnImageCountAsALowerBound(t *testing.T) {
+	for _, c := range []struct {
+		image, located bool
+		want           int
+	}{{image: true, want: 2}, {image: true, located: true}, {}} {
+		runChats(t, func(s *chatSite) {
+			s.imageHashes = c.located
+			s.start(1)
+			counted := s.countQueries()
+			conversation := &chat{id: 1, tokens: 200, image: c.image}
+			conversation.ask(s.frontEnd)
+			conversation.ask(s.frontEnd)
+			counted.mu.Lock()
+			defer counted.mu.Unlock()
+			if len(counted.models) != 2 || counted.lowerBounds != c.want {
+				s.Errorf("%+v: %d lower bounds among %d queries", c, counted.lowerBounds, len(counted.models))
+			}
+		})
+	}
 }
 
 func TestRequestForANameOfSeveralModelsCountsWhereItIsServed(t *testing.T) {

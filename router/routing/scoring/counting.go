@@ -44,7 +44,7 @@ func (p *pass) count(q *client.Query) {
 		hashes = prompthash.Blocks(*q, size)
 	}
 	if blocks := min(len(hashes), len(q.Tokens)/size); blocks > 0 {
-		p.out.uncounted = &client.Query{Model: p.Model.Base, Hashes: hashes[:blocks], TopK: 1, SentBefore: q.SentBefore, Sketch: q.Sketch}
+		p.out.uncounted = &client.Query{Model: p.Model.Base, Hashes: hashes[:blocks], TopK: 1, SentBefore: q.SentBefore, LowerBound: q.LowerBound, Sketch: q.Sketch}
 	}
 }
 

@@ -343,6 +343,7 @@ func (p *pass) queryTokens(ctx context.Context, tokens engineapi.Tokens, hashed 
 		Multimodal: tokens.Media,
 		Hashed:     hashed,
 		Prefixes:   true,
+		LowerBound: p.hasUnlocatedMedia(tokens),
 	}
 	if p.readable < len(q.Tokens) { // only /generate has such a limit, and its queries have neither hashes nor media
 		q.Tokens = q.Tokens[:p.readable]
