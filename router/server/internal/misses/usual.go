@@ -12,9 +12,11 @@ const (
 	// A rise begins at a factor below 2, so that a doubling shows before it fills the window, and despite chance. It
 	// ends at a lower one, so that the warning does not flicker.
 	riseBegins, riseEnds = 1.6, 1.3
-	// A rise must also be minRise of the tokens, and riseDeviations standard deviations. A few long new prompts are none.
-	minRise        = 0.02
-	riseDeviations = 3
+	// minRise is the least rise, as a share of the tokens.
+	minRise = 0.02
+	// Chance must not explain a rise. It must be usualDeviations standard deviations of the usual traffic, and
+	// ownDeviations of the window's own, which one or two long prompts cannot be.
+	usualDeviations, ownDeviations = 4, 2
 	// minUsualQueries is the least evidence for the usual share.
 	minUsualQueries = 2 * minStepQueries
 )
@@ -103,16 +105,16 @@ func (u *usual) learn(t *tally, r *report, length time.Duration) {
 func (u *usual) judge(window *tally, r *report) *rise {
 	recent := missedShareOf(window, r)
 	from, to := u.share.value(), recent.value()
-	// The usual variance also applies to the window, whose own may be small by chance.
-	ofWindow := ratio(max(recent.variancePerToken(), u.share.variancePerToken()), recent.tokens)
-	deviation := math.Sqrt(ofWindow + ratio(u.share.variancePerToken(), u.share.tokens))
+	ofUsual := ratio(u.share.variancePerToken(), u.share.tokens)
+	deviation := func(s *missedShare) float64 { return math.Sqrt(ratio(s.variancePerToken(), recent.tokens) + ofUsual) }
+	byChance := max(usualDeviations*deviation(&u.share), ownDeviations*deviation(&recent))
 	switch {
 	case u.queries < minUsualQueries || r.Queries < minQueries || to-from < minRise:
 		u.risen = false
 	case u.risen:
 		u.risen = to >= riseEnds*from
 	default:
-		u.risen = to >= riseBegins*from && to-from >= riseDeviations*deviation
+		u.risen = to >= riseBegins*from && to-from >= byChance
 	}
 	if !u.risen {
 		return nil
