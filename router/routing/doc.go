@@ -2,7 +2,8 @@
 // of two front ends: the proxy, which forwards requests itself, or the picker, which tells a gateway where to send them.
 // The front ends move the bytes, and make the calls below. A request passes through five stages:
 //
-//	parse     Call.Route       classify the path (call.go), screen the body (body.go), find the model's ranks (route.go)
+//	parse     Call.Route       classify the path (call.go), screen the body (body.go), find the model's ranks (route.go);
+//	                           find the tenant and its priority, and cap the engine's own priority (priority.go)
 //	score     Scorer.Score     ask the index what each rank caches of the prompt
 //	book      Call.Next        the scheduler lists the ranks that health allows, and the policy chooses one;
 //	                           while they are full, the queue holds the request and decides its turn (queueing.go);
@@ -13,8 +14,8 @@
 //	          Call.End         the request gets its line of the access log (accesslog.go)
 //
 // A Call is the HTTP request, and its Route holds the result of the first two stages. Each Attempt is one pass through
-// the last three, so a retry is a new Attempt. A failure of the tokenizer or the index only removes the scores: the
-// request is then routed by its conversation, or by load.
+// the last three, so a retry is a new Attempt, also after an engine's death (resend.go). A failure of the tokenizer or
+// the index only removes the scores: the request is then routed by its conversation, or by load.
 //
 // A target is a rank as the fleet lists it. A booking counts a request in a rank's load until the attempt ends. A
 // conversation is a series of requests, its turns, each of which begins like the one before. Its home is the rank that
@@ -35,6 +36,7 @@
 //	engineapi  calls of vLLM's and SGLang's HTTP APIs
 //	peers      the exchange with other routers
 //	health     which ranks may receive requests
+//	tenancy    a request's tenant, priority and deadline
 //	queue      the requests that wait for a rank, and their order
 //	policy     the cost of each candidate
 //	budget     the memory of request bodies
