@@ -97,7 +97,7 @@ func (s *simulation) killHalf(now time.Duration) {
 	}
 	for _, id := range lost {
 		if s.queue == nil || s.hasOutput(id) {
-			s.fail(now, id, 0)
+			s.fail(now, id)
 			continue
 		}
 		s.flights[id] = flight{arrival: s.flights[id].arrival}

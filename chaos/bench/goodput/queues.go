@@ -129,5 +129,6 @@ func (w *waiter) Send(now time.Duration, candidates []policy.Candidate, engine i
 }
 
 func (w *waiter) Refuse(now time.Duration, why *queue.Refusal) {
-	w.router.s.fail(now, w.id, why.RetryAfter)
+	w.router.waiters[w.id] = nil
+	w.router.s.refuse(now, w.id, why.RetryAfter)
 }

@@ -60,7 +60,7 @@ func (q *rivalQueue) release(now time.Duration) time.Duration {
 		id := l.waiting[0]
 		l.waiting = l.waiting[1:]
 		if q.s.stated != "" && now > q.s.flights[id].arrival+q.s.firstTokenTarget(id) {
-			q.s.fail(now, id, 0)
+			q.s.refuse(now, id, 0)
 			continue
 		}
 		q.scores = q.s.appendScores(q.scores[:0], now, id)

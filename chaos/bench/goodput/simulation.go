@@ -111,7 +111,7 @@ type router interface {
 	abandon(now time.Duration, id, engine int)
 }
 
-// holder holds the requests of a router, until it calls the simulation's dispatch or fail.
+// holder holds the requests of a router, until it calls the simulation's dispatch or refuse.
 type holder interface {
 	// hold takes a request that has arrived. It must not keep scores.
 	hold(now time.Duration, id int, scores []score)
@@ -323,9 +323,18 @@ func (s *simulation) dispatch(now time.Duration, id, engine int) {
 	}
 }
 
-// fail ends a request with an error, such as a refusal. After a pause, its client goes on as after a response.
-func (s *simulation) fail(now time.Duration, id int, pause time.Duration) {
-	s.end(now+pause, id, failed)
+// refuse gives a request a 429. The client of a closed loop then sends the request again, and any other gives it up.
+func (s *simulation) refuse(now time.Duration, id int, retryAfter time.Duration) {
+	if s.requests[id].group == 0 {
+		s.fail(now+retryAfter, id)
+		return
+	}
+	heap.Push(&s.upcoming, arrival{at: now + retryAfter, request: id})
+}
+
+// fail ends a request with an error. Its client goes on as after a response.
+func (s *simulation) fail(now time.Duration, id int) {
+	s.end(now, id, failed)
 	if s.flights[id].counted {
 		s.late++
 	}
