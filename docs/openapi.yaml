@@ -1364,13 +1364,11 @@ components:
         mean_ms: {type: integer, description: "Includes the oldest waiting request"}
     Saturation:
       type: object
-      description: A model whose queues are mostly slow, not counting those of low priority
-      required: [routing_group, model_name, queues, slow_queues, waiting, mean_ms]
+      description: A model whose queues mostly have a mean wait of 5 s or more, not counting those of low priority
+      required: [routing_group, model_name, waiting, mean_ms]
       properties:
         routing_group: {type: string}
         model_name: {type: string}
-        queues: {type: integer}
-        slow_queues: {type: integer, description: "Those with a mean wait of 5 s or more"}
         waiting: {type: integer, description: "In the slow queues"}
         mean_ms: {type: integer, description: "Of the slow queues"}
     ModelReport:

@@ -63,9 +63,7 @@ type Queue struct {
 type Saturation struct {
 	Group   string `json:"routing_group"`
 	Model   string `json:"model_name"`
-	Queues  int    `json:"queues"`      // with requests in the window
-	Slow    int    `json:"slow_queues"` // those with a long mean wait
-	Waiting uint64 `json:"waiting"`     // in the slow queues, like MeanMs
+	Waiting uint64 `json:"waiting"` // in the slow queues, like MeanMs
 	MeanMs  uint64 `json:"mean_ms"`
 }
 

@@ -34,7 +34,8 @@ func (k queueKey) bytes() int {
 
 // queue holds the waits that ended in the last windowSteps steps, summed over the routers.
 type queue struct {
-	reported int64 // the last step in which a report named it
+	reported int64   // the last step in which a report named it
+	only     *router // the router that has named it; nil = several have
 	steps    [windowSteps]api.Waits
 }
 
@@ -51,7 +52,7 @@ type queueWindows struct {
 }
 
 // add counts a report's waits, and returns its rows. It ignores a new queue that does not fit.
-func (w *queueWindows) add(step int64, report *api.RouterReport) (rows []queueRow) {
+func (w *queueWindows) add(step int64, sender *router, report *api.RouterReport) (rows []queueRow) {
 	for _, r := range report.Queues {
 		key := queueKey{report.Group, r.QueueName}
 		q := w.queues[key]
@@ -59,9 +60,12 @@ func (w *queueWindows) add(step int64, report *api.RouterReport) (rows []queueRo
 			if w.bytes+key.bytes() > maxQueueBytes {
 				continue
 			}
-			q = &queue{}
+			q = &queue{only: sender}
 			w.queues[key] = q
 			w.bytes += key.bytes()
+		}
+		if q.only != sender {
+			q.only = nil
 		}
 		q.reported = step
 		q.steps[step%windowSteps].Add(api.Waits{Requests: r.Requests, WaitMs: r.WaitMs, LongestMs: r.LongestMs})
@@ -114,41 +118,58 @@ func longestWaitFirst(a, b api.Queue) int {
 		cmp.Compare(a.Group, b.Group), cmp.Compare(a.Model, b.Model), cmp.Compare(a.Priority, b.Priority), cmp.Compare(a.Tenant, b.Tenant))
 }
 
+// queueCount counts queues by queue.only.
+type queueCount map[*router]int
+
+// distinct returns the least number of tenants and priorities behind the queues. Each router has its own name for an
+// unlisted key, so a batch job that reaches three routers has three queues, and must still count once.
+func (c queueCount) distinct() int {
+	most := 0
+	for only, n := range c {
+		if only != nil {
+			most = max(most, n)
+		}
+	}
+	return c[nil] + most
+}
+
 // saturatedModels returns the models for which most queues are slow, not counting those of low priority.
 //
 // A long queue alone is no evidence, because every batch job makes one. The routers keep other priorities and tenants
 // fast beside it. When most of them are slow too, no order of the requests can help. Nor is one fast queue evidence
 // against saturation, because fair shares keep a light tenant, such as a monitor, fast in any overload.
-func saturatedModels(queues []api.Queue) (saturated []api.Saturation) {
+func (t *Table) saturatedModels(queues []api.Queue) (saturated []api.Saturation) {
 	type verdict struct {
-		queues, slow int
-		waits        api.Waits // of the slow queues
+		slow, fast queueCount
+		waits      api.Waits // of the slow queues
 	}
-	models := map[catalog.GroupKey]verdict{}
+	models := map[catalog.GroupKey]*verdict{}
 	for _, q := range queues {
 		if q.Priority == api.PriorityLow || q.Requests+q.Waiting == 0 {
 			continue
 		}
 		key := catalog.GroupKey{Model: q.Model, RoutingGroup: q.Group}
-		v := models[key]
-		v.queues++
-		if q.MeanMs >= slowWaitMs {
-			v.slow++
-			v.waits.Add(q.Waits)
+		if models[key] == nil {
+			models[key] = &verdict{slow: queueCount{}, fast: queueCount{}}
 		}
-		models[key] = v
+		v := models[key]
+		only := t.queues.queues[queueKey{q.Group, q.QueueName}].only
+		if q.MeanMs < slowWaitMs {
+			v.fast[only]++
+			continue
+		}
+		v.slow[only]++
+		v.waits.Add(q.Waits)
 	}
 	byName := func(a, b catalog.GroupKey) int {
 		return cmp.Or(cmp.Compare(a.RoutingGroup, b.RoutingGroup), cmp.Compare(a.Model, b.Model))
 	}
 	for _, key := range slices.SortedFunc(maps.Keys(models), byName) {
 		v := models[key]
-		if 2*v.slow > v.queues && v.waits.Requests+v.waits.Waiting >= minSlowRequests {
+		if v.slow.distinct() > v.fast.distinct() && v.waits.Requests+v.waits.Waiting >= minSlowRequests {
 			saturated = append(saturated, api.Saturation{
 				Group:   key.RoutingGroup,
 				Model:   key.Model,
-				Queues:  v.queues,
-				Slow:    v.slow,
 				Waiting: v.waits.Waiting,
 				MeanMs:  meanWaitMs(v.waits),
 			})
@@ -167,7 +188,7 @@ func (t *Table) Saturation() map[catalog.GroupKey]bool {
 	for _, q := range queues {
 		models[catalog.GroupKey{Model: q.Model, RoutingGroup: q.Group}] = false
 	}
-	for _, m := range saturatedModels(queues) {
+	for _, m := range t.saturatedModels(queues) {
 		models[catalog.GroupKey{Model: m.Model, RoutingGroup: m.Group}] = true
 	}
 	return models

@@ -109,6 +109,20 @@ func TestModelIsSaturatedWhenMostOfItsQueuesAreSlow(t *testing.T) {
 	}
 }
 
+func TestBatchThatSeveralRoutersNameDifferentlyCountsOnce(t *testing.T) {
+	run(t, func(r *rig) {
+		r.sendQueues("p", "default", waited("batch at p", time.Minute, 9), waited("chat at p", 0, 0))
+		r.sendQueues("q", "default", waited("batch at q", time.Minute, 9))
+		r.sendQueues("s", "default", waited("batch at s", time.Minute, 9))
+		r.wantProblems("")
+		r.sendQueues("p", "default", waited("listed", time.Minute, 1))
+		r.sendQueues("q", "default", waited("listed", time.Minute, 1))
+		if r.Summary().Saturated == nil {
+			r.Error("two slow tenants beside a fast one are no saturation")
+		}
+	})
+}
+
 func TestQueuesAreBoundedAndRefuseNoReport(t *testing.T) {
 	run(t, func(r *rig) {
 		send := func(format string, first int) {

@@ -218,7 +218,7 @@ func (t *Table) apply(r *router, report *api.RouterReport, rows []api.EngineRepo
 	for _, m := range report.Models {
 		t.models.add(report.Group, m)
 	}
-	r.queueRows = t.queues.add(t.step, report)
+	r.queueRows = t.queues.add(t.step, r, report)
 	t.stepReported = true
 	t.addRows(r, rows)
 	t.addDeployments(r, report.Deployments)

@@ -115,7 +115,7 @@ func (t *Table) summary() api.RoutingSummary {
 	for _, q := range queues {
 		s.Waiting += q.Waiting
 	}
-	s.Saturated = saturatedModels(queues)
+	s.Saturated = t.saturatedModels(queues)
 	return s
 }
 
