@@ -1120,7 +1120,8 @@ components:
             p90_seconds: {type: number}
         diverges_at_token: {type: integer, description: The median position of the first block that differs in a changed prefix}
         block_size: {type: integer}
-        maybe_changed: {type: number, description: "The new tokens that follow a changed prefix, and may have been queried before if the change varies in length"}
+        change: {type: string, enum: [varying_text, sliding_window, compaction, reordered], description: "How most changed prefixes change, if the queries show it"}
+        maybe_changed: {type: number, description: "The new tokens that may have been queried before at another position, which block hashes do not show"}
         sequence_hashes: {type: boolean, description: "Most queries had only such hashes, in which a changed prefix looks new"}
         other_worker: {type: number, description: "Held, but not by the worker that the router chose"}
         other_worker_estimated: {type: boolean, description: No proxy or picker reported other_worker}

@@ -33,8 +33,10 @@ type ModelMisses struct {
 	// DivergesAt is the median position of the first block that differs in a changed prefix, in tokens.
 	DivergesAt *uint64 `json:"diverges_at_token,omitempty"`
 	BlockSize  uint32  `json:"block_size"`
-	// MaybeChanged is the part of the new tokens that follow a changed prefix. If the change varies in length, it moves
-	// them within their blocks, so they may have been queried before.
+	// Change says how most of the changed prefixes change. It is empty if the queries do not show that.
+	Change string `json:"change,omitempty"`
+	// MaybeChanged is the part of the new tokens that may have been queried before at another position. Block hashes
+	// alone do not show that.
 	MaybeChanged float64 `json:"maybe_changed,omitempty"`
 	// SequenceHashes means that most queries had only such hashes, in which a changed prefix looks new.
 	SequenceHashes bool `json:"sequence_hashes,omitempty"`
@@ -112,6 +114,14 @@ const (
 	CauseNoMatch       = "no_match"       // repeated prompts never match the workers' events
 	CauseNoReuse       = "no_reuse"       // prompts are new
 	CauseUnknown       = "unknown"        // the evidence fits several causes, which Advice names
+)
+
+// The values of ModelMisses.Change.
+const (
+	ChangeVaryingText   = "varying_text"   // a short text differs, such as a name or a timestamp
+	ChangeSlidingWindow = "sliding_window" // the oldest turns are dropped
+	ChangeCompaction    = "compaction"     // the oldest turns are replaced by a summary
+	ChangeReordered     = "reordered"      // tools or other parts change their order
 )
 
 // UncountedHeader, with any value, keeps a query out of Misses and Matches. Probes and generated load send it.

@@ -119,6 +119,12 @@ func (c *call) count(g *catalog.Group, q *query.Query, found *query.Result) {
 		Restricted: q.Limits.Restricted && !stated,
 		Candidates: q.Limits.Candidates,
 	}
+	if header := c.r.Header[api.SketchHeader]; len(header) > 0 {
+		c.observed.Sketch = header[0]
+	} else if q.Kind == query.Tokens {
+		c.observed.Tokens = q.Tokens
+		c.observed.Seed = q.Seed()
+	}
 	if !q.Limits.Restricted && !stated {
 		c.observed.Holders = found
 	}

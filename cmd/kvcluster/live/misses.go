@@ -22,7 +22,7 @@ const (
 	minMissColumns, maxMissColumns = 32, 80
 	// textColumn is where the text beside a label begins.
 	textColumn = len(indent) - 1
-	// minRange is the least doubt that turns the hit rate into a range.
+	// minRange is the least doubt that turns a share into a range.
 	minRange = 0.01
 )
 
@@ -92,12 +92,8 @@ func (p *missPage) model(m *api.ModelMisses) {
 	if ages := m.EvictedAfter; ages != nil {
 		p.paragraph("evicted", fmt.Sprintf("last used %s earlier (median); 90%% within %s", age(ages.P50Seconds), age(ages.P90Seconds)))
 	}
-	if m.DivergesAt != nil {
-		text := fmt.Sprintf("prompts diverge within tokens %d to %d (median)", *m.DivergesAt+1, *m.DivergesAt+uint64(m.BlockSize))
-		if m.MaybeChanged > 0 {
-			text += "; up to " + shareText(m.Outcomes.ChangedPrefix+m.MaybeChanged) + " are changed if the change varies in length"
-		}
-		p.paragraph("changed", text)
+	if changes := changesText(m); changes != "" {
+		p.paragraph("changed", changes)
 	}
 	if losses := routerLosses(m); losses != "" {
 		p.paragraph("routers", losses)
@@ -107,6 +103,17 @@ func (p *missPage) model(m *api.ModelMisses) {
 	}
 	p.paragraph("window", windowText(m))
 	p.paragraph("advice", client.Printable(m.Advice))
+}
+
+func changesText(m *api.ModelMisses) string {
+	var parts []string
+	if m.DivergesAt != nil {
+		parts = append(parts, fmt.Sprintf("prompts diverge within tokens %d to %d (median)", *m.DivergesAt+1, *m.DivergesAt+uint64(m.BlockSize)))
+	}
+	if m.MaybeChanged >= minRange {
+		parts = append(parts, "up to "+shareText(m.Outcomes.ChangedPrefix+m.MaybeChanged)+", because hashes do not show text that has moved")
+	}
+	return strings.Join(parts, "; ")
 }
 
 // legend keeps each mark on one line with its name and share.

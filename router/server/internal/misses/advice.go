@@ -35,6 +35,7 @@ const (
 func advise(r report) api.ModelMisses {
 	m := r.ModelMisses
 	m.HitRate = r.best() - m.OtherWorker
+	m.MaybeChanged = r.maybeChanged()
 
 	findings := r.findings()
 	m.Cause = findings[0].cause
@@ -207,21 +208,6 @@ func (r *report) onCapacity() string {
 		percent(r.Outcomes.Evicted), max(after, time.Second), r.gainOfCapacity())
 }
 
-func (r *report) onChangedPrefix() string {
-	more := ""
-	if r.MaybeChanged >= worthAdvice {
-		more = fmt.Sprintf(" (up to %s if the change varies in length)", percent(r.Outcomes.ChangedPrefix+r.MaybeChanged))
-	}
-	return fmt.Sprintf("Prompts change in tokens %d to %d, so %s of the tokens%s miss although they were sent before: "+
-		"move what varies there, such as a timestamp, to the end.",
-		*r.DivergesAt+1, *r.DivergesAt+uint64(r.BlockSize), percent(r.Outcomes.ChangedPrefix), more)
-}
-
-func (r *report) onMaybeChanged() string {
-	return fmt.Sprintf("%s of the tokens are either new, or follow a change of varying length in tokens %d to %d: compare two prompts there.",
-		percent(r.MaybeChanged), *r.DivergesAt+1, *r.DivergesAt+uint64(r.BlockSize))
-}
-
 func (r *report) onRouting() string {
 	return fmt.Sprintf("Requests go to workers that lack their prefix, although another holds %s of the tokens: "+
 		"let the router follow the scores, or add workers if the best ones are overloaded.", percent(r.OtherWorker))
@@ -278,7 +264,8 @@ func (*report) onYoungHistory() string {
 }
 
 func (r *report) onMoreNew() string {
-	return fmt.Sprintf("Prompts share less than usual: %s of the tokens are new, so look for new traffic, or for a salt that changes.", percent(r.Outcomes.New))
+	return fmt.Sprintf("Prompts share less than usual: %s of the tokens are new, so look for new traffic, or for a salt that changes.",
+		percent(r.Outcomes.New)) + r.onUnsketched()
 }
 
 func (*report) onUnfollowed() string {
@@ -286,7 +273,7 @@ func (*report) onUnfollowed() string {
 }
 
 func (r *report) onHealth() string {
-	return fmt.Sprintf("Few misses are avoidable: unlimited caches would hit %s.", percent(r.Unlimited))
+	return fmt.Sprintf("Few misses are avoidable: unlimited caches would hit %s.", percent(r.Unlimited)) + r.onUnsketched()
 }
 
 func (r *report) onShortPrompts() string {
@@ -315,7 +302,8 @@ func (r *report) onSequenceHashes() string {
 }
 
 func (r *report) onNoReuse() string {
-	return fmt.Sprintf("Prompts share little: %s of the tokens are new, so neither memory nor routing would gain much.", percent(r.Outcomes.New))
+	return fmt.Sprintf("Prompts share little: %s of the tokens are new, so neither memory nor routing would gain much.",
+		percent(r.Outcomes.New)) + r.onUnsketched()
 }
 
 // gainOfCapacity names the smallest capacity that gains most of what any could.

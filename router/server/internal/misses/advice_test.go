@@ -256,8 +256,9 @@ func TestCommonEndingIsNoChangeOfVaryingLength(t *testing.T) {
 		text := chats{}.begin(1)
 		suffix := text.blocks(nil, 3)
 		play(youngHistory, func() { s.query("m", append(text.blocks(nil, 60), suffix...), nil) })
-		if m := s.expectAdvice(api.CauseNoReuse, "share little"); m.MaybeChanged > almostNone {
-			t.Errorf("%+v", m)
+		s.expectAdvice(api.CauseNoReuse, "share little")
+		if r := s.keptReport("m"); r.MaybeChanged > almostNone {
+			t.Errorf("%+v", r)
 		}
 	})
 }

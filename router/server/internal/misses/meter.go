@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zeebo/xxh3"
+	"golang.org/x/time/rate"
 
 	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -57,6 +58,9 @@ type Meter struct {
 	follower  *follower
 	kept      map[catalog.GroupKey]*model // belongs to the goroutine of Run
 
+	sketchBudget *rate.Limiter
+	sketches     sketchReader
+
 	mu      sync.Mutex
 	inbox   []batch
 	reports map[catalog.GroupKey]report       // of all keepers
@@ -75,12 +79,13 @@ func New(node Node, fills func() map[catalog.GroupKey]Fill, routed func() map[ca
 		counted: map[catalog.GroupKey]api.Outcomes{},
 	}
 	m.follower = newFollower(probe, m.observerOf)
+	m.sketchBudget = newSketchBudget()
 	m.observers.Store(&map[uint32]*observer{})
 	return m
 }
 
 // Observe counts a query. It does not keep q.
-func (m *Meter) Observe(q *Query) { m.observerOf(q).observe(q, &m.frequent) }
+func (m *Meter) Observe(q *Query) { m.observerOf(q).observe(q, &m.frequent, m.sketchBudget) }
 
 func (m *Meter) observerOf(q *Query) *observer {
 	if o := (*m.observers.Load())[q.Group.ID]; o != nil {
@@ -157,9 +162,13 @@ func (m *Meter) Run(ctx context.Context) {
 	}
 }
 
+func seedOf(key catalog.GroupKey) uint64 {
+	return xxh3.HashStringSeed(key.Model, xxh3.HashString(key.RoutingGroup))
+}
+
 // keeperOf chooses by rendezvous hashing, so that a change of the members moves few models.
 func keeperOf(key catalog.GroupKey, keepers []string) (keeper string, ok bool) {
-	seed := xxh3.HashStringSeed(key.Model, xxh3.HashString(key.RoutingGroup))
+	seed := seedOf(key)
 	highest := uint64(0)
 	for _, name := range keepers {
 		if score := mix(xxh3.HashStringSeed(name, seed)); score >= highest {
@@ -232,6 +241,7 @@ func (m *Meter) classify() {
 	for i := range batches {
 		b := &batches[i]
 		m.keep(b.key(), b.BlockSize, b.ended).accept(b, b.ended)
+		m.sketches.accept(b)
 	}
 	m.takeRouted()
 	m.inspectCaches()
@@ -239,6 +249,7 @@ func (m *Meter) classify() {
 	for _, kept := range m.kept {
 		kept.classify(m.historyLimit(), now)
 	}
+	m.sketches.classify(m.kept, now)
 }
 
 // keep returns a model, which begins anew if its block size has changed.

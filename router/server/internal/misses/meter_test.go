@@ -430,7 +430,7 @@ func TestLongPromptIsThinnedWhileItIsSampled(t *testing.T) {
 		o := newObserver(g, 0, 1)
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		o.observe(&Query{Group: g, Hashes: prompt, Partial: true}, new(frequentBlocks))
+		o.observe(&Query{Group: g, Hashes: prompt, Partial: true}, new(frequentBlocks), newSketchBudget())
 		runtime.ReadMemStats(&after)
 		if allocated := after.TotalAlloc - before.TotalAlloc; allocated > 2<<20 {
 			t.Errorf("%s: %d KiB were allocated", name, allocated>>10)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zeebo/xxh3"
+	"golang.org/x/time/rate"
 
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -22,6 +23,11 @@ type Query struct {
 	SecondPath []uint64
 	// Sequence means that each hash covers its whole prefix. Otherwise it covers only its block.
 	Sequence bool
+	// Tokens is nil for a query by hashes. Seed is that of their adapter and salt.
+	Tokens []uint32
+	Seed   uint64
+	// Sketch is the value of api.SketchHeader.
+	Sketch string
 	// Held has the longest prefix on a device, and then with host memory, disks and pools.
 	Held [numTiers]uint32
 	// Partial means that more may be held.
@@ -55,6 +61,9 @@ type totals struct {
 	Opaque  uint64           `msgpack:"opaque"` // the part of Missed that had sequence hashes
 	Scans   scans            `msgpack:"scans"`
 
+	Sketched uint64  `msgpack:"sketched"` // the part of Missed that had a sketch
+	changes  changes // what the keeper has found in those
+
 	// These count blocks: the missed ones of the prompts that were followed to the end, and those that no read found.
 	Sought  uint64 `msgpack:"sought"`
 	Unfound uint64 `msgpack:"unfound"`
@@ -70,6 +79,8 @@ func (t *totals) add(o *totals) {
 	t.Unknown += o.Unknown
 	t.Opaque += o.Opaque
 	t.Scans.add(&o.Scans)
+	t.Sketched += o.Sketched
+	t.changes.add(&o.changes)
 	t.Sought += o.Sought
 	t.Unfound += o.Unfound
 }
@@ -124,6 +135,7 @@ type batch struct {
 	Divergences []divergence `msgpack:"divergences"`
 	Found       []foundBlock `msgpack:"found"`
 	Packed      []byte       `msgpack:"samples"` // the samples on the wire
+	Sketches    []sketched   `msgpack:"sketches,omitempty"`
 
 	samples []sample
 	ended   time.Time // by the keeper's clock
@@ -192,7 +204,7 @@ func (b block) next(hash uint64) block {
 
 func shorten(hash uint64) uint32 { return uint32(mix(hash^hash>>29) >> 32) }
 
-func (o *observer) observe(q *Query, frequent *frequentBlocks) {
+func (o *observer) observe(q *Query, frequent *frequentBlocks, sketchBudget *rate.Limiter) {
 	sum := q.totals()
 	var buffer [16]sample
 	asked := o.level.Load()
@@ -204,10 +216,14 @@ func (o *observer) observe(q *Query, frequent *frequentBlocks) {
 		sum.Scans = oneScan(every, missed, found, afterChange)
 		diverged = divergence{Matched: q.matched(), Blocks: float32(found) * float32(every)}
 	}
+	sketch := q.encodedSketch(sketchBudget)
 
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.current.Totals.add(&sum)
+	if sketch != nil {
+		o.addSketchLocked(sketch, q, &sum)
+	}
 	if sum.Scans.Missed > 0 {
 		o.countScanLocked(missed, diverged)
 	}

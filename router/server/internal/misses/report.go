@@ -33,6 +33,8 @@ type report struct {
 	Unpredicted float64 `json:"unpredicted"`
 	Unannounced float64 `json:"unannounced"`
 	Rise        *rise   `json:"rise,omitempty"`
+	// Unsketched is the part of the new tokens that may have been sent before, because queries had no sketch.
+	Unsketched float64 `json:"unsketched"`
 
 	received time.Time
 }
@@ -81,11 +83,7 @@ func (m *model) describe(w *tally, now time.Time) (r report) {
 	if r.Outcomes.Evicted > 0 {
 		r.EvictedAfter = &api.Ages{P50Seconds: w.evictedAfter.quantile(0.5), P90Seconds: w.evictedAfter.quantile(0.9)}
 	}
-	if r.Outcomes.ChangedPrefix > 0 {
-		r.DivergesAt = new(uint64(w.divergesAt.quantile(0.5)) * uint64(m.blockSize))
-		afterChange := missed * ratio(w.Scans.AfterChange, w.Scans.Missed)
-		r.MaybeChanged = min(max(afterChange-r.Outcomes.ChangedPrefix, 0), r.Outcomes.New)
-	}
+	r.describeChanges(w, &causes)
 
 	perBlock := ratio(float64(m.blockSize), tokens)
 	r.OtherWorker = min(w.misrouted()*perBlock, r.Outcomes.Held())
@@ -218,7 +216,7 @@ func (t *tally) causes(blind, hybrid bool) (c api.Outcomes, unheld float64) {
 	c.ChangedPrefix = max(frequent-c.Evicted-unheld, 0)
 	if t.rare() == 0 {
 		c.Unknown = 1 - frequent + unheld
-		return c, unheld
+		return t.withChanges(c, unheld), unheld
 	}
 	perBlock := (1 - frequent) / t.rare()
 	replies := t.evictedReplies()
@@ -244,7 +242,7 @@ func (t *tally) causes(blind, hybrid bool) (c api.Outcomes, unheld float64) {
 	} else {
 		c.New += unseen
 	}
-	return c, unheld
+	return t.withChanges(c, unheld), unheld
 }
 
 // addOutcomes adds the totals to sum, multiplied by scale.
