@@ -90,6 +90,10 @@ grep -qx demo "$work/out.log" && fail "the sample queries count as traffic"
 run status --server "$dashboard"
 grep -q 'health  *good' "$work/out.log" || fail "the demo has a problem"
 
+say "the batch waits, and the chats do not"
+overtaken() { awk '/^median first token/ && $(NF - 1) >= 2 && $(NF - 1) > 3 * $5 { found = 1 } END { exit !found }' "$work/demo.out"; }
+until_true 60 overtaken || fail "the chats wait for the batch: $(grep '^median first token' "$work/demo.out" | tail -1)"
+
 say "a node is killed, and the others go on"
 kill -9 "$(sed -n 's/^node n2 at .*, process \([0-9]*\)$/\1/p' "$work/demo.out")"
 survived() { [ "$(grep -c ' nodes=2/3 .* events/s=[1-9]' "$work/demo.out")" -ge 4 ]; }

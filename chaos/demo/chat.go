@@ -1,5 +1,5 @@
 // Package demo has the traffic of kvcluster demo: a trace for mock workers with sample queries of it, and simulated
-// users who chat with further mock engines through a proxy.
+// users who chat with further mock engines through a proxy, beside a batch.
 package demo
 
 import (
@@ -10,7 +10,6 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/http"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -26,20 +25,24 @@ import (
 type Chat struct {
 	Address string // of the proxy
 	Stop    func()
+
+	users, batch *tenant
 }
 
 const (
 	busyEngines, idleEngines = 4, 2
 	// busyCapacity, in blocks, is so small that users find their chat evicted after a long pause.
 	busyCapacity = 832
+	// busySlots leaves the batch about a third of the slots.
+	busySlots = 8
 	// ChatEngines is the number of engines behind the proxy.
 	ChatEngines = busyEngines + idleEngines
 )
 
-// StartChat registers the engines at the nodes, and starts the proxy and the users. The proxy reports the given version.
+// StartChat registers the engines at the nodes, and starts the proxy, the users and the batch. The proxy reports the given version.
 func StartChat(ctx context.Context, nodes []string, listen, version string) (_ *Chat, err error) {
 	quiet := slog.New(slog.DiscardHandler)
-	busy, err := mockfleet.Start(busyEngines, mockengine.Config{Model: trafficModel, Capacity: busyCapacity, PrefillRate: 4000, Buffer: 500}, nil, quiet)
+	busy, err := mockfleet.Start(busyEngines, mockengine.Config{Model: trafficModel, Capacity: busyCapacity, PrefillRate: 4000, Slots: busySlots, Buffer: 500}, nil, quiet)
 	if err != nil {
 		return nil, err
 	}
@@ -72,18 +75,23 @@ func StartChat(ctx context.Context, nodes []string, listen, version string) (_ *
 	if err := idle.Proxy(ctx, cfg, "chat", l); err != nil {
 		return nil, err
 	}
-	for _, engine := range slices.Concat(busy.Engines, idle.Engines) {
-		running.Go(func() { _ = engine.Run(ctx) }) // a failed engine shows as a silent worker
+	for _, fleet := range []*mockfleet.Fleet{busy, idle} {
+		running.Go(func() { _ = fleet.Run(ctx) }) // a failed engine shows as a silent worker
 	}
 	for _, url := range idle.URLs {
 		running.Go(func() { keepPublishing(ctx, url) })
 	}
-	address := l.Addr().String()
+	chat := &Chat{Address: l.Addr().String(), Stop: stop, users: &tenant{key: "users", tier: "auto"}, batch: &tenant{key: "batch", tier: "flex"}}
+	url := "http://" + chat.Address + "/v1/chat/completions"
 	for i := range uint64(trafficUsers) {
-		user := chatUser{url: "http://" + address + "/v1/chat/completions", random: rand.New(rand.NewPCG(i, 1)), thinkTime: trafficThinkTime}
+		user := chatUser{url: url, random: rand.New(rand.NewPCG(i, 1)), thinkTime: trafficThinkTime, tenant: chat.users}
 		running.Go(func() { user.run(ctx) })
 	}
-	return &Chat{Address: address, Stop: stop}, nil
+	for i := range uint64(batchInFlight) {
+		worker := chatUser{url: url, random: rand.New(rand.NewPCG(i, 2)), tenant: chat.batch}
+		running.Go(func() { worker.runBatch(ctx) })
+	}
+	return chat, nil
 }
 
 // withRender adds the route with which llm-d's picker tokenizes.

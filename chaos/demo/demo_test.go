@@ -58,7 +58,7 @@ func TestDemoUserHitsTheCache(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error)
 	go func() { ended <- fleet.Engines[0].Run(ctx) }()
-	user := chatUser{url: fleet.URLs[0] + "/v1/chat/completions", random: rand.New(rand.NewPCG(1, 1)), thinkTime: time.Microsecond}
+	user := chatUser{url: fleet.URLs[0] + "/v1/chat/completions", random: rand.New(rand.NewPCG(1, 1)), thinkTime: time.Microsecond, tenant: new(tenant)}
 	reply, sendErr := user.send(ctx, []chatMessage{{"user", "hello"}})
 	err = user.converse(ctx, clockApp+1)
 	cancel()
@@ -70,6 +70,16 @@ func TestDemoUserHitsTheCache(t *testing.T) {
 		if cached[i] < max(200, cached[i-1])+20+30 { // the system prompt, and the shortest message and reply
 			t.Errorf("cached tokens by request: %v", cached)
 		}
+	}
+}
+
+func TestWaitsAreThoseOfTheLatestRequests(t *testing.T) {
+	chat := &Chat{users: new(tenant), batch: new(tenant)}
+	for i := range 100 {
+		chat.users.record(time.Duration(i) * time.Second)
+	}
+	if line := chat.Waits(); !strings.Contains(line, "chats 84.0 s") || !strings.HasSuffix(line, " -\n") {
+		t.Error(line)
 	}
 }
 

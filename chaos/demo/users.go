@@ -1,6 +1,7 @@
 package demo
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"encoding/json"
@@ -35,6 +36,7 @@ type chatUser struct {
 	url       string
 	random    *rand.Rand
 	thinkTime time.Duration // mean pause before a turn
+	tenant    *tenant
 }
 
 func (u chatUser) run(ctx context.Context) {
@@ -74,7 +76,7 @@ func systemPrompt(app uint64, now time.Time) string {
 func (u chatUser) send(ctx context.Context, messages []chatMessage) (string, error) {
 	body, err := json.Marshal(map[string]any{
 		"model": trafficModel, "messages": messages, "max_tokens": 30 + u.random.IntN(120),
-		"stream": true, "stream_options": map[string]bool{"include_usage": true},
+		"stream": true, "stream_options": map[string]bool{"include_usage": true}, "service_tier": u.tenant.tier,
 	})
 	if err != nil {
 		return "", err
@@ -86,12 +88,18 @@ func (u chatUser) send(ctx context.Context, messages []chatMessage) (string, err
 		return "", err
 	}
 	req.Header.Set("Content-Type", "application/json")
+	req.Header.Set("Authorization", "Bearer "+u.tenant.key)
+	sent := time.Now()
 	res, err := trafficClient.Do(req)
 	if err != nil {
 		return "", err
 	}
 	defer res.Body.Close()
-	stream, err := io.ReadAll(res.Body)
+	events := bufio.NewReader(res.Body)
+	if _, err := events.Peek(1); err == nil && res.StatusCode == http.StatusOK {
+		u.tenant.record(time.Since(sent))
+	}
+	stream, err := io.ReadAll(events)
 	if res.StatusCode != http.StatusOK {
 		err = errors.Join(err, fmt.Errorf("chat: HTTP %d", res.StatusCode))
 	}
@@ -110,7 +118,7 @@ func (u chatUser) send(ctx context.Context, messages []chatMessage) (string, err
 }
 
 // trafficClient ignores HTTP_PROXY and keeps a connection per user.
-var trafficClient = &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: trafficUsers}}
+var trafficClient = &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: trafficUsers + batchInFlight}}
 
 // randomWords returns between least and most words, each of which is one token of a mock engine.
 func randomWords(random *rand.Rand, least, most int) string {

@@ -37,8 +37,8 @@ func (demoCmd) Help() string {
 their state and the response to a sample query. Simulated users chat with more mock engines
 through a proxy. The dashboard's Routing page shows their traffic, and a curl command lets you
 join in. Their caches are small, and one system prompt has a timestamp: kvcluster misses finds
-both. Kill a node's process (its number is shown) and watch: the others go on. Ctrl-C ends
-everything.
+both. After ten seconds a batch fills their engines, and waits in the proxy while the chats pass.
+Kill a node's process (its number is shown) and watch: the others go on. Ctrl-C ends everything.
 
 Examples:
   kvcluster demo
@@ -177,13 +177,13 @@ func (c *demoCmd) watch(ctx context.Context, a *app, urls []string, s *demo.Samp
 	onScreen, drawn := false, 0
 	draw := live.Screen(a.stdout, cl, func(lines int) string {
 		onScreen = true
-		head := processLines(nodes, lines < fullFooterLines) + chatCommand(chat)
+		head := processLines(nodes, lines < fullFooterLines) + chat.Waits() + chatCommand(chat)
 		return head + sampleText(s.Latest(), command, lines-strings.Count(head, "\n"))
 	})
 	err = live.Watch(ctx, cl, c.Period, 0, func(prev, now *live.Snapshot) error {
 		drawn++
 		if !onScreen && drawn%linesPerReminder == 0 {
-			fmt.Fprint(a.stdout, processLines(nodes, true), chatCommand(chat))
+			fmt.Fprint(a.stdout, processLines(nodes, true), chat.Waits(), chatCommand(chat))
 		}
 		return draw(prev, now)
 	})
@@ -208,7 +208,7 @@ func (c *demoCmd) watch(ctx context.Context, a *app, urls []string, s *demo.Samp
 const linesPerReminder = 10
 
 // fullFooterLines is the footer height from which each node gets its own line.
-const fullFooterLines = 16
+const fullFooterLines = 17
 
 // processLines lists the nodes' process IDs. The brief form names only the last live node.
 func processLines(nodes []*rig.Node, brief bool) string {
