@@ -101,7 +101,7 @@ func onlyDocument(content []byte) (root *yaml.Node, err error) {
 			if match := syntaxErrorLine.FindStringSubmatch(err.Error()); match != nil {
 				line = match[1]
 			}
-			return nil, fmt.Errorf("%sinvalid YAML; save it as UTF-8, indent with spaces, and put keys with special characters in quotes", line)
+			return nil, fmt.Errorf("%sinvalid YAML; save it as UTF-8, replace tabs and no-break spaces by spaces, and put keys with special characters in quotes", line)
 		case isNull(document.Content[0]):
 		case root != nil:
 			return nil, errorAt(&document, "a second YAML document begins; merge it into the first")
