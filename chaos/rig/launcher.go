@@ -127,7 +127,7 @@ func GossipAddress(data string) (string, error) {
 func ClearSettings() {
 	for _, v := range os.Environ() {
 		name, _, _ := strings.Cut(v, "=")
-		setting := strings.HasPrefix(name, "KVCLUSTER_") || strings.HasPrefix(name, "DYN_")
+		setting := strings.HasPrefix(name, "KVCLUSTER_") || strings.HasPrefix(name, "DYN_") || strings.HasPrefix(name, "OTEL_")
 		if setting && name != "KVCLUSTER_CI" && !strings.HasPrefix(name, "KVCLUSTER_TEST_") {
 			_ = os.Unsetenv(name) // fails only for invalid names
 		}

@@ -31,7 +31,7 @@ func kvcluster(t *testing.T, args ...string) (code int, stdout, stderr string) {
 func cleanEnvironment(t *testing.T) {
 	t.Helper()
 	for _, kv := range os.Environ() {
-		if name, _, _ := strings.Cut(kv, "="); strings.HasPrefix(name, "KVCLUSTER_") || strings.HasPrefix(name, "DYN_") {
+		if name, _, _ := strings.Cut(kv, "="); strings.HasPrefix(name, "KVCLUSTER_") || strings.HasPrefix(name, "DYN_") || strings.HasPrefix(name, "OTEL_") {
 			t.Setenv(name, "") // so that the test restores it
 			os.Unsetenv(name)
 		}

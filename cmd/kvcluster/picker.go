@@ -65,6 +65,8 @@ func (c *pickerCmd) Run(a *app, line *kong.Context) (err error) {
 		return err
 	}
 	defer closeLog()
+	stopTracing := startTracing(&cfg.Config, "kvcluster-picker", a.log)
+	defer stopTracing()
 	process, err := c.startRouter(a, line, &cfg.Config, nil,
 		succession.Port{Flag: "--listen", Address: c.Listen}, succession.Port{Flag: "--health-listen", Address: c.HealthListen}, c.metricsPort())
 	if err != nil {

@@ -56,6 +56,8 @@ func (c *proxyCmd) Run(a *app, line *kong.Context) (err error) {
 		return err
 	}
 	defer closeLog()
+	stopTracing := startTracing(&core, "kvcluster-proxy", a.log)
+	defer stopTracing()
 	l, err := inheritedListener()
 	if err != nil {
 		return err

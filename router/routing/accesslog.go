@@ -60,10 +60,11 @@ func (f *Front) RefusedHeaders(e *request.Error, logArgs ...any) {
 // attempt's status.
 func (c *Call) Answered(status int) { c.status = status }
 
-// End writes the call's line of the access log. A front end calls End once for each call, with the error that it
-// has sent, or nil. The line has no query string, no header except the trace ID, and nothing of the body except
-// the model's name.
+// End ends the call's span, and writes its line of the access log. A front end calls End once for each call, with the
+// error that it has sent, or nil. The line has no query string, and no text of the client except the trace ID and the
+// names of the model and the tenant.
 func (c *Call) End(refusal *request.Error) {
+	c.endSpan(refusal)
 	l := c.front.core.cfg.AccessLog
 	if l == nil {
 		return
@@ -73,7 +74,7 @@ func (c *Call) End(refusal *request.Error) {
 	line := accesslog.Request{
 		End:    now.In(l.zone),
 		Took:   now.Sub(c.began),
-		Trace:  c.trace,
+		Trace:  cmp.Or(c.trace, c.span.traceID()),
 		Method: clip(c.method),
 		Path:   c.loggedPath(),
 		Model:  r.model,
@@ -91,8 +92,13 @@ func (c *Call) End(refusal *request.Error) {
 		b = wire.AppendStringField(b, "error", failure)
 	}
 	b = wire.AppendUintField(b, "attempts", uint64(len(r.tried)))
-	if r.tried != nil {
+	if terms := r.request.Terms; terms.Tenant != "" {
+		b = wire.AppendStringField(b, "tenant", clip(terms.Tenant))
+		b = wire.AppendStringField(b, "priority", terms.Priority.String())
+	}
+	if r.tried != nil || r.request.Waited > 0 {
 		b = accesslog.AppendMillis(b, "routing_ms", r.delay)
+		b = accesslog.AppendMillis(b, "wait_ms", r.request.Waited)
 	}
 	if r.last != nil {
 		b = r.last.appendFields(b, c.began)

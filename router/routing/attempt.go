@@ -12,6 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"go.opentelemetry.io/otel/trace"
+
 	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/routing/health"
 	"github.com/kvcluster/kvcluster/router/routing/scan"
@@ -32,6 +34,8 @@ type Attempt struct {
 	knownDown bool // the engine was down already when the attempt began
 	scanner   scan.Response
 	outcome   *scheduler.Outcome // nil until the attempt has ended
+	queue     *shownQueue        // see waits.sent
+	span      trace.Span         // nil without a tracer
 
 	firstToken time.Time // zero unless a stream has had output
 
@@ -196,6 +200,8 @@ func (a *Attempt) End(ending Ending, cause error) {
 	a.compareUsage()
 	a.correctLength()
 	c.models.add(a)
+	a.endSpan()
+	c.waits.ended(a.queue)
 	c.metrics.attempted(a)
 	c.metrics.forgetUnlisted(c.fleet.Load(), a.target.Worker)
 	c.metrics.models.forgetUnlisted(c.fleet.Load(), a.target.Model)

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"go.opentelemetry.io/otel/trace"
+
 	"github.com/kvcluster/kvcluster/router/routing/budget"
 	"github.com/kvcluster/kvcluster/router/routing/queue"
 	"github.com/kvcluster/kvcluster/router/routing/request"
@@ -38,6 +40,8 @@ type Call struct {
 	local    bool           // see MarkLocal
 	keyless  bool           // the engine may serve the route without checking its API key
 	denied   *request.Error // see Denied
+
+	span *callSpan // nil without a tracer
 
 	// For the access log.
 	began  time.Time
@@ -77,6 +81,7 @@ func (f *Front) NewCall(method, target string, header func(name string) (values 
 	if path != "" {
 		c.classifyPath(path)
 	}
+	c.span = c.beginSpan(header)
 	return c
 }
 
@@ -138,7 +143,10 @@ func (c *Call) Route(ctx context.Context, req Request) (*Route, *request.Error) 
 		req.Authorization = cmp.Or(f.core.EngineAuthorization(), c.authorization)
 	}
 	req.HasKey = c.hasKey
+	scoreSpan := c.span.begin("score", trace.SpanKindInternal)
 	route, refusal := f.core.Route(ctx, req)
+	route.endScoreSpan(scoreSpan)
+	route.span = c.span
 	c.routed = route
 	if refusal == nil {
 		refusal = c.capPriority()
@@ -180,7 +188,7 @@ func (c *Call) Next(ctx context.Context, route *Route) (*Attempt, *request.Error
 	for {
 		attempt, err := route.next(ctx)
 		if err != nil {
-			return nil, bookingError(err)
+			return nil, bookingError(err, route.request.Terms.Priority)
 		}
 		if !attempt.survives(ctx) || !route.servesModel(ctx, attempt) {
 			attempt.End(Withheld, nil)

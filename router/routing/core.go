@@ -13,6 +13,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"go.opentelemetry.io/otel/trace"
+
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/client"
@@ -21,6 +23,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/routing/fleet"
 	"github.com/kvcluster/kvcluster/router/routing/peers"
+	"github.com/kvcluster/kvcluster/router/routing/queue"
 	"github.com/kvcluster/kvcluster/router/routing/recent"
 	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
@@ -64,7 +67,8 @@ type Config struct {
 	AllowSidecarHeaders bool
 	// PublicRouting shows remote clients the predictions and the addresses that their engines would not tell them.
 	PublicRouting bool
-	AccessLog     *AccessLog // nil = none
+	AccessLog     *AccessLog   // nil = none
+	Tracer        trace.Tracer // for the spans of requests; nil = none
 	// OnDrain is called in the background when the router accepts no more connections. It may be nil.
 	OnDrain func()
 	// OwnNode says that the node at Index starts with the router. OnDrain stops it, and another process may then take
@@ -120,6 +124,7 @@ type Core struct {
 	metrics   *metrics
 	clients   clients
 	models    modelTokens
+	waits     *waits
 	activity  activity
 	ejected   signal
 	deaths    deaths
@@ -172,6 +177,7 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 		dedicated = append(dedicated, c.newEngine(u))
 	}
 	c.tokenizer = scoring.NewTokenizers(dedicated, cfg.TokenizeTimeout)
+	c.waits = newWaits(func() []queue.Backlog { return c.scheduler.Waiting() })
 	c.metrics = newMetrics(c)
 	c.scorer = scoring.New(c.ctx, scoring.Config{
 		Query:     c.query,

@@ -11,7 +11,7 @@
 //	          Attempt.Headers  the attempt says what to send to its rank (outgoing.go)
 //	exchange  Attempt.Observe  the front end forwards the request, and shows the response (attempt.go, trust.go)
 //	account   Attempt.End      one Outcome feeds health, learning, metrics and reports (hits.go)
-//	          Call.End         the request gets its line of the access log (accesslog.go)
+//	          Call.End         the request gets its line of the access log (accesslog.go), and ends its span (spans.go)
 //
 // A Call is the HTTP request, and its Route holds the result of the first two stages. Each Attempt is one pass through
 // the last three, so a retry is a new Attempt, also after an engine's death (resend.go). A failure of the tokenizer or

@@ -79,8 +79,8 @@ func (f *Front) Refused(e *request.Error, logArgs ...any) {
 		return
 	}
 	f.core.metrics.refusals.WithLabelValues(reason).Inc()
-	// Stray and malformed requests are not counted among the clients' results.
-	if e.Status >= http.StatusInternalServerError || scan.Refusal(e.Status) || reason == codeUnknownModel {
+	// Stray and malformed requests are not counted among the clients' results, nor are expected refusals.
+	if e.Status >= http.StatusInternalServerError || scan.Refusal(e.Status) && !e.Expected || reason == codeUnknownModel {
 		f.core.responded(e.Status, reason)
 	}
 	f.core.warn("refused a request: "+reason, append([]any{"status", e.Status}, logArgs...)...)

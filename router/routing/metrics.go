@@ -34,7 +34,7 @@ func newMetrics(c *Core) *metrics {
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	registry.MustRegister(metric.Collector(c.cfg.Secrets))
 	prefixed := prometheus.WrapRegistererWithPrefix("kvcluster_proxy_", registry)
-	prefixed.MustRegister(fleetCollector{c})
+	prefixed.MustRegister(fleetCollector{c}, c.waits)
 	f := promauto.With(prefixed)
 	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "body_bytes", Help: "Memory reserved for request bodies."},
 		func() float64 { return float64(c.bodies.Used()) })

@@ -17,7 +17,7 @@ type Header struct{ Name, Value string }
 
 // Headers returns the headers that the front end must set or remove when it forwards the attempt.
 func (a *Attempt) Headers() []Header {
-	return []Header{{upstream.RankHeader, a.target.RankHeader}}
+	return append([]Header{{upstream.RankHeader, a.target.RankHeader}}, a.traceHeaders()...)
 }
 
 // members returns the top-level members that the attempt's body must have, with their values as JSON. It returns nil

@@ -17,13 +17,14 @@ var queueErrors = map[queue.Reason]*request.Error{
 }
 
 // bookingError returns the client's error for an error of scheduler.Scheduler.Book.
-func bookingError(err error) *request.Error {
+func bookingError(err error, priority queue.Priority) *request.Error {
 	refusal, refused := errors.AsType[*queue.Refusal](err)
 	if !refused {
 		return request.ErrCanceled
 	}
 	e := *queueErrors[refusal.Reason]
 	e.RetryAfter = refusal.RetryAfter
+	e.Expected = priority < queue.Normal
 	return &e
 }
 

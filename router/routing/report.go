@@ -161,7 +161,9 @@ func (c *Core) nextReport(report api.RouterReport) *api.RouterReport {
 	c.reportStatic(&report)
 	models, modelBytes := c.models.take()
 	report.Models = models
-	report.Engines = fitReport(report.Engines, api.MaxReportBody-modelBytes)
+	queues, queueBytes := c.waits.take()
+	report.Queues = queues
+	report.Engines = fitReport(report.Engines, api.MaxReportBody-modelBytes-queueBytes)
 	return &report
 }
 
@@ -184,7 +186,7 @@ func fitReport(rows []api.EngineReport, bytes int) []api.EngineReport {
 func rowsThatFit(rows []api.EngineReport, bytes int) int {
 	// Upper bounds of the JSON.
 	const (
-		headBytes   = 64 << 10 // all but the rows and the models
+		headBytes   = 64 << 10 // all but the rows, the models and the queues
 		rowBytes    = 430      // a row without texts and buckets
 		bucketBytes = 7
 	)

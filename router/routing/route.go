@@ -10,6 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"go.opentelemetry.io/otel/trace"
+
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/routing/budget"
 	"github.com/kvcluster/kvcluster/router/routing/policy"
@@ -77,9 +79,10 @@ type Route struct {
 	discreet bool   // the scores may cover other tenants' prompts, so the client is not told the decision
 	tried    []*upstream.Engine
 
-	lost       int  // the tried engines that turned out to be dead, and do not count against maxAttempts
-	resent     bool // an engine has died with the request
-	background bool // see Background
+	lost       int       // the tried engines that turned out to be dead, and do not count against maxAttempts
+	resent     bool      // an engine has died with the request
+	background bool      // see Background
+	span       *callSpan // nil without a tracer
 
 	// For the access log.
 	model string        // the name in the request
@@ -260,8 +263,11 @@ func (r *Route) next(ctx context.Context) (*Attempt, error) {
 	if r.tried != nil {
 		targets = scheduler.Filter(targets, r.untried)
 	}
+	waitSpan := r.span.begin("wait", trace.SpanKindInternal)
 	b, err := r.core.scheduler.Book(ctx, &r.request, targets)
+	r.endWaitSpan(waitSpan)
 	if err != nil {
+		r.core.waits.abandoned(r)
 		return nil, err
 	}
 	return r.newAttempt(b), nil
@@ -294,6 +300,8 @@ func (r *Route) newAttempt(b *scheduler.Booking) *Attempt {
 		target:    t,
 		knownDown: t.Engine.Down.Load(),
 		scored:    scored,
+		span:      r.span.begin("forward", trace.SpanKindClient),
+		queue:     r.core.waits.sent(r, t.Model),
 		predicted: scored.Predict(&r.request, t, b.LoadsRemote),
 		scanner:   scan.Response{Dialect: t.Engine.Dialect(), WantID: r.path == request.ResponsesPath},
 	}

@@ -17,6 +17,8 @@ type Error struct {
 	Code   string // as in the body; "" for an engine's rejection of a key
 	// RetryAfter is when the client should send the request again; 0 = unknown.
 	RetryAfter time.Duration
+	// Expected marks the refusal of a low-priority request by a full fleet. It is no failure, and raises no alert.
+	Expected bool
 }
 
 // NewError returns an error that both OpenAI's and Anthropic's clients can read. The text may go to a client that
