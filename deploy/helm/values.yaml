@@ -82,6 +82,9 @@ engineKeySecret: ""
 # A Secret whose entry "tenants.yaml" names the tenants of the proxy and the pickers (docs/sharing.md).
 tenantsSecret: ""
 
+# Further environment of the proxies and pickers, such as [{name: OTEL_EXPORTER_OTLP_ENDPOINT, value: "http://collector:4318"}].
+routerEnv: []
+
 discovery:
   # Label selector of the engine pods. Empty disables discovery.
   selector: ""
@@ -157,3 +160,12 @@ serviceMonitor:
   enabled: false
   interval: 15s
   labels: {}
+
+# Requires KEDA and serviceMonitor.enabled.
+autoscaling:
+  # The URL of the Prometheus that scrapes the routers.
+  prometheus: ""
+  # Engine Deployments in the release's namespace, one for each generating model, such as
+  # {deployment: vllm, model: Qwen/Qwen3-8B, requestsPerPod: 24, minPods: 1, maxPods: 8}.
+  # model is the name in kvcluster workers. requestsPerPod counts those that wait or run, except at low priority.
+  engines: []

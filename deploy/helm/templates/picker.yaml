@@ -65,6 +65,9 @@ spec:
             {{- end }}
           env:
             {{- include "kvcluster.zoneEnv" $ | nindent 12 }}
+            {{- range $.Values.routerEnv }}
+            - {{ toJson . }}
+            {{- end }}
           ports:
             - {name: grpc, containerPort: 9002}
             - {name: grpc-health, containerPort: 9003}

@@ -41,6 +41,9 @@ spec:
             {{- end }}
           env:
             {{- include "kvcluster.zoneEnv" $ | nindent 12 }}
+            {{- range $.Values.routerEnv }}
+            - {{ toJson . }}
+            {{- end }}
           ports:
             - {name: http, containerPort: 8080}
             - {name: metrics, containerPort: 9090}
