@@ -1,5 +1,9 @@
 """Tests the page about misses: on a node without routers, and with stubbed responses for many models and rare states."""
 
+import socket
+from contextlib import suppress
+
+from chat_engine import Engine
 from harness import HTML, BrowserTest
 from local_cluster import call, wait_for
 from playwright.sync_api import expect
@@ -65,12 +69,80 @@ class MissesTest(BrowserTest):
         sections = page.locator("#miss-models section")
         expect(sections.locator("h2 span:first-child")).to_have_text(["small", "large", "unique"])
         expect(page.locator("#misses-note")).to_contain_text("collapsed come first. The others are sorted by their avoidable misses")
-        expect(sections).to_contain_text(["480 avoidable misses", "480K avoidable misses", ", 0 avoidable misses"])
+        expect(sections).to_contain_text(["480 avoidable misses", "480K avoidable misses", "new 100%: not sent before"])
         for text in ("Collapsed: the causes below", "device 20%: held in a worker's GPU memory", "estimates of the best case"):
             expect(sections.first).to_contain_text(text)
         expect(sections.last).to_contain_text("may be off by 0.1 percentage points")
         expect(sections.last).not_to_contain_text("Collapsed")
         self.check_layout(page, "misses-terms")
+        unique |= {"collapsed": True, "miss_rise": 2.34, "maybe_held": 0.4}
+        expect(sections.nth(1).locator("h2 span")).to_have_text(["unique", "0% to 40% hit rate, collapsed"])
+        expect(sections.nth(1)).to_contain_text("misses 2.3 times as much as it usually does")
+
+    def test_model_whose_requests_are_all_unscored(self) -> None:
+        url = self.cluster.start("n1", member=False)
+        engine = Engine()  # it has no tokenizer
+        self.addCleanup(engine.stop)
+        publisher = self.enterContext(socket.create_server(("127.0.0.1", 0)))
+        events = {"endpoint": f"tcp://127.0.0.1:{publisher.getsockname()[1]}", "block_size": 16}
+        call(url + "/register", events | {"instance_id": 1, "model_name": "m", "serving_url": engine.url})
+        proxy = self.cluster.addresses.pop()
+        self.cluster.run("proxy", "proxy", "--server", url, "--listen", proxy)
+        page = self.open(url, "#misses")
+        section = page.locator("#miss-models section")
+
+        def request_and_look() -> bool:
+            with suppress(OSError, ValueError):  # the proxy may not listen yet, and the response is a stream
+                call(f"http://{proxy}/v1/completions", {"model": "m", "prompt": "a text " * 100, "stream": True})
+            return section.count() > 0
+
+        wait_for("the model's figures", request_and_look)
+        expect(section.locator(".advice")).to_contain_text("Routers got no scores for 100 % of the tokens")
+        expect(section).to_contain_text("100% were routed without scores")
+        expect(section.locator(".curve")).to_have_count(0)
+        self.check_layout(page, "misses-unscored")
+
+    def start_worker(self, url: str) -> None:
+        """Starts a worker of the model m. It removes nothing, and its prompts begin with a block of zeros."""
+        self.cluster.run("mock", "mock", "--register", url, "--model", "m", "--workers", "1", "--requests", "20", "--stay", "--quiet")
+        wait_for("the worker", lambda: call(url + "/workers"))
+
+    def test_tokens_that_no_worker_held_are_not_evicted(self) -> None:
+        url = self.cluster.start("n1", member=False)
+        self.start_worker(url)
+        page = self.open(url, "#misses")
+        section = page.locator("#miss-models section")
+
+        def query_and_look() -> bool:
+            for token in range(7, 12):
+                call(url + "/query", {"model_name": "m", "token_ids": [token] * 256})
+            return any("Prompts repeat, but never match" in text for text in section.all_inner_texts())
+
+        wait_for("the advice", query_and_look)
+        self.assertNotRegex(section.inner_text(), "(?i)evicted")
+        self.screenshot(page, "misses-no-match", full_page=True)
+
+    def test_young_history_after_a_failover_gives_no_verdict(self) -> None:
+        urls = {name: self.cluster.start(name) for name in ("n1", "n2", "n3")}
+        wait_for("three voters", lambda: sum(m["role"] in ("leader", "voter") for m in call(urls["n1"] + "/members")) == 3)
+        self.start_worker(urls["n1"])
+
+        def measuring_node() -> str:
+            """Sends a query to a live node, and returns the member that measures its model."""
+            url = next(iter(urls.values()))
+            call(url + "/query", {"model_name": "m", "token_ids": [0] * 16 + [7] * 256})
+            return next((m["node"] for m in call(url + "/misses")["models"]), "")
+
+        wait_for("the first figures", measuring_node)
+        first = measuring_node()
+        del urls[first]
+        self.cluster.kill(first)
+        wait_for("another node's figures", lambda: measuring_node() in urls)
+        page = self.open(next(iter(urls.values())), "#misses")
+        expect(page.locator(".advice")).to_contain_text("The history is too young for a verdict")
+        expect(page.locator("#miss-models")).to_contain_text("the history began only")
+        expect(page.locator("#miss-models")).not_to_contain_text("collapsed")
+        self.screenshot(page, "misses-young", full_page=True)
 
     def test_verdict_of_routers_has_the_measured_cause(self) -> None:
         page = self.open(self.cluster.start("n1", member=False), "#misses")

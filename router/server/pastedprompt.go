@@ -221,7 +221,7 @@ func parseNumbers(text string, hashes bool) (json.RawMessage, error) {
 }
 
 var (
-	errNotWhole = errors.New("is not a whole number; tokenize text prompts first")
+	errNotWhole = errors.New("is not a whole number; remove any text around the numbers or the JSON, and tokenize text prompts first")
 	errRounded  = errors.New("is too large or was rounded; write it as a 64-bit integer")
 	errNoToken  = fmt.Errorf("is not a token ID from 0 to %d; if the numbers are block hashes, select that option", uint32(math.MaxUint32))
 )

@@ -45,6 +45,7 @@ var pastedInputs = map[string]string{
 	"1,,2":                               "empty entry at number 2",
 	"[ ,2]":                              "empty entry at number 1",
 	`"12,345"`:                           "not a whole number",
+	"```json\n" + plainPrompt:            "remove any text around",
 	"1.5":                                "not a whole number",
 	"NaN":                                "not a whole number",
 	"1 -1":                               `number 2 of the prompt, "-1", is not a token ID`,

@@ -101,7 +101,7 @@ func (q *textQuery) selectRank(asked *api.ExploreRequest, p pastedPrompt) error 
 		return fmt.Errorf("invalid field in the prompt: instance_id is %.40s; expected a string or a number", raw)
 	}
 	if raw := p.Take("dp_rank"); raw != nil && json.Unmarshal(raw, &rank) != nil {
-		return fmt.Errorf("invalid field in the prompt: dp_rank is %.40s; expected a whole number from 0", raw)
+		return fmt.Errorf("invalid field in the prompt: dp_rank is %.40s; write it as an integer, such as 0", raw)
 	}
 	if !asked.Explain {
 		if cmp.Or(asked.Instance, instance) != "" || cmp.Or(asked.Rank, rank) != nil {

@@ -6,6 +6,7 @@ import { groupLabel } from "./workers.js";
 
 const maxModels = 10;
 const minIdleSeconds = 15; // above the time that a node's figures take to reach the measuring node
+const minRange = 0.01; // the least doubt that turns the hit rate into a range, as in kvcluster misses
 const outcomes = {
   device: "held in a worker's GPU memory",
   host: "held in a worker's CPU memory",
@@ -13,8 +14,8 @@ const outcomes = {
   pool: "held in a cache that workers share",
   evicted: "held earlier, but no longer",
   changed_prefix: "sent before, but after other tokens",
-  new: "not sent before",
-  unknown: "too little evidence to tell",
+  new: "not sent before, or only within the last 10 s",
+  unknown: "not scored, never stored, or too little history",
 };
 const order = "Models whose hit rate has collapsed come first. The others are sorted by their avoidable misses: "
   + "tokens that were evicted, followed a changed prefix, or were held only by another worker. New tokens miss in any cache.";
@@ -45,20 +46,26 @@ function note(all, found) {
   if (all === 0) return noFigures;
   if (found === 0) return "No model with recent queries has that name.";
   return [
-    "The hit rate is the share of prompt tokens that the chosen worker held.",
+    "The hit rate is the share of prompt tokens that the chosen worker held, or that its engine reported as cached.",
     found > 1 && order,
     found > maxModels && `These are the first ${maxModels} of ${whole(found)}; search for the others.`,
   ].filter(Boolean).join(" ");
 }
 
 function modelSection(m) {
-  const rate = el("span", { className: m.collapsed ? "warning" : "" }, `${share(m.hit_rate)} hit rate${m.collapsed ? ", collapsed" : ""}`);
+  const upTo = m.maybe_held >= minRange ? ` to ${share(m.hit_rate + m.maybe_held)}` : "";
+  const rate = el("span", { className: m.collapsed ? "warning" : "" }, `${share(m.hit_rate)}${upTo} hit rate${m.collapsed ? ", collapsed" : ""}`);
   return el("section", {},
     el("h2", { className: "toolbar" }, el("span", {}, label(m)), rate),
-    el("p", { className: "warning" }, m.collapsed ? "Collapsed: the causes below have taken most of this model's possible hits." : ""),
+    el("p", { className: "warning" }, collapseText(m)),
     el("p", { className: "advice" }, m.advice),
-    el("div", { className: "halves" }, outcomePart(m), curvePart(m)),
+    el("div", { className: "halves" }, outcomePart(m), m.queries > 0 ? curvePart(m) : ""),
     el("p", { className: "muted" }, windowText(m)));
+}
+
+function collapseText(m) {
+  if (m.miss_rise) return `Collapsed: this model misses ${m.miss_rise.toFixed(1)} times as much as it usually does.`;
+  return m.collapsed ? "Collapsed: the causes below have taken most of this model's possible hits." : "";
 }
 
 function outcomePart(m) {
@@ -85,6 +92,7 @@ function findings(m) {
     m.maybe_changed > 0 && `Up to ${share(m.outcomes.changed_prefix + m.maybe_changed)} are changed, because hashes do not show text that has moved.`,
     m.other_worker > 0 && `${share(m.other_worker)} were held only by another worker${m.other_worker_estimated ? " (estimated)" : ""}.`,
     m.unscored > 0 && `${share(m.unscored)} were routed without scores.`,
+    m.maybe_held >= minRange && `The hit rate is a range, because engines may have hit ${share(m.maybe_held)} of the tokens without the index seeing it.`,
   ].filter(Boolean);
 }
 
@@ -99,8 +107,9 @@ function curvePart(m) {
 
 function windowText(m) {
   return [
-    `Last ${age(m.window_seconds)}: ${compact(m.queries)} queries, ${compact(m.prompt_tokens)} tokens, ${compact(avoidableMisses(m))} avoidable misses`,
-    `the shares of misses come from samples, and may be off by ${Math.max(0.1, 100 * m.error).toFixed(1)} percentage points`,
+    `Last ${age(m.window_seconds)}: ${compact(m.queries)} queries, ${compact(m.prompt_tokens)} tokens`,
+    avoidableMisses(m) > 0 && `${compact(avoidableMisses(m))} avoidable misses`,
+    m.queries > 0 && `the shares of misses come from samples, and may be off by ${Math.max(0.1, 100 * m.error).toFixed(1)} percentage points`,
     m.idle_seconds >= minIdleSeconds && `no query for ${age(m.idle_seconds)}`,
     m.restarted && `the history began only ${age(m.history_seconds)} ago`,
     m.sequence_hashes && "queries have sequence hashes, so changed prefixes count as new",

@@ -48,8 +48,9 @@ export function flatten(workers, previous, seconds) {
 export function showWorkers(ranks, engines, status) {
   const ejected = new Map(engines.filter((e) => e.out && e.out !== "draining").map((e) =>
     [rankKey(e.routing_group, e.instance_id, e.rank), `ejected by routers: ${outText(e)}`]));
-  const remedy = status.cluster?.leader === "" ? ", and a failover needs a quorum" : "";
-  const unreported = `scores are missing: no ingest node reports this stream${remedy}`;
+  const unreported = status.cluster?.leader === ""
+    ? "scores are missing: no ingest node reports this stream, and a failover needs a quorum"
+    : "scores may be missing: no ingest node reports this stream";
   table.show(ranks.map((r) => ({ ...r, out: ejected.get(rankKey(r.group, r.id, r.rank)) ?? "", unreported: r.unknown ? unreported : "" })));
 }
 
