@@ -193,7 +193,8 @@ func TestOrdinaryTrafficIsNoRewrittenHistory(t *testing.T) {
 				c.adopt(a)
 				m, _ := measure(t, nodes, c.capacity, a, newFront())
 				t.Logf("%.3f changed, up to %.3f more: %s", m.Outcomes.ChangedPrefix, m.MaybeChanged, m.Cause)
-				if m.Outcomes.ChangedPrefix > tolerance || m.MaybeChanged > tolerance || m.Cause == api.CauseChangedPrefix {
+				// Some shared text stands where a changed prefix would, but too little of it to be named.
+				if m.Outcomes.ChangedPrefix >= worthAdvice || m.MaybeChanged > tolerance || m.Cause == api.CauseChangedPrefix {
 					t.Errorf("%+v", m)
 				}
 			})

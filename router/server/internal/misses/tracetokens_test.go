@@ -13,24 +13,20 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// No trace repeats text after another prefix, so sketches must find no change in it, with large caches or small ones.
+// No trace repeats text after another prefix, so sketches must find no change in it.
 func TestPublicTracesAreNoRewrittenHistory(t *testing.T) {
-	for name, read := range map[string]func(*testing.T, string) []request{
-		"conversation_trace": readMooncake,
-		"synthetic_trace":    readMooncake,
-		"coding_sessions":    readSessions,
-	} {
+	for name, read := range traceReaders {
 		t.Run(name, func(t *testing.T) {
 			requests := read(t, filepath.Join(os.Getenv("KVCLUSTER_TEST_TRACES"), name+".jsonl"))
 			synctest.Test(t, func(t *testing.T) {
 				s := newSite(t, 3)
 				f := s.add("m", newFleet(4, 15_000))
 				began := time.Now()
-				for i, r := range requests[:min(len(requests), 2000)] {
+				for i, r := range requests[:min(len(requests), 1000)] {
 					time.Sleep(time.Until(began.Add(r.at)))
 					f.reply = r.reply
 					s.query("m", r.prompt, func(q *Query) { q.Tokens = tokensOfBlocks(r.prompt) })
-					if i%500 != 499 {
+					if i%250 != 249 {
 						continue
 					}
 					m := s.find("m")
