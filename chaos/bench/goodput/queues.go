@@ -12,6 +12,9 @@ import (
 // heldMemory is the bytes of bodies that a replica's queue holds at most, with the default of --body-memory.
 const heldMemory = 40 << 20
 
+// gaugeTick is the least time between two rounds of readings, as with the default of --probe-interval.
+const gaugeTick = 500 * time.Millisecond
+
 // queuedReplicas gives each replica the real package queue, and calls it as package scheduler does. A waiting request
 // keeps the scores of its arrival.
 type queuedReplicas struct {
@@ -19,6 +22,8 @@ type queuedReplicas struct {
 	s       *simulation
 	queues  []replicaQueue // as replicas.all
 	waiters []*waiter      // by request, from its arrival to its end
+
+	nextGauges time.Duration
 }
 
 type replicaQueue struct {
@@ -84,6 +89,9 @@ func (q *queuedReplicas) terms(id int) queue.Terms {
 
 func (q *queuedReplicas) release(now time.Duration) time.Duration {
 	wake := queue.Never
+	if now >= q.nextGauges {
+		q.readGauges(now)
+	}
 	for i := range q.queues {
 		rq := &q.queues[i]
 		if rq.Len() > 0 && (rq.changed || rq.Next() <= now) {
@@ -94,6 +102,21 @@ func (q *queuedReplicas) release(now time.Duration) time.Duration {
 		wake = min(wake, rq.Next())
 	}
 	return wake
+}
+
+// readGauges gives the replicas the engines' counts that they ask for.
+func (q *queuedReplicas) readGauges(now time.Duration) {
+	q.nextGauges = now + gaugeTick
+	for i := range q.all {
+		at := &q.all[i]
+		q.receive(now, at)
+		for engine, e := range q.s.engines {
+			if k := &at.loads[engine]; k.WantsGauge(now) {
+				running, waiting := e.Requests()
+				at.Gauge(now, k, running, waiting)
+			}
+		}
+	}
 }
 
 func (q *queuedReplicas) firstToken(now time.Duration, id, engine int) {

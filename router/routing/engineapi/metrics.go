@@ -59,10 +59,15 @@ func (c *cacheConfig) add(labels map[string]string, _ float64) {
 	}
 }
 
-// scanMetric calls visit for each series of one metric in Prometheus's text format. It holds one line at a time, and
-// has no limit on the total, because vLLM's metrics grow with each set of adapters that has ever run together.
+// scanMetric calls visit for each series of one metric in Prometheus's text format.
 func scanMetric(metrics io.Reader, name string, visit func(labels map[string]string, value float64)) error {
-	prefix := []byte(name + "{")
+	return scanLines(metrics, name+"{", func(rest string) { visit(readSeries(rest)) })
+}
+
+// scanLines calls visit with the rest of each line that has a beginning. It holds one line at a time, and has no limit
+// on the total, because vLLM's metrics grow with each set of adapters that has ever run together.
+func scanLines(metrics io.Reader, beginning string, visit func(rest string)) error {
+	prefix := []byte(beginning)
 	lines := bufio.NewReaderSize(metrics, 32<<10)
 	var series []byte
 	for {
@@ -75,14 +80,14 @@ func scanMetric(metrics io.Reader, name string, visit func(labels map[string]str
 				series = append(series, part...)
 			}
 			if len(series) > maxMetricLine {
-				return fmt.Errorf("a series of %s %w of %d MiB", name, bounded.ErrTooLarge, maxMetricLine>>20)
+				return fmt.Errorf("a series of %s %w of %d MiB", strings.TrimSuffix(beginning, "{"), bounded.ErrTooLarge, maxMetricLine>>20)
 			}
 		}
 		if err != nil && !errors.Is(err, io.EOF) {
 			return err
 		}
 		if wanted {
-			visit(readSeries(string(series)))
+			visit(string(series))
 		}
 		if err != nil {
 			return nil

@@ -22,6 +22,7 @@ type Booking struct {
 	uncertain  bool // like Unscored, but found by the policy: the cache hit is unknown, or an adapter must be loaded
 	blocked    bool // the request waits for an adapter slot, so its delay says nothing about speed or request slots
 	marked     bool // the previous turn's Evidence is Marked
+	hidden     bool // the request counts in Load.unobserved
 	prompt     int  // the prompt's length in tokens
 	proof      int  // see Candidate.proof
 	samples    int  // the sequences that the request asks for; share.Requests is the same number, capped at maxSamples
@@ -77,12 +78,17 @@ func (l *LoadBalancer) Assign(now time.Duration, p *Prompt, candidates []Candida
 		b.share.Queued = b.share.Tokens
 	} else {
 		b.unstreamed = int32(b.share.Tokens)
+		b.hidden = true
+		k.unobserved++
 	}
 	k.unstreamed += b.unstreamed
 	l.batch += (float64(k.requests) - l.batch) / fleetMemory
 	l.samples.add(float64(b.share.Requests), fleetMemory)
 	k.add(b.share)
 	l.enqueue(now, k, b.work)
+	if p.Urgent {
+		k.urgentEnd = k.prefillEnd
+	}
 	if p.Streamed {
 		if k.waiting == 0 {
 			l.expectFirstToken(now, k)
@@ -120,6 +126,9 @@ func (b *Booking) startTiming(now time.Duration) {
 func (b *Booking) release() {
 	b.become(unobserved)
 	b.load.unstreamed -= b.unstreamed
+	if b.hidden {
+		b.load.unobserved--
+	}
 	b.load.add(Work{}.Minus(b.share))
 }
 
@@ -166,7 +175,8 @@ func (l *LoadBalancer) FirstToken(now time.Duration, b *Booking) {
 	waited := b.blocked || l.waitedForSlot(now, b)
 	passes := firstTokenPasses * (1 + b.context/contextPerPass)
 	if !waited {
-		l.timeResponse(now, b)
+		l.timeFirstToken(b, (now - b.since).Seconds())
+		l.testBacklog(b, now-b.since, b.prefill(), passes)
 	}
 	switch {
 	case waited:
@@ -187,10 +197,6 @@ func (l *LoadBalancer) Complete(now time.Duration, b Booking, outputTokens int) 
 		samples = b.share.Requests
 	}
 	if perSample := outputTokens / samples; perSample > 0 {
-		if b.phase != decoding {
-			l.timeResponse(now, &b)
-			b.load.capacity.ran(float32(b.running()))
-		}
 		l.learnFromDuration(now, &b, perSample)
 		length := min(float64(perSample), 16*l.meanOutput())
 		for range b.share.Requests {
@@ -217,13 +223,17 @@ func (l *LoadBalancer) learnFromDuration(now time.Duration, b *Booking, outputTo
 	context := (b.context + float64(k.context)) / 2
 	work += passes * requests
 	passes *= 1 + context/contextPerPass
+	limited := k.capacity.confidence > 0 // the capacity then tells better than the duration whether the request waited
 	switch {
 	case passes <= 0:
 	case b.phase == decoding:
 		l.learn(k, now-b.since, work, passes)
+	case limited && float32(b.requests) > k.capacity.full():
 	case !b.workKnown():
 		l.timeAssumedHit(b, now-b.since, work, passes)
-	case !l.endedLate(now, b, work, passes):
+	case limited || !l.endedLate(now, b, work, passes):
+		l.timeWholeResponse(now, b, work, passes)
+		l.testBacklog(b, now-b.since, work, passes)
 		l.learn(k, now-b.since, work, passes)
 	}
 }

@@ -1,5 +1,10 @@
 package policy
 
+import (
+	"math"
+	"time"
+)
+
 const (
 	// A wait confirms a capacity if the running requests were within confirmShare of it, or within one request.
 	confirmShare = 0.25
@@ -7,14 +12,16 @@ const (
 	capacityStep = 0.125
 	// trialShare is the step in which a large capacity is exceeded on trial.
 	trialShare = 1.0 / 32
-	// roughMargin raises the count of a response that is not streamed, because a capacity that is too low would cost
-	// throughput.
-	roughMargin = 1.3
+	// A rank's gauge is read every gaugeInterval while requests may wait there. Each reading without a wait doubles the
+	// interval, up to maxGaugeInterval, because a reading costs vLLM about 20 ms.
+	gaugeInterval    = 500 * time.Millisecond
+	maxGaugeInterval = 16 * time.Second
 )
 
-// capacity is the number of requests from which a rank counts as full. It takes the same evidence as slots, but slots
-// follows the last wait, which suits a comparison of ranks. Holding requests for so noisy a limit would leave slots
-// empty, so capacity stays near the most requests that have run at once.
+// capacity is the number of requests from which a rank counts as full. The type slots follows the last wait, and
+// also guesses at the waits of responses that are not streamed. That suits a comparison of ranks, but holding requests
+// for so noisy a limit would leave slots empty. So capacity stays near the most requests that have run at once, and
+// takes only direct evidence: a stream's late first token, or the engine's own gauge.
 type capacity struct {
 	requests   float32
 	confidence float32 // from 0 to 1; 0 = no request has waited lately, and the rank is never full
@@ -36,20 +43,11 @@ func (c *capacity) waited(running float32) {
 		c.requests = running
 		c.confidence = firstConfidence
 	case running >= c.requests-max(confirmShare*c.requests, 1):
-		c.requests = max(running, c.requests-capacityStep*(c.requests-running))
+		c.requests = max(running, c.requests-capacityStep*max(c.requests-running-1, 0))
 		c.confidence = (1 + c.confidence) / 2
 	default:
 		c.requests -= 2 * capacityStep * (c.requests - running)
 	}
-}
-
-// waitedRoughly is waited for a response that is not streamed. Such a response never raises a known capacity.
-func (c *capacity) waitedRoughly(running float32) {
-	running *= roughMargin
-	if c.confidence > 0 {
-		running = min(running, c.requests)
-	}
-	c.waited(running)
 }
 
 // full returns the capacity in whole requests.
@@ -65,5 +63,74 @@ func (c *capacity) age() {
 	c.confidence *= 1 - slotFade
 	if c.confidence < minConfidence {
 		c.confidence = 0
+	}
+}
+
+// gauge is the last reading of an engine's counts for a rank.
+type gauge struct {
+	at, interval time.Duration
+	requests     float32 // the routers' count at that time
+	stuck        bool    // more requests waited than the prefills explain
+	// excuses is set from a reading in which nothing waited although a stream was overdue, until one in which a request
+	// waits. The streams' delays then have another cause, such as the download of images.
+	excuses bool
+}
+
+// overdue reports whether the rank's next first token is later than its prediction and its quickest one explain.
+func (k *Load) overdue(now float64) bool { return k.waiting > 0 && now > k.due+k.quickest }
+
+// WantsGauge reports whether the engine should be asked how many requests run and wait on the rank. Only that shows
+// the wait of a response that is not streamed, and whether a late stream waits at all. It also corrects a capacity for
+// which this router sends the rank nothing. If WantsGauge returns true, it expects the reading to begin now.
+func (k *Load) WantsGauge(now time.Duration) bool {
+	g := &k.gauge
+	overfull := k.capacity.confidence > 0 && k.requests > k.capacity.full()
+	overdue := k.overdue(now.Seconds())
+	if k.requests < 2 && !overdue || k.unobserved == 0 && !overfull && !overdue && !g.excuses {
+		return false
+	}
+	grown := k.requests > (1+confirmShare)*max(g.requests, k.capacity.requests)+1
+	if grown || overfull && k.requests > g.requests {
+		g.interval = gaugeInterval
+	}
+	if now-g.at < g.interval {
+		return false
+	}
+	g.at = now
+	g.interval = min(max(2*g.interval, gaugeInterval), maxGaugeInterval)
+	g.requests = k.requests
+	return true
+}
+
+// Gauge takes an engine's counts of the requests that run and wait on a rank. A request also waits for a moment
+// behind a prefill or a pass, so a wait counts only if two readings in a row show it, and the backlog does not explain
+// it.
+func (l *LoadBalancer) Gauge(now time.Duration, k *Load, running, waiting int) {
+	g := &k.gauge
+	c := &k.capacity
+	token, _ := l.seconds(k)
+	prefills := 0.0
+	if l.speedKnown() {
+		prefills = math.Ceil(max(k.prefillEnd-now.Seconds(), 0) / (token * max(l.charged.value, 1)))
+	}
+	if waiting > 0 {
+		g.excuses = false
+	} else if k.overdue(now.Seconds()) {
+		g.excuses = true
+		c.confidence /= 4
+	}
+	wasStuck := g.stuck
+	g.stuck = running > 0 && float64(waiting) > prefills
+	if waiting > 0 && (c.confidence < 0.5 || g.stuck && !wasStuck) || g.excuses && c.confidence >= minConfidence {
+		g.interval = gaugeInterval
+	}
+	switch n := float32(running); {
+	case waiting > 0 && c.confidence > 0 && n > c.full(): // the rank is still admitting, and needs no more requests on trial
+		c.requests = n
+	case g.stuck && wasStuck:
+		c.waited(n)
+		k.slots.observe(n, true)
+	default:
+		c.ran(n)
 	}
 }

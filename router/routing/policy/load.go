@@ -53,8 +53,15 @@ type Load struct {
 	Parked float32
 	slots  slots
 
-	capacity capacity
-	quickest float64 // the seconds of the quickest recent first token; 0 = the rank has not responded yet
+	capacity   capacity
+	gauge      gauge
+	unobserved int // this router's requests that will show no first token
+	// The rank had settled requests at the time settledAt; see rampPeriod.
+	settled   float32
+	settledAt float64
+	quickest  float64 // the seconds of the quickest recent first token; 0 = the rank has not responded yet
+	overlap   float64 // the seconds of predicted backlog that requests have been seen to skip; see testBacklog
+	urgentEnd float64 // the prefillEnd of the last request with Prompt.Urgent
 	// prefills is the seconds of prefill that the rank was given, which have faded up to the time prefillsAt.
 	prefills, prefillsAt float64
 
@@ -71,8 +78,9 @@ type Load struct {
 	own, peers Work
 	// arrivals and work are totals of all routers since the start. Their growth since a booking tells how much has
 	// arrived after that request.
-	arrivals int
-	work     float64 // see prefillWork
+	arrivals       int
+	work           float64 // see prefillWork
+	peerStreamMark float64 // work just after the last stream of another router
 
 	lastFinish time.Duration
 	speed      speed // relative to the fleet's
@@ -129,6 +137,9 @@ func (l *LoadBalancer) SetPeers(now time.Duration, k *Load, peers Work) {
 		end := max(change.Context/max(change.Requests, 1), tokens)
 		l.enqueue(now, k, prefillWork(end-tokens, end))
 	}
+	if change.Queued > 0 {
+		k.peerStreamMark = k.work
+	}
 	if change.Requests < 0 {
 		k.lastFinish = now
 	}
@@ -137,8 +148,9 @@ func (l *LoadBalancer) SetPeers(now time.Duration, k *Load, peers Work) {
 	k.add(Work{})
 	switch {
 	case k.queued > 0:
-	case change.Queued < 0:
-		k.prefillEnd = min(k.prefillEnd, now.Seconds())
+	case change.Queued < 0: // only the prefills that arrived after the peers' last stream can be left
+		token, _ := l.seconds(k)
+		k.prefillEnd = min(k.prefillEnd, now.Seconds()+token*max(k.work-k.peerStreamMark, 0))
 	case change.Requests < 0: // without first tokens, only this bound corrects a speed estimate that is too low
 		token, _ := l.seconds(k)
 		k.prefillEnd = min(k.prefillEnd, now.Seconds()+token*prefillWork(0, k.Total().Context))
@@ -150,6 +162,10 @@ func (l *LoadBalancer) enqueue(now time.Duration, k *Load, work float64) {
 	token, _ := l.seconds(k)
 	k.prefillEnd = max(k.prefillEnd, now.Seconds()) + token*work
 	k.work += work
+	if now.Seconds()-k.settledAt >= rampPeriod {
+		k.settled = k.requests
+		k.settledAt = now.Seconds()
+	}
 	k.prefills = k.prefillShare(now.Seconds())*prefillWindow + token*work
 	k.prefillsAt = now.Seconds()
 }

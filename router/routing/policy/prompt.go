@@ -23,6 +23,8 @@ type Prompt struct {
 	Tokens int
 	// Streamed says that the caller will report the first token with FirstToken.
 	Streamed bool
+	// Urgent says that requests which yield must not lengthen the pass that computes this prompt.
+	Urgent bool
 	// Conversation is the affinity key of a request without scores; 0 = none.
 	Conversation uint64
 	// Home is the Candidate.ID that is known to have served the conversation; 0 = none.

@@ -11,7 +11,7 @@ import (
 //
 // Prefills are limited by time, and the limit follows the rank's quickest first token. That delay covers everything
 // besides a wait, such as the network and the tokenizer. The limit exceeds that delay, so an engine that works on
-// several prompts at once responds earlier than predicted, and its learned speed rises until nothing is held.
+// several prompts at once responds earlier than predicted, and the limit then doubles with each such response.
 
 const (
 	// A request that yields finds room up to a backlog of tightBacklog times the rank's quickest first token.
@@ -20,19 +20,28 @@ const (
 	ampleBacklog = 4
 	ampleSeconds = 2
 	// quickestRise is the factor by which a slower response raises the quickest first token.
-	quickestRise = 1.02
+	quickestRise = 1.005
+	// maxOverlap bounds Load.overlap, in seconds, and overlapKept is the share of it that outlasts a response.
+	maxOverlap  = 60
+	overlapKept = 0.99
 	// ampleSlots is the share by which a rank's slots are overbooked if no other client needs them.
 	ampleSlots = 0.25
 	// In a full fleet, a rank without a known capacity gets up to unprovenGrowth times what it has run at once.
 	unprovenGrowth = 2
-	// handoverPasses is how long a slot would stay empty if its next request were sent only after the last one's end.
-	handoverPasses = 1.5
+	// A flood would be inside the engines before any evidence of a wait. So while clients compete, a rank without a
+	// known capacity grows to at most rampGrowth times its requests, plus rampStep, in each rampPeriod seconds.
+	rampGrowth = 1.25
+	rampStep   = 8
+	rampPeriod = 0.5
+	// A slot stays empty for about a pass if its next request is sent only after the last one's end. That matters for
+	// short responses, so the requests that would start within handoverPasses wait inside the engine.
+	handoverPasses = 0.4
 	// reservedShare of a fleet's slots stays free for urgent requests, while there are any.
-	reservedShare = 0.02
+	reservedShare = 0.04
 	// A rank is well used while it runs at least busyShare of the most requests that it has run at once.
-	busyShare = 0.25
+	busyShare = 0.15
 	// paceShare of a request's Need.Pace may be used up when the request is sent. Later prefills take the rest.
-	paceShare = 0.8
+	paceShare = 0.65
 )
 
 // Stance says how much may wait inside an engine ahead of a request.
@@ -51,9 +60,8 @@ const (
 // Need is what a request asks of a rank.
 type Need struct {
 	Stance Stance
-	// Shared says that other routers compete for the slots. They refill a slot before this router learns that it was
-	// free, so an urgent request waits inside the engine.
-	Shared bool
+	// Courtesy is how long a slot that has become free is left to the other routers.
+	Courtesy time.Duration
 	// Reserved says that the fleet's free slots are kept for urgent requests.
 	Reserved bool
 	// Deferred says that the request's prefill would evict running conversations, so only an underused rank has room.
@@ -98,6 +106,8 @@ func (r *Room) On(k *Load) bool {
 		return true
 	case r.need.Deferred && k.requests >= busyShare*k.slots.peak:
 		return false
+	case r.need.Stance == Yielding && r.speedKnown && r.now+k.overlap < min(k.urgentEnd, k.prefillEnd):
+		return false
 	}
 	return r.hasSlot(k) && r.backlog(k) < r.allowedBacklog(k) && r.keepsPace(k)
 }
@@ -105,21 +115,35 @@ func (r *Room) On(k *Load) bool {
 func (r *Room) hasSlot(k *Load) bool {
 	c := &k.capacity
 	if c.confidence == 0 {
+		if r.need.Stance != Alone && r.now-k.settledAt < rampPeriod && k.requests >= rampGrowth*max(k.settled, c.requests)+rampStep {
+			return false
+		}
 		usual := r.need.Usual.capacity
 		return usual == 0 || k.requests < max((1+ampleSlots)*usual, unprovenGrowth*c.requests)
 	}
 	if r.need.Reserved && k.requests < c.full() {
 		return false
 	}
-	allowed := c.trial() + c.requests*float32(handoverPasses/r.output)
-	if r.need.Stance == Alone || r.need.Stance == Urgent && r.need.Shared {
+	// A fraction of a request waits for the handover in that fraction of the cases.
+	chance := float32(uint32(k.arrivals)*0x9e3779b9) / (1 << 32)
+	allowed := c.trial() + float32(int(c.requests*float32(handoverPasses/r.output)+chance))
+	switch r.need.Stance {
+	case Alone:
 		allowed += max(ampleSlots*c.requests, 1)
+	case Urgent: // the request gets the rank's next slot either way, and a pass sooner from inside the engine
+		allowed++
+	}
+	if k.lastFinish.Seconds() > r.now-r.need.Courtesy.Seconds() {
+		allowed--
 	}
 	return k.requests+1 <= allowed
 }
 
 // backlog returns the seconds that a request is known to wait for its prefill to begin.
 func (r *Room) backlog(k *Load) (seconds float64) {
+	if k.gauge.excuses {
+		return 0
+	}
 	if r.speedKnown {
 		seconds = k.backlog(r.now, r.token*float64(1+k.slowerPrefill))
 	}
@@ -132,9 +156,9 @@ func (r *Room) backlog(k *Load) (seconds float64) {
 func (r *Room) allowedBacklog(k *Load) float64 {
 	quickest := cmp.Or(k.quickest, r.need.Usual.quickest, math.Inf(1))
 	if r.need.Stance == Yielding {
-		return tightBacklog * quickest
+		return tightBacklog*quickest + k.overlap
 	}
-	return ampleBacklog*quickest + ampleSeconds
+	return ampleBacklog*quickest + ampleSeconds + k.overlap
 }
 
 // keepsPace reports whether the rank's passes, with the recent share of prefills between them, are short enough.
@@ -169,8 +193,8 @@ type Usage struct {
 	Usual      Limits
 }
 
-// UsageOf returns the usage of the ranks.
-func UsageOf(ranks []*Load) (u Usage) {
+// UsageOf returns the usage of the ranks. A slot that has become free after the time settled does not count as free.
+func UsageOf(ranks []*Load, settled time.Duration) (u Usage) {
 	var slots, free, limited float32
 	var quickest, timed float64
 	for _, k := range ranks {
@@ -180,7 +204,11 @@ func UsageOf(ranks []*Load) (u Usage) {
 		if k.capacity.confidence > 0 {
 			limited++
 			slots += k.capacity.full()
-			free += max(k.capacity.full()-k.requests, 0)
+			taken := k.requests
+			if k.lastFinish > settled {
+				taken++
+			}
+			free += max(k.capacity.full()-taken, 0)
 		}
 		if k.quickest > 0 {
 			timed++
@@ -192,18 +220,44 @@ func UsageOf(ranks []*Load) (u Usage) {
 	return u
 }
 
-// timeResponse takes the delay of a request's first output as a sample of the rank's quickest one. A slower sample
-// counts only if the backlog does not explain it. Otherwise the allowed backlog would raise itself.
-func (l *LoadBalancer) timeResponse(now time.Duration, b *Booking) {
+// timeFirstToken takes the seconds until a first token as a sample of the rank's quickest one. A slower sample counts
+// only if the backlog does not explain it. Otherwise the allowed backlog would raise itself.
+func (l *LoadBalancer) timeFirstToken(b *Booking, delay float64) {
 	k := b.load
 	token, _ := l.seconds(k)
-	delay := max((now - b.since).Seconds(), time.Millisecond.Seconds())
+	delay = max(delay, time.Millisecond.Seconds())
 	switch {
 	case k.quickest == 0 || delay < k.quickest:
 		k.quickest = delay
 	case token*b.ahead < delay/2:
 		k.quickest = min(quickestRise*k.quickest, delay)
 	}
+}
+
+// testBacklog checks whether a request has really waited for the prefills ahead of it. A delay that requests spend at
+// the same time, such as the download of their images, looks like a slow prefill while they come one at a time. The
+// arguments work and passes are as in learn.
+func (l *LoadBalancer) testBacklog(b *Booking, elapsed time.Duration, work, passes float64) {
+	k := b.load
+	token, pass := l.seconds(k)
+	predicted := token*work + pass*passes
+	switch ahead := token * b.ahead; {
+	case ahead < predicted/5: // noise would hide the difference
+		k.overlap = fade(k.overlap, overlapKept)
+	case elapsed.Seconds() < predicted-ahead*3/4:
+		k.overlap = min(2*k.overlap+elapsed.Seconds()/4, maxOverlap)
+	default:
+		k.overlap /= 2
+	}
+}
+
+// timeWholeResponse is timeFirstToken for a response that is not streamed. The first token is taken to have come after
+// its predicted share of the duration. The arguments work and passes are as in learn.
+func (l *LoadBalancer) timeWholeResponse(now time.Duration, b *Booking, work, passes float64) {
+	token, pass := l.seconds(b.load)
+	overhead := l.overheadSeconds()
+	share := (token*b.prefill() + firstTokenPasses*pass + overhead) / (token*work + pass*passes + overhead)
+	l.timeFirstToken(b, min(share, 1)*(now-b.since).Seconds())
 }
 
 // ExpectedTime returns the engine time that a request is expected to use on a candidate; see EngineTime.

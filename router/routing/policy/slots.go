@@ -132,7 +132,7 @@ func (l *LoadBalancer) waitedForSlot(now time.Duration, b *Booking) bool {
 	freed := running < b.requests && (now-k.lastFinish).Seconds() < lateFactor*own+lateSeconds
 	waited := late && freed
 	k.slots.observe(float32(running), waited)
-	if waited {
+	if waited && (now-b.since).Seconds() > lateFactor*k.quickest && !k.gauge.excuses {
 		k.capacity.waited(float32(running))
 	} else {
 		k.capacity.ran(float32(running))
@@ -164,13 +164,8 @@ func (l *LoadBalancer) endedLate(now time.Duration, b *Booking, work, passes flo
 	tolerance := lateMisses*l.misses.whole.value*max(predicted, duration) + lateSeconds
 	running := float32(max(roughShare*b.requests/(1+max(wait, tolerance)/duration), 1))
 	if wait > tolerance {
-		waited := b.requests > 1 && k.slots.observeRoughWait(running)
-		if waited {
-			k.capacity.waitedRoughly(running)
-		}
-		return waited
+		return b.requests > 1 && k.slots.observeRoughWait(running)
 	}
-	k.capacity.ran(running)
 	k.slots.observe(running, false)
 	return false
 }

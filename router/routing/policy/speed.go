@@ -33,6 +33,9 @@ const (
 	// maxError bounds the error that one sample can show to a factor of two, so that an outlier such as a slow
 	// client has little influence.
 	maxError = math.Ln2
+	// After staleDrift samples that are far off in one direction, the earlier evidence describes another period, and
+	// fades quickly.
+	staleDrift = 4
 	// Each of these memories is the number of samples that an estimate averages over.
 	fleetMemory  = 64
 	rankMemory   = 24
@@ -68,13 +71,20 @@ func prefillWork(from, to int) float64 {
 type estimate struct {
 	log      float64
 	evidence float64 // the number of samples, each weighted by how much it depended on this factor
+	drift    float64 // the recent samples that were far off, weighted likewise, and negative if they were early
 }
 
 // correct takes one step of a running regression. The argument share is the part of the predicted duration that
 // this factor accounts for, and miss is the logarithm of the actual over the predicted duration.
 func (e *estimate) correct(share, miss, prior, memory, bound float64) {
-	if math.Abs(miss) < maxError { // an estimate that is far off gains no evidence, and so keeps taking long steps
+	switch {
+	case math.Abs(miss) < maxError: // an estimate that is far off gains no evidence, and so keeps taking long steps
 		e.evidence = min(e.evidence*(1-minShare/memory)+share*share, memory)
+		e.drift -= share * e.drift / 2
+	case math.Abs(e.drift) >= staleDrift && e.drift*miss > 0:
+		e.evidence *= 1 - share/2
+	default:
+		e.drift += math.Copysign(share, miss)
 	}
 	e.log = min(max(e.log+share*miss/(e.evidence+prior), -bound), bound)
 }
@@ -187,7 +197,9 @@ func (k *Load) Forget() {
 	k.speed = speed{}
 	k.slots = slots{}
 	k.capacity = capacity{}
+	k.gauge = gauge{}
 	k.quickest = 0
+	k.overlap = 0
 	k.held = average{}
 	k.early = average{}
 	for kind, use := range k.remote {

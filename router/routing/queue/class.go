@@ -134,9 +134,10 @@ func (q *Queue) stance(now time.Duration, c *class) policy.Stance {
 	return policy.Alone
 }
 
-// charge adds engine time to a class. The time is negative if a request has used less than was expected.
+// charge adds engine time to a class. The time is negative if a request has used less than was expected. The other
+// tenants have been moved up to the expected time meanwhile, so such a refund gives no more than a head start.
 func (q *Queue) charge(c *class, seconds float64) {
-	c.used += seconds / c.weight
+	c.used = max(c.used+seconds/c.weight, c.level.clock-q.headStart(c))
 	if c.inLine() > 0 {
 		q.turns.moved(c)
 	}

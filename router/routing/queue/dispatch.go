@@ -15,7 +15,7 @@ const (
 	// reviewInterval is how often a lane's first request is decided again, although its rank is still full.
 	reviewInterval = 250 * time.Millisecond
 	// A router is deprived if it has fewer requests in flight than deprivedShare of the other routers' mean.
-	deprivedShare = 0.7
+	deprivedShare = 0.25
 )
 
 // laneKey says what the requests of a lane wait for. If the first one cannot be sent, the others cannot either.
@@ -42,36 +42,51 @@ type fleet struct {
 	peers int
 }
 
-// deprived reports whether the other routers keep the engines to themselves. A router sees its own requests end
-// first, and so refills their slots first. A router with few requests in flight would never get more.
+// deprived reports whether the other routers keep the engines to themselves, as routers without a queue would. The
+// engines might then never have room, so this router holds nothing either.
 func (f *fleet) deprived() bool {
 	return f.peers > 0 && float64(f.Own*f.peers) < deprivedShare*float64(f.Peers)
+}
+
+// open reports whether requests are sent without regard to room. If no rank is in service, each request gets its
+// engine's error.
+func (f *fleet) open() bool { return len(f.ranks) == 0 || f.deprived() }
+
+// courtesy returns how long the router leaves a free slot to the others, unless its request is urgent. A router sees
+// its own requests end first, so it would otherwise keep its slots for good. Urgent requests of any router thus go
+// first, and then the routers with the fewest requests in flight.
+func (f *fleet) courtesy() time.Duration {
+	switch {
+	case f.peers == 0:
+		return 0
+	case f.Own*f.peers < f.Peers:
+		return 2 * pollInterval
+	}
+	return 4 * pollInterval
 }
 
 // need returns what a request asks of a rank.
 func (q *Queue) need(now time.Duration, r *Request, f *fleet) policy.Need {
 	need := policy.Need{
-		Stance:   q.stance(now, r.class),
-		Shared:   f.peers > 0,
-		Deferred: q.thrash.defers(now, r),
-		Pace:     r.Pace,
-		Usual:    f.Usual,
+		Stance: q.stance(now, r.class),
+		Pace:   r.Pace,
+		Usual:  f.Usual,
 	}
 	if need.Stance == policy.Alone && r.Deadline > 0 { // a request can no longer be refused once it waits in an engine
 		need.Stance = policy.Yielding
 	}
-	if need.Stance == policy.Yielding && f.deprived() {
-		need.Stance = policy.Urgent
+	if need.Stance != policy.Urgent {
+		need.Courtesy = f.courtesy()
+		need.Deferred = q.thrash.defers(now, r)
 	}
 	need.Reserved = need.Stance == policy.Yielding && f.Scarce && now < q.urgentUntil
 	return need
 }
 
-// hasRoom reports whether any rank meets a need. If no rank is in service, nothing is held, so that each request
-// gets its engine's error.
+// hasRoom reports whether any rank meets a need.
 func (q *Queue) hasRoom(now time.Duration, need policy.Need, f *fleet) bool {
 	room := q.balancer.Room(now, need)
-	return len(f.ranks) == 0 || slices.ContainsFunc(f.ranks, room.On)
+	return f.open() || slices.ContainsFunc(f.ranks, room.On)
 }
 
 // Dispatch sends the waiting requests for which there is room, and ends the waits that have run out. Call it after
@@ -92,8 +107,11 @@ func (q *Queue) Dispatch(now time.Duration) {
 		}
 	}
 	f := fleet{ranks: q.cfg.Ranks(), peers: q.cfg.Peers()}
+	if f.peers > 0 {
+		f.Usage = policy.UsageOf(f.ranks, now) // for the courtesy
+	}
 	for q.Len() > 0 {
-		f.Usage = policy.UsageOf(f.ranks)
+		f.Usage = policy.UsageOf(f.ranks, now-f.courtesy())
 		r := q.next(now, &f)
 		if r == nil {
 			return
@@ -138,7 +156,7 @@ func (q *Queue) before(now time.Duration, a, b *Request) bool {
 
 // mayLeave reports whether a lane's first request is worth a new decision.
 func (q *Queue) mayLeave(now time.Duration, l *lane, f *fleet) bool {
-	if f.Idle || now >= l.review || len(f.ranks) == 0 {
+	if f.Idle || now >= l.review || f.open() {
 		return true
 	}
 	need := q.need(now, l.requests.first(), f)
@@ -163,7 +181,7 @@ func (q *Queue) place(now time.Duration, r *Request, f *fleet) {
 		switch {
 		case found && (late(i) || !atHome && !suitsBetter(&candidates[i], &candidates[other])):
 			i = other
-		case len(f.ranks) > 0 && !slices.ContainsFunc(candidates, isIdle):
+		case !f.open() && !slices.ContainsFunc(candidates, isIdle):
 			q.park(now, r, candidates, i, found || r.warmth == warm)
 			return
 		}
@@ -172,7 +190,7 @@ func (q *Queue) place(now time.Duration, r *Request, f *fleet) {
 		q.refuse(now, r, TooLate)
 		return
 	}
-	if r.warmth != warm {
+	if r.warmth != warm && q.stance(now, r.class) != policy.Urgent {
 		prefill := room.Prefill(r.Prompt, candidates[i].Cached)
 		q.thrash.sent(now, r, prefill*time.Duration(f.peers+1)/time.Duration(len(candidates)))
 	}
@@ -234,6 +252,27 @@ func (q *Queue) force(now time.Duration, r *Request) {
 	candidates := r.Host.Candidates(now)
 	i, _ := q.balancer.Choose(now, r.Prompt, candidates, q.balancer.Discount(now, r.Prompt, candidates))
 	q.send(now, r, candidates, i)
+}
+
+// spill sends a request that cannot stay at the router, and keeps the queues of most ranks short for the other clients.
+// It takes the busiest rank that has less than an even part of all requests, so that rank finishes no later than the
+// others.
+func (q *Queue) spill(now time.Duration, r *Request) {
+	candidates := r.Host.Candidates(now)
+	q.balancer.Discount(now, r.Prompt, candidates)
+	requests := q.Len() * (q.cfg.Peers() + 1)
+	for _, c := range candidates {
+		requests += c.Load.Total().Requests
+	}
+	best := 0
+	most := -1
+	for i, c := range candidates {
+		if n := c.Load.Total().Requests; n > most && n*len(candidates) < requests {
+			best = i
+			most = n
+		}
+	}
+	q.send(now, r, candidates, best)
 }
 
 // park moves a request to the lane for candidate i, or for any of its candidates unless it is bound to that one.

@@ -155,9 +155,6 @@ func (q *Queue) Add(now time.Duration, r *Request) {
 	q.join(now, r)
 	r.added = now
 	r.warmth = warm
-	if !r.retried {
-		q.thrash.arrived(r.Prompt)
-	}
 	candidates := r.Host.Candidates(now)
 	start := q.balancer.Discount(now, r.Prompt, candidates)
 	if q.Len() == 0 && !q.thrash.overloaded(now) {
@@ -259,6 +256,8 @@ func (q *Queue) send(now time.Duration, r *Request, candidates []policy.Candidat
 		c.interval += ((now - c.advanced).Seconds() - c.interval) / memory
 		c.advanced = now
 	}
+	r.Prompt.Urgent = q.stance(now, c) == policy.Urgent
+	q.thrash.count(r.Prompt, candidates[i].Cached)
 	r.state = sent
 	r.retried = true
 	r.time = q.balancer.ExpectedTime(r.Prompt, &candidates[i])
@@ -288,12 +287,16 @@ func (q *Queue) Done(r *Request, engineTime float64) {
 
 // Shed frees the memory of one waiting request. It takes the lowest priority, and there the tenant that holds most.
 // That tenant's oldest request is sent, even to a full rank. A client that has asked for a low priority has its
-// newest request refused instead, because the engines' queues would delay all other clients.
+// newest request refused instead, if it would delay other clients from inside an engine.
 func (q *Queue) Shed(now time.Duration) {
 	c := q.sizes.first()
-	if c.priority < Normal && q.stance(now, c) == policy.Yielding {
+	yields := q.stance(now, c) == policy.Yielding
+	switch {
+	case yields && c.priority < Normal:
 		q.refuse(now, c.waiting.Back().Value.(*Request), NoMemory)
-	} else {
+	case yields && c.cold.Len() > 0:
+		q.spill(now, front(&c.cold))
+	default:
 		q.force(now, front(&c.waiting))
 	}
 }

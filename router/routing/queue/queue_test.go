@@ -83,9 +83,15 @@ func TestConversationWaitsForItsEngineUntilThatStalls(t *testing.T) {
 func TestNothingIsHeldWithoutEvidence(t *testing.T) {
 	g := newRig(1, 2, fewSlots)
 	g.clients(500, batch, 10_000, 60)
-	g.clients(500, chat, 10_000, 60)
 	if waiting := g.routers[0].Len(); waiting > 0 {
 		t.Errorf("%d requests wait before any response", waiting)
+	}
+	g = newRig(1, 2, engine{slots: 10_000, latency: time.Hour})
+	g.clients(500, batch, 10_000, 60)
+	g.clients(500, chat, 10_000, 60)
+	g.run(10 * time.Second)
+	if waiting := g.routers[0].Len(); waiting > 0 {
+		t.Errorf("%d requests of two tenants still wait, although no engine has shown a wait", waiting)
 	}
 }
 
@@ -304,7 +310,7 @@ func TestHistoriesLeaveNoRankIdleAndNothingBehind(t *testing.T) {
 			}
 			for _, r := range h.routers {
 				left := r.Len() + r.Bytes() + len(r.classes) + len(r.levels) + len(r.lanes) + r.turns.Len() + r.sizes.Len()
-				if usage := policy.UsageOf(r.ranks()); left != 0 || usage.Own != 0 || r.Next() != Never {
+				if usage := policy.UsageOf(r.ranks(), h.now); left != 0 || usage.Own != 0 || r.Next() != Never {
 					t.Errorf("%d bookings are left, and the queue is %+v", usage.Own, r.Queue)
 				}
 			}

@@ -48,17 +48,18 @@ type router struct {
 
 // rig runs routers and engines in virtual time. A router learns of the others' load one step late.
 type rig struct {
-	now      time.Duration
-	engines  []*engine
-	routers  []*router
-	jobs     []*job
-	random   *rand.Rand
-	streamed bool
-	eachStep func()
+	now        time.Duration
+	engines    []*engine
+	routers    []*router
+	jobs       []*job
+	random     *rand.Rand
+	unstreamed string                   // the tenant whose responses show no first token
+	download   map[string]time.Duration // like engine.latency, by tenant
+	eachStep   func()
 }
 
 func newRig(routers, engines int, model engine) *rig {
-	g := &rig{random: rand.New(rand.NewPCG(1, 2)), streamed: true, eachStep: func() {}}
+	g := &rig{random: rand.New(rand.NewPCG(1, 2)), unstreamed: "none", eachStep: func() {}}
 	for range engines {
 		g.engines = append(g.engines, new(model))
 	}
@@ -81,7 +82,7 @@ func (r *router) ranks() (loads []*policy.Load) {
 
 func (g *rig) newJob(terms Terms, input, output int) *job {
 	j := &job{router: g.routers[g.random.IntN(len(g.routers))], output: output, then: func() {}}
-	j.Request = Request{Terms: terms, Prompt: &policy.Prompt{Tokens: input, Streamed: g.streamed}, Arrival: g.now, Bytes: 4 * input, Host: j}
+	j.Request = Request{Terms: terms, Prompt: &policy.Prompt{Tokens: input, Streamed: terms.Tenant != g.unstreamed}, Arrival: g.now, Bytes: 4 * input, Host: j}
 	g.jobs = append(g.jobs, j)
 	return j
 }
@@ -155,11 +156,21 @@ func (g *rig) run(duration time.Duration) {
 			g.advance(e)
 		}
 		for _, r := range g.routers {
+			r.readGauges()
 			if r.Next() <= g.now {
 				r.Dispatch(g.now)
 			}
 		}
 		g.eachStep()
+	}
+}
+
+func (r *router) readGauges() {
+	now := r.rig.now
+	for i, e := range r.rig.engines {
+		if k := &r.loads[i]; now%(100*step) == 0 && k.WantsGauge(now) {
+			r.balancer.Gauge(now, k, len(e.running), len(e.waiting))
+		}
 	}
 }
 
@@ -185,7 +196,7 @@ func (g *rig) advance(e *engine) {
 		e.waiting = e.waiting[1:]
 		e.running = append(e.running, j)
 		e.busyUntil = max(e.busyUntil, g.now) + e.token*time.Duration(j.Prompt.Tokens-j.cached[j.engine])
-		j.firstToken = e.busyUntil + e.pass + e.latency
+		j.firstToken = e.busyUntil + e.pass + e.latency + g.download[j.Tenant]
 		j.finishes = j.firstToken + e.pass*time.Duration(j.output-1)
 	}
 	for i := 0; i < len(e.running); i++ {

@@ -16,14 +16,16 @@ import (
 const (
 	// coldDelay is how much later than a cold request a warm one may have arrived, and still go first.
 	coldDelay = 5 * time.Second
-	// maxDeferral replaces coldDelay while caches thrash. Clients commonly give up after 5 or 10 minutes.
-	maxDeferral = 4 * time.Minute
+	// maxDeferral replaces coldDelay while caches thrash. OpenAI's clients give up after 10 minutes.
+	maxDeferral = 8 * time.Minute
 	// recomputeShare is the share of the engines' time that evicted conversations get while caches thrash.
-	recomputeShare = 0.15
-	// Deferring pays only if at least repeatedShare of the prompts' tokens repeat their conversation's last turn.
+	recomputeShare = 0.04
+	// Deferring pays only if at least repeatedShare of the prompts' tokens repeat an earlier prompt.
 	repeatedShare = 0.6
-	// A fleet counts as overloaded for overloadFor after a cold request has waited for overloadWait. Evictions in a
-	// fleet with spare time delay nothing.
+	// Deferring begins once evicted conversations have lostShare of the prompts' tokens, and a cold request has waited
+	// for overloadWait. Evictions in a fleet with spare time delay nothing. Deferring ends when no cold request has
+	// waited that long for overloadFor.
+	lostShare    = 0.3
 	overloadWait = time.Second
 	overloadFor  = 10 * time.Second
 )
@@ -49,28 +51,29 @@ func warmthOf(p *policy.Prompt, cached int) warmth {
 
 // thrash decides when cold requests are deferred.
 type thrash struct {
-	tokens, repeated float64 // fading sums over the prompts
-	overloadedUntil  time.Duration
-	deferredUntil    time.Duration
+	tokens, repeated, lost float64 // fading sums over the prompts
+	overloadedUntil        time.Duration
+	deferredUntil          time.Duration
 }
 
-// arrived counts a request's prompt.
-func (t *thrash) arrived(p *policy.Prompt) {
+// count adds a prompt that is sent to a rank with some cached tokens.
+func (t *thrash) count(p *policy.Prompt, cached int) {
 	const kept = 1 - 1.0/(8*memory)
 	t.tokens = kept*t.tokens + float64(p.Tokens)
-	t.repeated = kept*t.repeated + float64(min(p.Previous.Tokens, p.Tokens))
+	t.repeated = kept*t.repeated + float64(min(max(p.Previous.Tokens, cached), p.Tokens))
+	t.lost = kept*t.lost + float64(max(min(p.Previous.Tokens, p.Tokens)-cached, 0))
 }
 
 func (t *thrash) overloaded(now time.Duration) bool { return now < t.overloadedUntil }
 
 // sent records a request that is not warm. Its prefill takes the given time of this router's part of the fleet.
 func (t *thrash) sent(now time.Duration, r *Request, prefill time.Duration) {
-	if now-r.added >= overloadWait {
-		t.overloadedUntil = now + overloadFor
+	if now-r.added >= overloadWait && (t.overloaded(now) || t.lost >= lostShare*t.tokens) {
+		t.overloadedUntil = max(t.overloadedUntil, now+overloadFor)
 	}
 	if r.warmth == evicted && t.overloaded(now) && t.repeated >= repeatedShare*t.tokens {
-		t.deferredUntil = now + seconds(prefill.Seconds()/recomputeShare)
-		t.overloadedUntil = max(t.overloadedUntil, t.deferredUntil)
+		t.deferredUntil = max(t.deferredUntil, now+seconds(prefill.Seconds()/recomputeShare))
+		t.overloadedUntil = max(t.overloadedUntil, t.deferredUntil+overloadFor)
 	}
 }
 

@@ -27,6 +27,7 @@ const (
 	AdapterMetric                              // /metrics names the adapters that were used, and the number of adapter slots
 	MaySleep                                   // /health passes during sleep, and the loss of the cache is published only with the next step
 	EventsOmitSalts                            // the events show a salted prompt as a plain one
+	ReportsLoads                               // /v1/loads counts each rank's requests; otherwise /metrics may
 	AnyPriorityMayLead                         // a request with any value in the field "priority" may go before those without one
 )
 
@@ -35,7 +36,7 @@ const (
 const (
 	UnknownDialect = ScoresMedia | Truncates | TemplateOptions | RenamesReasoning | TokenizeOmitsOptions | PromptLogprobs | AdapterMetric | AnyPriorityMayLead
 	VLLM           = UnknownDialect&^AnyPriorityMayLead | StartsAfterPrefill | MaySleep
-	SGLang         = ColonAdapters | SlowHealth | FailsWithoutGeneration | EventsMayOmitAdapters | HoldsAfterClear | ReportsRole | AnyPriorityMayLead
+	SGLang         = ColonAdapters | SlowHealth | FailsWithoutGeneration | EventsMayOmitAdapters | HoldsAfterClear | ReportsRole | AnyPriorityMayLead | ReportsLoads
 )
 
 // DialectOf returns the dialect for the field owned_by of an engine's model list.

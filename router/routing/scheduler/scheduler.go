@@ -116,6 +116,7 @@ type server struct {
 	probed, listed time.Duration // when the last probe began, and the last read of its models
 	lastAlive      atomicTime    // the time of the engine's last output or passed probe
 	identity       identity
+	gauging        bool // a reading of the engine's gauges is under way
 }
 
 // atomicTime is a value of Scheduler.now that can be read and written without the lock.
@@ -153,6 +154,7 @@ type Scheduler struct {
 	lines   map[lineKey]*line
 	waiting []*line     // the lines that may have waiting requests
 	poll    *time.Timer // dispatches those lines; nil = it is not running
+	gauging int         // the servers whose gauges are being read
 }
 
 // New returns a scheduler without ranks.

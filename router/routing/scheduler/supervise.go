@@ -62,6 +62,7 @@ func (s *Scheduler) Supervise(ctx context.Context) {
 		now := s.syncPeers()
 		for _, e := range s.servers {
 			s.supervise(e, now)
+			s.readGauges(e, now)
 		}
 		s.mu.Unlock()
 	}

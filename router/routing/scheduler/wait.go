@@ -242,3 +242,39 @@ func (s *Scheduler) Waiting() (rows []queue.Backlog) {
 	}
 	return rows
 }
+
+// maxGauging bounds the engines whose gauges are read at once, and so the cost of the readings in a large fleet.
+const maxGauging = 64
+
+// readGauges starts to ask an engine for its running and waiting requests, if the policy wants that for any of its
+// ranks. After a failure, the ranks count as full only by their streams.
+func (s *Scheduler) readGauges(e *server, now time.Duration) {
+	if e.gauging || s.gauging >= maxGauging {
+		return
+	}
+	for _, t := range e.targets {
+		if t.state.load.WantsGauge(now) {
+			e.gauging = true
+		}
+	}
+	if !e.gauging {
+		return
+	}
+	s.gauging++
+	go func() {
+		gauges, err := e.Gauges()
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		e.gauging = false
+		s.gauging--
+		if err != nil {
+			s.cfg.Log.Debug("cannot read an engine's count of waiting requests", "engine", e.URL.String(), "error", err)
+			return
+		}
+		for _, t := range e.targets {
+			if g, ok := gauges.Of(t.RankHeader); ok {
+				s.balancer.Gauge(s.syncPeers(), &t.state.load, g.Running, g.Waiting)
+			}
+		}
+	}()
+}
