@@ -175,6 +175,10 @@ func (l *LoadBalancer) FirstToken(now time.Duration, b *Booking) {
 	waited := b.blocked || l.waitedForSlot(now, b)
 	passes := firstTokenPasses * (1 + b.context/contextPerPass)
 	if !waited {
+		if !k.streams {
+			k.quickest = 0
+			k.streams = true
+		}
 		l.timeFirstToken(b, (now - b.since).Seconds())
 		l.testBacklog(b, now-b.since, b.prefill(), passes)
 	}

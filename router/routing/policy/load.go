@@ -62,6 +62,7 @@ type Load struct {
 	quickest  float64 // the seconds of the quickest recent first token; 0 = the rank has not responded yet
 	overlap   float64 // the seconds of predicted backlog that requests have been seen to skip; see testBacklog
 	urgentEnd float64 // the prefillEnd of the last request with Prompt.Urgent
+	streams   bool    // quickest comes from streams
 	// prefills is the seconds of prefill that the rank was given, which have faded up to the time prefillsAt.
 	prefills, prefillsAt float64
 

@@ -252,8 +252,12 @@ func (l *LoadBalancer) testBacklog(b *Booking, elapsed time.Duration, work, pass
 }
 
 // timeWholeResponse is timeFirstToken for a response that is not streamed. The first token is taken to have come after
-// its predicted share of the duration. The arguments work and passes are as in learn.
+// its predicted share of the duration. That guess counts only until the rank has had a stream. The
+// arguments work and passes are as in learn.
 func (l *LoadBalancer) timeWholeResponse(now time.Duration, b *Booking, work, passes float64) {
+	if b.load.streams {
+		return
+	}
 	token, pass := l.seconds(b.load)
 	overhead := l.overheadSeconds()
 	share := (token*b.prefill() + firstTokenPasses*pass + overhead) / (token*work + pass*passes + overhead)

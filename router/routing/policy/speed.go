@@ -199,6 +199,7 @@ func (k *Load) Forget() {
 	k.capacity = capacity{}
 	k.gauge = gauge{}
 	k.quickest = 0
+	k.streams = false
 	k.overlap = 0
 	k.held = average{}
 	k.early = average{}
