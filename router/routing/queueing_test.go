@@ -23,15 +23,18 @@ const simSlots = 4
 // fullFleet is a simulation whose engines run simSlots requests at once, in order of arrival.
 type fullFleet struct {
 	*simulation
-	front   *Front
-	slots   map[string]chan struct{} // by engine; guarded by mu
-	sent    map[string]int           // likewise
+	front *Front
+	slots map[string]chan struct{} // by engine; guarded by mu
+	sent  map[string]int           // likewise
+	// limited counts the responses for which an engine that has left a request unanswered may still get less than its
+	// share; see health.Share. It is guarded by mu.
+	limited map[string]int
 	clients sync.WaitGroup
 	session atomic.Uint32
 }
 
 func newFullFleet(t *testing.T, engines int) *fullFleet {
-	f := &fullFleet{simulation: &simulation{T: t}, slots: map[string]chan struct{}{}, sent: map[string]int{}}
+	f := &fullFleet{simulation: &simulation{T: t}, slots: map[string]chan struct{}{}, sent: map[string]int{}, limited: map[string]int{}}
 	for range engines {
 		f.join()
 	}
@@ -82,6 +85,7 @@ func (f *fullFleet) ask(ctx context.Context, terms queue.Terms, padding int) (ti
 	select {
 	case slots <- struct{}{}:
 	case <-ctx.Done():
+		f.locked(func() { f.limited[a.URL().Host] = 32 })
 		a.End(Canceled, nil)
 		return 0, request.ErrCanceled
 	}
@@ -94,6 +98,7 @@ func (f *fullFleet) ask(ctx context.Context, terms queue.Terms, padding int) (ti
 	<-slots
 	a.Observe(fmt.Appendf(nil, "data: {\"usage\":{\"completion_tokens\":%d}}\n\n", tokens))
 	a.End(Completed, nil)
+	f.locked(func() { f.limited[a.URL().Host]-- })
 	return delay, nil
 }
 
@@ -225,12 +230,14 @@ func TestDrainSendsTheWaitingRequests(t *testing.T) {
 	})
 }
 
-// idleEngines returns the listed engines in service that have no request, with the number that each has been sent.
+// idleEngines returns the listed engines in full service that have no request, with the number that each has been sent.
 func (f *fullFleet) idleEngines() map[string]int {
 	idle := map[string]int{}
 	f.locked(func() {
 		for _, t := range f.core.fleet.Load().All {
-			idle[t.Worker] = f.sent[t.Worker]
+			if f.limited[t.Worker] <= 0 {
+				idle[t.Worker] = f.sent[t.Worker]
+			}
 		}
 	})
 	_, _, rows := f.core.scheduler.Snapshot(false)
