@@ -24,7 +24,7 @@ var socketPackages = []string{"transport", "transport/zmq", "transport/zmtp"}
 // shippedChaos are the packages of chaos that cmd may import, for demo, mock, replay, bench load and bench goodput.
 var shippedChaos = []string{
 	"chaos/demo", "chaos/rig", "chaos/mock/mockengine", "chaos/mock/trace", "chaos/mock/recording",
-	"chaos/bench", "chaos/bench/driver", "chaos/bench/loadbench", "chaos/bench/goodput",
+	"chaos/bench", "chaos/bench/driver", "chaos/bench/loadbench", "chaos/bench/goodput", "chaos/bench/mockfleet",
 }
 
 type pkg struct {

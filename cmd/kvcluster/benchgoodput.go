@@ -13,7 +13,6 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/bench"
 	"github.com/kvcluster/kvcluster/chaos/bench/goodput"
-	"github.com/kvcluster/kvcluster/chaos/mock/enginemodel"
 )
 
 type benchGoodputCmd struct {
@@ -138,13 +137,13 @@ func (c *benchGoodputCmd) config() (cfg goodput.SituationConfig, err error) {
 	if cfg.Fleet, err = goodput.ParseFleet(c.Fleet); err != nil {
 		return cfg, fmt.Errorf("--fleet: %w", err)
 	}
-	if cfg.Workloads, err = c.workloads(cfg.Fleet); err != nil || c.Out == "" {
+	if cfg.Workloads, err = c.workloads(cfg); err != nil || c.Out == "" {
 		return cfg, err
 	}
 	return cfg, os.MkdirAll(c.Out, 0o755)
 }
 
-func (c *benchGoodputCmd) workloads(fleet []enginemodel.Hardware) (workloads []goodput.Workload, err error) {
+func (c *benchGoodputCmd) workloads(cfg goodput.SituationConfig) (workloads []goodput.Workload, err error) {
 	if len(c.Situations) > 0 && !slices.Contains(c.Situations, goodput.Deadlines) {
 		return nil, nil
 	}
@@ -159,8 +158,8 @@ func (c *benchGoodputCmd) workloads(fleet []enginemodel.Hardware) (workloads []g
 		if err != nil {
 			return nil, err
 		}
-		if w.Streamed *= c.Streamed; fleet != nil {
-			w.Fleet = fleet
+		if w.Streamed *= c.Streamed; cfg.Fleet != nil {
+			w.Fleet = cfg.Fleet
 		}
 		w.Hybrid = w.Hybrid || c.Hybrid
 		w.HostTokens = cmp.Or(int(c.HostTokens), w.HostTokens)

@@ -34,6 +34,8 @@ func TestBenchRefusesWhatCannotBeMeasured(t *testing.T) {
 		{"realtime --window=-1s", "window"},
 		{"realtime --only one,page1 --own-first-blocks", "row page1"},
 		{"streams --repeat 0", "--repeat"},
+		{"queue --replicas 0", "--replicas"},
+		{"queue --only flood", "selects no row"},
 		{"", "oplist"},
 	} {
 		var out, errs strings.Builder

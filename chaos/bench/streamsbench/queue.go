@@ -9,6 +9,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -32,9 +33,9 @@ const (
 // processes. The engines are so slow that the CPU of the machine does not matter.
 type Queue struct {
 	Kvcluster string
-	Baseline  string   // a binary without a queue, for the throughput; may be empty
-	VLLM      []string // starts a vLLM server, given the arguments of chaos/engines/chat.py; nil = mock engines
-	Only      string   // a part of the names of the rows to run
+	Baseline  string         // a binary without a queue, for the throughput; may be empty
+	VLLM      []string       // starts a vLLM server, given the arguments of chaos/engines/chat.py; nil = mock engines
+	Only      *regexp.Regexp // matches the names of the rows to run
 	Replicas  []int
 	Window    time.Duration // of a batch
 	Parallel  int           // rows at a time, each with its own engines
@@ -66,7 +67,7 @@ func (q Queue) rows() (rows []row) {
 	add := func(situation goodput.Situation, variant string, play func(*trial)) {
 		for _, n := range q.Replicas {
 			r := row{goodput.Figure{Situation: situation, Measure: goodput.Measure{Variant: variant}}, n, play}
-			if strings.Contains(r.String(), q.Only) {
+			if q.Only.MatchString(r.String()) {
 				rows = append(rows, r)
 			}
 		}
