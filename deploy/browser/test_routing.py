@@ -153,7 +153,7 @@ class RoutingTest(BrowserTest):
         routing["routers"] = [routing["routers"][0] | {"vanished": True}]
         page.reload()
         expect(page.locator(".headline")).to_contain_text(["Unknown"] * 3)
-        page.route("**/routing", lambda route: route.fulfill(status=404, body="404 page not found"))
+        page.route("**/routing", lambda route: route.fulfill(status=404, body=""))
         expect(page.locator("#routing-error")).to_contain_text("HTTP 404 for /routing")
         expect(page.locator("#routing-data")).to_be_hidden()
 
