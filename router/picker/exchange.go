@@ -171,6 +171,9 @@ func (x *exchange) requestHeaders(h *extprocv3.HttpHeaders) error {
 	// NGINX sends no path and has no response phase.
 	x.unobserved = path == "" || x.responseMode == filterv3.ProcessingMode_NONE
 	x.request.ResponseHidden = x.unobserved || x.responseMode == filterv3.ProcessingMode_BUFFERED
+	// In the other modes, Envoy fails a request whose reply takes longer than its message_timeout. And a booking whose
+	// end is not reported stays for a fixed time, so such bookings do not show whether an engine is full.
+	x.request.SkipsQueue = x.requestMode != duplex || x.unobserved
 	if x.request.Eligible == nil {
 		x.request.Eligible = func(netip.AddrPort) bool { return true }
 	}

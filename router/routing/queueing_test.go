@@ -67,7 +67,7 @@ func (f *fullFleet) ask(ctx context.Context, terms queue.Terms, padding int) (ti
 	if refusal := body.Append(ctx, []byte(text)); refusal != nil {
 		return 0, refusal
 	}
-	route, refusal := call.Route(ctx, Request{Body: body})
+	route, refusal := call.Route(ctx, Request{Body: body, SkipsQueue: terms.Tenant == "buffered"})
 	if refusal != nil {
 		return 0, refusal
 	}
@@ -146,6 +146,16 @@ func TestFullFleetServesChatFirstAndRefusesAHopelessDeadline(t *testing.T) {
 		refusal.Write(w)
 		if after, _ := time.ParseDuration(w.Header().Get("Retry-After") + "s"); w.Code != http.StatusTooManyRequests || after < 5*time.Second {
 			t.Errorf("%d %v", w.Code, w.Header())
+		}
+	})
+}
+
+func TestRequestOfAGatewayThatCannotWaitIsNotHeld(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFullFleet(t, 2)
+		f.flood(48, queue.Terms{Tenant: "buffered"})
+		if f.waiting() > 0 {
+			t.Errorf("%d requests wait", f.waiting())
 		}
 	})
 }

@@ -61,6 +61,8 @@ type Request struct {
 	Lenient bool
 	// ResponseHidden says that the front end will not see the response body.
 	ResponseHidden bool
+	// SkipsQueue says that the request must not wait at the router.
+	SkipsQueue bool
 }
 
 // Route is a parsed request, together with what the index knows about its prompt. A Route does not keep the body.
@@ -120,6 +122,7 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *request.Error) 
 		return r, request.ErrCanceled
 	}
 	r.describeWork(p)
+	r.request.SkipsQueue = req.SkipsQueue
 	r.delay = time.Since(began)
 	c.routed(r.scored.Basis, r.delay)
 	return r, nil

@@ -29,7 +29,8 @@ type Request struct {
 	Generation    bool   // the request asks for generated tokens
 	Unlisted      bool   // no engine lists the request's adapter, so the name may be mistyped
 
-	Terms queue.Terms
+	Terms      queue.Terms
+	SkipsQueue bool
 	// Waited is how long the queue has held the request, over all attempts. Book sets it, even if it fails.
 	Waited  time.Duration
 	Arrived time.Time // from when Terms.Deadline counts; zero = from the call of Book
