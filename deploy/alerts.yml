@@ -412,7 +412,7 @@ groups:
           runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterservererrors
 
   # Each rule gives one alert per cluster or set of routers, however many engines and routers are affected.
-  # The first two read the nodes' metrics, and the others those of the proxies and pickers.
+  # The first three read the nodes' metrics, and the others those of the proxies and pickers.
   - name: kvcluster-routing
     rules:
       - alert: KVClusterRouterVanished
@@ -431,6 +431,15 @@ groups:
           summary: "routers have taken {{ $value }} ranks out of service"
           description: "Other ranks take their requests. The dashboard's Routing page gives each cause. Restart the engine, or run kvcluster drain ID during repairs."
           runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterenginesout
+      - alert: KVClusterModelSaturated
+        # The nodes judge all routers' queues together. A batch that waits while others are fast does not count.
+        expr: max by (job, namespace, service, model, routing_group) (kvcluster_model_saturated) > 0
+        for: 5m
+        labels: {severity: warn}
+        annotations:
+          summary: "the engines of {{ $labels.model }} cannot keep up"
+          description: "Most tenants wait 5 s or more for an engine, and kvcluster status shows which. Add engines, or give batch jobs a low priority."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclustermodelsaturated
       - alert: KVClusterManyEnginesOut
         expr: max by (job, namespace, service) (count by (job, namespace, service, instance) (kvcluster_proxy_rank_out{reason!="draining"}) / on (job, namespace, service, instance) kvcluster_proxy_ranks) > 0.25
         for: 1m

@@ -660,6 +660,18 @@ tests:
         eval_time: 22m
         exp_samples:
           - {labels: 'ALERTS{alertname="KVClusterRequestsRejected", alertstate="firing", severity="warn", job="routers"}', value: 1}
+  - name: KVClusterModelSaturated, once for all nodes, and not for a burst
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_model_saturated{model="m", routing_group="default", instance="n1", job="kvcluster"}', values: 0x20 1x70}
+      - {series: 'kvcluster_model_saturated{model="m", routing_group="default", instance="n2", job="kvcluster"}', values: 0x20 1x70}
+      - {series: 'kvcluster_model_saturated{model="burst", routing_group="default", instance="n1", job="kvcluster"}', values: 0x26 1x8 0x56}
+    promql_expr_test:
+      - {expr: &KVClusterModelSaturated 'ALERTS{alertname="KVClusterModelSaturated", alertstate="firing"}', eval_time: 15m}
+      - expr: *KVClusterModelSaturated
+        eval_time: 16m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterModelSaturated", alertstate="firing", severity="warn", job="kvcluster", model="m", routing_group="default"}', value: 1}
   - name: KVClusterModelWithoutWorkers
     interval: 30s
     input_series:

@@ -66,6 +66,9 @@ func (b *binary) scrapeProxy(ctx context.Context, nodeFile string) (samples []st
 		if _, problem = metricsOf(proxyFile, "kvcluster_proxy_rank_out"); problem != "" {
 			continue
 		}
+		if _, problem = metricsOf(nodeFile, "kvcluster_model_saturated"); problem != "" {
+			continue
+		}
 		if samples, problem = metricsOf(proxyFile, `kvcluster_proxy_predicted_cached_tokens_total{reported="true"}`); problem == "" {
 			return samples, ""
 		}
