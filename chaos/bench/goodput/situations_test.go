@@ -96,3 +96,18 @@ func TestSituationsAreRepeatable(t *testing.T) {
 		t.Errorf("two runs differ:\n%+v\n%+v", first, second)
 	}
 }
+
+func TestQueueMeetsItsTargetsOnEnginesWithFewSlots(t *testing.T) {
+	testtier.System.Require(t)
+	const fleet = "4:dense,slots=16"
+	if err := overload(t, fleet, []Policy{Kvcluster}, Tenants, Kill).Check(); err != nil {
+		t.Error(err)
+	}
+	beside := overload(t, fleet, []Policy{Kvcluster}, BesideBatch)
+	for i := range beside {
+		beside[i].Samples = beside[i].Samples[:1] // behind one router
+	}
+	if err := beside.Check(); err != nil {
+		t.Error(err)
+	}
+}
