@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/routing/fleet"
 	"github.com/kvcluster/kvcluster/router/routing/queue"
 )
 
@@ -94,6 +95,21 @@ func (w *waits) forget(q *shownQueue) {
 	}
 	if w.unlisted[q.name.Model] == 0 {
 		delete(w.unlisted, q.name.Model)
+	}
+}
+
+// forgetUnlisted ends the series of a model that has left the fleet. A queue with requests in flight stays until it has
+// long been idle.
+func (w *waits) forgetUnlisted(f *fleet.Fleet, model string) {
+	if f.Models[model] {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, q := range w.queues {
+		if q.name.Model == model && q.counts.InFlight == 0 {
+			w.forget(q)
+		}
 	}
 }
 

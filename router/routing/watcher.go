@@ -144,6 +144,7 @@ func (w *watcher) rebuild() {
 	}
 	for model := range old.Models {
 		c.metrics.models.forgetUnlisted(f, model)
+		c.waits.forgetUnlisted(f, model)
 	}
 	if len(f.All) != len(old.All) {
 		c.log.Info("routable workers changed", "workers", len(f.Workers), "ranks", len(f.All))
