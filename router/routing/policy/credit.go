@@ -18,8 +18,12 @@ const (
 // Without credits, a burst of requests with the same new prefix would score 0 everywhere, spread over the fleet,
 // and make every rank compute that prefix. So a booking credits its rank with the prompt's strides at once, until
 // eventDelay after the request's end.
+//
+// A request that waits at the router keeps the scores of its arrival, which lack what is computed meanwhile. So a
+// credit also lasts for as long as a waiting request wants its stride.
 type credits struct {
 	holders  map[uint64][]holder // by the hash of a stride
+	wanted   map[uint64]int      // likewise: the number of waiting requests whose scores lack the stride
 	granted  int
 	expiring []expiry // by time
 }
@@ -27,7 +31,10 @@ type credits struct {
 type holder struct {
 	load     *Load
 	requests int
+	kept     bool // a credit has expired while the stride was wanted
 }
+
+func (h holder) unused() bool { return h.requests == 0 && !h.kept }
 
 type expiry struct {
 	at      time.Duration
@@ -83,7 +90,7 @@ func (c *credits) grant(load *Load, strides []uint64) []uint64 {
 		if holders, i := c.find(stride, load); i >= 0 {
 			holders[i].requests++
 		} else {
-			c.holders[stride] = append(holders, holder{load, 1})
+			c.holders[stride] = append(holders, holder{load: load, requests: 1})
 		}
 	}
 	c.granted += len(strides)
@@ -99,16 +106,22 @@ func (c *credits) find(stride uint64, load *Load) ([]holder, int) {
 func (c *credits) revoke(load *Load, strides []uint64) {
 	for _, stride := range strides {
 		holders, i := c.find(stride, load)
-		switch {
-		case holders[i].requests > 1:
-			holders[i].requests--
-		case len(holders) > 1:
-			c.holders[stride] = slices.Delete(holders, i, i+1)
-		default:
-			delete(c.holders, stride)
+		holders[i].requests--
+		if holders[i].unused() {
+			c.prune(stride, holders)
 		}
 	}
 	c.granted -= len(strides)
+}
+
+// prune drops the unused ones of a stride's holders.
+func (c *credits) prune(stride uint64, holders []holder) {
+	holders = slices.DeleteFunc(holders, holder.unused)
+	if len(holders) > 0 {
+		c.holders[stride] = holders
+	} else {
+		delete(c.holders, stride)
+	}
 }
 
 func (c *credits) revokeAt(at time.Duration, load *Load, strides []uint64) {
@@ -119,8 +132,53 @@ func (c *credits) revokeAt(at time.Duration, load *Load, strides []uint64) {
 
 func (c *credits) expire(now time.Duration) {
 	for len(c.expiring) > 0 && c.expiring[0].at <= now {
-		c.revoke(c.expiring[0].load, c.expiring[0].strides)
+		e := c.expiring[0]
+		for _, stride := range e.strides {
+			if c.wanted[stride] > 0 {
+				holders, i := c.find(stride, e.load)
+				holders[i].kept = true
+			}
+		}
+		c.revoke(e.load, e.strides)
 		c.expiring[0] = expiry{}
 		c.expiring = c.expiring[1:]
+	}
+}
+
+// KeepCredits makes the credits for a waiting request's unscored strides last until ReleaseCredits is called with the
+// result. Call it after Discount.
+func (l *LoadBalancer) KeepCredits(p *Prompt, candidates []Candidate) (strides []uint64) {
+	if p.SkipsCache {
+		return nil
+	}
+	var indexed int32
+	for i := range candidates {
+		indexed = max(indexed, candidates[i].indexed)
+	}
+	c := &l.credits
+	if c.wanted == nil {
+		c.wanted = map[uint64]int{}
+	}
+	strides = p.beyond(int(indexed))
+	for _, stride := range strides {
+		c.wanted[stride]++
+	}
+	return strides
+}
+
+// ReleaseCredits ends what KeepCredits has begun.
+func (l *LoadBalancer) ReleaseCredits(strides []uint64) {
+	c := &l.credits
+	for _, stride := range strides {
+		c.wanted[stride]--
+		if c.wanted[stride] > 0 {
+			continue
+		}
+		delete(c.wanted, stride)
+		holders := c.holders[stride]
+		for i := range holders {
+			holders[i].kept = false
+		}
+		c.prune(stride, holders)
 	}
 }

@@ -81,6 +81,7 @@ type Request struct {
 	added, expires  time.Duration
 	inClass, inList *list.Element // in class.waiting, and in class.warm or class.cold
 	expiryPosition  int
+	credits         []uint64 // see policy.LoadBalancer.KeepCredits
 
 	// While the request is parked.
 	lane         *lane
@@ -166,6 +167,7 @@ func (q *Queue) Add(now time.Duration, r *Request) {
 		}
 	}
 	cached := policy.Known(r.Prompt, candidates)
+	r.credits = q.balancer.KeepCredits(r.Prompt, candidates)
 	q.hold(now, r, cached)
 	q.Dispatch(now)
 	if r.Deadline > 0 && (r.state == inLine || r.state == parked) {
@@ -238,6 +240,8 @@ func (q *Queue) stepOut(r *Request) {
 func (q *Queue) release(r *Request) {
 	c := r.class
 	q.stepOut(r)
+	q.balancer.ReleaseCredits(r.credits)
+	r.credits = nil
 	q.expiries.remove(r)
 	q.addBytes(c, -r.Bytes)
 	c.waiting.Remove(r.inClass)
