@@ -12,8 +12,13 @@ const (
 	// pollInterval is the mean time between two calls of Dispatch while requests wait. Room also appears without
 	// an event at this router: a prefill advances, another router's request ends, or a rank returns to service.
 	pollInterval = 10 * time.Millisecond
-	// reviewInterval is how often a lane's first request is decided again, although its rank is still full.
+	// reviewInterval is how often a lane's first request is decided again, although its rank is still full. Each
+	// decision is a pass over the ranks, so the interval grows in proportion to the lanes beyond reviewedLanes.
 	reviewInterval = 250 * time.Millisecond
+	reviewedLanes  = 64
+	// idleSearch bounds the ranks that one Dispatch passes over in vain to find a parked request for an idle rank. That
+	// rank may suit no request, as when it lacks their adapter.
+	idleSearch = 1024
 	// A router is deprived if it has fewer requests in flight than deprivedShare of the other routers' mean.
 	deprivedShare = 0.25
 )
@@ -40,6 +45,8 @@ type fleet struct {
 	policy.Usage
 	ranks []*policy.Load
 	peers int
+	// searched is the number of ranks that decisions have passed over without sending a parked request.
+	searched int
 }
 
 // deprived reports whether the other routers keep the engines to themselves, as routers without a queue would. The
@@ -156,7 +163,7 @@ func (q *Queue) before(now time.Duration, a, b *Request) bool {
 
 // mayLeave reports whether a lane's first request is worth a new decision.
 func (q *Queue) mayLeave(now time.Duration, l *lane, f *fleet) bool {
-	if f.Idle || now >= l.review || f.open() {
+	if f.Idle && f.searched < idleSearch || now >= l.review || f.open() {
 		return true
 	}
 	need := q.need(now, l.requests.first(), f)
@@ -182,6 +189,9 @@ func (q *Queue) place(now time.Duration, r *Request, f *fleet) {
 		case found && (late(i) || !atHome && !suitsBetter(&candidates[i], &candidates[other])):
 			i = other
 		case !f.open() && !slices.ContainsFunc(candidates, isIdle):
+			if r.state == parked {
+				f.searched += len(f.ranks)
+			}
 			q.park(now, r, candidates, i, found || r.warmth == warm)
 			return
 		}
@@ -310,7 +320,7 @@ func (q *Queue) park(now time.Duration, r *Request, candidates []policy.Candidat
 
 func (q *Queue) reviewed(now time.Duration, l *lane) {
 	l.round = q.round
-	l.review = now + reviewInterval
+	l.review = now + reviewInterval*time.Duration(max(len(q.lanes), reviewedLanes))/reviewedLanes
 }
 
 func (q *Queue) laneFor(now time.Duration, key laneKey) *lane {

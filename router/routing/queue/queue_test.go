@@ -201,6 +201,43 @@ func TestDecisionsDoNotGrowWithTheWaitingRequests(t *testing.T) {
 	}
 }
 
+// Each decision is a pass over the ranks, and a large fleet may have a lane for each rank.
+func TestReviewsDoNotGrowWithTheFleet(t *testing.T) {
+	const engines = 300
+	for _, unusable := range []int{0, 1} { // an idle engine that may take none of the requests
+		g := newRig(1, engines+unusable, engine{slots: 1, token: fewSlots.token, pass: fewSlots.pass})
+		q := g.routers[0]
+		var allowed []int
+		for i := range engines {
+			allowed = append(allowed, i)
+		}
+		decisions := 0
+		for i := range engines {
+			q.balancer.SetPeers(g.now, &q.loads[i], policy.Work{Requests: 9})
+			for range 2 {
+				q.balancer.Gauge(g.now, &q.loads[i], 1, 8)
+			}
+		}
+		for i := range engines {
+			j := g.newJob(batch, 100_000, 10)
+			j.cached = map[int]int{i: 99_900}
+			j.allowed = allowed
+			j.Host = countingHost{j, &decisions}
+			j.add()
+			if j.state == inLine {
+				q.place(g.now, &j.Request, &fleet{ranks: q.ranks()})
+			}
+		}
+		decisions = 0
+		for ; g.now < 2*time.Second; g.now += pollInterval {
+			q.Dispatch(g.now)
+		}
+		if len(q.lanes) != engines || decisions > 5*engines {
+			t.Errorf("%d idle engines: %d decisions for %d lanes", unusable, decisions, len(q.lanes))
+		}
+	}
+}
+
 // history changes a rig at random.
 type history struct {
 	*rig
