@@ -184,6 +184,42 @@ func TestWaitingRequestsFollowTheFleet(t *testing.T) {
 	})
 }
 
+func TestFurtherAttemptFollowsTheFleet(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFullFleet(t, 2)
+		time.Sleep(5 * time.Second)
+		text := `{"model":"m","prompt":[1,2,3]}`
+		call := f.front.NewCall(http.MethodPost, request.CompletionsPath, func(string) []string { return nil })
+		body, _ := f.core.NewBody(int64(len(text))) // the body is small
+		defer body.Release()
+		_ = body.Append(t.Context(), []byte(text)) // likewise
+		route, refusal := call.Route(t.Context(), Request{Body: body})
+		if refusal != nil {
+			t.Fatal(refusal)
+		}
+		first, refusal := call.Next(t.Context(), route)
+		if refusal != nil {
+			t.Fatal(refusal)
+		}
+		f.locked(func() {
+			for _, e := range f.engines {
+				e.unlisted = e.name != first.URL().Host
+			}
+		})
+		joined := f.join()
+		time.Sleep(5 * time.Second)
+		first.End(Broken, nil)
+		second, refusal := call.Next(t.Context(), route)
+		if refusal != nil {
+			t.Fatal(refusal)
+		}
+		second.End(Withheld, nil)
+		if got := second.URL().Host; got != joined.name {
+			t.Errorf("the second attempt went to %s, which %s has replaced", got, joined.name)
+		}
+	})
+}
+
 func TestHeldBodiesLeaveMemoryForAnUrgentRequest(t *testing.T) {
 	for _, priority := range []queue.Priority{queue.Normal, queue.Low} {
 		synctest.Test(t, func(t *testing.T) {

@@ -39,6 +39,7 @@ type Request struct {
 	// the request waits. If Accepts is nil, the request keeps its targets.
 	Accepts func(*Target) bool
 
+	fleet  int // the Scheduler.fleets of the first call of Book, which Targets reflects
 	waiter waiter
 }
 

@@ -136,8 +136,9 @@ func (s *Scheduler) awaitTurn(ctx context.Context, r *Request, targets []*Target
 		return s.reserveAtOnce(r, targets), nil
 	}
 	now := s.syncPeers()
+	r.fleet = cmp.Or(r.fleet, s.fleets)
 	w := &r.waiter
-	*w = waiter{Request: w.Request, scheduler: s, request: r, line: s.lineFor(r), targets: targets, fleet: s.fleets}
+	*w = waiter{Request: w.Request, scheduler: s, request: r, line: s.lineFor(r), targets: targets, fleet: r.fleet}
 	w.Terms = r.Terms
 	w.Prompt = r.Prompt
 	w.Bytes = r.Bytes
