@@ -42,6 +42,9 @@ const (
 	busyShare = 0.15
 	// paceShare of a request's Need.Pace may be used up when the request is sent. Later prefills take the rest.
 	paceShare = 0.65
+	// A pace counts only if its share exceeds the pass of an idle rank by the factor minPaceRoom. A tighter one would
+	// leave each rank a single request, and gain that request next to nothing.
+	minPaceRoom = 1.25
 )
 
 // Stance says how much may wait inside an engine ahead of a request.
@@ -167,8 +170,10 @@ func (r *Room) keepsPace(k *Load) bool {
 		return true
 	}
 	token := r.token * float64(1+k.slowerPrefill)
-	pass := r.pass*float64(1+k.slowerDecode)*(1+float64(k.context)/contextPerPass) + token*float64(k.requests)
-	return pass < paceShare*r.need.Pace.Seconds()*(1-k.prefillShare(r.now))
+	idlePass := r.pass * float64(1+k.slowerDecode)
+	pass := idlePass*(1+float64(k.context)/contextPerPass) + token*float64(k.requests)
+	allowed := paceShare * r.need.Pace.Seconds()
+	return allowed < minPaceRoom*idlePass || pass < allowed*(1-k.prefillShare(r.now))
 }
 
 // FirstToken returns the least time that a request is expected to take from its booking on a candidate to its first
