@@ -278,3 +278,42 @@ func FuzzWholeEvents(f *testing.F) {
 		}
 	})
 }
+
+const addedPath = "/plugin/run"
+
+func withAddedRoute(c *Config) { c.Routes = []string{"POST " + addedPath} }
+
+// Nothing says that such a request may be executed twice.
+func TestRequestToAnAddedRouteIsNotResent(t *testing.T) {
+	t.Parallel()
+	r, engines, _ := newFleetRig(t, withAddedRoute)
+	firstOnly(engines, addedPath, func(e *routingtest.Fake) http.HandlerFunc { return dying(e, nothing) }, nothing)
+	if res, text := r.request("POST "+addedPath, hello); res.StatusCode != http.StatusBadGateway || requestsTo(engines, addedPath) != 1 {
+		t.Errorf("after %d attempts: %d %s", requestsTo(engines, addedPath), res.StatusCode, text)
+	}
+}
+
+// Many plugins stream bare text with the content type of events.
+func TestStreamOfAnAddedRoutePassesAsItArrives(t *testing.T) {
+	t.Parallel()
+	r, engines, _ := newFleetRig(t, withAddedRoute)
+	const text = "Once upon"
+	seen := make(chan struct{})
+	for _, e := range engines {
+		e.Handle(addedPath, dying(e, func(w http.ResponseWriter, req *http.Request) {
+			events(text)(w, req)
+			select {
+			case <-seen:
+			case <-time.After(20 * time.Second):
+			}
+		}))
+	}
+	res := r.open(t.Context(), "POST", addedPath, hello)
+	defer res.Body.Close()
+	got := make([]byte, len(text))
+	_, _ = io.ReadFull(res.Body, got)
+	close(seen)
+	if rest, err := io.ReadAll(res.Body); string(got) != text || len(rest) > 0 || err == nil {
+		t.Errorf("got %q, then %q, %v", got, rest, err)
+	}
+}

@@ -90,7 +90,7 @@ func (d *delivery) RoundTrip(outgoing *http.Request) (*http.Response, error) {
 		return nil, errNoResponse
 	}
 	x := d.current
-	if x.streams() {
+	if x.streams() && !d.call.Added() {
 		x.response.Body = newEventStream(d)
 	} else {
 		d.body.Release()
@@ -130,7 +130,7 @@ func (d *delivery) abandon() bool {
 	case x.refused():
 		retries = d.route.HasNext() && d.holdsBody()
 	case x.broken() || x.attempt.ReportsFailure():
-		retries = d.holdsBody() && x.attempt.MayResend(ctx)
+		retries = !d.call.Added() && d.holdsBody() && x.attempt.MayResend(ctx)
 	}
 	if retries {
 		x.end()

@@ -36,6 +36,7 @@ type Call struct {
 	bodyPriority    scan.Priority // see capPriority
 
 	listed   bool // the path is exactly a client route
+	added    bool // see Added
 	prefixed bool
 	local    bool           // see MarkLocal
 	keyless  bool           // the engine may serve the route without checking its API key
@@ -91,20 +92,24 @@ func (c *Call) classifyPath(path string) {
 	f := c.front
 	clean := isClean(path)
 	known := clean && (engineRoutes.contains(c.method, path) || isStoredResponse(c.method, path))
-	added := clean && !known && f.extra.contains(c.method, path)
-	c.listed = known || added
+	c.added = clean && !known && f.extra.contains(c.method, path)
+	c.listed = known || c.added
 	if f.cfg.Gateway && clean && !c.listed {
 		c.route = withoutPrefix(path)
 		c.prefixed = c.route != path
 	}
 	// Browsers send no key with a CORS preflight, and load balancers send none with a health check.
 	public := c.method == http.MethodOptions || c.method == http.MethodGet && path == "/health"
-	unguarded := added || !clean || !isGuarded(c.route)
+	unguarded := c.added || !clean || !isGuarded(c.route)
 	c.keyless = unguarded && !public && !f.cfg.GatewayAuth
 }
 
 // Listed reports whether the request is for one of the engines' client routes, or an added one.
 func (c *Call) Listed() bool { return c.listed }
+
+// Added reports whether the operator has added the request's route. Its API is unknown: the request may have side
+// effects, and its stream may have any form.
+func (c *Call) Added() bool { return c.added }
 
 // ListsModels reports whether a successful response should be Front.ModelList.
 func (c *Call) ListsModels() bool { return c.method == http.MethodGet && c.route == ModelsPath }
