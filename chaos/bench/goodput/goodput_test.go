@@ -25,7 +25,10 @@ func run(t *testing.T, workload string, requests int, streamed float64, cfg Conf
 	for _, edit := range edits {
 		edit(&w)
 	}
-	cfg.Workloads, cfg.Scales, cfg.Seeds, cfg.Targets = []Workload{w}, []float64{1}, []uint64{7}, Targets{time.Second, 4}
+	if cfg.Seeds == nil {
+		cfg.Seeds = []uint64{7}
+	}
+	cfg.Workloads, cfg.Scales, cfg.Targets = []Workload{w}, []float64{1}, Targets{time.Second, 4}
 	cfg.Parallel, cfg.Log = 1, slog.New(slog.DiscardHandler)
 	r, err := Run(t.Context(), cfg)
 	if err != nil {
@@ -79,7 +82,11 @@ func TestSilentHostTierKeepsItsHits(t *testing.T) {
 func TestPoolCreditPaysAndAWrongOneDoesNoHarm(t *testing.T) {
 	testtier.System.Require(t)
 	for loading, gain := range map[int]float64{4: 1.02, 0: minVariantRatio} {
-		c := run(t, "pool-coding", 3000, 1, Config{Policies: []Policy{Kvcluster, NoPool}, Replicas: []int{1}}, func(w *Workload) {
+		cfg := Config{Policies: []Policy{Kvcluster, NoPool}, Replicas: []int{1}}
+		if loading == 0 { // one seed's ratio varies by 3 %, which is more than the margin
+			cfg.Seeds = []uint64{7, 8, 9}
+		}
+		c := run(t, "pool-coding", 3000, 1, cfg, func(w *Workload) {
 			w.Fleet = w.Fleet[:4]
 			for i := loading; i < len(w.Fleet); i++ {
 				w.Fleet[i].PoolLoad = 0
