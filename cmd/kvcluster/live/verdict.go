@@ -138,7 +138,7 @@ func standInRemark(l api.Listener) string {
 func streamRemarks(l api.Listener) []string {
 	switch state := StreamState(l); {
 	case state == unknown:
-		return []string{"no ingest node reports this stream"}
+		return []string{"scores may be missing: no ingest node reports this stream"}
 	case l.LastError != "":
 		return slices.Concat([]string{l.LastError}, l.Warnings, l.Notes)
 	case state == "pending" && len(l.Warnings) == 0:

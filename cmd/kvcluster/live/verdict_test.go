@@ -19,10 +19,10 @@ func TestDeadNodesShareOneRemedyThatNamesTheFirst(t *testing.T) {
 func TestStreamStateAndRemarks(t *testing.T) {
 	reported := &api.Stream{}
 	for want, l := range map[string]api.Listener{
-		"unknown: no ingest node reports this stream": {Status: "pending"},
-		"pending: connecting":                         {Status: "pending", Stream: reported},
-		"pending: gone":                               {Status: "pending", Stream: reported, LastError: "gone"},
-		"active: warning; note":                       {Status: "active", Stream: reported, Warnings: []string{"warning"}, Notes: []string{"note"}},
+		"unknown: scores may be missing: no ingest node reports this stream": {Status: "pending"},
+		"pending: connecting":   {Status: "pending", Stream: reported},
+		"pending: gone":         {Status: "pending", Stream: reported, LastError: "gone"},
+		"active: warning; note": {Status: "active", Stream: reported, Warnings: []string{"warning"}, Notes: []string{"note"}},
 	} {
 		if got := StreamState(l) + ": " + strings.Join(Remarks(l), "; "); got != want {
 			t.Errorf("got %q, want %q", got, want)
