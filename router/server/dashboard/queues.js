@@ -3,16 +3,19 @@ import { $, cell, el, milliseconds, whole } from "./dom.js";
 import { Table } from "./table.js";
 import { modelCell } from "./workers.js";
 
+const priorities = ["high", "normal", "low"];
+const modelKey = (q) => JSON.stringify([q.routing_group, q.model_name]);
+
 const queues = new Table($("#queues-section"), {
   column: "mean_ms",
   noun: "queue",
   emptyText: "none",
   searchText: (q) => [q.model, q.group, q.priority, q.id].join(" "),
-  sortKey: (q, column) => q[column],
+  sortKey: (q, column) => (column === "priority" ? priorities.indexOf(q.priority) : q[column]),
   render: (q) => el("tr", {},
     cell("", q.id),
     modelCell(q),
-    cell("", q.priority),
+    cell("state", q.priority),
     cell("number", whole(q.waiting)),
     cell("number", whole(q.in_flight)),
     cell("number", whole(q.requests)),
@@ -21,17 +24,16 @@ const queues = new Table($("#queues-section"), {
     cell(`remarks ${q.saturated ? "warning" : "absent"}`, q.remark)),
 });
 
-function remark(q, saturated) {
-  if (saturated) return "the model is saturated";
-  return q.priority === "low" && q.longest > 0 ? "waits behind higher priorities" : "";
-}
-
 // showQueues takes a response of GET /routing. Routers and nodes before 1.3 report no queues.
 export function showQueues({ queues: reported = [], saturated: models = [] }) {
   $("#queues-section").hidden = reported.length === 0;
+  const saturatedModels = new Set(models.map(modelKey));
+  const contestedModels = new Set(reported.filter((q) => q.priority !== "low").map(modelKey));
   queues.show(reported.map((q, rank) => {
-    const saturated = q.priority !== "low" && models.some((m) => m.model_name === q.model_name && m.routing_group === q.routing_group);
-    const row = { ...q, id: q.tenant, rank, model: q.model_name, group: q.routing_group, longest: Math.max(q.longest_ms, q.oldest_ms), saturated };
-    return { ...row, remark: remark(row, saturated) };
+    const longest = Math.max(q.longest_ms, q.oldest_ms);
+    const saturated = q.priority !== "low" && saturatedModels.has(modelKey(q));
+    const yields = q.priority === "low" && longest > 0 && contestedModels.has(modelKey(q));
+    const remark = saturated ? "the model is saturated" : yields ? "waits behind higher priorities" : "";
+    return { ...q, id: q.tenant, rank, model: q.model_name, group: q.routing_group, longest, saturated, remark };
   }));
 }
