@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/kvcluster/kvcluster/router/routing/routingtest"
 )
@@ -109,5 +110,46 @@ func TestSessionHeaderKeepsRequestsOnOneEngine(t *testing.T) {
 	}
 	if len(workers) != 1 {
 		t.Error(workers)
+	}
+}
+
+// After its headers, a client gets the engine's events unchanged, and a comment only if the engine sends a keep-alive.
+func TestKeepAlivePassesAnEventThatIsHeldBack(t *testing.T) {
+	progress := strings.ReplaceAll(createdEvent, "created", "in_progress")
+	for next, want := range map[string]string{
+		": keep-alive\n\n": ":\n\n",
+		"event: ping\n" + `data: {"type":"ping"}` + "\n\n": ":\n\n",
+		progress: "",
+	} {
+		t.Run("", func(t *testing.T) {
+			t.Parallel()
+			r, engines, _ := newFleetRig(t)
+			opened, commented := make(chan struct{}), make(chan struct{})
+			patience := 20 * time.Second
+			if want == "" { // the pause only makes the proxy read the events separately
+				patience = 200 * time.Millisecond
+			}
+			for _, e := range engines {
+				e.Handle(chatPath, func(w http.ResponseWriter, req *http.Request) {
+					events(createdEvent)(w, req)
+					<-opened
+					events(next)(w, req)
+					select {
+					case <-commented:
+					case <-time.After(patience):
+					}
+					events(tokenEvent)(w, req)
+				})
+			}
+			res := r.open(t.Context(), "POST", chatPath, streamed)
+			defer res.Body.Close()
+			close(opened)
+			body := bufio.NewReader(res.Body)
+			_, _ = body.Peek(1) // ReadAll reports an error
+			close(commented)
+			if text, err := io.ReadAll(body); string(text) != want+createdEvent+next+tokenEvent || err != nil {
+				t.Errorf("got %q, %v", text, err)
+			}
+		})
 	}
 }

@@ -23,7 +23,8 @@ const (
 )
 
 // keepAlive stands in for what an engine sends to keep a connection alive, while that is held back behind an event.
-const keepAlive = ":\n"
+// It ends with a blank line, because some clients split a stream there and skip each part that begins with a colon.
+const keepAlive = ":\n\n"
 
 // eventStream is the body of an event stream as the client gets it. If the engine dies before any output, the stream
 // goes on with the response of another engine. If it breaks later, it ends with an error event.
@@ -84,10 +85,16 @@ func (s *eventStream) awaitOutput(scratch []byte) {
 		return
 	}
 	holdsEvent := wholeEvents(x.held.Bytes()) > 0
+	before := x.held.Len()
 	x.holdNext(scratch)
-	if holdsEvent && x.undecided() && x.err == nil {
+	if holdsEvent && x.undecided() && x.err == nil && isKeepAlive(x.held.Bytes()[before:]) {
 		s.ready = []byte(keepAlive)
 	}
+}
+
+// isKeepAlive reports whether text begins with a comment, or with a ping of the Messages API.
+func isKeepAlive(text []byte) bool {
+	return leadingComments(text) > 0 || bytes.HasPrefix(text, []byte("event: ping"))
 }
 
 // endOpening passes the current response on, or replaces it by that of another engine.
