@@ -16,6 +16,9 @@ const (
 	// interval, up to maxGaugeInterval, because a reading costs vLLM about 20 ms.
 	gaugeInterval    = 500 * time.Millisecond
 	maxGaugeInterval = 16 * time.Second
+	// A router with a queue sends a rank little more than its capacity. Unknown requests beyond bypassFactor times the
+	// running ones therefore come from clients without one.
+	bypassFactor = 2
 )
 
 // capacity is the number of requests from which a rank counts as full. The type slots follows the last wait, and
@@ -66,11 +69,21 @@ func (c *capacity) age() {
 	}
 }
 
+// gaugeOutcome is what the last attempt to read a gauge has shown.
+type gaugeOutcome uint8
+
+const (
+	usable     gaugeOutcome = iota // also before the first attempt
+	unreadable                     // the engine gave no counts
+	bypassed                       // unknown clients keep the engine's queue long, so a held request would only lose its place
+)
+
 // gauge is the last reading of an engine's counts for a rank.
 type gauge struct {
 	at, interval time.Duration
 	requests     float32 // the routers' count at that time
-	stuck        bool    // more requests waited than the prefills explain
+	outcome      gaugeOutcome
+	stuck        bool // more requests waited than the prefills explain
 	// excuses is set from a reading in which nothing waited although a stream was overdue, until one in which a request
 	// waits. The streams' delays then have another cause, such as the download of images.
 	excuses bool
@@ -86,7 +99,7 @@ func (k *Load) WantsGauge(now time.Duration) bool {
 	g := &k.gauge
 	overfull := k.capacity.confidence > 0 && k.requests > k.capacity.full()
 	overdue := k.overdue(now.Seconds())
-	if k.requests < 2 && !overdue || k.unobserved == 0 && !overfull && !overdue && !g.excuses {
+	if k.requests < 2 && !overdue || k.unobserved == 0 && !overfull && !overdue && !g.excuses && g.outcome != bypassed {
 		return false
 	}
 	grown := k.requests > (1+confirmShare)*max(g.requests, k.capacity.requests)+1
@@ -102,12 +115,22 @@ func (k *Load) WantsGauge(now time.Duration) bool {
 	return true
 }
 
+// GaugeFailed records that a reading has given no counts for the rank.
+func (k *Load) GaugeFailed() {
+	k.gauge.outcome = unreadable
+	k.gauge.stuck = false
+}
+
 // Gauge takes an engine's counts of the requests that run and wait on a rank. A request also waits for a moment
 // behind a prefill or a pass, so a wait counts only if two readings in a row show it, and the backlog does not explain
 // it.
 func (l *LoadBalancer) Gauge(now time.Duration, k *Load, running, waiting int) {
 	g := &k.gauge
 	c := &k.capacity
+	g.outcome = usable
+	if unknown := running + waiting - int(max(k.requests, g.requests)); running > 0 && unknown > bypassFactor*running {
+		g.outcome = bypassed
+	}
 	token, _ := l.seconds(k)
 	prefills := 0.0
 	if l.speedKnown() {

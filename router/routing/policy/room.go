@@ -105,7 +105,7 @@ func (k *Load) Idle() bool { return k.requests == 0 }
 // On reports whether a rank has room. An idle rank always has.
 func (r *Room) On(k *Load) bool {
 	switch {
-	case k.Idle():
+	case k.Idle(), k.gauge.outcome == bypassed:
 		return true
 	case r.need.Deferred && k.requests >= busyShare*k.slots.peak:
 		return false
@@ -118,6 +118,9 @@ func (r *Room) On(k *Load) bool {
 func (r *Room) hasSlot(k *Load) bool {
 	c := &k.capacity
 	if c.confidence == 0 {
+		if k.gauge.outcome == unreadable && k.unobserved > 0 { // no evidence would ever lift the guesses below
+			return true
+		}
 		if r.need.Stance != Alone && r.now-k.settledAt < rampPeriod && k.requests >= rampGrowth*max(k.settled, c.requests)+rampStep {
 			return false
 		}
@@ -146,6 +149,12 @@ func (r *Room) hasSlot(k *Load) bool {
 func (r *Room) backlog(k *Load) (seconds float64) {
 	if k.gauge.excuses {
 		return 0
+	}
+	if k.gauge.outcome == unreadable { // nothing tells whether an overdue stream waits, or is slow by itself
+		if r.speedKnown {
+			seconds = max(k.prefillEnd-r.now, 0)
+		}
+		return seconds
 	}
 	if r.speedKnown {
 		seconds = k.backlog(r.now, r.token*float64(1+k.slowerPrefill))

@@ -16,6 +16,7 @@ type engine struct {
 	token, pass time.Duration
 	latency     time.Duration // before each first token, which delays no other request
 	down        bool
+	noGauge     bool
 
 	waiting, running []*job
 	busyUntil        time.Duration
@@ -56,6 +57,7 @@ type rig struct {
 	unstreamed string                   // the tenant whose responses show no first token
 	download   map[string]time.Duration // like engine.latency, by tenant
 	eachStep   func()
+	apart      bool // the routers do not know of each other
 }
 
 func newRig(routers, engines int, model engine) *rig {
@@ -65,10 +67,17 @@ func newRig(routers, engines int, model engine) *rig {
 	}
 	for range routers {
 		r := &router{rig: g, loads: make([]policy.Load, engines)}
-		r.Queue = New(&r.balancer, Config{Ranks: r.ranks, Peers: func() int { return routers - 1 }})
+		r.Queue = New(&r.balancer, Config{Ranks: r.ranks, Peers: g.peers})
 		g.routers = append(g.routers, r)
 	}
 	return g
+}
+
+func (g *rig) peers() int {
+	if g.apart {
+		return 0
+	}
+	return len(g.routers) - 1
 }
 
 func (r *router) ranks() (loads []*policy.Load) {
@@ -169,14 +178,18 @@ func (r *router) readGauges() {
 	now := r.rig.now
 	for i, e := range r.rig.engines {
 		if k := &r.loads[i]; now%(100*step) == 0 && k.WantsGauge(now) {
-			r.balancer.Gauge(now, k, len(e.running), len(e.waiting))
+			if e.noGauge {
+				k.GaugeFailed()
+			} else {
+				r.balancer.Gauge(now, k, len(e.running), len(e.waiting))
+			}
 		}
 	}
 }
 
 func (g *rig) share() {
 	for _, to := range g.routers {
-		for i := 0; len(g.routers) > 1 && i < len(g.engines); i++ {
+		for i := 0; g.peers() > 0 && i < len(g.engines); i++ {
 			var peers policy.Work
 			for _, from := range g.routers {
 				if from != to {

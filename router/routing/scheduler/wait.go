@@ -270,11 +270,12 @@ func (s *Scheduler) readGauges(e *server, now time.Duration) {
 		s.gauging--
 		if err != nil {
 			s.cfg.Log.Debug("cannot read an engine's count of waiting requests", "engine", e.URL.String(), "error", err)
-			return
 		}
 		for _, t := range e.targets {
-			if g, ok := gauges.Of(t.RankHeader); ok {
+			if g, ok := gauges.Of(t.RankHeader); ok && err == nil {
 				s.balancer.Gauge(s.syncPeers(), &t.state.load, g.Running, g.Waiting)
+			} else {
+				t.state.load.GaugeFailed()
 			}
 		}
 	}()

@@ -1,0 +1,64 @@
+package queue
+
+import (
+	"testing"
+	"time"
+)
+
+// An engine may have its metrics turned off, or behind another key.
+func TestSlowStreamsHoldNoOtherRequestWithoutAGauge(t *testing.T) {
+	g := newRig(1, 1, engine{slots: 256, token: fewSlots.token, pass: 10 * time.Millisecond, noGauge: true})
+	for range 30 {
+		g.add(chat, 500, 20)
+		g.run(time.Second)
+	}
+	g.download = map[string]time.Duration{"chat": time.Minute}
+	for range 3 {
+		g.add(chat, 500, 20)
+	}
+	g.run(5 * time.Second)
+	if g.add(chat, 500, 20).waits() {
+		t.Error("a request waits for the downloads of three others")
+	}
+}
+
+func TestSmallEngineDoesNotLimitALargeOneWithoutAGauge(t *testing.T) {
+	g := newRig(1, 2, fewSlots)
+	g.engines[1].slots = 100
+	g.engines[1].noGauge = true
+	g.unstreamed = "batch"
+	g.clients(30, batch, 200, 60)
+	g.run(time.Minute)
+	g.clients(170, batch, 200, 60)
+	g.run(2 * time.Minute)
+	if used := slotTime(g.finished("batch", 2*time.Minute)) / (60 * 108); used < 0.8 {
+		t.Errorf("slots are used for %.3f", used)
+	}
+}
+
+// Clients may also call the engines themselves, or through a router that shares no load and has no queue.
+func TestRouterKeepsItsShareBesideAnUnknownFlood(t *testing.T) {
+	for _, unstreamed := range []string{"none", "chat"} {
+		g := newRig(2, 2, fewSlots)
+		g.apart = true
+		g.unstreamed = unstreamed
+		var client func(router int, terms Terms)
+		client = func(router int, terms Terms) {
+			j := g.newJob(terms, 200, 30+g.random.IntN(61))
+			j.router = g.routers[router]
+			j.then = func() { client(router, terms) }
+			if j.add().waits() && terms == batch {
+				j.router.force(g.now, &j.Request)
+			}
+		}
+		for range 48 {
+			client(0, chat)
+			client(1, batch)
+		}
+		g.run(4 * time.Minute)
+		own := len(g.finished("chat", time.Minute))
+		if others := len(g.finished("batch", time.Minute)); own < others*9/10 {
+			t.Errorf("unstreamed %s: %d requests beside the flood's %d, with as many clients", unstreamed, own, others)
+		}
+	}
+}
