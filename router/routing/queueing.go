@@ -9,12 +9,8 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
 )
 
-var queueErrors = map[queue.Reason]*request.Error{
-	queue.TooLate: request.NewError(http.StatusTooManyRequests, "deadline_unreachable",
-		"the engines are full, and the request cannot meet its deadline; retry later, or allow a longer wait"),
-	queue.NoMemory: request.NewError(http.StatusTooManyRequests, "queue_full",
-		"the engines are full, and too many requests of low priority are waiting; retry later, or raise --body-memory"),
-}
+var errTooLate = request.NewError(http.StatusTooManyRequests, "deadline_unreachable",
+	"the engines are full, and the request cannot meet its deadline; retry later, or allow a longer wait")
 
 // bookingError returns the client's error for an error of scheduler.Scheduler.Book.
 func bookingError(err error, priority queue.Priority) *request.Error {
@@ -22,7 +18,7 @@ func bookingError(err error, priority queue.Priority) *request.Error {
 	if !refused {
 		return request.ErrCanceled
 	}
-	e := *queueErrors[refusal.Reason]
+	e := *errTooLate
 	e.RetryAfter = refusal.RetryAfter
 	e.Expected = priority < queue.Normal
 	return &e

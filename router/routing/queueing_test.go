@@ -229,7 +229,7 @@ func TestHeldBodiesLeaveMemoryForAnUrgentRequest(t *testing.T) {
 			for range 26 { // more than the whole budget
 				f.clients.Go(func() {
 					_, refusal := f.ask(t.Context(), queue.Terms{Tenant: "flood", Priority: priority}, 4<<20)
-					if refusal != nil && refusal.Code == "queue_full" {
+					if refusal != nil && refusal != request.ErrCanceled {
 						refused.Add(1)
 					}
 				})
@@ -238,7 +238,7 @@ func TestHeldBodiesLeaveMemoryForAnUrgentRequest(t *testing.T) {
 			if used := f.core.bodies.Used(); used < 30<<20 || used > f.core.bodies.Holdable() {
 				t.Errorf("%v: %d bytes are held", priority, used)
 			}
-			if (refused.Load() > 0) != (priority == queue.Low) {
+			if refused.Load() > 0 {
 				t.Errorf("%v: %d requests were refused", priority, refused.Load())
 			}
 			delay, refusal := f.ask(t.Context(), queue.Terms{Priority: queue.High}, 1<<20)

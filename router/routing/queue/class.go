@@ -58,11 +58,6 @@ func compareTurns(a, b *class) int {
 	return cmp.Or(cmp.Compare(b.priority, a.priority), cmp.Compare(a.used, b.used))
 }
 
-// shedsBefore orders classes by which should give up its memory first.
-func shedsBefore(a, b *class) bool {
-	return cmp.Or(cmp.Compare(a.priority, b.priority), cmp.Compare(b.bytes, a.bytes)) < 0
-}
-
 func (c *class) inLine() int { return c.warm.Len() + c.cold.Len() }
 
 // join adds a request to its class, and notes who competes for the engines.

@@ -108,7 +108,7 @@ func (q *Queue) Dispatch(now time.Duration) {
 	q.nextPoll = now + pollInterval/2 + time.Duration(jitter)
 	for q.Len() > 0 && q.expiries.first().expires <= now {
 		if r := q.expiries.first(); r.Deadline > 0 {
-			q.refuse(now, r, TooLate)
+			q.refuse(now, r)
 		} else {
 			q.force(now, r)
 		}
@@ -197,7 +197,7 @@ func (q *Queue) place(now time.Duration, r *Request, f *fleet) {
 		}
 	}
 	if now > r.added && late(i) {
-		q.refuse(now, r, TooLate)
+		q.refuse(now, r)
 		return
 	}
 	if r.warmth != warm && q.stance(now, r.class) != policy.Urgent {
@@ -266,7 +266,7 @@ func (q *Queue) force(now time.Duration, r *Request) {
 
 // spill sends a request that cannot stay at the router, and keeps the queues of most ranks short for the other clients.
 // It takes the busiest rank that has less than an even part of all requests, so that rank finishes no later than the
-// others.
+// others. A low priority is divided among one rank fewer, so one queue stays short beside a flood of any size.
 func (q *Queue) spill(now time.Duration, r *Request) {
 	candidates := r.Host.Candidates(now)
 	q.balancer.Discount(now, r.Prompt, candidates)
@@ -274,10 +274,14 @@ func (q *Queue) spill(now time.Duration, r *Request) {
 	for _, c := range candidates {
 		requests += c.Load.Total().Requests
 	}
+	parts := len(candidates)
+	if r.Priority < Normal {
+		parts--
+	}
 	best := 0
 	most := -1
 	for i, c := range candidates {
-		if n := c.Load.Total().Requests; n > most && n*len(candidates) < requests {
+		if n := c.Load.Total().Requests; n > most && n*parts < requests {
 			best = i
 			most = n
 		}

@@ -33,19 +33,8 @@ type Host interface {
 	Refuse(now time.Duration, why *Refusal)
 }
 
-// Reason is why the queue has refused a request.
-type Reason uint8
-
-const (
-	// TooLate means that the request cannot meet its deadline.
-	TooLate Reason = iota
-	// NoMemory means that the request has a low priority, and that the memory for waiting requests is exhausted.
-	NoMemory
-)
-
-// Refusal is the error of a request that the queue will not send.
+// Refusal is the error of a request that cannot meet its deadline. The queue refuses no other request.
 type Refusal struct {
-	Reason     Reason
 	RetryAfter time.Duration // from a second to a minute
 }
 
@@ -108,7 +97,7 @@ type Queue struct {
 	classes  map[classKey]*class
 	levels   map[Priority]*level
 	turns    sorted[*class]   // the classes with requests in line, by compareTurns
-	sizes    sorted[*class]   // the classes with waiting requests, by shedsBefore
+	sizes    sorted[*class]   // the classes with waiting requests, the largest first
 	expiries sorted[*Request] // all waiting requests
 	lanes    []*lane
 	bytes    int
@@ -129,7 +118,7 @@ func New(balancer *policy.LoadBalancer, cfg Config) *Queue {
 	q := &Queue{cfg: cfg, balancer: balancer, classes: map[classKey]*class{}, levels: map[Priority]*level{}}
 	q.turns.less = func(a, b *class) bool { return compareTurns(a, b) < 0 }
 	q.turns.position = func(c *class) *int { return &c.turnPosition }
-	q.sizes.less = shedsBefore
+	q.sizes.less = func(a, b *class) bool { return a.bytes > b.bytes }
 	q.sizes.position = func(c *class) *int { return &c.sizePosition }
 	q.expiries.less = func(a, b *Request) bool { return a.expires < b.expires }
 	q.expiries.position = func(r *Request) *int { return &r.expiryPosition }
@@ -181,7 +170,7 @@ func (q *Queue) limitWait(now time.Duration, r *Request, cached int) {
 	room := q.balancer.Room(now, policy.Need{})
 	lastStart := r.deadline() - room.Prefill(r.Prompt, cached)
 	if now+r.class.expectedWait(now, r) >= lastStart {
-		q.refuse(now, r, TooLate)
+		q.refuse(now, r)
 		return
 	}
 	r.expires = lastStart
@@ -271,10 +260,10 @@ func (q *Queue) send(now time.Duration, r *Request, candidates []policy.Candidat
 	r.Host.Send(now, candidates, i)
 }
 
-func (q *Queue) refuse(now time.Duration, r *Request, reason Reason) {
+func (q *Queue) refuse(now time.Duration, r *Request) {
 	retryAfter := min(max(r.class.expectedWait(now, r), time.Second), time.Minute)
 	q.Remove(r)
-	r.Host.Refuse(now, &Refusal{reason, retryAfter})
+	r.Host.Refuse(now, &Refusal{retryAfter})
 }
 
 // Remove drops a waiting request whose client has left.
@@ -289,18 +278,13 @@ func (q *Queue) Done(r *Request, engineTime float64) {
 	q.leave(r)
 }
 
-// Shed frees the memory of one waiting request. It takes the lowest priority, and there the tenant that holds most.
-// That tenant's oldest request is sent, even to a full rank. A client that has asked for a low priority has its
-// newest request refused instead, if it would delay other clients from inside an engine.
+// Shed frees the memory of one waiting request. It takes the class that holds most, and sends its oldest request, even
+// to a full rank.
 func (q *Queue) Shed(now time.Duration) {
 	c := q.sizes.first()
-	yields := q.stance(now, c) == policy.Yielding
-	switch {
-	case yields && c.priority < Normal:
-		q.refuse(now, c.waiting.Back().Value.(*Request), NoMemory)
-	case yields && c.cold.Len() > 0:
+	if q.stance(now, c) == policy.Yielding && c.cold.Len() > 0 {
 		q.spill(now, front(&c.cold))
-	default:
+	} else {
 		q.force(now, front(&c.waiting))
 	}
 }

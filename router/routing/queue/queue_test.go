@@ -123,7 +123,7 @@ func TestEstimatesRecoverFromABadPeriod(t *testing.T) {
 func TestDeadlineIsRefusedAtOnceOrMet(t *testing.T) {
 	g := fullRig(t, 2)
 	hopeless := g.add(Terms{Tenant: "batch", Deadline: 2 * time.Second}, 200, 60)
-	if r := hopeless.refusal; r == nil || r.Reason != TooLate || r.RetryAfter < 4*time.Second || r.RetryAfter > 20*time.Second {
+	if r := hopeless.refusal; r == nil || r.RetryAfter < 4*time.Second || r.RetryAfter > 20*time.Second {
 		t.Errorf("behind about 8 s of requests: %+v", r)
 	}
 	patient := g.add(Terms{Tenant: "batch", Deadline: 20 * time.Second}, 200, 60)
@@ -154,19 +154,20 @@ func TestEveryWaitHasABound(t *testing.T) {
 	}
 }
 
-func TestShedTakesTheFloodAndRefusesOnlyLowPriorities(t *testing.T) {
+func TestShedSendsTheFloodAndRefusesNothing(t *testing.T) {
 	g := fullRig(t, 1)
 	q := g.routers[0]
 	other := g.add(chat, 200, 60)
 	low := g.add(Terms{Priority: Low}, 200, 60)
 	oldest := g.jobs[slices.IndexFunc(g.jobs, (*job).waits)]
 	q.Shed(g.now)
-	if low.refusal == nil || low.refusal.Reason != NoMemory || !oldest.waits() {
-		t.Fatalf("the low priority got %+v", low.refusal)
+	if oldest.state != sent || !other.waits() || !low.waits() {
+		t.Errorf("the flood's oldest request waits %v, the other tenant's %v, and the low priority %v", oldest.waits(), other.waits(), low.waits())
 	}
+	g.add(Terms{Priority: Low}, 100_000, 60)
 	q.Shed(g.now)
-	if oldest.waits() || oldest.refusal != nil || !other.waits() {
-		t.Errorf("the flood's oldest request waits %v with refusal %v, and the other tenant's waits %v", oldest.waits(), oldest.refusal, other.waits())
+	if low.state != sent {
+		t.Errorf("a flood of low priority: its oldest request waits %v with refusal %v", low.waits(), low.refusal)
 	}
 }
 
@@ -338,7 +339,7 @@ func TestHistoriesLeaveNoRankIdleAndNothingBehind(t *testing.T) {
 				h.checkIdleRanks(t)
 			}
 			for _, j := range h.jobs {
-				if !j.ended || j.refusal != nil && j.Deadline == 0 && j.Priority >= Normal {
+				if !j.ended || j.refusal != nil && j.Deadline == 0 {
 					t.Fatalf("ended %v, refusal %v: %+v", j.ended, j.refusal, j.Request)
 				}
 				if j.sentAt > j.Arrival {
