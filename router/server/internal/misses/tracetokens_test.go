@@ -31,7 +31,7 @@ func TestPublicTracesAreNoRewrittenHistory(t *testing.T) {
 					}
 					m := s.find("m")
 					t.Logf("%.3f changed, and up to %.3f more: %s", m.Outcomes.ChangedPrefix, m.MaybeChanged, m.Advice)
-					if m.Outcomes.ChangedPrefix > almostNone || m.Cause == api.CauseChangedPrefix {
+					if m.Outcomes.ChangedPrefix > almostNone || m.MaybeChanged > tolerance || m.Cause == api.CauseChangedPrefix {
 						t.Errorf("%+v", m)
 					}
 				}
@@ -40,9 +40,10 @@ func TestPublicTracesAreNoRewrittenHistory(t *testing.T) {
 	}
 }
 
+// tokensOfBlocks gives equal blocks in a row different tokens, because a trace repeats one token for each of its IDs.
 func tokensOfBlocks(hashes []uint64) (tokens []uint32) {
-	for _, hash := range hashes {
-		random := rand.NewPCG(hash, 1)
+	for i, hash := range hashes {
+		random := rand.NewPCG(hash, uint64(i))
 		for range blockSize {
 			tokens = append(tokens, uint32(random.Uint64()%100_000))
 		}
