@@ -26,6 +26,7 @@ type changes struct {
 	// These are parts of missed. The rest had been sent after the same prefix, or is not explained.
 	fresh, borrowed float64
 	byWay           [numWays]float64
+	swapped         float64 // the part of byWay whose earlier place has other, held text
 }
 
 func (c *changes) add(o *changes) {
@@ -33,6 +34,7 @@ func (c *changes) add(o *changes) {
 	c.explained += o.explained
 	c.fresh += o.fresh
 	c.borrowed += o.borrowed
+	c.swapped += o.swapped
 	for i := range c.byWay {
 		c.byWay[i] += o.byWay[i]
 	}
@@ -45,22 +47,34 @@ func (c *changes) changed() (sum float64) {
 	return sum
 }
 
+func (c *changes) forward() float64 { return c.byWay[shiftedForward] + c.byWay[summarized] }
+
+// shortened returns the excess of forward shifts. A text of varying length shifts the rest as often back as forward.
+func (c *changes) shortened() float64 { return max(c.forward()-c.byWay[shiftedBack], 0) }
+
+func (c *changes) varying() float64 { return c.changed() - c.shortened() - c.byWay[reordered] }
+
+// retrievedPerSwapped is how much moved text each swapped token stands for. With two or three documents in a prompt,
+// most look like text after a varying one, and only the swapped ones show that they are retrieved. The factor covers
+// generated libraries of up to 2,000 documents.
+const retrievedPerSwapped = 6
+
+// retrieved returns the part of varying that no client could move to the start of its prompts.
+func (c *changes) retrieved() float64 { return min(retrievedPerSwapped*c.swapped, c.varying()) }
+
 // minSummarized is the part of the shortened prompts that must show new text for a compaction. A short summary often
 // has no anchor.
 const minSummarized = 0.25
 
 // kind returns the value of api.ModelMisses.Change that has cost most.
 func (c *changes) kind() string {
-	// A text of varying length shifts the rest as often back as forward. Only the excess is a shortened history.
-	forward := c.byWay[shiftedForward] + c.byWay[summarized]
-	shortened := max(forward-c.byWay[shiftedBack], 0)
-	varying := c.changed() - shortened - c.byWay[reordered]
+	shortened, varying := c.shortened(), c.varying()-c.retrieved()
 	switch {
 	case varying >= max(shortened, c.byWay[reordered]):
 		return api.ChangeVaryingText
 	case c.byWay[reordered] >= shortened:
 		return api.ChangeReordered
-	case c.byWay[summarized] >= minSummarized*forward:
+	case c.byWay[summarized] >= minSummarized*c.forward():
 		return api.ChangeCompaction
 	}
 	return api.ChangeSlidingWindow
@@ -77,8 +91,9 @@ func (t *totals) shareOfMissed(tokens float64) float64 {
 func (t *totals) withChanges(c api.Outcomes, unheld float64) api.Outcomes {
 	// An evicted prompt also seems changed if another had its text since, so it must leave the fresh text as new.
 	available := c.ChangedPrefix + c.New + c.Unknown - unheld - t.shareOfMissed(t.changes.fresh)
-	bySketches := min(t.shareOfMissed(t.changes.changed()), available)
-	byBlocks := c.ChangedPrefix - t.shareOfMissed(t.changes.borrowed)
+	retrieved := t.changes.retrieved()
+	bySketches := min(t.shareOfMissed(t.changes.changed()-retrieved), available)
+	byBlocks := c.ChangedPrefix - t.shareOfMissed(t.changes.borrowed+retrieved)
 	gain := max(bySketches, byBlocks, 0) - c.ChangedPrefix
 	fromNew := min(gain, c.New)
 	c.ChangedPrefix += gain
@@ -99,7 +114,7 @@ func (r *report) describeChanges(w *tally, causes *api.Outcomes) {
 	r.DivergesAt = new(uint64(w.divergesAt.quantile(0.5)) * uint64(r.BlockSize))
 	afterChange := missed * ratio(w.Scans.AfterChange, w.Scans.Missed)
 	r.MaybeChanged = min(max(afterChange-r.Outcomes.ChangedPrefix, 0), r.Unsketched)
-	if w.shareOfMissed(w.changes.changed()) >= causes.ChangedPrefix/2 {
+	if w.shareOfMissed(w.changes.changed()-w.changes.retrieved()) >= causes.ChangedPrefix/2 {
 		r.Change = w.changes.kind()
 	}
 }

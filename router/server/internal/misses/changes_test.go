@@ -56,6 +56,11 @@ var habits = map[string]habit{
 			a.rng.Shuffle(len(tools), func(i, j int) { tools[i], tools[j] = tools[j], tools[i] })
 		}
 	}},
+	"a profile": {api.ChangeVaryingText, "such as a name", func(a *agents) {
+		a.turns = a.between(1, 12)
+		a.system = slices.Insert(a.system, 1, a.write(1))
+		a.rewrite = func(d *dialog) { d.system[1] = a.writeAbout(100) }
+	}},
 	"a name": {api.ChangeVaryingText, "such as a name", func(a *agents) {
 		a.turns = a.between(1, 12)
 		longest := a.between(3, 20)
@@ -149,6 +154,19 @@ func TestOrdinaryTrafficIsNoRewrittenHistory(t *testing.T) {
 		}
 		return func() *passage { return all[a.rng.IntN(len(all))] }
 	}
+	retrieving := func(perPrompt, documents int) func(a *agents) {
+		return func(a *agents) {
+			a.turns, a.question = 1, 30
+			a.system[1] = a.write(100)
+			pick := library(a, documents, 400)
+			asking(a, func(own *passage) (question []*passage) {
+				for range perPrompt {
+					question = append(question, pick())
+				}
+				return append(question, own)
+			})
+		}
+	}
 	for name, c := range map[string]struct {
 		capacity int
 		adopt    func(a *agents)
@@ -177,6 +195,10 @@ func TestOrdinaryTrafficIsNoRewrittenHistory(t *testing.T) {
 			pick := library(a, a.between(40, 500), 300)
 			asking(a, func(own *passage) []*passage { return []*passage{pick(), pick(), pick(), pick(), pick(), own} })
 		}},
+		"two of few documents":    {1e6, retrieving(2, 30)},
+		"two of many documents":   {1e6, retrieving(2, 400)},
+		"three of few documents":  {1e6, retrieving(3, 30)},
+		"three of many documents": {1e6, retrieving(3, 200)},
 		"agents that read the same files": {1e6, func(a *agents) {
 			a.turns = 8
 			pick := library(a, 40, 1200)

@@ -71,8 +71,21 @@ func (c *comparison) compare(tableLimit uint16) (found changes) {
 	found.fresh = min((bytes[fresh]+uncovered)*perByte, missed)
 	found.borrowed = min(bytes[borrowed]*perByte, missed-found.fresh)
 	found.byWay[way] = min(bytes[moved]*perByte, missed-found.fresh-found.borrowed)
+	if way != reordered && c.isSwapped(ratio(float64(c.Held), perByte)) {
+		found.swapped = found.byWay[way]
+	}
 	found.explained = max(missed-uncovered*perByte, 0)
 	return found
+}
+
+// isSwapped reports whether most of the moved text once stood where this prompt has other text, within its held bytes.
+// A retrieved document does so if it came first, and now follows another that has come first too.
+func (c *comparison) isSwapped(held float64) bool {
+	isMissed := func(p *place) bool { return p.origin == moved && float64(p.Offset) >= held }
+	wasEarlier := func(p *place) bool {
+		return isMissed(p) && p.source != 0 && p.shift() > slack && float64(p.earlier.offset) < held
+	}
+	return 2*c.count(wasEarlier) > c.count(isMissed)
 }
 
 // followsEarlierPrompt reports whether the text before the first borrowed place has the whole of an earlier prompt, so
