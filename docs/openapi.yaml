@@ -1127,7 +1127,7 @@ components:
         other_worker_estimated: {type: boolean, description: No proxy or picker reported other_worker}
         unscored: {type: number, description: The part of unknown that proxies and pickers routed without scores}
         hit_rate: {type: number, description: "The held share without other_worker, plus hits that only the engines report"}
-        maybe_held: {type: number, description: Unknown tokens by which hit_rate may be too low}
+        maybe_held: {type: number, description: The share by which the hit rates may be too low}
         miss_rise: {type: number, description: "The missed share over its usual one, once it has about doubled"}
         cached_tokens: {type: integer, description: What the model's workers hold together}
         curve:

@@ -48,7 +48,7 @@ type ModelMisses struct {
 	// Unscored is the part of the unknown tokens that proxies and pickers routed without scores.
 	Unscored float64 `json:"unscored"`
 	// HitRate is the held share without OtherWorker, plus the hits that only the engines have reported. It may be higher
-	// by MaybeHeld: the unknown tokens that had no complete score or were never stored, and that no engine has reported on.
+	// by MaybeHeld, and so may the best possible rates: scores can miss hits, and engines may not report on all requests.
 	HitRate   float64 `json:"hit_rate"`
 	MaybeHeld float64 `json:"maybe_held,omitempty"`
 	// MissRise is the missed share over the model's usual one. It is 0 unless that share has about doubled.

@@ -136,7 +136,11 @@ func (p *missPage) legend(o *api.Outcomes) {
 }
 
 func (p *missPage) curve(m *api.ModelMisses) {
-	p.paragraph("capacity", fmt.Sprintf("best possible hit rate; the workers hold %s tokens now", Count(float64(m.CachedTokens))))
+	title := "best possible hit rate"
+	if m.MaybeHeld >= minRange {
+		title += fmt.Sprintf(", or up to %.0f points more", 100*m.MaybeHeld)
+	}
+	p.paragraph("capacity", fmt.Sprintf("%s; the workers hold %s tokens now", title, Count(float64(m.CachedTokens))))
 	row := func(capacity string, rate float64) {
 		figures := fmt.Sprintf("%-9s %4s ", capacity, shareText(rate))
 		p.line("", figures+bar(rate, p.columns-textColumn-len(figures)))

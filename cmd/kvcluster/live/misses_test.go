@@ -102,3 +102,10 @@ func TestOutcomeBarIsProportional(t *testing.T) {
 		}
 	}
 }
+
+func TestBestRatesHaveTheRangeOfTheHitRate(t *testing.T) {
+	m := api.ModelMisses{Queries: 100, MaybeHeld: 0.27}
+	if text := missesText([]api.ModelMisses{m}, false, 80); !strings.Contains(text, "best possible hit rate, or up to 27 points more;") {
+		t.Errorf("got\n%s", text)
+	}
+}

@@ -187,7 +187,16 @@ func trafficCells(t api.Traffic) string {
 	return fmt.Sprintf("%s\t%s\t%d\t%s\t%s\t%s", Count(float64(t.Requests)), Count(float64(t.Errors)), t.InFlight, predicted(t), reported(t), milliseconds(t.FirstTokenP50Ms))
 }
 
-func best(t api.Traffic) string      { return percent(t.BestTokens, t.PromptTokens) }
+// best is a range if only some responses report their hits, and have hit more than the best ranks' scores show of all.
+func best(t api.Traffic) string {
+	ofAll := percent(t.BestTokens, t.PromptTokens)
+	isLower := float64(t.BestTokens)*float64(t.ReportedPromptTokens) < float64(t.ReportedTokens)*float64(t.PromptTokens)
+	if isLower && ofAll != reported(t) {
+		return ofAll + " to " + reported(t)
+	}
+	return ofAll
+}
+
 func predicted(t api.Traffic) string { return percent(t.PredictedTokens, t.PromptTokens) }
 func reported(t api.Traffic) string  { return percent(t.ReportedTokens, t.ReportedPromptTokens) }
 

@@ -134,3 +134,11 @@ func TestDeploymentsShowWhoServes(t *testing.T) {
 		}
 	}
 }
+
+func TestBestRateIsNeverBelowTheReportedOne(t *testing.T) {
+	for want, reported := range map[string]uint64{"36%": 30, "36% to 39%": 39} {
+		if got := best(api.Traffic{PromptTokens: 1000, BestTokens: 360, ReportedPromptTokens: 100, ReportedTokens: reported}); got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+}

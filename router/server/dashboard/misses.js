@@ -102,6 +102,7 @@ function curvePart(m) {
   return el("div", {},
     el("h3", {}, "What more cache could hit", el("span", { className: "muted" }, ` the workers hold ${compact(m.cached_tokens)} tokens now`)),
     el("div", { className: "curve" }, ...points.flatMap(([capacity, rate]) => [el("span", {}, capacity), bar(rate, 1, share(rate))])),
+    m.maybe_held >= minRange ? el("p", {}, `Each may be up to ${Math.round(100 * m.maybe_held)} points higher, like the hit rate.`) : "",
     el("p", { className: "muted" }, "These are estimates of the best case, in which all workers share one cache. The hit rate above is what was measured."));
 }
 

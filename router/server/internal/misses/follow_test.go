@@ -184,6 +184,25 @@ func TestNoBestRateIsBelowTheEngines(t *testing.T) {
 	}
 }
 
+// The engines hit 80 % from a tier that publishes no events, but say so for only half of the requests.
+func TestRangeCoversTheRateOfFewReports(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1)
+		s.add("m", newFleet(1, 1000))
+		const prompt = 10 * 10 * blockSize
+		s.routeEachSecond("m", reports.ModelTokens{Prompt: prompt, ReportedPrompt: prompt / 2, Unpredicted: prompt * 7 / 20}, youngHistory)
+		text := chats{}.begin(1)
+		system := text.blocks(nil, 8)
+		play(youngHistory, func() {
+			s.query("m", text.blocks(slices.Clone(system), 2), func(q *Query) { q.Held = [numTiers]uint32{1, 1, 1, 1} })
+		})
+		awaitReport()
+		m := s.find("m")
+		near(t, "the hit rate", m.HitRate, 0.45)
+		near(t, "its upper bound", m.HitRate+m.MaybeHeld, 0.8)
+	})
+}
+
 func TestRoutersCountsLastAsLongAsTheWindow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)

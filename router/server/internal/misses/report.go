@@ -116,7 +116,9 @@ func (r *report) addRouted(w *tally) {
 	r.Unpredicted = min(ratio(float64(routed.Unpredicted), all), 1-r.Outcomes.Held())
 	r.Unannounced = max(r.Unpredicted-unseen, 0)
 	unreported := 1 - ratio(float64(routed.ReportedPrompt), all)
-	r.MaybeHeld = max(min(unseen*unreported, unseen-r.Unpredicted), 0)
+	// The responses without a count may have hit as much beyond their scores as the others.
+	ifAlike := min(ratio(float64(routed.Unpredicted), float64(routed.ReportedPrompt)), 1-r.Outcomes.Held())
+	r.MaybeHeld = max(min(unseen*unreported, unseen-r.Unpredicted), min(ifAlike*unreported, ifAlike-r.Unpredicted), 0)
 }
 
 // best returns the hit rate of the best workers, as far as the scores and the engines have shown it.
