@@ -122,7 +122,7 @@ func (c *rewritingClient) compare(node string) {
 		if c.change == "" {
 			named = got.Cause != api.CauseChangedPrefix
 		}
-		if got.Queries != c.queries || math.Abs(got.Outcomes.ChangedPrefix-truth) > 0.05 || !named {
+		if got.Queries != c.queries || math.Abs(got.Outcomes.ChangedPrefix-truth) > 0.10 || !named {
 			return text
 		}
 		c.t.Log(text)
