@@ -155,3 +155,5 @@ class MissesTest(BrowserTest):
         self.assertEqual(page.evaluate(script, [80, beside_healthy]), ["Not for small: 12% hit rate", "Move the timestamp."])
         unique = [model("m", hit_rate=0.01, advice="Prompts share little.")]
         self.assertEqual(page.evaluate(script, [1, unique]), ["Hardly: 1% predicted", "m: Prompts share little."])
+        risen = [model("m", hit_rate=0.9, collapsed=True, miss_rise=2.04, advice="Add memory.")]  # the cache still helps
+        self.assertEqual(page.evaluate(script, [90, risen]), ["Less for m: 2.0 times its usual misses", "Add memory."])

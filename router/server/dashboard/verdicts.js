@@ -91,10 +91,15 @@ export const avoidableMisses = (m) => m.prompt_tokens * (m.outcomes.evicted + m.
 export const worstFirst = (models) => models.toSorted((a, b) => Boolean(b.collapsed) - Boolean(a.collapsed) || avoidableMisses(b) - avoidableMisses(a));
 
 // collapseAnswer names a model whose hits have collapsed, which the total of all models can hide.
+// A model whose misses have risen may still hit most of its tokens.
 function collapseAnswer(misses) {
   const [worst, ...others] = worstFirst(misses.filter((m) => m.collapsed));
+  if (!worst) return undefined;
+  const headline = worst.miss_rise
+    ? `Less for ${worst.model_name}: ${worst.miss_rise.toFixed(1)} times its usual misses`
+    : `Not for ${worst.model_name}: ${percent(worst.hit_rate)} hit rate`;
   const more = others.length > 0 && `The page Misses has ${plural(others.length, "more such model")}.`;
-  return worst && answer("warning", `Not for ${worst.model_name}: ${percent(worst.hit_rate)} hit rate`, worst.advice, more);
+  return answer("warning", headline, worst.advice, more);
 }
 
 // mainCause gives the measured cause of the model with the most missed tokens.
