@@ -264,7 +264,7 @@ func (h *history) arrive() {
 	case 1:
 		j.allowed = []int{home, r.IntN(len(h.engines))}
 	}
-	j.Prompt.Previous = policy.Turn{Tokens: j.Prompt.Tokens - 50}
+	j.Prompt.Previous = policy.Turn{Rank: policy.RankID("e", uint32(home)), Tokens: j.Prompt.Tokens - 50}
 	j.add()
 }
 

@@ -39,11 +39,20 @@ const (
 	evicted               // less, although the conversation's last turn had most of the prompt
 )
 
+// servedBefore returns the tokens of a prompt that a rank has computed for the conversation's last turn. A first turn
+// names no rank, and its Previous.Tokens is only a placeholder.
+func servedBefore(p *policy.Prompt) int {
+	if p.Previous.Rank == 0 {
+		return 0
+	}
+	return p.Previous.Tokens
+}
+
 func warmthOf(p *policy.Prompt, cached int) warmth {
 	switch {
 	case 2*cached >= p.Tokens || p.Home != 0:
 		return warm
-	case 2*p.Previous.Tokens >= p.Tokens:
+	case 2*servedBefore(p) >= p.Tokens:
 		return evicted
 	}
 	return cold
@@ -60,8 +69,8 @@ type thrash struct {
 func (t *thrash) count(p *policy.Prompt, cached int) {
 	const kept = 1 - 1.0/(8*memory)
 	t.tokens = kept*t.tokens + float64(p.Tokens)
-	t.repeated = kept*t.repeated + float64(min(max(p.Previous.Tokens, cached), p.Tokens))
-	t.lost = kept*t.lost + float64(max(min(p.Previous.Tokens, p.Tokens)-cached, 0))
+	t.repeated = kept*t.repeated + float64(min(max(servedBefore(p), cached), p.Tokens))
+	t.lost = kept*t.lost + float64(max(min(servedBefore(p), p.Tokens)-cached, 0))
 }
 
 func (t *thrash) overloaded(now time.Duration) bool { return now < t.overloadedUntil }
