@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/router/routing/budget"
+	"github.com/kvcluster/kvcluster/router/routing/tenancy"
 )
 
 var administrativePaths = []string{"/flush_cache", "/sleep", "/metrics", "/metrics/v1/completions", "/v1/load_lora_adapter", "/v1/fault_tolerance/apply", "/v1/loads"}
@@ -67,7 +68,7 @@ func FuzzCall(f *testing.F) {
 	f.Add("POST", "/v1/audio/transcriptions", "multipart/form-data; boundary=b", "", []byte("--b\r\nContent-Disposition: form-data; name=model\r\n\r\nm\r\n--b--"))
 	f.Add("GET", "/v1/models/..%2f..%2fsleep?model=m", "", "zstd", []byte("\x28\xb5\x2f\xfd\x20\x02\x11\x00\x00{}"))
 	f.Fuzz(func(t *testing.T, method, target, contentType, encoding string, data []byte) {
-		core := &Core{bodies: budget.New(MinBodyMemory)}
+		core := &Core{bodies: budget.New(MinBodyMemory), tenants: tenancy.New(nil)}
 		c := (&Front{core: core}).NewCall(method, target, http.Header{"Content-Type": {contentType}, "Content-Encoding": {encoding}}.Values)
 		if c.Listed() && (slices.Contains(strings.Split(c.route, "/"), "..") || !c.keyless && method != "OPTIONS" && !isGuarded(c.route)) {
 			t.Errorf("%s %s is forwarded as %+v", method, target, c)
