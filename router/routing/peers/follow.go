@@ -199,6 +199,9 @@ func (s *Set) join(peer hello) error {
 		return errKnown
 	}
 	s.followed[peer.Replica] = true
+	if !peer.Queues {
+		s.queueless++
+	}
 	return nil
 }
 
@@ -206,6 +209,9 @@ func (s *Set) leave(peer hello, counted map[Rank]policy.Work) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.followed, peer.Replica)
+	if !peer.Queues {
+		s.queueless--
+	}
 	for rank := range counted {
 		s.replaceLocked(counted, rank, policy.Work{})
 	}

@@ -5,7 +5,7 @@
 // Each replica serves its own work as a stream of JSON lines (this file) and follows the streams
 // of the others (follow.go):
 //
-//	{"replica":"ID","group":"default"}
+//	{"replica":"ID","group":"default","queues":true}
 //	{"worker":"a","rank":0,"requests":2,"tokens":9000,"queued":8000,"context":12000}   a rank's new totals
 //	{"turn":{"key":7,"rank":9,"tokens":4000}}                                          a conversation's rank
 //	{"adapter":{"worker":"a","rank":0,"key":5}}                                        a rank's use of an adapter
@@ -56,6 +56,7 @@ type Rank struct {
 type hello struct {
 	Replica string `json:"replica"`
 	Group   string `json:"group"`
+	Queues  bool   `json:"queues"` // the router holds requests while the engines are full
 }
 
 type update struct {
@@ -97,6 +98,7 @@ type Set struct {
 	own         map[Rank]policy.Work // without idle ranks
 	subscribers map[*subscriber]struct{}
 	followed    map[string]bool          // by replica ID
+	queueless   int                      // the followed peers without hello.Queues
 	others      map[Rank]policy.Work     // the sum over the followed peers, without idle ranks
 	changed     map[Rank]struct{}        // the ranks whose entry in others has changed since the last call of Changes
 	resolved    map[Address][]netip.Addr // the latest addresses of each peer; only they may read the stream
@@ -121,7 +123,7 @@ func New(group string, log *slog.Logger) *Set {
 	return &Set{
 		OnTurn:      func(Turn) {},
 		OnAdapter:   func(AdapterUse) {},
-		self:        hello{rand.Text(), group},
+		self:        hello{Replica: rand.Text(), Group: group, Queues: true},
 		log:         log,
 		own:         map[Rank]policy.Work{},
 		subscribers: map[*subscriber]struct{}{},
@@ -197,6 +199,14 @@ func (s *Set) Count() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.followed)
+}
+
+// AllQueue reports whether each of those peers holds its requests while the engines are full. A peer that does not
+// would take every place that this router leaves in the engines' queues.
+func (s *Set) AllQueue() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.queueless == 0
 }
 
 // ServeHTTP streams this replica's work until the connection ends.

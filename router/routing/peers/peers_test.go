@@ -2,6 +2,7 @@ package peers
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -105,6 +106,18 @@ func (l *oneConnection) Accept() (net.Conn, error) {
 		return c, nil
 	}
 	return nil, net.ErrClosed
+}
+
+func TestPeerWithoutAQueueCountsWhileItLives(t *testing.T) {
+	current, _ := json.Marshal(newSet().self) // never fails
+	for first, want := range map[string]bool{greeting: false, string(current) + "\n": true} {
+		s := newSet()
+		during := !want
+		err := s.read(strings.NewReader(first+"{}\n"), func() { during = s.AllQueue() })
+		if during != want || !s.AllQueue() {
+			t.Errorf("%s: all have a queue: %v, and %v after %v", first, during, s.AllQueue(), err)
+		}
+	}
 }
 
 func TestQuietPeerCountsAndFrozenPeerDoesNot(t *testing.T) {

@@ -132,7 +132,7 @@ func (w *waiter) waits() bool { return w.booking == nil && w.refusal == nil }
 
 // awaitTurn reserves a rank for a request. It releases the lock while the queue holds the request.
 func (s *Scheduler) awaitTurn(ctx context.Context, r *Request, targets []*Target) (*Booking, error) {
-	if !r.Generation || r.SkipsQueue {
+	if !r.Generation || r.SkipsQueue || !s.cfg.Peers.AllQueue() {
 		return s.reserveAtOnce(r, targets), nil
 	}
 	now := s.syncPeers()
