@@ -75,7 +75,8 @@ type gaugeOutcome uint8
 const (
 	usable     gaugeOutcome = iota // also before the first attempt
 	unreadable                     // the engine gave no counts
-	bypassed                       // unknown clients keep the engine's queue long, so a held request would only lose its place
+	crowded                        // the engine has many unknown requests, which may be a burst that a peer has yet to report
+	bypassed                       // the next reading showed them too, so a held request would only lose its place
 )
 
 // gauge is the last reading of an engine's counts for a rank.
@@ -127,9 +128,15 @@ func (k *Load) GaugeFailed() {
 func (l *LoadBalancer) Gauge(now time.Duration, k *Load, running, waiting int) {
 	g := &k.gauge
 	c := &k.capacity
-	g.outcome = usable
-	if unknown := running + waiting - int(max(k.requests, g.requests)); running > 0 && unknown > bypassFactor*running {
+	unknown := running + waiting - int(max(k.requests, g.requests))
+	switch {
+	case running == 0 || unknown <= bypassFactor*running:
+		g.outcome = usable
+	case g.outcome == crowded || g.outcome == bypassed:
 		g.outcome = bypassed
+	default:
+		g.outcome = crowded
+		g.interval = gaugeInterval
 	}
 	token, _ := l.seconds(k)
 	prefills := 0.0

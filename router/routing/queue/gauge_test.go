@@ -62,3 +62,14 @@ func TestRouterKeepsItsShareBesideAnUnknownFlood(t *testing.T) {
 		}
 	}
 }
+
+func TestBurstThatAPeerHasYetToReportOpensNoRank(t *testing.T) {
+	g := fullRig(t, 1)
+	q := g.routers[0]
+	waiting := q.Len()
+	q.balancer.Gauge(g.now, &q.loads[0], fewSlots.slots, 100)
+	q.Dispatch(g.now)
+	if q.Len() < waiting-2 {
+		t.Errorf("%d of %d requests still wait", q.Len(), waiting)
+	}
+}
