@@ -131,6 +131,7 @@ func TestDoubledMissesAreNamedInTime(t *testing.T) {
 }
 
 func TestSteadyMixesGiveNoWarning(t *testing.T) {
+	testtier.System.Require(t)
 	for _, rate := range []float64{0.02, 0.2, 2} {
 		for i := range uint64(testtier.Long.Size(1, 20)) {
 			synctest.Test(t, func(t *testing.T) {
