@@ -32,7 +32,7 @@ type Chat struct {
 const (
 	busyEngines, idleEngines = 4, 2
 	// busyCapacity, in blocks, is so small that users find their chat evicted after a long pause.
-	busyCapacity = 832
+	busyCapacity = 1056
 	// busySlots leaves the batch about a third of the slots.
 	busySlots = 8
 	// ChatEngines is the number of engines behind the proxy.
