@@ -93,11 +93,11 @@ func TestEngineWithoutAPoolGainsNothingFromIt(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.index.Reply("/query", string(checked(json.Marshal(api.Scores{Instances: map[string]api.Score{"p": inPool(2048)}}))))
 		for _, e := range s.engines {
-			e.Reply(request.CompletionsPath, `{"usage":{"prompt_tokens_details":{"cached_tokens":2048}}}`)
+			e.Reply(request.CompletionsPath, `{"usage":{"prompt_tokens_details":{"cached_tokens":1024}}}`)
 		}
 		s.startWithPool(api.NoPool)
 		s.complete(tokenPrompt(0, 2100))
-		s.wantMetrics("best_cached_tokens_total 0", `predicted_cached_tokens_total{reported="true"} 0`, "unannounced_cached_tokens_total 2048")
+		s.wantMetrics("best_cached_tokens_total 1024", `predicted_cached_tokens_total{reported="true"} 0`, "unannounced_cached_tokens_total 1024")
 	})
 }
 

@@ -122,7 +122,9 @@ func TestPredictionsEndWhereTheEngineStopsReadingItsCache(t *testing.T) {
 		runScenario(t, func(s *scenario) {
 			s.engines = s.engines[:1]
 			s.engines[0].Reply(routing.ModelsPath, `{"data":[{"id":"m","owned_by":"`+kind+`"}]}`)
-			s.engines[0].Reply(request.GeneratePath, "{}")
+			for _, c := range cases { // a reported hit would raise the best one
+				s.engines[0].Reply(c.path, "{}")
+			}
 			s.index.Handle("/query", func(w http.ResponseWriter, r *http.Request) { // e0 holds everything
 				tokens := gjson.GetBytes(checked(io.ReadAll(r.Body)), "token_ids.#").Int()
 				fmt.Fprintf(w, `{"instances":{"e0":{"gpu":%d,"cpu":%[1]d,"disk":%[1]d,"dp":{"0":%[1]d}}}}`, tokens)
