@@ -10,13 +10,17 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
+func situationConfig(policies []Policy) Config {
+	return Config{
+		Policies: policies, Replicas: []int{1, 3}, Seeds: []uint64{7}, Targets: Targets{time.Second, 4}, Parallel: 1, Log: slog.New(slog.DiscardHandler),
+	}
+}
+
 // overload runs situations on a small fleet.
 func overload(t *testing.T, fleet string, policies []Policy, situations ...Situation) Figures {
 	t.Helper()
 	cfg := SituationConfig{Situations: situations, Batches: []string{"slots"}, Traces: t.TempDir()}
-	cfg.Config = Config{
-		Policies: policies, Replicas: []int{1, 3}, Seeds: []uint64{7}, Targets: Targets{time.Second, 4}, Parallel: 1, Log: slog.New(slog.DiscardHandler),
-	}
+	cfg.Config = situationConfig(policies)
 	w, err := LoadWorkload("few-slots", "", 1000)
 	if err != nil {
 		t.Fatal(err)
@@ -108,6 +112,37 @@ func TestQueueMeetsItsTargetsOnEnginesWithFewSlots(t *testing.T) {
 		beside[i].Samples = beside[i].Samples[:1] // behind one router
 	}
 	if err := beside.Check(); err != nil {
+		t.Error(err)
+	}
+}
+
+// Prefills of long documents could fill every pass, so that no stream keeps its pace.
+func TestDeadlinesKeepAnOverloadedFleetTimely(t *testing.T) {
+	w, err := LoadWorkload("documents", "", 1000)
+	if err != nil {
+		t.Fatal(err)
+	}
+	cfg := SituationConfig{Situations: []Situation{Deadlines}, Config: situationConfig([]Policy{Kvcluster})}
+	cfg.Workloads = []Workload{w}
+	figures, err := RunSituations(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := figures.Check(); err != nil {
+		t.Error(err)
+	}
+}
+
+// A pass of these engines takes 25 times what a new router expects, and no response shows a first token.
+func TestTenantsShareSlowEnginesWithoutStreams(t *testing.T) {
+	cfg := SituationConfig{Situations: []Situation{Tenants}, Batches: []string{"slow"}, Config: situationConfig([]Policy{Kvcluster})}
+	cfg.Replicas = []int{1}
+	cfg.Seeds = []uint64{1, 2, 3, 4, 5, 6, 7, 8, 9}
+	figures, err := RunSituations(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := figures.Check(); err != nil {
 		t.Error(err)
 	}
 }

@@ -239,6 +239,7 @@ func (l *LoadBalancer) learnFromDuration(now time.Duration, b *Booking, outputTo
 		l.timeWholeResponse(now, b, work, passes)
 		l.testBacklog(b, now-b.since, work, passes)
 		l.learn(k, now-b.since, work, passes)
+		l.fitSpeeds(k, (now - b.since).Seconds(), work, passes)
 	}
 }
 

@@ -83,6 +83,7 @@ const (
 type gauge struct {
 	at, interval time.Duration
 	requests     float32 // the routers' count at that time
+	cleared      float32 // like requests, once a reading has shown that none of them waits; otherwise 0
 	outcome      gaugeOutcome
 	stuck        bool // more requests waited than the prefills explain
 	// excuses is set from a reading in which nothing waited although a stream was overdue, until one in which a request
@@ -143,7 +144,9 @@ func (l *LoadBalancer) Gauge(now time.Duration, k *Load, running, waiting int) {
 	if l.speedKnown() {
 		prefills = math.Ceil(max(k.prefillEnd-now.Seconds(), 0) / (token * max(l.charged.value, 1)))
 	}
+	g.cleared = g.requests
 	if waiting > 0 {
+		g.cleared = 0
 		g.excuses = false
 	} else if k.overdue(now.Seconds()) {
 		g.excuses = true

@@ -102,7 +102,8 @@ type LoadBalancer struct {
 	credits    credits
 	popularity popularity
 	adapters   adapters
-	fleet      speed    // the speed of a rank without history
+	fleet      speed // the speed of a rank without history
+	fit        fit
 	overhead   estimate // a factor on timingNoise
 	misses     misses
 	charged    average // the charged prompt tokens of a request

@@ -71,6 +71,8 @@ type Need struct {
 	Deferred bool
 	// Pace is the longest mean time between two output tokens; 0 = any.
 	Pace time.Duration
+	// Slowdown is a further limit on that time, as a multiple of the rank's idle pass; 0 = none.
+	Slowdown float64
 	// Usual stands in for the limits that a rank has not shown yet. A rank that joins a full fleet would otherwise get
 	// all waiting requests at once.
 	Usual Limits
@@ -121,7 +123,7 @@ func (r *Room) hasSlot(k *Load) bool {
 		if k.gauge.outcome == unreadable && k.unobserved > 0 { // no evidence would ever lift the guesses below
 			return true
 		}
-		if r.need.Stance != Alone && r.now-k.settledAt < rampPeriod && k.requests >= rampGrowth*max(k.settled, c.requests)+rampStep {
+		if k.requests >= rampGrowth*r.rampBase(k)+rampStep {
 			return false
 		}
 		usual := r.need.Usual.capacity
@@ -143,6 +145,17 @@ func (r *Room) hasSlot(k *Load) bool {
 		allowed--
 	}
 	return k.requests+1 <= allowed
+}
+
+// rampBase returns the requests from which a rank without a known capacity may grow.
+func (r *Room) rampBase(k *Load) float32 {
+	switch {
+	case r.need.Stance == Yielding && k.unobserved > 0: // only the gauge shows whether those requests wait
+		return max(k.gauge.cleared, k.capacity.requests)
+	case r.need.Stance != Alone && r.now-k.settledAt < rampPeriod:
+		return max(k.settled, k.capacity.requests)
+	}
+	return k.requests
 }
 
 // backlog returns the seconds that a request is known to wait for its prefill to begin.
@@ -175,20 +188,28 @@ func (r *Room) allowedBacklog(k *Load) float64 {
 
 // keepsPace reports whether the rank's passes, with the recent share of prefills between them, are short enough.
 func (r *Room) keepsPace(k *Load) bool {
-	if r.need.Pace == 0 || !r.speedKnown {
+	if r.need.Pace == 0 && r.need.Slowdown == 0 || !r.speedKnown {
 		return true
 	}
 	token := r.token * float64(1+k.slowerPrefill)
 	idlePass := r.pass * float64(1+k.slowerDecode)
 	pass := idlePass*(1+float64(k.context)/contextPerPass) + token*float64(k.requests)
-	allowed := paceShare * r.need.Pace.Seconds()
-	return allowed < minPaceRoom*idlePass || pass < allowed*(1-k.prefillShare(r.now))
+	keeps := func(pace float64) bool {
+		allowed := paceShare * pace
+		return allowed < minPaceRoom*idlePass || pass < allowed*(1-k.prefillShare(r.now))
+	}
+	return keeps(r.need.Pace.Seconds()) && keeps(r.need.Slowdown*idlePass)
 }
 
-// FirstToken returns the least time that a request is expected to take from its booking on a candidate to its first
-// token.
+// FirstToken returns the time that a request should have from its booking on a candidate to its first token.
 func (r *Room) FirstToken(p *Prompt, c *Candidate) time.Duration {
-	return r.Prefill(p, c.Cached) + time.Duration(r.backlog(c.Load)*float64(time.Second))
+	return r.Lead(p, c.Cached) + time.Duration(r.backlog(c.Load)*float64(time.Second))
+}
+
+// Lead is FirstToken for a rank without a backlog. In overload, each request is sent at its last moment, so the time
+// has a margin for errors. The margin grows with the prefill, so the costliest requests are the first to be refused.
+func (r *Room) Lead(p *Prompt, cached int) time.Duration {
+	return time.Duration((lateFactor*r.Prefill(p, cached).Seconds() + lateSeconds) * float64(time.Second))
 }
 
 // Prefill returns the time that a rank needs for a prompt's uncached part, or 0 while the speed is unknown.

@@ -21,6 +21,11 @@ const (
 	idleSearch = 1024
 	// A router is deprived if it has fewer requests in flight than deprivedShare of the other routers' mean.
 	deprivedShare = 0.25
+	// Passes may take minSlowdown times an idle rank's while at least overloadShare of the last refusalMemory requests
+	// were refused. With fewer refusals, they may take longer in proportion.
+	minSlowdown   = 4
+	overloadShare = 0.125
+	refusalMemory = 128
 )
 
 // laneKey says what the requests of a lane wait for. If the first one cannot be sent, the others cannot either.
@@ -79,15 +84,27 @@ func (q *Queue) need(now time.Duration, r *Request, f *fleet) policy.Need {
 		Pace:   r.Pace,
 		Usual:  f.Usual,
 	}
-	if need.Stance == policy.Alone && r.Deadline > 0 { // a request can no longer be refused once it waits in an engine
+	// Once a request waits in an engine, it can no longer be refused, and a later one cannot pass it.
+	if need.Stance == policy.Alone && (r.Deadline > 0 || r.Priority < Normal) {
 		need.Stance = policy.Yielding
 	}
 	if need.Stance != policy.Urgent {
 		need.Courtesy = f.courtesy()
 		need.Deferred = q.thrash.defers(now, r)
+		need.Slowdown = q.slowdown(r)
 	}
 	need.Reserved = need.Stance == policy.Yielding && f.Scarce && now < q.urgentUntil
 	return need
+}
+
+// slowdown returns a request's policy.Need.Slowdown. An overloaded fleet would fill every pass with prefills, so that
+// each stream begins in time and then crawls. A request without a deadline cannot be refused, and would take the room
+// that the others leave, so sending one lifts the limit.
+func (q *Queue) slowdown(r *Request) float64 {
+	if r.Deadline == 0 || q.refused < 1.0/refusalMemory {
+		return 0
+	}
+	return minSlowdown * max(overloadShare/q.refused, 1)
 }
 
 // hasRoom reports whether any rank meets a need.
@@ -135,6 +152,7 @@ func (q *Queue) next(now time.Duration, f *fleet) *Request {
 		need := q.need(now, r, f)
 		need.Deferred = false // a request with a special need is parked, so that it blocks no other
 		need.Pace = 0
+		need.Slowdown = 0
 		if q.hasRoom(now, need, f) {
 			best = r
 		}
@@ -291,7 +309,7 @@ func (q *Queue) spill(now time.Duration, r *Request) {
 
 // park moves a request to the lane for candidate i, or for any of its candidates unless it is bound to that one.
 func (q *Queue) park(now time.Duration, r *Request, candidates []policy.Candidate, i int, bound bool) {
-	key := laneKey{cold: r.warmth != warm, paced: r.Pace > 0}
+	key := laneKey{cold: r.warmth != warm, paced: r.Pace > 0 || q.slowdown(r) > 0}
 	if bound {
 		key.home = candidates[i].Load
 	}

@@ -73,3 +73,29 @@ func TestBurstThatAPeerHasYetToReportOpensNoRank(t *testing.T) {
 		t.Errorf("%d of %d requests still wait", q.Len(), waiting)
 	}
 }
+
+// A busy engine may take seconds to answer.
+func TestFloodWaitsForAReadingOfTheGauge(t *testing.T) {
+	for name, chats := range map[string]int{"beside chats": 1, "before any chat": 0} {
+		g := newRig(1, 1, engine{slots: 8, token: fewSlots.token, pass: time.Second, gaugeFrom: 5 * time.Second})
+		g.unstreamed = "batch"
+		g.clients(chats, chat, 200, 60)
+		g.clients(80, Terms{Tenant: "batch", Priority: Low}, 200, 60)
+		g.run(10 * time.Second)
+		if waiting := len(g.engines[0].waiting); waiting > 12 {
+			t.Errorf("%s: %d requests wait inside the engine", name, waiting)
+		}
+	}
+}
+
+func TestLowPriorityFillsALargeEngineWithinSeconds(t *testing.T) {
+	for _, gauge := range []string{"exact", "missing", "blind"} {
+		g := newRig(1, 1, engine{slots: 256, token: time.Microsecond, pass: time.Second, noGauge: gauge == "missing", blindGauge: gauge == "blind"})
+		g.unstreamed = "batch"
+		g.clients(300, Terms{Tenant: "batch", Priority: Low}, 200, 60)
+		g.run(8 * time.Second)
+		if running := len(g.engines[0].running); running < 256 {
+			t.Errorf("%s gauge: %d requests run", gauge, running)
+		}
+	}
+}

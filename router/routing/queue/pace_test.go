@@ -39,3 +39,23 @@ func TestRequestWaitsForARankThatKeepsItsPace(t *testing.T) {
 		t.Error("a request has joined long contexts, whose passes are too slow for it")
 	}
 }
+
+// Holding a request for a short pass is in vain while requests without a deadline take the room.
+func TestRefusalsKeepNoDeadlineOutOfBusyRanks(t *testing.T) {
+	g := newRig(1, 1, engine{slots: 100, token: 10 * time.Microsecond, pass: 20 * time.Millisecond})
+	for i := range 40 {
+		g.add(chat, 200+500*(i%8), 60)
+		g.run(2 * time.Second)
+	}
+	g.clients(40, chat, 50_000, 5000)
+	g.run(time.Second)
+	for range 200 {
+		if g.add(Terms{Tenant: "chat", Deadline: 1}, 200, 60).refusal == nil {
+			t.Fatal("a request that must not wait has joined a long backlog")
+		}
+	}
+	g.run(time.Minute)
+	if j := g.add(Terms{Tenant: "chat", Deadline: time.Second}, 200, 60); j.state != sent {
+		t.Errorf("a request waits beside free slots; refusal %v", j.refusal)
+	}
+}

@@ -106,6 +106,7 @@ type Queue struct {
 	highestUntil time.Duration
 	urgentUntil  time.Duration // an urgent request has arrived lately
 	meanTime     float64       // the expected engine time of a request
+	refused      float64       // the share of the recent requests; see slowdown
 	thrash       thrash
 
 	round    uint64 // counts the calls of Dispatch
@@ -168,7 +169,7 @@ func (q *Queue) Add(now time.Duration, r *Request) {
 // wait ends when the prefill could no longer finish in time.
 func (q *Queue) limitWait(now time.Duration, r *Request, cached int) {
 	room := q.balancer.Room(now, policy.Need{})
-	lastStart := r.deadline() - room.Prefill(r.Prompt, cached)
+	lastStart := r.deadline() - room.Lead(r.Prompt, cached)
 	if now+r.class.expectedWait(now, r) >= lastStart {
 		q.refuse(now, r)
 		return
@@ -249,6 +250,10 @@ func (q *Queue) send(now time.Duration, r *Request, candidates []policy.Candidat
 		c.interval += ((now - c.advanced).Seconds() - c.interval) / memory
 		c.advanced = now
 	}
+	q.refused -= q.refused / refusalMemory
+	if r.Deadline == 0 {
+		q.refused = 0
+	}
 	r.Prompt.Urgent = q.stance(now, c) == policy.Urgent
 	q.thrash.count(r.Prompt, candidates[i].Cached)
 	r.state = sent
@@ -262,6 +267,7 @@ func (q *Queue) send(now time.Duration, r *Request, candidates []policy.Candidat
 
 func (q *Queue) refuse(now time.Duration, r *Request) {
 	retryAfter := min(max(r.class.expectedWait(now, r), time.Second), time.Minute)
+	q.refused += (1 - q.refused) / refusalMemory
 	q.Remove(r)
 	r.Host.Refuse(now, &Refusal{retryAfter})
 }

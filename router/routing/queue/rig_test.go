@@ -17,6 +17,8 @@ type engine struct {
 	latency     time.Duration // before each first token, which delays no other request
 	down        bool
 	noGauge     bool
+	blindGauge  bool          // it shows no request
+	gaugeFrom   time.Duration // earlier readings get no response
 
 	waiting, running []*job
 	busyUntil        time.Duration
@@ -178,9 +180,12 @@ func (r *router) readGauges() {
 	now := r.rig.now
 	for i, e := range r.rig.engines {
 		if k := &r.loads[i]; now%(100*step) == 0 && k.WantsGauge(now) {
-			if e.noGauge {
+			switch {
+			case e.noGauge:
 				k.GaugeFailed()
-			} else {
+			case e.blindGauge:
+				r.balancer.Gauge(now, k, 0, 0)
+			case now >= e.gaugeFrom:
 				r.balancer.Gauge(now, k, len(e.running), len(e.waiting))
 			}
 		}
