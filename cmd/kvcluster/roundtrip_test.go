@@ -250,7 +250,7 @@ func TestRecordReplayQueryExplain(t *testing.T) {
 	}
 	parsed[map[string]any](t, ok(t, "query", "--model", "again", "--hashes", "--tokens", hash, "--explain", "--instance", "77", "--json"))
 	code, _, errs := kvcluster(t, "query", "--model", "again", "--hashes", "--tokens", hash, "--explain", "--instance", "78")
-	if code != exitNotFound || !strings.Contains(errs, "instance 78 not found") {
+	if code != exitNotFound || !strings.Contains(errs, `worker "78" not found`) {
 		t.Errorf("an explanation of nobody: exit code %d, %q", code, errs)
 	}
 	if out := ok(t, "query", "--model", "again", "--tokens", strings.Repeat("1 ", 16)); !strings.Contains(out, "no worker holds") {
