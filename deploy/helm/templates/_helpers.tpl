@@ -104,11 +104,7 @@ topologySpreadConstraints:
 {{- end }}
 {{- end }}
 
-{{/* The flag of a router for its file of tenants, and that file as a source of the volume secrets. */}}
-{{- define "kvcluster.tenantsArg" -}}
-{{ if .Values.tenantsSecret }}- --tenants-file=/etc/kvcluster/tenants.yaml{{ end }}
-{{- end }}
-
+{{/* A router's file of tenants, as a source of the volume secrets. */}}
 {{- define "kvcluster.tenantsSource" -}}
 {{ with .Values.tenantsSecret }}- secret: {name: {{ quote . }}, items: [{key: tenants.yaml, path: tenants.yaml}]}{{ end }}
 {{- end }}

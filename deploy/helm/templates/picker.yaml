@@ -55,7 +55,9 @@ spec:
             - --zone=$(POD_ZONE)
             - --load-peers={{ $peers }}.{{ $.Release.Namespace }}.svc:9090
             {{- include "kvcluster.clientArgs" (list $ $role) | nindent 12 }}
-            {{- include "kvcluster.tenantsArg" $ | nindent 12 }}
+            {{- if $.Values.tenantsSecret }}
+            - --tenants-file=/etc/kvcluster/tenants.yaml
+            {{- end }}
             {{- if $picker.tlsSecret }}
             - --tls-cert-file=/etc/kvcluster/tls.crt
             - --tls-key-file=/etc/kvcluster/tls.key

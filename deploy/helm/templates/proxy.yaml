@@ -35,7 +35,9 @@ spec:
             {{- end }}
             - --load-peers={{ $peers }}.{{ .Release.Namespace }}.svc:9090
             {{- include "kvcluster.clientArgs" (list . $role) | nindent 12 }}
-            {{- include "kvcluster.tenantsArg" . | nindent 12 }}
+            {{- if .Values.tenantsSecret }}
+            - --tenants-file=/etc/kvcluster/tenants.yaml
+            {{- end }}
             {{- range .Values.proxy.extraArgs }}
             - {{ include "kvcluster.text" . | quote }}
             {{- end }}
