@@ -134,8 +134,14 @@ func (s *Server) Serve(ctx context.Context, l, health net.Listener) error {
 	case <-ctx.Done():
 	}
 	s.drain(picker)
+	// The drain of an idle picker ends at once, and Stop would then fail a health check that is under way.
+	defer time.AfterFunc(lastProbeWait, probes.Stop).Stop()
+	probes.GracefulStop()
 	return nil
 }
+
+// lastProbeWait bounds the wait for the last health checks, because a client may keep its connection open.
+const lastProbeWait = time.Second
 
 func (s *Server) grpcOptions() []grpc.ServerOption {
 	options := []grpc.ServerOption{
