@@ -37,8 +37,9 @@ func TestDoubtSurvivesTheRiseOfTheProtocol(t *testing.T) {
 	}
 }
 
-// leaveInPeace returns once a node has left the cluster.
+// leaveInPeace returns once a node has left the cluster. A node takes no request before it is admitted.
 func (w *world) leaveInPeace(n *node) {
+	w.within(10*time.Second, func() string { return unless(n.up(), n.name+" does not serve") })
 	requestLeave(w, n)
 	w.within(10*time.Second, func() string { return unless(n.left, n.name+" has not left") })
 }
