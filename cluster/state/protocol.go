@@ -26,12 +26,14 @@ const (
 	Protocol14 = 14
 	// Protocol15 adds doubts, rank limits, the replacement of a rank, and the fields that WithoutProtocol15 clears.
 	Protocol15 = 15
+	// Protocol16 adds Registration.PullAddress and the period of a drain.
+	Protocol16 = 16
 
 	// LowestProtocol is the lowest version at which this build serves. A leader commits it before it admits any process,
 	// so only the state machine, which replays old logs, checks for earlier versions.
 	LowestProtocol = Protocol15
 	// LatestProtocol is the highest version that this build can apply.
-	LatestProtocol = Protocol15
+	LatestProtocol = Protocol16
 )
 
 // Supports reports whether every member, present or future, supports a protocol version.
