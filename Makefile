@@ -153,9 +153,17 @@ test-readme: build ## the commands of the README and Getting started as typed, w
 	cd cmd/kvcluster && $(IN_NAMESPACE) ../../bin/readme.test -test.run '^TestReadmeCommands$$'
 	cd cmd/kvcluster && $(IN_NAMESPACE) ../../bin/readme.test -test.run '^TestGettingStartedCommands$$'
 
-.PHONY: demo-model-vllm demo-model-sglang
-demo-model: build ## SmolLM2 on two CPU servers of each of ENGINES, through the proxy and by round robin (installs 13 GB, needs 10 GB of memory)
-	@for engine in $(ENGINES); do $(MAKE) --no-print-directory demo-model-$$engine || exit; done
+.PHONY: demo-model-vllm demo-model-sglang demo-model-gpu demo-model-urls
+demo-model: build ## compare round robin with the proxy on the engines at URLS, or else on a GPU, or else on CPU servers of ENGINES (installs 13 GB, needs 10 GB of memory)
+	@if [ -n '$(URLS)' ]; then kinds=urls; elif nvidia-smi -L >/dev/null 2>&1; then kinds=gpu; else kinds='$(ENGINES)'; fi; \
+		for kind in $$kinds; do $(MAKE) --no-print-directory demo-model-$$kind || exit; done
+
+demo-model-urls:
+	@deploy/setup.sh python && python3 -B chaos/engines/compare.py --binary $(BIN) $(URLS)
+
+demo-model-gpu:
+	@deploy/setup.sh namespaces && chaos/engines/install-gpu.sh bin/.vllm-gpu
+	@chaos/engines/demo-model.sh vllm-gpu $(abspath bin/.vllm-gpu) $(BIN)
 
 demo-model-vllm:
 	@deploy/setup.sh namespaces && chaos/engines/install-cpu.sh bin/.vllm-cpu

@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
 # demo-model.sh ENGINE DIR BINARY downloads the model, then runs demo_model.py in a network namespace.
-# DIR is the environment that install-cpu.sh created for vllm, or install.sh for sglang.
+# DIR is the environment that install-cpu.sh created for vllm, install-gpu.sh for vllm-gpu, or install.sh for sglang.
 set -euo pipefail
-engine=${1:?usage: demo-model.sh vllm|sglang DIR BINARY} dir=$2
+engine=${1:?usage: demo-model.sh vllm|vllm-gpu|sglang DIR BINARY} dir=$2
 model=HuggingFaceTB/SmolLM2-135M-Instruct
+# On a GPU, the small model's prefill is too short to show a difference.
+[ "$engine" != vllm-gpu ] || model=HuggingFaceTB/SmolLM2-1.7B-Instruct
 unset PYTHONPATH PYTHONHASHSEED PYTHONDONTWRITEBYTECODE
 export PYTHONPYCACHEPREFIX=$dir/pycache HF_HUB_DISABLE_TELEMETRY=1 DO_NOT_TRACK=1 VLLM_NO_USAGE_STATS=1
 "$dir/bin/python" -c "import huggingface_hub as h; h.snapshot_download('$model', allow_patterns=['*.json', '*.txt', '*.safetensors'], ignore_patterns='*/*')"
