@@ -149,18 +149,51 @@ func TestBackgroundResponseIsAnnouncedBeforeItsOutput(t *testing.T) {
 	}
 }
 
-func TestPoisonousRequestKillsOneMoreEngineThanItsClientSendsItTo(t *testing.T) {
+// OpenAI's clients send a request up to three times.
+func TestPoisonousRequestKillsThreeEnginesHoweverOftenItsClientSendsIt(t *testing.T) {
 	t.Parallel()
 	r, engines, _ := newFleetRig(t)
 	for _, e := range engines {
 		e.Handle(chatPath, dying(e, nothing))
 	}
-	for _, want := range []int{2, 3} {
-		if res, text := r.request("POST "+chatPath, hello); res.StatusCode != http.StatusBadGateway || requestsTo(engines, chatPath) != want {
-			t.Fatalf("%d engines have died, want %d: %d %s", requestsTo(engines, chatPath), want, res.StatusCode, text)
+	for _, want := range []int{http.StatusBadGateway, http.StatusBadRequest, http.StatusBadRequest} {
+		if res, text := r.request("POST "+chatPath, hello); res.StatusCode != want || requestsTo(engines, chatPath) != 3 {
+			t.Fatalf("%d engines have died; status %d, want %d: %s", requestsTo(engines, chatPath), res.StatusCode, want, text)
 		}
 	}
 	r.post(completionsPath, newPrompt(0), fmt.Sprintf("200 e%d/0 cache", survivor(engines)))
+}
+
+func TestPoisonousRequestGetsNoThirdEngineOfASmallFleet(t *testing.T) {
+	t.Parallel()
+	r, engines, workers := newFleetRig(t)
+	r.index.List(workers[:3]...)
+	r.start()
+	r.await("/v1/models", "max_model_len")
+	for _, e := range engines {
+		e.Handle(chatPath, dying(e, nothing))
+	}
+	if res, text := r.request("POST "+chatPath, hello); res.StatusCode != http.StatusBadGateway || requestsTo(engines, chatPath) != 2 {
+		t.Errorf("%d engines have died: %d %s", requestsTo(engines, chatPath), res.StatusCode, text)
+	}
+}
+
+// The second engine dies only after it has received the request, as when nodes fail seconds apart.
+func TestRequestSurvivesTwoEnginesThatDieInTurn(t *testing.T) {
+	t.Parallel()
+	r, engines, _ := newFleetRig(t)
+	var attempts atomic.Int32
+	for _, e := range engines {
+		e.Handle(chatPath, func(w http.ResponseWriter, req *http.Request) {
+			if attempts.Add(1) <= 2 {
+				dying(e, nothing)(w, req)
+			}
+			events(tokenEvent)(w, req)
+		})
+	}
+	if res, text := r.request("POST "+chatPath, hello); text != tokenEvent {
+		t.Errorf("after %d attempts: %d %s", attempts.Load(), res.StatusCode, text)
+	}
 }
 
 func survivor(engines []*routingtest.Fake) int {

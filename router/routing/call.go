@@ -190,6 +190,9 @@ func (c *Call) hasKey(ctx context.Context) bool {
 func (c *Call) Next(ctx context.Context, route *Route) (*Attempt, *request.Error) {
 	route.request.Arrived = c.began
 	route.request.Bytes = c.body.Size()
+	if route.earlierDeaths() >= maxDeaths {
+		return nil, errKillsEngines
+	}
 	for {
 		attempt, err := route.next(ctx)
 		if err != nil {

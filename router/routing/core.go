@@ -152,7 +152,7 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 		servedNames: recent.NewShared[uint64, struct{}](maxServedNames),
 		transport:   upstream.NewTransport(),
 	}
-	c.deaths.suspects = recent.NewShared[uint64, time.Time](maxSuspects)
+	c.deaths.suspects = recent.NewShared[uint64, suspect](maxSuspects)
 	c.bodies.OnLongQueue = cfg.OnLongQueue
 	c.peers.Token = cfg.IndexToken
 	c.watcher = watcher{core: c, relisted: make(signal, 1), sweepWanted: make(signal, 1), settled: make(chan struct{}), listed: make(chan struct{})}

@@ -3,12 +3,14 @@ package routing
 import (
 	"cmp"
 	"context"
+	"net/http"
 	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/routing/recent"
 	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/scan"
+	"github.com/kvcluster/kvcluster/router/routing/upstream"
 )
 
 // An engine that has admitted a request may be generating, so the request is sent again only if that engine is dead.
@@ -16,9 +18,12 @@ import (
 // part suffices, because a mesh also resets connections, and a busy engine also misses probes.
 //
 // The request itself may have killed the engine, and would then kill the next one. Nothing tells such a request from
-// the others that the engine held, so every request is resent only once. That one chance must not be spent on an
-// engine that dies of the same cause as the first, such as the loss of a rack. A resent request therefore waits until
-// engines have stopped dying, and goes only to an engine that has just passed a probe.
+// the others that the engine held, so every request is resent once, and a second time only if the fleet can spare an
+// engine. After a third death the request counts as the cause, and the client's own retries are refused.
+//
+// Those chances must not be spent on an engine that dies of the same cause as the first, such as the loss of a rack. A
+// resent request therefore waits until engines have stopped dying, and goes only to an engine that has just passed a
+// probe.
 
 const (
 	// A resent request waits until no engine has died for calmAfter, but at most for maxCalmWait.
@@ -26,15 +31,52 @@ const (
 	maxCalmWait = 5 * time.Second
 	// maxLost bounds the attempts on dead engines that do not count against maxAttempts.
 	maxLost = 8
-	// The client's own retries of a request that has seen two deaths are not resent for suspectFor.
+	// maxDeaths is the number of engines that may die with one request.
+	maxDeaths = 3
+	// A request that was given up after several deaths is a suspect for suspectFor, and is not resent.
 	suspectFor  = 10 * time.Minute
 	maxSuspects = 1 << 12
 )
 
+// errKillsEngines has a status that clients do not retry.
+var errKillsEngines = request.NewError(http.StatusBadRequest, "request_kills_engines",
+	"%d engines in a row have died with this request; change it, or send it again in %.0f minutes", maxDeaths, suspectFor.Minutes())
+
+// suspect is a request that was given up.
+type suspect struct {
+	since  time.Time
+	deaths int
+}
+
 // deaths is what a core remembers of the engines that died with its requests.
 type deaths struct {
 	last     atomic.Pointer[time.Time]
-	suspects *recent.Shared[uint64, time.Time] // by a request's fingerprint: when its second engine died
+	suspects *recent.Shared[uint64, suspect] // by a request's fingerprint
+}
+
+// earlierDeaths returns the engines that died with the same body before it became a suspect, or 0.
+func (r *Route) earlierDeaths() int {
+	if r.request.Bytes == 0 { // all requests without a body have the same fingerprint
+		return 0
+	}
+	s, found := r.core.deaths.suspects.Get(r.request.Fingerprint)
+	if !found || time.Since(s.since) >= suspectFor {
+		return 0
+	}
+	return s.deaths
+}
+
+// halfAlive reports whether at least half of the request's engines are up. After two deaths, those are at least two.
+func (r *Route) halfAlive() bool {
+	engines := map[*upstream.Engine]bool{}
+	alive := 0
+	for _, t := range r.request.Targets {
+		if !engines[t.Engine] && !t.Engine.Down.Load() {
+			alive++
+		}
+		engines[t.Engine] = true
+	}
+	return 2*alive >= len(engines)
 }
 
 // awaitCalm records a death, and waits until no other has followed for calmAfter.
@@ -63,16 +105,16 @@ func (a *Attempt) MayResend(ctx context.Context) bool {
 		return false
 	}
 	a.noteLost()
-	if r.resent {
-		c.deaths.suspects.Put(r.request.Fingerprint, time.Now())
-		c.warn("two engines have died with the same request, which may be the cause; it is not sent to a third", "engine", a.URL().String())
+	r.deaths++
+	if r.deaths >= maxDeaths || r.deaths > 1 && !r.halfAlive() {
+		c.deaths.suspects.Put(r.request.Fingerprint, suspect{time.Now(), r.deaths})
+		c.warn("several engines have died with the same request, which may be the cause; it is not sent again",
+			"engines", r.deaths, "engine", a.URL().String())
 		return false
 	}
-	since, suspect := c.deaths.suspects.Get(r.request.Fingerprint)
-	if suspect && time.Since(since) < suspectFor || !r.HasNext() {
+	if r.earlierDeaths() > 0 || !r.HasNext() {
 		return false
 	}
-	r.resent = true
 	c.deaths.awaitCalm(ctx)
 	return ctx.Err() == nil && r.HasNext()
 }
@@ -80,7 +122,7 @@ func (a *Attempt) MayResend(ctx context.Context) bool {
 // survives reports whether an attempt's engine may get the request, as far as deaths are concerned. The kernel still
 // accepts connections for a killed process while it frees that process's memory.
 func (a *Attempt) survives(ctx context.Context) bool {
-	if !a.route.resent || a.route.core.scheduler.Responds(ctx, a.booking) {
+	if a.route.deaths == 0 || a.route.core.scheduler.Responds(ctx, a.booking) {
 		return true
 	}
 	a.noteLost()

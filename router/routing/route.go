@@ -82,7 +82,7 @@ type Route struct {
 	tried    []*upstream.Engine
 
 	lost       int       // the tried engines that turned out to be dead, and do not count against maxAttempts
-	resent     bool      // an engine has died with the request
+	deaths     int       // the engines that have died with the request
 	background bool      // see Background
 	span       *callSpan // nil without a tracer
 
