@@ -564,6 +564,7 @@ components:
         dynamo_publisher_id: {type: integer, description: "Marks a rank on Dynamo's event plane; set by kvcluster dynamo."}
         dynamo_recovery_path: {type: string, description: "Path of that rank's recovery endpoint at replay_endpoint"}
         serving_url: {type: string, nullable: true, description: Base URL of the engine's OpenAI API}
+        pull_address: {type: string, nullable: true, description: "Where peers pull from this vLLM: host:port, host or :port, spelled as in its p2p tier. The defaults are the host of serving_url, and 5710. Each rank adds its number to the port."}
         pool: {allOf: [{$ref: "#/components/schemas/ID"}], nullable: true, description: "The pool that this engine uses, or none."}
         pool_url: {type: string, nullable: true, description: "HTTP address of a Mooncake master, from which its keys are reloaded. Each pool_ field marks the worker as a pool."}
         pool_model: {type: string, nullable: true, description: "The model's name in the pool's keys, with the engine's prefix or tag"}
@@ -571,7 +572,7 @@ components:
         pool_standbys: {type: string, nullable: true, description: "Event endpoints of the pool's other masters, separated by commas."}
         model_path: {type: string, nullable: true, description: "Where the engine has loaded its weights from, which names its objects in a pool."}
         unindexed_reason: {type: string, nullable: true, description: "Why discovery has registered this stand-in for an engine."}
-        unset: {type: string, nullable: true, description: "Fields of a registered rank that return to their defaults, separated by commas: pool, pool_model, pool_parts or pool_standbys."}
+        unset: {type: string, nullable: true, description: "Fields of a registered rank that return to their defaults, separated by commas: pool, pool_model, pool_parts, pool_standbys or pull_address."}
         untracked_groups: {type: boolean, nullable: true, description: "A hit depends on window or Mamba state that the events do not describe, which is the doubt untracked_group."}
         capacity_blocks: {type: integer, nullable: true, description: "The most blocks that the device can hold. More in the index are the doubt over_capacity."}
         maintainers: {type: string, nullable: true, description: "operator: nodes follow the engine at serving_url, and an entry engine:… records its own model name and the operator's choices. Otherwise the routers and nodes that have the worker on their command line, separated by commas."}
@@ -806,6 +807,7 @@ components:
         untracked_groups: {type: boolean}
         capacity_blocks: {type: integer}
         maintainers: {type: string}
+        pull_address: {type: string}
         serving_url: {type: string, description: "Base URL of the engine's OpenAI-compatible API"}
         status: {type: string, description: "pending, catching_up, active, paused or failed"}
         reader: {type: string, description: The ingest node}
@@ -1030,7 +1032,7 @@ components:
         node: {type: string}
         version: {type: string}
         tls: {type: boolean, description: The node serves HTTPS}
-        features: {type: array, items: {type: string}, description: "Request fields that all nodes apply and that older versions ignore: no_full_reports, dynamo_publisher_id, pools (pool, pool_url, pool_model and pool_parts), pool_standbys, model_path"}
+        features: {type: array, items: {type: string}, description: "Request fields that all nodes apply and that older versions ignore: no_full_reports, dynamo_publisher_id, pools (pool, pool_url, pool_model and pool_parts), pool_standbys, model_path, pull_address, over_seconds"}
         cannot_lose: {type: string, description: A node failure that the cluster would not tolerate; empty if there is none}
         refused_workers: {type: string, description: "The entries of this node's --workers that are not registered, and the cause"}
         uptime_seconds: {type: integer}
@@ -1483,6 +1485,7 @@ components:
         listeners: {type: object, additionalProperties: {$ref: "#/components/schemas/Listener"}}
         draining: {type: boolean, description: Routers should send the worker no new requests. Its blocks and streams are kept.}
         drained_by: {type: array, items: {$ref: "#/components/schemas/Drainer"}}
+        drain_period: {$ref: "#/components/schemas/DrainPeriod"}
         metrics_id: {type: string, description: "Replaces an instance_id that names an address in the metrics of a caller without a token, and in routers' headers for remote clients"}
         prefix_step:
           type: integer
@@ -1496,6 +1499,14 @@ components:
       properties:
         instance_id: {$ref: "#/components/schemas/ID"}
         by: {$ref: "#/components/schemas/Drainer"}
+        over_seconds: {type: integer, minimum: 0, maximum: 4294967295, nullable: true, description: "Makes an operator's drain gradual. It can shorten a drain that has begun, but not extend it."}
+    DrainPeriod:
+      type: object
+      description: The time over which routers move the conversations of a drained worker. New ones avoid it from the start.
+      required: [start_unix_ms, end_unix_ms]
+      properties:
+        start_unix_ms: {type: integer}
+        end_unix_ms: {type: integer}
     Drain:
       type: object
       required: [instance_id, draining]
@@ -1503,6 +1514,7 @@ components:
         instance_id: {$ref: "#/components/schemas/ID"}
         draining: {type: boolean}
         drained_by: {type: array, items: {$ref: "#/components/schemas/Drainer"}}
+        drain_period: {$ref: "#/components/schemas/DrainPeriod"}
     WorkerGate:
       type: object
       required: [min_initial_workers, workers]

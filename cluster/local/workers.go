@@ -69,6 +69,11 @@ func (n *Node) Unregister(ctx context.Context, u catalog.Unregistration) error {
 // DrainWorker makes a worker unroutable, or undoes that. It returns when this node's view has the
 // change.
 func (n *Node) DrainWorker(ctx context.Context, d catalog.Drain) error {
+	if d.Period.End > d.Period.Start { // an older member would drain at once
+		if err := n.View().RequireProtocol(state.Protocol16, "a gradual drain"); err != nil {
+			return err
+		}
+	}
 	_, err := n.propose(ctx, state.Command{DrainWorker: &d})
 	return err
 }

@@ -149,7 +149,11 @@ func changeRanks(ctx context.Context, cluster rankEditor, worker string, wanted 
 			return nil
 		}
 		for _, r := range wanted {
-			switch old, exists := findRank(now, r.Rank); {
+			old, exists := findRank(now, r.Rank)
+			if exists { // ranks on several hosts have several addresses
+				r.PullAddress = old.PullAddress
+			}
+			switch {
 			case exists && sourceOf(old.Registration) != sourceOf(r):
 				record(cluster.Replace(ctx, r, old.Incarnation))
 			case exists && (old.Discovered || amends(r, old.Registration)):

@@ -60,6 +60,9 @@ func (b *backend) status(index indexer.Stats) server.NodeStatus {
 		Events: b.countEvents(),
 		Lag:    b.node.Ingest().Lag().Histogram,
 	}
+	if b.node.View().Supports(state.Protocol16) {
+		out.Features = []string{api.FeaturePulls, api.FeatureGradualDrain}
+	}
 	out.Index.Translators, _ = b.node.Ingest().Memory()
 	return out
 }

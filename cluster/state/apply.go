@@ -121,7 +121,7 @@ func (s *State) apply(c Command, r *Result) error {
 	case c.Drain != nil:
 		return s.drain(*c.Drain)
 	case c.DrainWorker != nil && s.supports(Protocol9): // an old log may hold a refused one
-		return s.catalog.Drain(s.index, *c.DrainWorker)
+		return s.drainWorker(*c.DrainWorker)
 	case c.Handover != nil:
 		return s.advanceHandover(*c.Handover)
 	case c.Purged != nil:
@@ -150,7 +150,20 @@ func (s *State) apply(c Command, r *Result) error {
 	return fmt.Errorf("%w: an empty command (from a newer version?)", ErrRefused)
 }
 
+func (s *State) drainWorker(d catalog.Drain) error {
+	if !s.supports(Protocol16) {
+		d.Period = catalog.DrainPeriod{}
+	}
+	return s.catalog.Drain(s.index, d)
+}
+
 func (s *State) register(c Registration) error {
+	if !s.supports(Protocol16) { // as a member of release 1.2 does
+		c.PullAddress = ""
+		if s.supports(Protocol15) && c.Unsets("pull_address") {
+			return fmt.Errorf("%w: unset has pull_address, which requires protocol %d; upgrade the older members first", catalog.ErrInvalid, Protocol16)
+		}
+	}
 	c.NoFullReports = c.NoFullReports && s.supports(Protocol9) // as in the release that wrote the log
 	if !s.supports(Protocol14) {
 		c.Registration = c.WithoutPoolFields()

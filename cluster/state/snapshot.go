@@ -40,11 +40,14 @@ type purgeImage struct {
 // an image of format 1 reads as one without any. Format 3 adds drained workers and NoFullReports.
 // Format 4 adds quarantined members and Dynamo's workers, and format 5 the members' fields of Protocol11.
 // Format 6 adds the fields of pools, format 7 the ranks' doubts, and format 8 the registration's fields of Protocol15.
-// Format 9 adds Member.MaxRanks.
+// Format 9 adds Member.MaxRanks, and format 10 pull addresses and the periods of drains.
 //
 // A leader sends its image to members of the previous release during an upgrade, so Snapshot may write a later format
 // only at a protocol that adds it.
-const imageFormat = 9
+const (
+	imageFormat       = 9
+	latestImageFormat = 10 // from Protocol16 on
+)
 
 // Snapshot returns the state as bytes. The caller must not apply entries meanwhile; a
 // state of 2,000 workers takes a few milliseconds.
@@ -52,6 +55,9 @@ func (s *State) Snapshot() ([]byte, error) {
 	im := image{
 		Format: imageFormat, Index: s.index, Cluster: s.cluster, Members: map[string]Member{}, Catalog: s.catalog.Image(), Protocol: s.protocol,
 		Owners: s.owners, Assign: maps.Collect(s.assignments.all), Stripes: maps.Collect(s.stripes.all), Begun: s.begun, Version: s.version, Jobs: s.SharedView().Jobs, Removed: s.removed, Done: s.results,
+	}
+	if s.supports(Protocol16) {
+		im.Format = latestImageFormat
 	}
 	for n, m := range s.members {
 		im.Members[n] = *m
@@ -78,8 +84,8 @@ func Restore(b []byte) (*State, error) {
 	if err := msgpack.Unmarshal(b, &im); err != nil {
 		return nil, fmt.Errorf("decode state: %w", err)
 	}
-	if im.Format < 1 || im.Format > imageFormat {
-		return nil, fmt.Errorf("decode state: format %d, this version reads 1 to %d", im.Format, imageFormat)
+	if im.Format < 1 || im.Format > latestImageFormat {
+		return nil, fmt.Errorf("decode state: format %d, this version reads 1 to %d", im.Format, latestImageFormat)
 	}
 	s := New()
 	s.index, s.cluster, s.owners, s.removed, s.results = im.Index, im.Cluster, im.Owners, im.Removed, im.Done

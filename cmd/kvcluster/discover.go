@@ -38,7 +38,8 @@ is unready or terminating. Workers stay registered when this command stops.
 
 vLLM and SGLang are asked for their settings on http-port (8000). vLLM before 0.31 also needs
 events-port and replay-port. Other engines also need model and block-size. The other settings are
-ranks, servers, topic, group, pool and no-full-reports. A pod that the index cannot take is served without scores.
+ranks, servers, topic, group, pool, pull-address and no-full-reports.
+A pod that the index cannot take is served without scores.
 
 Examples:
   kvcluster discover --selector app=vllm

@@ -135,6 +135,11 @@ func (r *rankImport) apply(ctx context.Context, cl *client.Client) {
 		r.refusal = errors.New("already registered with other settings")
 		return
 	}
+	if !r.registered && r.PullAddress != "" {
+		if r.failure = cl.RequireFeature(ctx, api.FeaturePulls); r.failure != nil {
+			return
+		}
+	}
 	if !r.registered {
 		entry := r.Entry
 		entry.Draining = false

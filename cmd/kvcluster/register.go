@@ -35,6 +35,7 @@ type registerCmd struct {
 	Model         string   `help:"Model name. Default: what the engine reports, the model of the worker's other ranks, or for a pool the only model." short:"m"`
 	BlockSize     uint32   `help:"Tokens per block (the engine's block or page size). Default: what the engine reports, or that of the model's workers." short:"b"`
 	ServingURL    string   `help:"Base URL of the engine's OpenAI-compatible API, for kvcluster proxy." name:"serving-url" placeholder:"URL"`
+	PullAddress   string   `help:"Where peers pull from this vLLM, spelled as in its p2p tier. Each rank adds its number to the port. Default: the serving URL's host, and port 5710." placeholder:"[HOST][:PORT]"`
 	Group         string   `help:"Routing group. Default: 'default', or the one that goes with a default --model or --block-size." short:"g"`
 	Rank          uint32   `help:"Data-parallel rank." default:"0" short:"r"`
 	Replay        string   `help:"The engine's replay endpoint. Without it, a lost batch clears the worker's blocks."`
@@ -60,7 +61,7 @@ type registerCmd struct {
 
 // noteEmptyFlags finds the flags that return a registered rank's fields to their defaults.
 func (c *registerCmd) noteEmptyFlags(line *kong.Context) {
-	fields := map[string]string{"pool": "pool", "pool-model": "pool_model", "pool-parts": "pool_parts", "pool-standby": "pool_standbys"}
+	fields := map[string]string{"pool": "pool", "pool-model": "pool_model", "pool-parts": "pool_parts", "pool-standby": "pool_standbys", "pull-address": "pull_address"}
 	for _, given := range line.Path {
 		if given.Flag == nil || fields[given.Flag.Name] == "" {
 			continue
@@ -79,9 +80,9 @@ URLs, an engine that fails does not keep the others from being registered.
 
 Register at any node; the cluster assigns the stream to an ingest node. Set --replay if the
 engine has a replay endpoint. Register each data-parallel rank that has its own port.
-Repeating a registration changes nothing, except new values of --model-path and the flags of
-pools. An empty value restores the default, except for --model-path and --pool-url. Register an
-engine that pushes (tcp://*:PORT) at the node that it pushes to; its stream cannot fail over.
+Repeating a registration changes nothing, except new values of --model-path, --pull-address and
+the flags of pools. An empty value restores the default, except for --model-path and --pool-url.
+Register an engine that pushes (tcp://*:PORT) at the node that it pushes to; its stream cannot fail over.
 
 Examples:
   kvcluster register http://10.0.0.7:8000 http://10.0.0.8:8000
@@ -98,6 +99,9 @@ func (c *registerCmd) Run(a *app, line *kong.Context) error {
 	cl, err := c.client()
 	if err != nil {
 		return err
+	}
+	if _, _, err := api.ParsePullAddress(c.PullAddress); err != nil {
+		return fmt.Errorf("%w: %w", errUsage, err)
 	}
 	if isHTTP(c.Instance) || isHTTP(c.Endpoint) {
 		if c.key, err = c.engineKey(c.files); err != nil {
@@ -123,6 +127,9 @@ func (c *registerCmd) registerURLs(a *app, cl *client.Client) error {
 	}
 	if c.ServingURL != "" || c.Rank != 0 || c.Replay != "" || c.Topic != "" {
 		return fmt.Errorf("%w: --serving-url, --rank, --replay and --topic describe one engine; omit them with several URLs", errUsage)
+	}
+	if host, _, _ := api.ParsePullAddress(c.PullAddress); host != "" {
+		return fmt.Errorf("%w: the host of --pull-address describes one engine; with several URLs, give only :PORT", errUsage)
 	}
 	urls, err := parseEngineURLs(arguments)
 	if err != nil {
@@ -191,6 +198,11 @@ func (c *registerCmd) register(a *app, cl *client.Client, r client.Registration)
 	r.Unset = strings.Join(c.unset, ",")
 	var created bool
 	err := whenStarted(a, c.Timeout, func() (err error) {
+		if r.PullAddress != "" {
+			if err := cl.RequireFeature(a.ctx, api.FeaturePulls); err != nil {
+				return err
+			}
+		}
 		created, err = register(a.ctx, r)
 		return err
 	})
@@ -272,7 +284,8 @@ func (c *registerCmd) registrations(a *app, cl *client.Client) ([]client.Registr
 		Endpoint: c.Endpoint, Replay: c.Replay, Topic: c.Topic, Lora: c.Lora, Salt: c.Salt, CountCopies: c.CountCopies, ServingURL: c.ServingURL,
 		NoFullReports: c.NoFullReports,
 		Pool:          api.ID(c.Pool), PoolURL: c.PoolURL, PoolModel: c.PoolModel, PoolParts: c.PoolParts,
-		ModelPath: c.ModelPath,
+		ModelPath:   c.ModelPath,
+		PullAddress: c.PullAddress,
 	}}
 	var standbys []string
 	for _, e := range c.PoolStandby {
@@ -280,7 +293,7 @@ func (c *registerCmd) registrations(a *app, cl *client.Client) ([]client.Registr
 	}
 	r.PoolStandbys = strings.Join(standbys, ",")
 	if c.Endpoint != "" && !isHTTP(c.Endpoint) && c.Model == "" { // otherwise it may be an engine's script with empty variables
-		c.Mooncake = c.Mooncake || slices.ContainsFunc(c.unset, func(field string) bool { return field != "pool" })
+		c.Mooncake = c.Mooncake || slices.ContainsFunc(c.unset, func(field string) bool { return strings.HasPrefix(field, "pool_") })
 	}
 	isPool := c.Mooncake || r.DescribesPool()
 	switch {

@@ -37,6 +37,12 @@ const FeaturePoolStandbys = "pool_standbys"
 // and those of pools in place, when a rank is registered again.
 const FeatureModelPath = "model_path"
 
+// FeaturePulls in Status.Features means that all nodes apply Registration.PullAddress.
+const FeaturePulls = "pull_address"
+
+// FeatureGradualDrain in Status.Features means that all nodes apply the period of a drain.
+const FeatureGradualDrain = "over_seconds"
+
 // Status is the response of GET /status. Index and Queries describe the responding node;
 // the worker and stream counts cover the whole cluster.
 type Status struct {

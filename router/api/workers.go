@@ -30,7 +30,7 @@ func (id *ID) UnmarshalJSON(raw []byte) error {
 
 // RoutingView is the value of the view parameter of GET /workers that leaves out the streams'
 // counters and warnings. The response has an ETag, which changes with a worker's model, ranks,
-// serving URLs, pool, drain, prefix step and stream errors.
+// serving URLs, pull addresses, pool, drain, prefix step and stream errors.
 const RoutingView = "routing"
 
 // Worker is one element of the response of GET /workers. The maps are keyed by rank.
@@ -46,6 +46,8 @@ type Worker struct {
 	// Draining asks routers to send the worker no new requests. Its blocks and streams are kept.
 	Draining  bool     `json:"draining,omitempty"`
 	DrainedBy []string `json:"drained_by,omitempty"` // ByOperator, ByDiscovery or both
+	// DrainPeriod is set if the drain is gradual.
+	DrainPeriod DrainPeriod `json:"drain_period,omitzero"`
 	// PrefixStep bounds the tokens by which the scores and Prefixes of a prompt's beginning fall short of it, if the
 	// worker holds the prompt. It is 0 if they may show nothing. Only RoutingView has it, since version 1.2.
 	PrefixStep uint32 `json:"prefix_step,omitempty"`
@@ -63,6 +65,9 @@ type Registration struct {
 	Salt        string `json:"cache_salt,omitempty"`
 	CountCopies bool   `json:"count_copies,omitempty"`
 	ServingURL  string `json:"serving_url,omitempty"` // base URL of the engine's OpenAI-compatible API
+	// PullAddress is where a vLLM serves its host tier to its peers: host:port, host or :port, spelled as in its p2p
+	// tier. See PullEndpoint. It changes in place, and a cluster without FeaturePulls ignores it.
+	PullAddress string `json:"pull_address,omitempty"`
 	// NoFullReports promises that no request to this vLLM sets kv_cache_report_mode=full.
 	// Duplicate blocks are then counted exactly. It needs FeatureNoFullReports.
 	NoFullReports bool `json:"no_full_reports,omitempty"`
@@ -178,9 +183,17 @@ const (
 
 // Drain is the response of POST /drain and POST /undrain: the worker's state afterwards.
 type Drain struct {
-	Instance  ID       `json:"instance_id"`
-	Draining  bool     `json:"draining"`
-	DrainedBy []string `json:"drained_by,omitempty"`
+	Instance    ID          `json:"instance_id"`
+	Draining    bool        `json:"draining"`
+	DrainedBy   []string    `json:"drained_by,omitempty"`
+	DrainPeriod DrainPeriod `json:"drain_period,omitzero"`
+}
+
+// DrainPeriod is the time over which routers move the conversations of a drained worker. New conversations avoid the
+// worker from the start. With the zero value, all move at once.
+type DrainPeriod struct {
+	Start int64 `json:"start_unix_ms"`
+	End   int64 `json:"end_unix_ms"`
 }
 
 // TypePool is the Listener.Type of a pool: a cache tier that engines share. Its case does not matter.

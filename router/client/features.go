@@ -36,7 +36,11 @@ func (c *Client) RequireFeature(ctx context.Context, feature string) error {
 		return err
 	}
 	if !slices.Contains(status.Features, feature) {
-		return fmt.Errorf("%s is %w: it requires version %s or later on all nodes; upgrade them or omit it", feature, ErrUnsupported, oldestVersion)
+		version := oldestVersion
+		if feature == api.FeaturePulls || feature == api.FeatureGradualDrain {
+			version = "1.3"
+		}
+		return fmt.Errorf("%s is %w: it requires version %s or later on all nodes; upgrade them or omit it", feature, ErrUnsupported, version)
 	}
 	c.features.Store(feature, true)
 	return nil
@@ -55,6 +59,9 @@ func (c *Client) RequireFeaturesOf(ctx context.Context, r api.Registration) (err
 	}
 	if err == nil && r.PoolStandbys != "" {
 		err = c.RequireFeature(ctx, api.FeaturePoolStandbys)
+	}
+	if err == nil && r.PullAddress != "" {
+		err = c.RequireFeature(ctx, api.FeaturePulls)
 	}
 	return err
 }

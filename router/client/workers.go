@@ -5,11 +5,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"math"
 	"net/http"
 	"net/url"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
 )
@@ -121,12 +123,12 @@ type Registration struct {
 	Rank      uint32 `json:"dp_rank"`
 	api.Registration
 	// Unset names the fields of a registered rank that return to their defaults, separated by commas:
-	// pool, pool_model, pool_parts or pool_standbys. It needs api.FeatureModelPath.
+	// pool, pool_model, pool_parts, pool_standbys or pull_address. It needs api.FeatureModelPath.
 	Unset string `json:"unset,omitempty"`
 }
 
 // Register adds one rank. It is idempotent: created is false if an identical registration
-// exists. With api.FeatureModelPath, new values of ModelPath and of the fields of pools change it in place.
+// exists. With api.FeatureModelPath, new values of ModelPath, PullAddress and the fields of pools change it in place.
 // Any other different registration of the same rank is an *Error with status 409.
 func (c *Client) Register(ctx context.Context, r Registration) (created bool, err error) {
 	return c.register(ctx, r, "")
@@ -166,6 +168,7 @@ func (c *Client) isRegistered(ctx context.Context, r Registration, asPool bool) 
 		r := r.keeping(l.Registration)
 		ok = ok && (!asPool || w.IsPool())
 		l.Registration = l.WithReportOf(r.Registration) // the refusal shows that they are omitted, equal or not supported
+		l.PullAddress = r.PullAddress
 		return ok && r == Registration{w.Instance, w.Model, w.Group, w.BlockSize, r.Rank, l.Registration, r.Unset}
 	})
 }
@@ -197,16 +200,28 @@ func (c *Client) Unregister(ctx context.Context, instance api.ID, model string) 
 // Drain makes a worker unroutable on behalf of api.ByOperator or api.ByDiscovery. The worker keeps
 // its blocks and streams. Drain is idempotent. It returns ErrNotFound for an unknown worker.
 func (c *Client) Drain(ctx context.Context, instance api.ID, by string) (api.Drain, error) {
-	return c.changeDrain(ctx, "/drain", instance, by)
+	return c.changeDrain(ctx, "/drain", map[string]any{"instance_id": instance, "by": by})
+}
+
+// DrainOver is an operator's Drain, after which routers move the worker's conversations gradually over a period, in
+// whole seconds. It never extends a drain that has begun, and a period of 0 ends it. It returns ErrUnsupported if a node is
+// too old.
+func (c *Client) DrainOver(ctx context.Context, instance api.ID, period time.Duration) (api.Drain, error) {
+	if period > 0 {
+		if err := c.RequireFeature(ctx, api.FeatureGradualDrain); err != nil {
+			return api.Drain{}, err
+		}
+	}
+	return c.changeDrain(ctx, "/drain", map[string]any{"instance_id": instance, "over_seconds": int64(math.Ceil(period.Seconds()))})
 }
 
 // Undrain undoes one party's Drain. The worker is routable once no party drains it.
 func (c *Client) Undrain(ctx context.Context, instance api.ID, by string) (api.Drain, error) {
-	return c.changeDrain(ctx, "/undrain", instance, by)
+	return c.changeDrain(ctx, "/undrain", map[string]any{"instance_id": instance, "by": by})
 }
 
-func (c *Client) changeDrain(ctx context.Context, path string, instance api.ID, by string) (state api.Drain, err error) {
-	err = c.Post(ctx, path, map[string]any{"instance_id": instance, "by": by}, &state)
+func (c *Client) changeDrain(ctx context.Context, path string, body map[string]any) (state api.Drain, err error) {
+	err = c.Post(ctx, path, body, &state)
 	// A caller must not take a missing route for a missing worker.
 	if e, ok := errors.AsType[*Error](err); ok && e.Status == http.StatusNotFound && !strings.HasPrefix(e.Text, "instance ") {
 		err = c.missingRoute(path, ErrRefused)

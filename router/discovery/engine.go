@@ -160,6 +160,7 @@ func (d *Discoverer) server(ctx context.Context, p target, httpPort uint32) (ser
 	r := client.Registration{Instance: p.workerID(httpPort), Group: s.group}
 	r.NoFullReports = s.noFullReports
 	r.Pool = api.ID(s.pool)
+	r.PullAddress = s.pullAddress
 	r = reported.Apply(r, engineapi.Choices{Model: s.model, BlockSize: s.blockSize})
 	if httpPort != 0 {
 		r.ServingURL = at("http", httpPort).String()

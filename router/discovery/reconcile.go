@@ -226,7 +226,7 @@ func registeredAt(w api.Worker, ip string) bool {
 	return false
 }
 
-// matches reports whether every registered rank is wanted as it is, apart from the path of its weights.
+// matches reports whether every registered rank is wanted as it is, apart from the fields that change in place.
 func matches(w api.Worker, ranks []client.Registration) bool {
 	ranks = slices.DeleteFunc(slices.Clone(ranks), func(r client.Registration) bool { return r.Instance != w.Instance })
 	if len(ranks) == 0 {
@@ -248,6 +248,7 @@ func matches(w api.Worker, ranks []client.Registration) bool {
 			want = l.Registration
 		}
 		want = want.WithReportOf(l.Registration)
+		want.PullAddress = l.PullAddress
 		if !ok || l.Registration != want {
 			return false
 		}

@@ -24,6 +24,7 @@ const (
 // settings say how to register one pod. A zero port means that the pod has none.
 type settings struct {
 	model, group, topic, pool        string
+	pullAddress                      string
 	blockSize, ranks                 uint32
 	servers                          uint32 // on consecutive ports from httpPort; 0 = as the command line says, or one
 	httpPort, eventsPort, replayPort uint32
@@ -34,7 +35,7 @@ var builtinSettings = settings{group: "default", ranks: 1, httpPort: 8000}
 
 // with returns s with the given values, by setting name.
 func (s settings) with(values map[string]string) (settings, error) {
-	texts := map[string]*string{"model": &s.model, "group": &s.group, "topic": &s.topic, "pool": &s.pool}
+	texts := map[string]*string{"model": &s.model, "group": &s.group, "topic": &s.topic, "pool": &s.pool, "pull-address": &s.pullAddress}
 	numbers := map[string]struct {
 		to        *uint32
 		low, high uint64
@@ -67,7 +68,8 @@ func (s settings) with(values map[string]string) (settings, error) {
 		}
 		*field.to = uint32(n)
 	}
-	return s, nil
+	_, _, err := api.ParsePullAddress(s.pullAddress)
+	return s, err
 }
 
 // complete reports whether the engine need not be asked.

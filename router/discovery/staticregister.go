@@ -211,7 +211,13 @@ func (s *Static) wanted(e *staticEngine, r *report, w api.Worker) (ranks []clien
 	if !catalog.HasMaintainer(base.Maintainers, catalog.OperatorMaintainer) { // Follow keeps that set current
 		base.Maintainers = catalog.WithMaintainer(e.maintainers, s.cfg.Maintainer)
 	}
-	return r.Registrations(base), ""
+	ranks = r.Registrations(base)
+	for i, rank := range ranks {
+		if l, ok := w.Listeners[fmt.Sprint(rank.Rank)]; ok { // ranks on several hosts have several addresses
+			ranks[i].PullAddress = l.PullAddress
+		}
+	}
+	return ranks, ""
 }
 
 // remember records what must outlast a new registration of w, which is the zero value if the worker is gone.
@@ -251,17 +257,23 @@ func registeredRanks(w api.Worker, servingURL string) (ranks []client.Registrati
 	return ranks
 }
 
-// missing returns the ranks that w lacks, or has with another report of their engine or other maintainers.
-// Registering those changes them in place.
-func missing(w api.Worker, ranks []client.Registration) []client.Registration {
-	return slices.DeleteFunc(slices.Clone(ranks), func(r client.Registration) bool {
+// missing returns the ranks that w lacks, or has with another report of their engine, other maintainers or another
+// pull address. Registering those changes them in place.
+func missing(w api.Worker, ranks []client.Registration) (changed []client.Registration) {
+	for _, r := range ranks {
 		l, registered := w.Listeners[fmt.Sprint(r.Rank)]
 		samePath := r.ModelPath == "" || r.ModelPath == l.ModelPath
 		sameCapacity := r.Capacity == 0 || r.Capacity == l.Capacity
 		sameReport := samePath && sameCapacity && (l.UntrackedGroups || !r.UntrackedGroups)
 		sameMaintainers := r.Maintainers == "" || r.Maintainers == l.Maintainers
-		return registered && sameReport && sameMaintainers
-	})
+		if r.PullAddress == "" && l.PullAddress != "" {
+			r.Unset = "pull_address"
+		}
+		if !registered || !sameReport || !sameMaintainers || r.PullAddress != l.PullAddress {
+			changed = append(changed, r)
+		}
+	}
+	return changed
 }
 
 // replace changes the worker w, which may be the zero value, to have the given ranks.

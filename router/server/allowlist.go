@@ -81,6 +81,9 @@ func (l *AllowList) Check(r *catalog.Registration) error {
 	if u, err := url.Parse(r.PoolURL); r.PoolURL != "" && (err != nil || !l.allowsHost(u.Hostname())) {
 		return refuse("pool_url", r.PoolURL)
 	}
+	if host, _, err := api.ParsePullAddress(r.PullAddress); err != nil || host != "" && !l.allowsHost(host) {
+		return refuse("pull_address", r.PullAddress)
+	}
 	// A master's HTTP address that is not registered has the host of its endpoint, so the list allows it too.
 	for _, standby := range r.Standbys() {
 		if !l.allowsEndpoint(standby) {

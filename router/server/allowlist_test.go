@@ -40,6 +40,7 @@ func TestAllowList(t *testing.T) {
 		`"endpoint":"tcp://engine-0:1","pool_url":"http://127.0.0.1:3"}`,
 		`"endpoint":"tcp://engine-0:1","pool_standbys":"tcp://engine-0:2,tcp://127.0.0.1:3"}`,
 		`"endpoint":"tcp://127.0.0.1:1","pool_parts":1}`,
+		`"endpoint":"tcp://engine-0:1","pull_address":"127.0.0.1:3"}`,
 	} {
 		if a := f.mustPost("/register", worker+fields, 403); !strings.Contains(a.body, "--allow-engines") {
 			t.Error(a.body)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/auth"
@@ -26,9 +27,12 @@ func (c *call) register() error {
 		return err
 	}
 	c.warnHiddenCharacters(&reg)
-	if reg.ServingURL != "" {
+	switch {
+	case reg.ServingURL != "":
 		err = c.require(auth.Route, "setting serving_url")
-	} else {
+	case reg.PullAddress != "": // engines would take their cache from that address
+		err = c.require(auth.Route, "setting pull_address")
+	default:
 		err = c.requireRightTo(reg.Worker)
 	}
 	if err != nil {
@@ -178,7 +182,7 @@ func (c *call) changeDrain(undo bool) error {
 	if err != nil {
 		return err
 	}
-	d, err := q.Drain()
+	d, err := q.Drain(time.Now())
 	if err != nil {
 		return err
 	}
@@ -190,7 +194,19 @@ func (c *call) changeDrain(undo bool) error {
 		return err
 	}
 	w, _ := c.router.cluster.View().Worker(d.Worker)
-	return c.respond(http.StatusOK, api.Drain{Instance: api.ID(d.Worker), Draining: w.Drainers != 0, DrainedBy: drainerNames(w.Drainers)})
+	return c.respond(http.StatusOK, api.Drain{
+		Instance:    api.ID(d.Worker),
+		Draining:    w.Drainers != 0,
+		DrainedBy:   drainerNames(w.Drainers),
+		DrainPeriod: describePeriod(w.Period),
+	})
+}
+
+func describePeriod(p catalog.DrainPeriod) api.DrainPeriod {
+	if p.End <= p.Start {
+		return api.DrainPeriod{}
+	}
+	return api.DrainPeriod(p)
 }
 
 // endDrains undoes every drain of a worker.

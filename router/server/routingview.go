@@ -178,7 +178,7 @@ func prefixStep(w catalog.Worker, streams map[streamKey]streamHealth) uint32 {
 
 // routingDigest hashes all that describeForRouting reads.
 func routingDigest(w catalog.Worker, streams map[streamKey]streamHealth) uint32 {
-	h := uint64(prefixStep(w, streams))<<32 + uint64(w.Drainers)
+	h := uint64(prefixStep(w, streams))<<32 + uint64(w.Drainers) + uint64(w.Period.Start<<8+w.Period.End<<2)
 	for i := range w.Ranks {
 		r := &w.Ranks[i]
 		health := streams[streamKey{w.Name, r.Rank}]
@@ -192,6 +192,9 @@ func routingDigest(w catalog.Worker, streams map[streamKey]streamHealth) uint32 
 		} {
 			h = xxh3.HashStringSeed(text, h)
 		}
+		if r.PullAddress != "" { // without one, nodes of release 1.2 have the same digest
+			h = xxh3.HashStringSeed(r.PullAddress, h)
+		}
 	}
 	return uint32(h)
 }
@@ -201,6 +204,9 @@ func (c *call) routingTag(view *catalog.View, streams map[streamKey]streamHealth
 	b := append(c.out[:0], c.router.digestKeyID()...)
 	for w := range selectedWorkers(view, params) {
 		b = binary.AppendUvarint(b, uint64(prefixStep(w, streams)))
+		if w.Period.End != 0 {
+			b = binary.AppendVarint(binary.AppendVarint(b, w.Period.Start), w.Period.End)
+		}
 		for i := range w.Ranks {
 			r := &w.Ranks[i]
 			b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(r.Rank)), uint64(w.Drainers))
@@ -216,6 +222,9 @@ func (c *call) routingTag(view *catalog.View, streams map[streamKey]streamHealth
 			}
 			if r.Pool != "" {
 				b = append(binary.AppendUvarint(b, uint64(len(r.Pool))), r.Pool...)
+			}
+			if r.PullAddress != "" {
+				b = append(binary.AppendUvarint(b, uint64(len(r.PullAddress))), r.PullAddress...)
 			}
 			if r.Maintainers != "" { // a router adds its name again if another has overwritten it
 				b = append(binary.AppendUvarint(b, uint64(len(r.Maintainers))), r.Maintainers...)

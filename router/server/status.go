@@ -83,7 +83,7 @@ func (c *call) status() error {
 	out.Misses = r.collapsedModels()
 	out.Routing = r.describeRouting()
 	out.Queries = r.metrics.Latency("/query", "/query_by_hash")
-	out.Features = []string{api.FeatureNoFullReports, api.FeatureDynamo, api.FeaturePools, api.FeaturePoolStandbys, api.FeatureModelPath}
+	out.Features = append([]string{api.FeatureNoFullReports, api.FeatureDynamo, api.FeaturePools, api.FeaturePoolStandbys, api.FeatureModelPath}, out.Features...)
 	out.Deployments = r.describeDeployments()
 	out.QueryServersMissing = slices.ContainsFunc(out.Deployments, api.Deployment.Abandoned)
 	if withActivity {

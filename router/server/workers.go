@@ -129,15 +129,16 @@ func (r *Router) listWorker(w catalog.Worker, streams rankStreams) api.Worker {
 
 func (r *Router) describeWorker(w catalog.Worker, streams rankStreams) api.Worker {
 	worker := api.Worker{
-		Instance:  api.ID(w.Name),
-		Source:    "zmq",
-		Model:     w.Group.Key.Model,
-		Group:     w.Group.Key.RoutingGroup,
-		BlockSize: w.Group.BlockSize,
-		Endpoints: map[string]string{},
-		Listeners: map[string]api.Listener{},
-		Draining:  w.Drainers != 0,
-		DrainedBy: drainerNames(w.Drainers),
+		Instance:    api.ID(w.Name),
+		Source:      "zmq",
+		Model:       w.Group.Key.Model,
+		Group:       w.Group.Key.RoutingGroup,
+		BlockSize:   w.Group.BlockSize,
+		Endpoints:   map[string]string{},
+		Listeners:   map[string]api.Listener{},
+		Draining:    w.Drainers != 0,
+		DrainedBy:   drainerNames(w.Drainers),
+		DrainPeriod: describePeriod(w.Period),
 	}
 	var states []StreamState
 	for _, rank := range w.Ranks {
@@ -165,6 +166,7 @@ func (r *Router) describeListener(w catalog.Worker, rank catalog.Rank, s *Stream
 			Salt:               rank.Salt,
 			CountCopies:        rank.CountCopies,
 			ServingURL:         rank.ServingURL,
+			PullAddress:        rank.PullAddress,
 			NoFullReports:      rank.NoFullReports,
 			DynamoPublisher:    rank.DynamoPublisher,
 			DynamoRecoveryPath: rank.DynamoRecoveryPath,

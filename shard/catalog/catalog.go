@@ -68,6 +68,7 @@ type worker struct {
 	ranks    map[uint32]*Rank     // by rank number; never empty
 	sources  map[sourceKey]uint64 // source IDs
 	drainers Drainers             // 0 = routable
+	period   DrainPeriod          // of the operator's drain
 }
 
 type sourceKey struct{ endpoint, topic string }
@@ -131,10 +132,13 @@ func (c *Catalog) Register(index uint64, r Registration) error {
 
 // Identity returns the registration without the fields that Amend can change in place. Two registrations with the same
 // identity describe the same rank. Logs are replayed with this rule, so an existing field must never join or leave it.
-func (r Registration) Identity() Registration { return r.WithoutPoolFields().WithoutProtocol15() }
+func (r Registration) Identity() Registration {
+	r.PullAddress = ""
+	return r.WithoutPoolFields().WithoutProtocol15()
+}
 
-// Amend changes a registered rank in place, if r differs from it only in its maintainers, the fields of pools and those
-// that engines report. The rank keeps its incarnation, and the fields that r leaves empty, except those in Unset.
+// Amend changes a registered rank in place, if r differs from it only in its maintainers, its pull address, the fields
+// of pools and those that engines report. The rank keeps its incarnation, and the fields that r leaves empty, except those in Unset.
 // Amend returns false if r is no such change, and then does nothing.
 func (c *Catalog) Amend(index uint64, r Registration) (amended bool, err error) {
 	w := c.workers[r.Worker]
@@ -161,6 +165,7 @@ func (c *Catalog) Amend(index uint64, r Registration) (amended bool, err error) 
 			other.UntrackedGroups = r.UntrackedGroups
 			other.Capacity = r.Capacity
 			other.Maintainers = r.Maintainers
+			other.PullAddress = r.PullAddress
 		}
 	}
 	w.ranks[r.Rank].Registration = r
@@ -179,6 +184,7 @@ func (r Registration) Over(old Registration) (Registration, error) {
 	r.PoolModel = cmp.Or(r.PoolModel, kept.PoolModel)
 	r.PoolParts = cmp.Or(r.PoolParts, kept.PoolParts)
 	r.PoolStandbys = cmp.Or(r.PoolStandbys, kept.PoolStandbys)
+	r.PullAddress = cmp.Or(r.PullAddress, kept.PullAddress)
 	r.ModelPath = cmp.Or(r.ModelPath, old.ModelPath)
 	r.Capacity = cmp.Or(r.Capacity, old.Capacity)
 	r.UnindexedReason = cmp.Or(r.UnindexedReason, old.UnindexedReason)

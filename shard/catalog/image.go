@@ -36,6 +36,7 @@ type WorkerImage struct {
 	Ranks    []Rank        `msgpack:"Ranks"` // ordered by number
 	Sources  []SourceImage `msgpack:"Sources"`
 	Drainers Drainers      `msgpack:"Drainers,omitempty"`
+	Period   DrainPeriod   `msgpack:"Period,omitempty"`
 }
 
 // SourceImage is one source of an Image.
@@ -56,7 +57,7 @@ func (c *Catalog) Image() Image {
 		im.Groups = append(im.Groups, gi)
 	}
 	for _, w := range c.workers {
-		wi := WorkerImage{Worker: w.worker, Group: w.group.key, Drainers: w.drainers}
+		wi := WorkerImage{Worker: w.worker, Group: w.group.key, Drainers: w.drainers, Period: w.period}
 		for _, r := range w.sorted() {
 			wi.Ranks = append(wi.Ranks, *r)
 		}
@@ -88,7 +89,7 @@ func FromImage(im Image) *Catalog {
 	for _, wi := range im.Workers {
 		g := c.groups[wi.Group]
 		g.workers++
-		w := &worker{worker: wi.Worker, group: g, ranks: map[uint32]*Rank{}, sources: map[sourceKey]uint64{}, drainers: wi.Drainers}
+		w := &worker{worker: wi.Worker, group: g, ranks: map[uint32]*Rank{}, sources: map[sourceKey]uint64{}, drainers: wi.Drainers, period: wi.Period}
 		for _, r := range wi.Ranks {
 			w.ranks[r.Rank] = &r
 		}

@@ -59,6 +59,11 @@ func (r Registration) WithoutProtocol15() Registration {
 	return r
 }
 
+// Unsets reports whether Unset names a field.
+func (r Registration) Unsets(field string) bool {
+	return slices.Contains(strings.Split(r.Unset, ","), field)
+}
+
 // without resets the fields that unset names.
 func (r Registration) without(unset string) (Registration, error) {
 	for field := range strings.SplitSeq(unset, ",") {
@@ -72,8 +77,10 @@ func (r Registration) without(unset string) (Registration, error) {
 			r.PoolParts = 0
 		case "pool_standbys":
 			r.PoolStandbys = ""
+		case "pull_address":
+			r.PullAddress = ""
 		default:
-			return r, fmt.Errorf("%w: unset has %q: expected pool, pool_model, pool_parts or pool_standbys, separated by commas", ErrInvalid, field)
+			return r, fmt.Errorf("%w: unset has %q: expected pool, pool_model, pool_parts, pool_standbys or pull_address, separated by commas", ErrInvalid, field)
 		}
 	}
 	return r, nil

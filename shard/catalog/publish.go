@@ -25,6 +25,7 @@ type workerEntry struct {
 	ranks    []Rank
 	sources  []Source
 	drainers Drainers
+	period   DrainPeriod
 }
 
 // sourceEntry points into the sources of a workerEntry.
@@ -126,6 +127,9 @@ func (c *Catalog) View() *View {
 
 func (w *worker) entry() *workerEntry {
 	e := &workerEntry{worker: w.worker, group: w.group.id, ranks: make([]Rank, 0, len(w.ranks)), drainers: w.drainers}
+	if w.drainers == ByOperator { // a pod that is unready or terminating cannot serve out the period
+		e.period = w.period
+	}
 	for _, r := range w.sorted() {
 		e.ranks = append(e.ranks, *r)
 	}

@@ -61,6 +61,8 @@ type Registration struct {
 	UnindexedReason string `msgpack:"UnindexedReason,omitempty"`
 	// Maintainers is api.Registration.Maintainers. It needs protocol 15.
 	Maintainers string `msgpack:"Maintainers,omitempty"`
+	// PullAddress is api.Registration.PullAddress. It needs protocol 16.
+	PullAddress string `msgpack:"PullAddress,omitempty"`
 }
 
 // Group is one index group in a View. It is immutable.
@@ -139,7 +141,8 @@ type Worker struct {
 	Name     string
 	Group    *Group
 	Ranks    []Rank
-	Drainers Drainers // 0 = routable
+	Drainers Drainers    // 0 = routable
+	Period   DrainPeriod // of a gradual drain; zero unless the operator's drain is the only one
 }
 
 // Source is one publisher address of one worker.
@@ -234,7 +237,7 @@ func (v *View) Worker(worker string) (Worker, bool) {
 }
 
 func (v *View) worker(e *workerEntry) Worker {
-	return Worker{Name: e.worker, Group: v.byID[e.group], Ranks: e.ranks, Drainers: e.drainers}
+	return Worker{Name: e.worker, Group: v.byID[e.group], Ranks: e.ranks, Drainers: e.drainers, Period: e.period}
 }
 
 // Sources returns all sources ordered by ID. The slice belongs to the view.

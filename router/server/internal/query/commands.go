@@ -3,6 +3,7 @@ package query
 import (
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -33,8 +34,8 @@ func (q *Request) Unregistration() (catalog.Unregistration, error) {
 // NamesModel reports whether the request has one of the model fields.
 func (q *Request) NamesModel() bool { return q.present&modelFields != 0 }
 
-// Drain validates a DrainBody.
-func (q *Request) Drain() (catalog.Drain, error) {
+// Drain validates a DrainBody. A period begins now.
+func (q *Request) Drain(now time.Time) (catalog.Drain, error) {
 	d := catalog.Drain{Worker: q.Instance, By: catalog.ByOperator}
 	if err := q.require(fInstance); err != nil {
 		return d, err
@@ -48,6 +49,13 @@ func (q *Request) Drain() (catalog.Drain, error) {
 		d.By = catalog.ByDiscovery
 	default:
 		return d, invalid("by", "invalid by %.80q: expected %s or %s", q.by, api.ByOperator, api.ByDiscovery)
+	}
+	if q.has(fOver) {
+		if d.By != catalog.ByOperator {
+			return d, invalid("over_seconds", "only an operator's drain can be gradual: omit over_seconds or by")
+		}
+		d.Period.Start = now.UnixMilli()
+		d.Period.End = now.Add(time.Duration(q.overSeconds) * time.Second).UnixMilli()
 	}
 	return d, nil
 }
@@ -65,7 +73,7 @@ func (q *Request) AppendWorker(args []any) []any {
 	for _, f := range []struct{ key, text string }{
 		{"instance", q.Instance}, {"model", q.Model()}, {"group", q.routingGroup}, {"tenant", q.tenant},
 		{"endpoint", q.endpoint}, {"replay_endpoint", q.replay}, {"serving_url", q.servingURL}, {"pool_url", q.poolURL},
-		{"pool_standbys", q.standbys}, {"by", q.by},
+		{"pool_standbys", q.standbys}, {"pull_address", q.pullAddress}, {"by", q.by},
 	} {
 		if f.text != "" {
 			args = append(args, f.key, f.text[:min(len(f.text), MaxName)])
@@ -121,6 +129,7 @@ func checkNames(r *catalog.Registration) error {
 		{"pool_standbys", r.PoolStandbys}, {"model_path", r.ModelPath}, {"unindexed_reason", r.UnindexedReason},
 		{"unset", r.Unset},
 		{"maintainers", r.Maintainers},
+		{"pull_address", r.PullAddress},
 	} {
 		if len(x.text) > MaxName {
 			return invalid(x.field, "%s has %d bytes, at most %d", x.field, len(x.text), MaxName)
@@ -138,6 +147,9 @@ func (q *Request) checkRegistration() error {
 		if _, err := api.ParseServingURL(q.servingURL); err != nil {
 			return invalid("serving_url", "%v", err)
 		}
+	}
+	if _, _, err := api.ParsePullAddress(q.pullAddress); err != nil {
+		return invalid("pull_address", "%v", err)
 	}
 	if q.poolURL != "" {
 		// Even an empty query or fragment would swallow the path that a node appends.
@@ -173,6 +185,7 @@ func (q *Request) registration() catalog.Registration {
 		EngineType:         q.engineType,
 		CountCopies:        q.countCopies,
 		ServingURL:         q.servingURL,
+		PullAddress:        q.pullAddress,
 		NoFullReports:      q.noReports,
 		DynamoPublisher:    q.dynamoPublisher,
 		DynamoRecoveryPath: q.dynamoRecoveryPath,

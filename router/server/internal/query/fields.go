@@ -40,6 +40,7 @@ const (
 	fTopic
 	fCountCopies
 	fServingURL
+	fPullAddress
 	fNoFullReports
 	fDynamoPublisher
 	fDynamoRecoveryPath
@@ -58,6 +59,7 @@ const (
 	fTopK
 	fCandidates
 	fBy
+	fOver
 	fPrefixes
 	numFields
 )
@@ -66,13 +68,13 @@ var fieldNames = [numFields]string{
 	"model_name", "modelname", "model", "routing_group", "tenant_id", "instance_id", "dp_rank", "block_size",
 	"endpoint", "replay_endpoint", "lora_name", "lora_id", "cache_salt", "additional_salt", "additionalsalt", "type",
 	"token_ids", "block_hashes", "seq_hashes", "block_hash", "url", "cache_group", "hash_profile", "topic", "count_copies",
-	"serving_url", "no_full_reports",
+	"serving_url", "pull_address", "no_full_reports",
 	"dynamo_publisher_id", "dynamo_recovery_path",
 	"pool", "pool_url", "pool_model", "pool_parts", "pool_standbys", "model_path", "unset",
 	"untracked_groups", "capacity_blocks", "unindexed_reason", "maintainers",
 	"multimodal",
 	"top_k", "candidates",
-	"by",
+	"by", "over_seconds",
 	"prefixes",
 }
 
@@ -121,9 +123,9 @@ var (
 	RegisterBody = Body{
 		accept: modelFields | fieldsOf(fRoutingGroup, fTenant, fInstance, fRank, fBlockSize, fEndpoint, fReplay, fLora,
 			fCacheSalt, fAdditionalSalt, fAdditionalsalt, fType, fCacheGroup, fHashProfile, fTopic, fCountCopies, fServingURL, fNoFullReports,
-			fDynamoPublisher, fDynamoRecoveryPath, fMaintainers) | poolFields | cacheFields,
+			fDynamoPublisher, fDynamoRecoveryPath, fMaintainers, fPullAddress) | poolFields | cacheFields,
 		nullable: fieldsOf(fRank, fReplay, fLora, fCacheSalt, fAdditionalSalt, fAdditionalsalt, fCacheGroup, fHashProfile,
-			fTopic, fCountCopies, fServingURL, fNoFullReports, fMaintainers) | poolFields | cacheFields,
+			fTopic, fCountCopies, fServingURL, fNoFullReports, fMaintainers, fPullAddress) | poolFields | cacheFields,
 		mooncake: fieldsOf(fType, fCacheGroup, fHashProfile),
 	}
 	UnregisterBody = Body{
@@ -151,7 +153,7 @@ var (
 	}
 	ListenerBody = Body{accept: fieldsOf(fInstance, fRank), nullable: fieldsOf(fRank)}
 	PeerBody     = Body{accept: fieldsOf(fURL)}
-	DrainBody    = Body{accept: fieldsOf(fInstance, fBy), nullable: fieldsOf(fBy)}
+	DrainBody    = Body{accept: fieldsOf(fInstance, fBy, fOver), nullable: fieldsOf(fBy, fOver)}
 )
 
 // Packable reports whether the route accepts api.PackedQuery.
@@ -249,6 +251,10 @@ func (q *Request) read(f field, v wire.Value) (err error) {
 		q.profile, err = readProfile(v)
 	case fServingURL:
 		q.servingURL, err = v.String()
+	case fPullAddress:
+		q.pullAddress, err = v.String()
+	case fOver:
+		q.overSeconds, err = uint32Value(v)
 	case fBy:
 		q.by, err = v.String()
 	case fTopic:
@@ -327,6 +333,8 @@ func (q *Request) unset(f field) {
 		q.profile = nil
 	case fServingURL:
 		q.servingURL = ""
+	case fPullAddress:
+		q.pullAddress = ""
 	case fTopic:
 		q.topic = ""
 	case fNoFullReports:

@@ -52,7 +52,9 @@ type Request struct {
 	topic        string
 	url          string
 	servingURL   string
+	pullAddress  string
 	by           string
+	overSeconds  uint32
 	cacheGroup   int64
 	countCopies  bool
 	noReports    bool
