@@ -35,4 +35,5 @@
 //
 // A Fleet only generates events, so it computes at constant rates. A Server takes requests over
 // HTTP and slows down with load (package enginemodel). Neither preempts requests.
+// Servers in a PullNetwork load prefixes from each other's host tiers.
 package mockengine

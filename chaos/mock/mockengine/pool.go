@@ -1,5 +1,7 @@
 package mockengine
 
+import "slices"
+
 // pool is the device cache of one worker, after vLLM's: a fixed number of physical
 // blocks, of which some are pinned by running requests, some are cached (hashed and
 // unpinned, in order of last release) and the rest is free. Several physical blocks
@@ -183,10 +185,12 @@ func (p *pool) unlink(b int32) {
 // mode: every computed block is copied to the host while there is room, the device
 // copy goes first, and only blocks without a device copy can be evicted.
 type hostPool struct {
-	capacity int
-	place    map[uint64]int32
-	nodes    []hostNode // node 0 heads the ring of evictable blocks
-	free     int32
+	// independent selects vLLM's rule instead: the least recently used block goes, whether or not the device holds it.
+	independent bool
+	capacity    int
+	place       map[uint64]int32
+	nodes       []hostNode // node 0 heads the ring of evictable blocks
+	free        int32
 }
 
 type hostNode struct {
@@ -208,6 +212,22 @@ func (h *hostPool) reset() {
 }
 
 func (h *hostPool) has(key uint64) bool { _, ok := h.place[key]; return ok }
+
+// prefix returns how many leading keys the tier holds.
+func (h *hostPool) prefix(keys []uint64) (n int) {
+	for n < len(keys) && h.has(keys[n]) {
+		n++
+	}
+	return n
+}
+
+// touch makes blocks of an independent tier the most recently used, the first of them last.
+func (h *hostPool) touch(keys []uint64) {
+	for _, key := range slices.Backward(keys) {
+		h.protect(key)
+		h.release(key)
+	}
+}
 
 // add copies a block that is on the device. ok is false when it is there already
 // or nothing can make room; evicted is the block that had to go, if any.
@@ -240,6 +260,18 @@ func (h *hostPool) add(key, engine uint64) (evicted evictedBlock, any, ok bool) 
 
 // deviceGone makes a block evictable, deviceBack protects it again.
 func (h *hostPool) deviceGone(key uint64) {
+	if !h.independent {
+		h.release(key)
+	}
+}
+
+func (h *hostPool) deviceBack(key uint64) {
+	if !h.independent {
+		h.protect(key)
+	}
+}
+
+func (h *hostPool) release(key uint64) {
 	n, ok := h.place[key]
 	if !ok || h.nodes[n].evictable {
 		return
@@ -250,7 +282,7 @@ func (h *hostPool) deviceGone(key uint64) {
 	h.nodes[0].next = n
 }
 
-func (h *hostPool) deviceBack(key uint64) {
+func (h *hostPool) protect(key uint64) {
 	if n, ok := h.place[key]; ok && h.nodes[n].evictable {
 		h.unlink(n)
 	}

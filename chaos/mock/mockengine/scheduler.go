@@ -188,10 +188,7 @@ func (s *scheduler) reserve(t *task) bool {
 		return false
 	}
 	s.emitEvicted(s.gone)
-	loaded := hit
-	for loaded < t.promptBlocks && s.host.has(t.keys[loaded]) {
-		loaded++
-	}
+	loaded := hit + s.host.prefix(t.keys[hit:t.promptBlocks])
 	t.done, t.computed = hit, min(loaded*size, t.prompt)
 	s.stats.Admitted++
 	s.stats.HitBlocks += uint64(hit)
@@ -296,7 +293,10 @@ func (s *scheduler) commit(t *task, upto int, decode bool) {
 	}
 	s.commitState(t, from, upto, decode)
 	t.done = max(t.done, upto)
-	if s.cfg.HostCapacity > 0 {
+	switch {
+	case s.host.independent && !decode: // a hit on the device restores an evicted copy
+		s.offload(t, 0, min(upto, t.promptBlocks), false)
+	case !s.host.independent && s.cfg.HostCapacity > 0:
 		s.offload(t, from, upto, decode)
 	}
 }
@@ -304,6 +304,12 @@ func (s *scheduler) commit(t *task, upto int, decode bool) {
 // offload copies blocks to the host tier. It announces the resulting evictions before the stores.
 func (s *scheduler) offload(t *task, from, upto int, decode bool) {
 	s.gone = s.gone[:0]
+	if s.host.independent { // no block of the prompt makes room for another
+		for _, key := range t.keys[:upto] {
+			s.host.protect(key)
+		}
+		defer s.host.touch(t.keys[:upto])
+	}
 	var runs [][2]int
 	for i := from; i < upto; i++ {
 		old, any, ok := s.host.add(t.keys[i], t.engines[i])

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"slices"
 	"sync"
 	"time"
 
@@ -27,8 +28,11 @@ type job struct {
 	tokens []uint32 // prompt and output
 	prompt int
 	task   *task
-	queued time.Duration
-	cached int // valid once first is closed
+	source PullSource // zero = none
+	// resumes is the time until which the job waits for a frozen source.
+	resumes time.Duration
+	queued  time.Duration
+	cached  int // valid once first is closed
 	// admitted is set once the job has its slot and memory.
 	admitted bool
 	// first is closed at the first output token, and done at the last.
@@ -65,6 +69,10 @@ type Server struct {
 	OnRequest func(received time.Time)
 	// OnProgress, if set before serving, is called by Advance. It must not call the server.
 	OnProgress func(Progress)
+	// OnSource, if set before serving, is called for each request that names a source.
+	OnSource func(PullSource)
+
+	peers *PullNetwork // nil = no p2p tier; set before serving
 
 	mu     sync.Mutex
 	engine *publisher
@@ -74,7 +82,26 @@ type Server struct {
 	now    time.Duration
 	next   int
 	// endedOutput is the output tokens of the requests that have ended.
-	endedOutput int
+	endedOutput  int
+	pulledTokens int
+	stalled      []*job // wait for a frozen source, in order of arrival
+	state        processState
+	thawed       chan struct{} // is closed when the state frozen ends
+}
+
+// processState says whether a Server's process runs.
+type processState int
+
+const (
+	running processState = iota
+	frozen
+	crashed
+)
+
+func (s *Server) currentState() processState {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.state
 }
 
 // NewServer opens the sockets of one engine. Of cfg it uses the model, format, cache, speed
@@ -107,6 +134,7 @@ func hardwareOf(cfg *Config) enginemodel.Hardware {
 // dropRequests starts an idle engine model. The dropped requests never get a response.
 func (s *Server) dropRequests() {
 	clear(s.jobs)
+	s.stalled = nil
 	s.model = enginemodel.New(hardwareOf(s.sched.cfg), (*serverHost)(s))
 }
 
@@ -114,6 +142,25 @@ func (s *Server) dropRequests() {
 func (s *Server) Close() error { return s.engine.pub.Close() }
 
 func (s *Server) submit(j *job) error {
+	if err := s.accept(j); err != nil {
+		return err
+	}
+	resumes := s.pull(j)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case s.jobs[j.task.request] == nil: // the server has crashed meanwhile
+	case resumes > s.now:
+		j.resumes = resumes
+		s.stalled = append(s.stalled, j)
+	default:
+		s.start(j)
+	}
+	return nil
+}
+
+// accept numbers a job, and computes its hashes.
+func (s *Server) accept(j *job) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if limit := s.sched.cfg.Capacity * s.sched.cfg.BlockSize; len(j.tokens) > limit {
@@ -123,8 +170,24 @@ func (s *Server) submit(j *job) error {
 	s.next++
 	s.jobs[s.next] = j
 	j.task = s.sched.newTask(s.next)
-	s.model.Submit(s.now, s.next, j.prompt, len(j.tokens)-j.prompt)
 	return nil
+}
+
+func (s *Server) start(j *job) {
+	s.model.Submit(s.now, j.task.request, j.prompt, len(j.tokens)-j.prompt)
+}
+
+// resumeStalled starts the jobs whose wait for a source ends by a time, each at its own time.
+func (s *Server) resumeStalled(by time.Duration) {
+	slices.SortStableFunc(s.stalled, func(a, b *job) int { return cmp.Compare(a.resumes, b.resumes) })
+	for len(s.stalled) > 0 && s.stalled[0].resumes <= by {
+		j := s.stalled[0]
+		s.stalled = s.stalled[1:]
+		s.now = max(s.now, j.resumes)
+		s.sched.now = s.now
+		s.model.Advance(s.now)
+		s.start(j)
+	}
 }
 
 // abort drops a job whose client has gone, unless the job has ended. Its computed blocks stay cached.
@@ -145,6 +208,7 @@ func (s *Server) abort(j *job) {
 		s.sched.pool.release(j.task.held)
 	}
 	delete(s.jobs, id)
+	s.stalled = slices.DeleteFunc(s.stalled, func(other *job) bool { return other == j })
 }
 
 // Advance runs the engine up to a time, publishes the events as one batch, and returns the
@@ -152,7 +216,11 @@ func (s *Server) abort(j *job) {
 func (s *Server) Advance(to time.Duration) (finished int, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.state == frozen {
+		return 0, nil
+	}
 	sched, before := s.sched, len(s.jobs)
+	s.resumeStalled(to)
 	s.now = max(s.now, to)
 	sched.now = s.now
 	s.model.Advance(s.now)
@@ -170,7 +238,11 @@ func (s *Server) Advance(to time.Duration) (finished int, err error) {
 func (s *Server) Next() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.model.Next()
+	next := s.model.Next()
+	for _, j := range s.stalled {
+		next = min(next, j.resumes)
+	}
+	return next
 }
 
 // serverHost connects the engine model to the scheduler's caches. Its methods run under Server.mu.

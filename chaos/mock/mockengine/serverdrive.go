@@ -77,8 +77,11 @@ const churnToken = 1 << 30
 
 // Crash closes the sockets and empties the cache. Only Restart may follow.
 func (s *Server) Crash(ctx context.Context) error {
+	s.Thaw()
+	defer s.peers.disconnect(s)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.state = crashed
 	s.dropRequests()
 	return s.engine.apply(ctx, Fault{Kind: Stop})
 }
@@ -87,8 +90,45 @@ func (s *Server) Crash(ctx context.Context) error {
 func (s *Server) Restart(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.state = running
 	s.engine.stopped = false
 	return s.engine.apply(ctx, Fault{Kind: Restart})
+}
+
+// Freeze stops a running engine as SIGSTOP does: until Thaw, it responds to no HTTP request and no peer.
+func (s *Server) Freeze() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.state == running {
+		s.state = frozen
+		s.thawed = make(chan struct{})
+	}
+}
+
+// Thaw continues a frozen engine.
+func (s *Server) Thaw() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.state == frozen {
+		s.state = running
+		close(s.thawed)
+	}
+}
+
+// awaitThaw waits while the engine is frozen. It returns false if ctx ends first.
+func (s *Server) awaitThaw(ctx context.Context) bool {
+	s.mu.Lock()
+	state, thawed := s.state, s.thawed
+	s.mu.Unlock()
+	if state != frozen {
+		return true
+	}
+	select {
+	case <-thawed:
+		return true
+	case <-ctx.Done():
+		return false
+	}
 }
 
 // DropBatch loses the next batch for good.

@@ -35,6 +35,9 @@ type completion struct {
 	MaxCompletionTokens int    `json:"max_completion_tokens"`
 	Stream              bool   `json:"stream"`
 	Salt                string `json:"cache_salt"`
+	Transfer            struct {
+		Source PullSource `json:"remote_kv_source"`
+	} `json:"kv_transfer_params"`
 }
 
 // tokens makes one token of each word.
@@ -63,10 +66,15 @@ func wordToken(word []byte) uint32 { return crc32.ChecksumIEEE(word) % (1 << 17)
 // ServeHTTP serves the part of vLLM's API that routing needs. Any model name other than the
 // configured one is a LoRA adapter.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if !s.awaitThaw(r.Context()) {
+		return
+	}
 	cfg, at := s.engine.cfg, s.engine.at
 	switch r.Method + " " + r.URL.Path {
 	case "GET /health":
 		w.WriteHeader(http.StatusOK)
+	case "GET /version":
+		respond(w, http.StatusOK, object{"version": "0.36.0"})
 	case "GET /v1/models":
 		respond(w, http.StatusOK, object{"object": "list", "data": []object{{"id": cfg.Model, "object": "model"}}})
 	case "GET /kv_event_sources":
@@ -87,7 +95,7 @@ func (s *Server) metrics() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	pool := s.sched.pool
-	running, waiting := s.model.Requests()
+	admitted, waiting := s.model.Requests()
 	output := s.endedOutput
 	s.model.Generated(s.now, func(_, tokens int) { output += tokens })
 	return fmt.Sprintf(`# TYPE vllm:cache_config_info gauge
@@ -100,7 +108,7 @@ vllm:num_requests_waiting %d
 vllm:kv_cache_usage_perc %g
 # TYPE vllm:generation_tokens_total counter
 vllm:generation_tokens_total %d
-`, s.sched.cfg.BlockSize, running, waiting, 1-float64(pool.numFree+pool.cached)/float64(pool.capacity()), output)
+`, s.sched.cfg.BlockSize, admitted, waiting+len(s.stalled), 1-float64(pool.numFree+pool.cached)/float64(pool.capacity()), output) + s.pullMetrics()
 }
 
 func readCompletion(w http.ResponseWriter, r *http.Request) (c completion, tokens []uint32, err error) {
@@ -136,6 +144,10 @@ func (s *Server) complete(w http.ResponseWriter, r *http.Request) error {
 	}
 	j := newJob(tokens, output)
 	j.ns.Salt = c.Salt
+	j.source = c.Transfer.Source
+	if s.OnSource != nil && j.source != (PullSource{}) {
+		s.OnSource(j.source)
+	}
 	if c.Model != s.engine.cfg.Model {
 		j.ns.Lora = c.Model
 	}
