@@ -120,7 +120,12 @@ type Query struct {
 	Partition PartitionID
 	Anchor    uint64   // root key of a branch (rule M6), 0 for the group's own root
 	Locals    []uint64 // local hashes of the complete blocks, starting at the root or anchor
+	Unsampled bool     // no client has sent the query, so Index.NextUses ignores it
 }
+
+// ExitCursor records which exits of one path Reader.AppendExits has listed. The zero value has none. Its content belongs
+// to the index, and all of its Readers may use it, one at a time.
+type ExitCursor []uint32
 
 // BlockState describes one block of a query for one slot.
 type BlockState struct {
@@ -149,6 +154,12 @@ type Reader interface {
 	// scores as the whole sequence. A sequence hash cannot be inverted, so each step picks the child whose local hash
 	// produces the next one.
 	AppendPath(dst []uint64, q SequenceQuery) []uint64
+	// Depth returns the number of leading blocks of the query that are in the tree. No slot holds a deeper one.
+	Depth(q Query) int
+	// AppendExits appends the local hashes of the blocks that follow the query's whole path in the tree, and advances the
+	// cursor. Each such block that a slot holds throughout the call is in this result or in an earlier one of the cursor.
+	// Results may repeat a block, or have one that no slot holds.
+	AppendExits(dst []uint64, q Query, cursor *ExitCursor) []uint64
 	// Explain appends the state of every block of the query for one slot.
 	Explain(q Query, s Slot, dst []BlockState) []BlockState
 	// Close releases the handle.

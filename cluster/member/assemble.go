@@ -290,6 +290,8 @@ func (m *Member) startSearch(g *componentGroup) (err error) {
 		ReadIndex:   m.control.ReadIndex,
 		WaitApplied: m.raft.WaitApplied,
 		Alive:       m.peers.Available,
+		Lag:         m.hub.Lag,
+		CaughtUp:    func() time.Time { return m.pressure.CaughtUp() },
 		Peek:        m.peers.Peek,
 		Ask:         m.hub.Ask,
 		AskBatched:  m.hub.AskBatched,

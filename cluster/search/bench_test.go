@@ -83,9 +83,10 @@ func pair(t testing.TB, workers, blocks int, faults ...func(*state.View) []state
 		}
 	}
 	view := st.View()
-	handlers := map[string]func(context.Context, string, []byte) ([]byte, error){}
-	ask := func(peer, _ string, _ time.Duration, req []byte, done func([]byte, error)) func(error) {
-		done(handlers[peer](context.Background(), "b", req))
+	type route struct{ node, method string }
+	handlers := map[route]func(context.Context, string, []byte) ([]byte, error){}
+	ask := func(peer, method string, _ time.Duration, req []byte, done func([]byte, error)) func(error) {
+		done(handlers[route{peer, method}](context.Background(), "b", req))
 		return func(error) {}
 	}
 	node := func(name string, boot uint64) *Search {
@@ -93,10 +94,14 @@ func pair(t testing.TB, workers, blocks int, faults ...func(*state.View) []state
 			View: func() *state.View { return view }, Index: x, Owner: allReadable{},
 			Ask: ask, AskBatched: ask, Flush: func() {},
 			HandleQuickly: func(string, func(string, []byte) ([]byte, bool)) {},
-			Handle:        func(_ string, fn func(context.Context, string, []byte) ([]byte, error)) { handlers[name] = fn },
-			Alive:         func(string) bool { return true },
-			ReadIndex:     func(context.Context) (uint64, error) { return index, nil },
-			WaitApplied:   func(context.Context, uint64) error { return nil },
+			Handle: func(method string, fn func(context.Context, string, []byte) ([]byte, error)) {
+				handlers[route{name, method}] = fn
+			},
+			Lag:         func() time.Duration { return 0 },
+			CaughtUp:    func() time.Time { return time.Time{} },
+			Alive:       func(string) bool { return true },
+			ReadIndex:   func(context.Context) (uint64, error) { return index, nil },
+			WaitApplied: func(context.Context, uint64) error { return nil },
 			Peek: func(context.Context, string, indexer.GroupID, indexer.Slot, uint64, []indexer.PartitionID, func(indexer.PartitionID, indexer.Extent) error) error {
 				return nil
 			},

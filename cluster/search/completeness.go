@@ -165,7 +165,7 @@ func (x *Searcher) Marks() (indexer.Completeness, error) {
 	}
 	partial := len(l.partitions)+len(l.ranks) > 0
 	c := indexer.Completeness{Partial: partial, Stale: l.staleNode != "", MapAge: l.age}
-	x.counters().recordRequest(l, c, x.mostOwners)
+	x.counters().recordRequest(l, c, x.mostOwners, x.UsedTops())
 	if c.Stale && s.cfg.StaleReads == StaleRefuse {
 		return c, fmt.Errorf("%w: node %s cannot confirm that its shard map is current; it may be %v old",
 			ErrStale, l.staleNode, l.age.Round(time.Millisecond))

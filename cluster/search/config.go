@@ -16,6 +16,9 @@ import (
 // Method is the name of the read RPC between nodes.
 const Method = "search.read"
 
+// methodWithTop is a read that also renews the coordinator's top of the owner.
+const methodWithTop = "search.top"
+
 // StaleReads selects how a node handles a response whose shard map no lease confirms.
 type StaleReads string
 
@@ -70,6 +73,10 @@ type Deps struct {
 	HandleQuickly func(method string, fn func(peer string, request []byte) (response []byte, ok bool))
 	// Alive reports whether a peer is probably reachable. It is only a hint.
 	Alive func(peer string) bool
+	// Lag returns the age of the oldest frame that this node knows of and has not applied.
+	Lag func() time.Duration
+	// CaughtUp returns when this node last stopped marking responses for a backlog, or the zero time.
+	CaughtUp func() time.Time
 	// ReadIndex asks the leader for a log index that covers everything committed before the call.
 	ReadIndex func(ctx context.Context) (uint64, error)
 	// WaitApplied blocks until this node has applied the log up to index.
@@ -134,7 +141,8 @@ func (d Deps) validate() error {
 	hasRPCs := d.Ask != nil && d.AskBatched != nil && d.Flush != nil && d.Peek != nil
 	hasHandlers := d.Handle != nil && d.HandleQuickly != nil
 	hasCluster := d.Alive != nil && d.ReadIndex != nil && d.WaitApplied != nil
-	complete := hasLocal && hasRPCs && hasHandlers && hasCluster
+	hasBacklogs := d.Lag != nil && d.CaughtUp != nil
+	complete := hasLocal && hasRPCs && hasHandlers && hasCluster && hasBacklogs
 	if !complete {
 		return errors.New("search: a dependency is missing")
 	}

@@ -111,6 +111,7 @@ func (s *Search) keepLease(ctx context.Context) {
 			continue
 		}
 		l.lastTick.Store(int64(sent))
+		s.tops.dropIdle(sent) // tops need no timer of their own
 		err := s.proveLease(ctx, sent, timeout)
 		timeout = min(2*timeout, l.tserve/4)
 		if err == nil {

@@ -33,6 +33,8 @@ type rigNode struct {
 	lagging   bool            // receives no new views
 	isolated  bool            // cannot reach the leader
 	dead      map[string]bool // peers that Alive reports as dead
+	caughtUp  time.Time       // the result of CaughtUp
+	frameLag  atomic.Int64    // the result of Lag
 	outOfSync map[replicaKey]bool
 	version   uint64                   // incremented by each toggle; the value of Mark
 	changed   map[replicaKey]uint64    // version of each replica's last toggle

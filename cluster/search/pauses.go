@@ -36,6 +36,7 @@ func (p pause) slow(now time.Time, g indexer.GroupID) bool {
 // NoteView follows the log. It must be given every view, from one goroutine at a time.
 func (s *Search) NoteView(v *state.View) {
 	s.timePauses(v)
+	s.tops.noteHandovers(v, s.lease.now())
 	s.dropRemovedPeers(v)
 	s.tables.dropRemovedGroups(v)
 	s.horizon.Store(new(s.horizon.Load().next(v)))

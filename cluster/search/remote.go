@@ -46,6 +46,9 @@ type call struct {
 	// spent holds the stripes that must not be requested from this owner again.
 	spent  shard.StripeSet
 	cancel func(error)
+	// If the read follows tops, base is the owner's top that the request has named, and sent is by lease.now.
+	base *top
+	sent time.Duration
 }
 
 // reply is the outcome of one call.
@@ -101,7 +104,7 @@ func (x *Searcher) startRemote() {
 		x.replies = make(chan reply, limit)
 	}
 	x.waiting++
-	x.rpcs = remoteRead{x: x, calls: x.calls[:0], replies: x.replies, busy: s.remoteReads.Add(1) > x.waiting}
+	x.rpcs = remoteRead{x: x, calls: x.calls[:0], replies: x.replies, deep: x.hints.deep, busy: s.remoteReads.Add(1) > x.waiting}
 	f := &x.rpcs
 	f.ctx, f.cancel = x.context()
 	f.scatter(x.wanted(), false)
@@ -231,7 +234,7 @@ func (f *remoteRead) take(r reply) {
 		return
 	}
 	a := &x.remote
-	if err := decodeResponse(r.body, &x.req, a); err != nil {
+	if err := f.decode(c, r.body, a); err != nil {
 		x.counters().bad.Add(1)
 		f.fail(c, err)
 		return
@@ -271,6 +274,21 @@ func (f *remoteRead) take(r reply) {
 		return
 	}
 	f.accept(c, a)
+}
+
+// decode decodes the reply to a call, and keeps the top in it.
+func (f *remoteRead) decode(c *call, body []byte, a *readResponse) error {
+	if followed := f.x.hints.followed; followed != nil {
+		t, response, err := decodeTopUpdate(body, c.base, c.sent)
+		if err != nil {
+			return err
+		}
+		if t != nil {
+			followed.put(c.peer, t)
+		}
+		body = response
+	}
+	return decodeResponse(body, &f.x.req, a)
 }
 
 // accept merges a usable response into the result.

@@ -143,13 +143,15 @@ func (r *rig) start(name string, boot uint64) *rigNode {
 			})
 		},
 		Alive:     func(peer string) bool { r.mu.Lock(); defer r.mu.Unlock(); return !n.dead[peer] },
+		Lag:       func() time.Duration { return time.Duration(n.frameLag.Load()) },
+		CaughtUp:  func() time.Time { r.mu.Lock(); defer r.mu.Unlock(); return n.caughtUp },
 		ReadIndex: n.readIndex, WaitApplied: n.waitApplied, Peek: n.peek,
 	})
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	peers := map[string]string{}
-	for _, other := range []string{"a", "b", "c", "d"} {
+	for _, other := range []string{"a", "b", "c", "d", "e", "f"} {
 		peers[other] = "mem://" + other
 	}
 	if err := hub.SetPeers(peers); err != nil {

@@ -30,7 +30,7 @@ func (f *remoteRead) scatter(stripes shard.StripeSet, hedge bool) (launched bool
 			f.fail(&c, errEnded)
 		default:
 			if segment.striped && f.startsWithHead(c.stripes) {
-				c.head = s.heads.choose(&f.x.req.query, f.busy)
+				c.head = f.head()
 			}
 			f.launch(&c)
 			stripes &^= c.stripes
@@ -84,7 +84,15 @@ func (f *remoteRead) launch(c *call) {
 	if c.head > 0 {
 		q.query.Locals = q.query.Locals[:c.head]
 	}
-	f.x.encoded = appendRequest(f.x.encoded[:0], &q)
+	method := Method
+	f.x.encoded = f.x.encoded[:0]
+	if followed := f.x.hints.followed; followed != nil {
+		method = methodWithTop
+		c.base = followed.of(p)
+		c.sent = s.lease.now()
+		f.x.encoded = appendTopPosition(f.x.encoded, c.base)
+	}
+	f.x.encoded = appendRequest(f.x.encoded, &q)
 	if c.hedge {
 		f.x.counters().hedges.Add(1)
 		if !s.pacer.spend() {
@@ -105,7 +113,7 @@ func (f *remoteRead) launch(c *call) {
 	if f.busy {
 		ask = s.deps.AskBatched
 	}
-	c.cancel = ask(p.name, Method, deadline.Sub(start), f.x.encoded, func(body []byte, err error) {
+	c.cancel = ask(p.name, method, deadline.Sub(start), f.x.encoded, func(body []byte, err error) {
 		defer s.end()
 		end := time.Now()
 		p.inFlight.Add(-1)
@@ -160,6 +168,16 @@ func (h *headSizes) note(p indexer.PartitionID, matched bool) {
 		head -= head / 128
 	}
 	h.of(p).Store(min(max(head, minHeadHashes), headHashes) - minHeadHashes)
+}
+
+// head returns how many hashes to send first, or 0 for all. A head includes the shared prefix, if a top has shown that.
+func (f *remoteRead) head() uint32 {
+	q := &f.x.req.query
+	head := f.x.s.heads.choose(q, f.busy)
+	if head == 0 || int(f.x.hints.head) >= len(q.Locals) {
+		return 0
+	}
+	return max(head, f.x.hints.head)
 }
 
 // startsWithHead reports whether the owner of some stripes of a striped partition may get only a head.

@@ -31,6 +31,7 @@ type Search struct {
 	remoteReads atomic.Int32                       // number of reads that are waiting for other nodes
 	heads       headSizes                          // adaptive head length per partition
 	tables      slotTables
+	tops        tops
 	count       counters
 	discarded   counters // of uncounted requests; never read
 
@@ -64,6 +65,8 @@ func New(cfg Config, deps Deps) (*Search, error) {
 	s.calls.idle = make(chan struct{})
 	deps.Handle(Method, s.serve)
 	deps.HandleQuickly(Method, s.serveQuickly)
+	deps.Handle(methodWithTop, s.serveWithTop)
+	deps.HandleQuickly(methodWithTop, s.serveQuicklyWithTop)
 	return s, nil
 }
 
@@ -81,7 +84,7 @@ func (s *Search) Run(ctx context.Context) error {
 	return nil
 }
 
-// begin registers an outgoing RPC, which must later call end. It returns false once Run is stopping.
+// begin registers an outgoing RPC or the reading of a top, which must later call end. It returns false once Run is stopping.
 func (s *Search) begin() bool {
 	s.calls.Lock()
 	defer s.calls.Unlock()
@@ -156,11 +159,11 @@ func (s *Search) readOnce(r indexer.Reader, scratch *scratch, q *readRequest, a 
 	if !s.owns(before, q.query.Partition, a) {
 		return false
 	}
-	mark := s.deps.Owner.Mark()
-	scratch.readTrees(r, q, a)
 	slots := before.slots(q.query.Group)
 	scratch.creditable.Set(slots.slotsIn(^a.except))
 	scratch.creditable.Remove(slots.catchingUp)
+	mark := s.deps.Owner.Mark()
+	scratch.readTrees(r, q, a)
 	s.deps.Owner.UnreadableOf(&a.unreadable, mark, a.index, q.query.Group, q.query.Partition, scratch.creditable, slots.incarnations)
 	if after := s.plan(); after != before {
 		except := a.except
@@ -214,6 +217,8 @@ func (s *scratch) readTrees(r indexer.Reader, q *readRequest, a *readResponse) {
 	switch q.kind {
 	case kindScore:
 		s.score(r, q, &a.scores)
+	case kindTop:
+		q.top.scorePrefixes(r, s, a)
 	case kindExplain:
 		a.states = r.Explain(q.query, q.slot, a.states[:0])
 	case kindPath:

@@ -41,7 +41,9 @@ type Searcher struct {
 	encoded       []byte          // reused buffer for the encoded request
 	replies       chan reply      // reused; set to nil if a cancelled RPC may still send to it
 	failures      []failure       // why owners did not supply stripes
-	rpcs          remoteRead      // in progress between start and finish, if its Searcher is set
+	hints         topHints
+	hashes        sequenceHashes // of req.query, for tops
+	rpcs          remoteRead     // in progress between start and finish, if its Searcher is set
 }
 
 // request is the state that the reads of one request share. Begin resets it, apart from onWait.
@@ -53,6 +55,7 @@ type request struct {
 	shortfall  shortfall
 	readFrom   []string // the nodes whose replicas have been read
 	mostOwners int      // the most owners that any one read has used
+	topsUsed   int      // responses that were taken from tops
 	waiting    int32    // its reads that count in Search.remoteReads
 	lowestPin  uint64   // of the reads since ScoreSets began
 }
@@ -75,6 +78,7 @@ func (x *Searcher) Begin(ctx context.Context) {
 	x.deadline = time.Time{}
 	x.shortfall.reset()
 	x.mostOwners = 0
+	x.topsUsed = 0
 	x.readFrom = x.readFrom[:0]
 }
 
@@ -117,7 +121,7 @@ func (x *Searcher) execute() {
 	x.finish()
 }
 
-// start reads the stripes that this node serves, and requests the rest from other owners.
+// start reads the stripes that this node serves and the tops that it follows, and requests the rest from other owners.
 func (x *Searcher) start() {
 	x.shortfall.addPaused(x)
 	x.pending = shard.AllStripes
@@ -130,6 +134,10 @@ func (x *Searcher) start() {
 	x.local.empty()
 	x.req.index = 0
 	x.readLocal()
+	x.hints = topHints{}
+	if x.pending != 0 {
+		x.readTops()
+	}
 	if x.wanted() != 0 {
 		x.startRemote()
 	}

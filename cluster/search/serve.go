@@ -20,11 +20,22 @@ type server struct {
 	scratch *scratch
 	req     readRequest
 	resp    readResponse
+	paths   []uint64 // scratch space of knownPath
 }
 
 // serve handles a read RPC (rule Q2). If this node is behind the requester's map index, it waits until
 // the RPC's deadline. If it is ahead, it uses its own shard map and returns the index that the requester needs.
 func (s *Search) serve(ctx context.Context, peer string, request []byte) ([]byte, error) {
+	return s.serveRead(ctx, peer, request, nil)
+}
+
+func (s *Search) serveWithTop(ctx context.Context, peer string, request []byte) ([]byte, error) {
+	base, request := decodeTopPosition(request)
+	return s.serveRead(ctx, peer, request, &base)
+}
+
+// serveRead sends the changes of this node's top too, unless base is nil.
+func (s *Search) serveRead(ctx context.Context, peer string, request []byte, base *topPosition) ([]byte, error) {
 	x := s.server()
 	defer s.release(x)
 	if err := decodeRequest(request, &x.req); err != nil {
@@ -38,12 +49,21 @@ func (s *Search) serve(ctx context.Context, peer string, request []byte) ([]byte
 		count.servedBehind.Add(1)
 		return nil, fmt.Errorf("read for %s: %w", peer, err)
 	}
-	return s.respond(x), nil
+	return s.respond(x, base), nil
 }
 
 // serveQuickly is the non-blocking handler. It serves a score, which takes microseconds, if this node has
 // reached the requester's map index. It leaves all other requests to serve.
 func (s *Search) serveQuickly(_ string, request []byte) (response []byte, ok bool) {
+	return s.serveReadQuickly(request, nil)
+}
+
+func (s *Search) serveQuicklyWithTop(_ string, request []byte) (response []byte, ok bool) {
+	base, request := decodeTopPosition(request)
+	return s.serveReadQuickly(request, &base)
+}
+
+func (s *Search) serveReadQuickly(request []byte, base *topPosition) (response []byte, ok bool) {
 	if len(request) > maxQuickRequest {
 		return nil, false
 	}
@@ -55,11 +75,11 @@ func (s *Search) serveQuickly(_ string, request []byte) (response []byte, ok boo
 	if x.req.sequence { // the first one below a system prompt indexes all its conversations
 		return nil, false
 	}
-	return s.respond(x), true
+	return s.respond(x, base), true
 }
 
 // respond executes x.req and returns the encoded response.
-func (s *Search) respond(x *server) []byte {
+func (s *Search) respond(x *server, base *topPosition) []byte {
 	count := s.countersFor(x.req.uncounted)
 	count.served.Add(1)
 	x.resp.paused = s.anyPaused(&x.req)
@@ -70,7 +90,12 @@ func (s *Search) respond(x *server) []byte {
 		x.resp.index = s.horizonAt(x.resp.index).slots
 	}
 	estimate := 128 + 8*len(x.resp.path) + len(x.resp.states) + 8*len(x.resp.scores.Scores)
-	return appendResponse(make([]byte, 0, estimate), x.req.kind, &x.resp)
+	response := make([]byte, 0, estimate)
+	if base != nil {
+		t := s.offerTop(x)
+		response = appendTopUpdate(response, t, *base, s.lease.now())
+	}
+	return appendResponse(response, x.req.kind, &x.resp)
 }
 
 func (s *Search) server() *server {

@@ -22,7 +22,7 @@ type counters struct {
 	partialPartition, partialSlots          atomic.Uint64
 	stale, requests                         atomic.Uint64
 	leaseRenewals, leaseFailed              atomic.Uint64
-	owners                                  atomic.Uint64
+	owners, topsUsed                        atomic.Uint64
 	byOwners                                [len(ownerBounds) + 1]atomic.Uint64 // requests, by bucket
 }
 
@@ -48,9 +48,9 @@ func (c *counters) failed(err error) {
 	}
 }
 
-func (c *counters) recordRequest(l *shortfall, a indexer.Completeness, owners int) {
+func (c *counters) recordRequest(l *shortfall, a indexer.Completeness, owners int, usedTops bool) {
 	c.requests.Add(1)
-	if owners > 0 {
+	if owners > 0 || usedTops {
 		bucket, _ := slices.BinarySearch(ownerBounds[:], owners)
 		c.byOwners[bucket].Add(1)
 		c.owners.Add(uint64(owners))
@@ -71,6 +71,7 @@ type Stats struct {
 	Requests uint64 // requests completed on this node
 	Local    uint64 // reads that the local trees served for this node's own requests
 	Calls    uint64 // RPCs sent to other owners
+	TopsUsed uint64 // owners' responses that were taken from their tops
 	Served   uint64 // RPCs received from other nodes
 	Hedges   uint64 // RPCs sent because an earlier one was slow
 	// HedgesWon counts the hedges that responded before the original RPC.
@@ -114,6 +115,7 @@ func (s *Search) Stats() Stats {
 		Requests:       c.requests.Load(),
 		Local:          c.local.Load(),
 		Calls:          c.calls.Load(),
+		TopsUsed:       c.topsUsed.Load(),
 		Served:         c.served.Load(),
 		Hedges:         c.hedges.Load(),
 		HedgesWon:      c.hedgesWon.Load(),
@@ -153,6 +155,9 @@ func (s *Search) CollectMetrics(out metric.Sink) {
 	}
 	out.Histogram("kvcluster_query_owners", "Owners asked per query, including this node, hedges and retries.",
 		count, float64(s.count.owners.Load()), cumulative)
+	out.Counter("kvcluster_query_rpcs_total", "RPCs sent for queries.", s.count.calls.Load())
+	out.Counter("kvcluster_query_tops_used_total", "RPCs that owners' tops have saved.", s.count.topsUsed.Load())
+	out.Gauge("kvcluster_query_tops_bytes", "Memory of tops.", float64(s.tops.bytes()))
 }
 
 // UnreadableSlots counts the live slots that a read on this node would report as out of sync

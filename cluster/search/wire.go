@@ -55,6 +55,7 @@ const (
 	kindExplain kind = 2 // block states of one slot
 	kindPath    kind = 3 // local hashes of a path; the query's Locals are sequence hashes
 	kindScore   kind = 5 // final scores and details (indexer.Read)
+	kindTop     kind = 6 // the scores of an owner's popular prefixes; never sent
 )
 
 func (k kind) known() bool { return k == kindExplain || k == kindPath || k == kindScore }
@@ -75,6 +76,8 @@ type readRequest struct {
 	sequence  bool
 	traits    indexer.Traits
 	details   indexer.Details
+
+	top *topSource // kindTop
 }
 
 const requestHead = 7 * 8

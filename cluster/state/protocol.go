@@ -26,7 +26,7 @@ const (
 	Protocol14 = 14
 	// Protocol15 adds doubts, rank limits, the replacement of a rank, and the fields that WithoutProtocol15 clears.
 	Protocol15 = 15
-	// Protocol16 adds Registration.PullAddress and the period of a drain.
+	// Protocol16 adds Registration.PullAddress, the period of a drain, and the tops of striped partitions.
 	Protocol16 = 16
 
 	// LowestProtocol is the lowest version at which this build serves. A leader commits it before it admits any process,

@@ -18,6 +18,7 @@
 //	dump.go        dumps, and restoring an index from them
 //	lifecycle.go   flush, purge, statistics, memory, close
 //	evicted.go     evictions reported by Explain
+//	exits.go       depths and exits of paths, during the random streams
 //	race.go        queries during writes
 //	raceorder.go   clears, dumps and purges during queries and writes
 //	random.go      random streams against the model, shrunk when they fail

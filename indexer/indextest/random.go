@@ -74,6 +74,7 @@ func replay(t *testing.T, open Open, frames []*frame, queries []indexer.Query, e
 		}
 	}()
 	m := newModel()
+	exits := newExitChecker(queries)
 	for i, f := range frames {
 		m.apply(f)
 		f.send(b)
@@ -87,6 +88,9 @@ func replay(t *testing.T, open Open, frames []*frame, queries []indexer.Query, e
 			if err := checkQuery(b.r, m, queries[(i*12+j)%len(queries)]); err != nil {
 				return fmt.Errorf("after frame %d: %w", i, err)
 			}
+		}
+		if err := exits.check(b.r, m); err != nil {
+			return fmt.Errorf("after frame %d: %w", i, err)
 		}
 		if every > 1 {
 			if err := checkAll(b, m, queries); err != nil {

@@ -1,6 +1,9 @@
 package reference
 
 import (
+	"maps"
+	"slices"
+
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
@@ -68,6 +71,33 @@ func (x *Index) walk(q indexer.Query) []*node {
 		path = append(path, at)
 	}
 	return path
+}
+
+// Depth implements indexer.Reader.
+func (r *reader) Depth(q indexer.Query) int {
+	x := r.index
+	x.mu.RLock()
+	defer x.mu.RUnlock()
+	return len(x.walk(q))
+}
+
+// AppendExits implements indexer.Reader. It lists all exits every time.
+func (r *reader) AppendExits(dst []uint64, q indexer.Query, _ *indexer.ExitCursor) []uint64 {
+	x := r.index
+	x.mu.RLock()
+	defer x.mu.RUnlock()
+	t := x.mu.trees[treeKey{q.Group, q.Partition}]
+	if t == nil {
+		return dst
+	}
+	at := t.roots[q.Anchor]
+	for i := 0; at != nil && i < len(q.Locals); i++ {
+		at = at.children[q.Locals[i]]
+	}
+	if at == nil {
+		return dst
+	}
+	return append(dst, slices.Sorted(maps.Keys(at.children))...)
 }
 
 // Explain implements indexer.Reader.

@@ -22,7 +22,7 @@ import (
 // segment is retired, like any memory that readers may hold. A lane that runs out of memory retires all
 // segments.
 //
-// Readers load ring atomically. The other fields belong to the lane's goroutine.
+// Readers load ring and version atomically. The other fields belong to the lane's goroutine.
 type chainHistory struct {
 	ring      []atomic.Uint64  // segment ref (32) | segment number (32); 0 = unused
 	segments  []historySegment // the lane's view of the same ring
@@ -31,7 +31,7 @@ type chainHistory struct {
 	number    uint32           // number of the newest segment
 	wordsLeft uint32           // free words in the newest segment
 	bytes     uint64           // total size of the segments in use
-	version   uint32           // last chain version that the lane assigned
+	version   uint64           // last chain version that the lane assigned
 }
 
 // historySegment is an arena object that holds history entries. Its first word is the number of words in use,
@@ -70,10 +70,9 @@ func (l *Lane) historyLimit() uint64 {
 
 // nextVersion returns a new chain version. Versions are never 0, and repeat only after 2^32 assignments.
 func (l *Lane) nextVersion() uint32 {
-	if l.history.version++; l.history.version == 0 {
-		l.history.version = 1
-	}
-	return l.history.version
+	version := max(uint32(l.history.version)+1, 1)
+	store(&l.history.version, uint64(version))
+	return version
 }
 
 // archiveRoot adds a root to the history before it is freed, if evictions were logged below it.

@@ -54,7 +54,7 @@ type Lane struct {
 
 	childIndexes sync.Map // ref to *childIndex; only readers use it
 
-	// The remaining fields belong to the goroutine that applies frames. Readers load only history.ring.
+	// The remaining fields belong to the goroutine that applies frames. Readers load only parts of history.
 	limbo     limbo                    // retired objects
 	history   chainHistory             // freed chains, for Explain
 	trees     map[treeKey]*tree        // all trees, by group and partition

@@ -20,7 +20,7 @@ func (r *Reader) MatchSets(q indexer.Query, want indexer.Details, out *indexer.S
 		r.matchLane(l, q, plan, &r.result)
 		out.Append(&r.result)
 	}
-	if r.uses != nil && r.uses.wanted.Load() {
+	if r.uses != nil && r.uses.wanted.Load() && !q.Unsampled {
 		r.offerSample(q, out.Scores)
 	}
 }

@@ -34,6 +34,14 @@ func (m *Monitor) AppendBacklogs(dst []local.Backlog) []local.Backlog {
 	return dst[:first+len(kept)]
 }
 
+// CaughtUp returns when a backlog of any member last ended, or the zero time.
+func (m *Monitor) CaughtUp() time.Time {
+	if at := m.notices.caughtUp.Load(); at != nil {
+		return *at
+	}
+	return time.Time{}
+}
+
 // Struggles reports whether another member is behind, overloaded or quarantined.
 func (m *Monitor) Struggles(name string) bool {
 	member, _ := m.deps.Peers.View().Member(name)

@@ -132,6 +132,7 @@ func (m *Monitor) announce(a *announcements, current notice, now time.Time) erro
 	if !current.sameMarks(&a.previous) {
 		a.sendsLeft = 1 + noticeRepeats
 	}
+	m.notices.noteReplaced(&a.previous, &current, now)
 	a.previous = current
 	if current.empty() {
 		m.sent.Store(nil) // no broadcast withdraws Overloaded or Adopting

@@ -61,14 +61,25 @@ type notices struct {
 	mu     sync.Mutex
 	latest map[string]notice        // by peer name; guarded by mu
 	active atomic.Pointer[[]notice] // the notices that are not empty; replaced under mu, and read without it
+	// caughtUp is when a notice of this node or a peer last replaced one with other backlogs; nil = never.
+	caughtUp atomic.Pointer[time.Time]
+}
+
+// noteReplaced records the time if a notice may withdraw a mark of the previous one.
+func (n *notices) noteReplaced(previous, next *notice, now time.Time) {
+	if len(previous.Backlogs) > 0 && !next.sameMarks(previous) {
+		n.caughtUp.Store(&now)
+	}
 }
 
 func (n *notices) add(peer string, x notice) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if old := n.latest[peer]; old.Boot == x.Boot && old.Number >= x.Number {
+	old := n.latest[peer]
+	if old.Boot == x.Boot && old.Number >= x.Number {
 		return // outdated: RPCs are served concurrently and may be reordered
 	}
+	n.noteReplaced(&old, &x, x.received)
 	if n.latest == nil {
 		n.latest = map[string]notice{}
 	}
