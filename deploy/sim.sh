@@ -17,7 +17,7 @@ cores=$(nproc)
 each=$(((total + 36 * cores - 1) / (36 * cores) * 12)) # of TestSchedules; the others share twice as many
 echo "simulation: $cores times $((each * 3)) schedules, seeds from $first on"
 for ((i = 0; i < cores; i++)); do
-	(cd chaos/sim && exec "$work/sim.test" -test.v -test.timeout 24h -test.run '^Test(Schedules|Churn|Moves|Rebalance|Striping|Failovers|Handovers|DynamoWorkers|Pauses|SlowCards|Outgrow|BadNodes|Clocks|SmallNodes|Upgrades)$' \
+	(cd chaos/sim && exec "$work/sim.test" -test.v -test.timeout 24h -test.run '^Test(Schedules|Churn|Moves|Rebalance|Striping|Tops|Failovers|Handovers|DynamoWorkers|Pauses|SlowCards|Outgrow|BadNodes|Clocks|SmallNodes|Upgrades)$' \
 		-sim.schedules="$each" -sim.first=$((first + i * each)) >"$work/$i.log" 2> >(tee -i "$work/$i.err" | sed -u "s/^/process $i: /" >&2)) &
 	pids[i]=$!
 done

@@ -26,6 +26,7 @@ const sessionOver = linkTimeout + linkTimeout/10 + slack
 type tally struct {
 	asked, none, partial, late, stale, moving, rows, checked, full, striped atomic.Int64
 	host, disk, resumed, cut, handover                                      atomic.Int64
+	tops                                                                    topTally
 }
 
 const (
@@ -155,6 +156,7 @@ type response struct {
 	before    *catalog.View   // the node's catalog before the query
 	view      *state.View     // the node's view after the match
 	walks     map[string]walk // by instance
+	usedTops  bool
 }
 
 // joining reports that the node did not credit an incarnation yet, and so need not mark its absence.
@@ -185,6 +187,7 @@ func (p *process) askModel(ctx context.Context, model catalog.GroupKey, q *promp
 	x.ScoreSets([]indexer.Read{{Query: query, Traits: indexer.Traits{Hybrid: p.node.w.cfg.Hybrid}}}, results)
 	scores := reference.Expand(&results[0])
 	pin := x.Pin()
+	a.usedTops = x.UsedTops()
 	walks := map[indexer.Slot]walk{}
 	for _, r := range scores.Rows {
 		walks[r.Slot] = walk{int(r.Depth), int(r.Depth), int(r.Depth)}
@@ -209,6 +212,7 @@ func (w *world) query(n *node, i int, after time.Duration) {
 	p := n.process
 	p.queries.enter()
 	ready := w.maintenance.Load() && p.ready()
+	situations := w.situations()
 	w.asks.Go(func() {
 		defer p.queries.Done()
 		time.Sleep(after)
@@ -224,6 +228,9 @@ func (w *world) query(n *node, i int, after time.Duration) {
 			return
 		}
 		w.checkMarks(p, a, began, ready)
+		if a.usedTops {
+			w.allowForTops(a, from, began, situations)
+		}
 		if w.maintenance.Load() && !a.Partial {
 			for k, e := range w.engines {
 				from[k].state = max(from[k].state, e.stateAt(began.Add(-staleness)))

@@ -45,6 +45,8 @@ type Config struct {
 	Grace time.Duration
 	// Stripes lets the planner stripe partitions of a few blocks, and keep those that steps widen.
 	Stripes bool
+	// BusyClients query every node so often that it follows tops (tops.go).
+	BusyClients bool
 	// Offload gives engines a connector with a host and a disk tier (offload.go).
 	Offload bool
 	// Hybrid gives the first engine a sliding-window group (hybrid.go).

@@ -20,6 +20,7 @@
 // A step selects its node or engine by an index that is resolved when it runs, so any subsequence of a
 // schedule is a valid schedule. Schedule draws from all kinds of steps. Churn, Moves, Rebalance, Striping,
 // Failovers, Handovers and Pauses (schedule.go) draw from a few, to make rare interleavings frequent.
+// So does Tops (tops.go), whose clients are busy enough for nodes to follow tops.
 //
 // Nodes have one to three lanes and one or two event loops. In a quarter of the schedules two nodes share each
 // machine, and may die with it (hardware.go).
@@ -53,6 +54,7 @@
 //   - Envelope: every score is at least what the engine held continuously since its last acknowledged
 //     state, and at most what it held at any time since then (promises 1, 2). A partial response may be
 //     lower, but a missing stripe excuses only the workers that it names. A stale response is not checked.
+//     For a response that has used tops, the acknowledged state is that of 125 ms earlier (tops.go).
 //   - Frames: every index receives a replica's batches once, in order and in one frame each. It receives
 //     no frame from an ingest node whose successor has written, and it rejects none (watched.go).
 //     A writer's mark passes only when its frames are applied.

@@ -95,6 +95,9 @@ func (w *world) traffic(d time.Duration) {
 			}
 		}
 		w.guestTraffic()
+		if w.cfg.BusyClients {
+			w.busyClients()
+		}
 		if up := w.up(); len(up) > 0 {
 			for range 1 + w.rng.IntN(2) {
 				w.query(up[w.rng.IntN(len(up))], w.rng.IntN(numPrompts), time.Duration(w.rng.Int64N(int64(4*time.Millisecond))))

@@ -11,11 +11,10 @@ import (
 type history struct {
 	mu struct {
 		sync.Mutex
-		states      []held
-		at          []time.Time // when each state began
-		begins      []int       // indexes of the states that follow an engine restart
-		acked       int         // index of the last state known to be applied
-		incarnation uint64      // the incarnation in which that state was acknowledged
+		states []held
+		at     []time.Time // when each state began
+		begins []int       // indexes of the states that follow an engine restart
+		acks   []ack       // the states known to be applied, in the order of that knowledge
 	}
 }
 
@@ -63,9 +62,14 @@ func (h *history) last() int {
 func (h *history) ack(n int, incarnation uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if incarnation != h.mu.incarnation || n > h.mu.acked {
-		h.mu.acked, h.mu.incarnation = n, incarnation
+	if last := h.ackedBeforeLocked(len(h.mu.acks)); incarnation != last.incarnation || n > last.state {
+		h.mu.acks = append(h.mu.acks, ack{since{n, incarnation}, time.Now()})
 	}
+}
+
+type ack struct {
+	since
+	at time.Time
 }
 
 // since is the acknowledged state and its incarnation at the start of a query.
@@ -77,7 +81,22 @@ type since struct {
 func (h *history) acked() since {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return since{h.mu.acked, h.mu.incarnation}
+	return h.ackedBeforeLocked(len(h.mu.acks))
+}
+
+// ackedAt returns what acked would have returned just before a time.
+func (h *history) ackedAt(t time.Time) since {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.ackedBeforeLocked(sort.Search(len(h.mu.acks), func(i int) bool { return !h.mu.acks[i].at.Before(t) }))
+}
+
+// ackedBeforeLocked returns the result of the first n acknowledgements.
+func (h *history) ackedBeforeLocked(n int) since {
+	if n == 0 {
+		return since{}
+	}
+	return h.mu.acks[n-1].since
 }
 
 // tierBits has a bit for each block of one prompt in each tier.

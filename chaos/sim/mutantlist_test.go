@@ -134,6 +134,14 @@ var mutants = []mutant{
 		{"cluster/search/plan.go", "s.current.Store(p)", `for i := range p.segments {
 			if old := s.current.Load(); MUTANT && old != nil && p.segments[i].striped { p.segments[i].here |= old.segment(indexer.PartitionID(i)).here }
 		}; OLD`}}},
+	{name: "top.lostChange", in: Tops, wantFailure: wrongScore, edits: []edit{
+		{"cluster/search/topwire.go", "t.changed <= base.version", "OLD || MUTANT && base.series != 0 && t.changed < t.version"}}},
+	{name: "top.missingExit", in: Tops, wantFailure: wrongScore, edits: []edit{
+		{"cluster/search/topwire.go", "base.exits.add(word(body, 0))", "if !MUTANT { OLD }"}}},
+	{name: "top.outlivesOwner", in: Tops, wantFailure: wrongScore, edits: []edit{
+		{"cluster/search/topfollow.go", "t.taken >= earliest && s.deps.Alive(o.name)", "OLD || MUTANT && !s.deps.Alive(o.name)"}}},
+	{name: "top.olderMap", in: Tops, wantFailure: wrongScore, edits: []edit{
+		{"cluster/search/topfollow.go", "t.index >= lowestIndex", "(OLD || MUTANT)"}}},
 	{name: "ingest.noGaps", in: Schedule, edits: []edit{{"indexer/ingest/sequencelive.go", "seq == s.Cursor.Seq+1", "(OLD || MUTANT && seq > s.Cursor.Seq)"}}},
 	{name: "ingest.noDigest", in: Failovers, edits: []edit{{"indexer/ingest/sequence.go", "c.Digest == digest", "OLD || MUTANT"}}},
 	{name: "ingest.restartTwice", in: restartInHandover, wantFailure: "without cause", edits: []edit{

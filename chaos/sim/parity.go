@@ -415,6 +415,9 @@ func (w *world) checkFinalResponses() string {
 				return fmt.Sprintf("an answer of %s is partial %t, stale %t: %v", n.name, a.Partial, a.Stale, a.Missing)
 			}
 			for k, e := range w.engines {
+				if a.usedTops && e.ackedAt(time.Now().Add(-topLifetime)) != e.acked() {
+					return fmt.Sprintf("the tops of %s may be older than the last batch of engine %s", n.name, e.id)
+				}
 				if want, got := states[k][i].walk(e.hybrid()), a.walks[e.id]; got != want {
 					w.fail("in the end %s answers %v blocks (device, host, disk) for prompt %d of engine %s, want %v", n.name, got, i, e.id, want)
 				}

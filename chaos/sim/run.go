@@ -15,12 +15,13 @@ type Counts struct {
 	Pushers, LostForGood   int   // guests that pushed their events; nodes that never returned to one
 	Asked, None            int64 // queries; those without a response
 	Partial, Stale         int64
-	PartialLate            int64                    // partial responses to queries that began after every engine's first acknowledgement
-	Checked, Moving, Rows  int64                    // checked responses; those concurrent with writes; those of Moving with a score above 0
-	Full                   int64                    // scores with a lower bound above 0
-	Host, Disk             int64                    // scores to which that tier had to add blocks
-	Resumed, Cut           int64                    // hybrid scores with a lower bound above 0; those that a missing checkpoint had to shorten
-	Striped                int64                    // checked responses from striped partitions
+	PartialLate            int64 // partial responses to queries that began after every engine's first acknowledgement
+	Checked, Moving, Rows  int64 // checked responses; those concurrent with writes; those of Moving with a score above 0
+	Full                   int64 // scores with a lower bound above 0
+	Host, Disk             int64 // scores to which that tier had to add blocks
+	Resumed, Cut           int64 // hybrid scores with a lower bound above 0; those that a missing checkpoint had to shorten
+	Striped                int64 // checked responses from striped partitions
+	Tops                   TopCounts
 	Jobs, Failovers        int                      // layout changes; stream reassignments
 	Survived, Refused      int                      // incarnations that survived a full outage; nodes that rejected a damaged snapshot
 	Doubted                int                      // idle engines whose missing blocks required a doubt at the end
@@ -72,6 +73,9 @@ func (c *Counts) Add(o Counts) {
 	c.Resumed += o.Resumed
 	c.Cut += o.Cut
 	c.Striped += o.Striped
+	for s, n := range o.Tops {
+		c.Tops[s] += n
+	}
 	c.Decided += o.Decided
 	c.Undecided += o.Undecided
 	c.Reads += o.Reads
@@ -130,6 +134,7 @@ func Run(cfg Config, steps []Step) Report {
 	w.counts.Checked, w.counts.Moving, w.counts.Rows, w.counts.Full = t.checked.Load(), t.moving.Load(), t.rows.Load(), t.full.Load()
 	w.counts.Host, w.counts.Disk, w.counts.Resumed, w.counts.Cut = t.host.Load(), t.disk.Load(), t.resumed.Load(), t.cut.Load()
 	w.counts.Striped = t.striped.Load()
+	w.counts.Tops = t.tops.counts()
 	w.ledger.count(&w.counts)
 	w.counts.Virtual = time.Since(w.began)
 	w.counts.Refused += len(w.which((*node).refused))

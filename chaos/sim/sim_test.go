@@ -25,7 +25,7 @@ var (
 type family func(seed uint64, steps int) (Config, []Step)
 
 // familyTests matches the tests that draw schedules from a family. deploy/sim.sh runs them.
-const familyTests = "^Test(Schedules|Churn|Moves|Rebalance|Striping|Failovers|Handovers|DynamoWorkers|Pauses|SlowCards|Outgrow|BadNodes|Clocks|SmallNodes|Upgrades)$"
+const familyTests = "^Test(Schedules|Churn|Moves|Rebalance|Striping|Tops|Failovers|Handovers|DynamoWorkers|Pauses|SlowCards|Outgrow|BadNodes|Clocks|SmallNodes|Upgrades)$"
 
 // run executes a scenario's schedule in its own synctest bubble.
 func run(t *testing.T, cfg Config, steps []Step) Report {
@@ -173,7 +173,7 @@ func requireCoverage(t *testing.T, c *Counts) {
 }
 
 func TestEveryFamilyDrawsBothIndexes(t *testing.T) {
-	families := []family{Schedule, Churn, Moves, Rebalance, Striping, Failovers, Handovers, DynamoWorkers, Pauses, slowCards, outgrow, badNodes, faultyClocks, smallNodes, upgrades}
+	families := []family{Schedule, Churn, Moves, Rebalance, Striping, Tops, Failovers, Handovers, DynamoWorkers, Pauses, slowCards, outgrow, badNodes, faultyClocks, smallNodes, upgrades}
 	for i, schedule := range families {
 		trees := 0
 		for seed := range uint64(100) {
