@@ -11,8 +11,14 @@ type Scorer struct {
 	union    union
 }
 
+// Matcher is the part of a Reader that scores need.
+type Matcher interface {
+	MatchSets(q Query, want Details, out *Sets)
+	AppendPath(dst []uint64, q SequenceQuery) []uint64
+}
+
 // ScoreSets replaces out by the result of q.
-func (x *Scorer) ScoreSets(r Reader, q *Read, out *Sets) {
+func (x *Scorer) ScoreSets(r Matcher, q *Read, out *Sets) {
 	plain := out
 	if q.Traits.Hybrid { // the hybrid tree usually has all the rows, so they are not copied
 		plain = &x.plain
@@ -28,7 +34,7 @@ func (x *Scorer) ScoreSets(r Reader, q *Read, out *Sets) {
 }
 
 // match reads one of the group's trees.
-func (x *Scorer) match(r Reader, q *Read, anchor uint64, out *Sets) {
+func (x *Scorer) match(r Matcher, q *Read, anchor uint64, out *Sets) {
 	path := q.Query
 	path.Anchor = anchor
 	if q.Sequence {
