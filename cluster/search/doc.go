@@ -26,14 +26,17 @@
 // The files, in the order of a read:
 //
 //	searcher.go           start a read, and serve the local stripes
+//	topfollow.go          take other owners' responses from their tops, where those have them
 //	remote.go             wait for the other owners, hedge and retry
 //	scatter.go            choose each owner (with plan.go and peers.go), and send it the prompt or its head
 //	serve.go, search.go   take the steps above at an owner
+//	topsource.go          keep that owner's top, and send its changes along (with topwire.go)
 //	merge.go              combine the responses
 //	completeness.go       record and describe what is missing or stale (with lease.go and pauses.go)
 //
 // A query's scores are one read (Searcher.ScoreSets): each owner applies the group's traits and the
-// selection, so this node only merges.
+// selection, so this node only merges. An owner's top (top.go, rule Q8) holds such responses for
+// popular prefixes, without the selection.
 //
 // Slots that one owner cannot read are requested from another (Q7). Completeness.Missing lists
 // what no owner could supply. It also lists ranks that were catching up after reassignment at the
@@ -80,7 +83,8 @@
 //
 // Search is safe for concurrent use. Each querying goroutine uses its own Searcher, which needs no
 // locks. Plans, lease proofs and pauses are immutable values behind atomic pointers. Separate mutexes
-// guard the RPC count, the pacer's samples and each peer's latency; they are never nested.
+// guard the RPC count, the pacer's samples, each peer's latency and each top's popular prefixes;
+// they are never nested.
 //
 // A remote match is served on the goroutine that receives it, because waking another goroutine
 // costs more than the match. It goes to the regular handler only if this node must wait for the

@@ -71,3 +71,24 @@ func TestCauseEndsWithItsNotice(t *testing.T) {
 		}
 	}
 }
+
+func TestCaughtUpIsWhenABacklogLastEnded(t *testing.T) {
+	var m Monitor
+	start := time.Now()
+	one := []local.Backlog{{Node: "a", Streams: 1, Group: 1}}
+	other := []local.Backlog{{Node: "a", Streams: 1, Group: 2}}
+	var want time.Time
+	for i, c := range []struct {
+		backlogs []local.Backlog
+		ends     bool
+	}{{nil, false}, {one, false}, {one, false}, {other, true}, {nil, true}, {nil, false}} {
+		received := start.Add(time.Duration(i) * noticeEvery)
+		m.notices.add("a", notice{Number: uint64(i + 1), Backlogs: c.backlogs, received: received})
+		if c.ends {
+			want = received
+		}
+		if got := m.CaughtUp(); !got.Equal(want) {
+			t.Errorf("after notice %d: %v, want %v", i, got, want)
+		}
+	}
+}
