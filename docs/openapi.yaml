@@ -484,6 +484,7 @@ components:
         top_k: {type: integer, minimum: 1, nullable: true, description: Return only the best ranks}
         candidates: {type: array, nullable: true, items: {$ref: "#/components/schemas/ID"}, description: Score only these workers}
         prefixes: {type: boolean, nullable: true, description: Add the prefixes of each rank}
+        sources: {type: integer, minimum: 0, nullable: true, description: "Add prefixes, and up to this many ranks to pull from, whatever top_k and candidates are. Compact scores have none."}
     HashQuery:
       type: object
       description: Send either local hashes (block_hashes) or rolling sequence hashes (seq_hashes).
@@ -496,6 +497,7 @@ components:
         top_k: {type: integer, minimum: 1, nullable: true, description: Return only the best ranks}
         candidates: {type: array, nullable: true, items: {$ref: "#/components/schemas/ID"}, description: Score only these workers}
         prefixes: {type: boolean, nullable: true, description: Add the prefixes of each rank}
+        sources: {type: integer, minimum: 0, nullable: true, description: "Add prefixes, and up to this many ranks to pull from, whatever top_k and candidates are. Compact scores have none."}
     ExploreRequest:
       type: object
       description: These fields override those of a request body in prompt.
@@ -974,6 +976,19 @@ components:
         cpu: {type: integer, description: In host memory}
         disk: {type: integer, description: On disk}
         external: {type: integer, description: In external storage}
+    Source:
+      type: object
+      description: A rank from which a vLLM can pull a prefix, if both have a p2p tier and the same weights. Ranks without an address of their own are omitted.
+      required: [instance_id, rank, remote_host, remote_port, cpu, disk]
+      properties:
+        instance_id: {type: string}
+        rank: {type: integer}
+        remote_host: {type: string, description: "For kv_transfer_params.remote_kv_source, as is remote_port"}
+        remote_port: {type: integer}
+        cpu: {type: integer, description: Leading tokens in host memory alone}
+        disk: {type: integer, description: Leading tokens on disk alone}
+        model_path: {type: string}
+        draining: {type: boolean}
     Scores:
       type: object
       required: [scores, frequencies, instances]
@@ -981,6 +996,7 @@ components:
         scores: {type: object, additionalProperties: {type: object, additionalProperties: {type: integer}}, description: Device tokens by worker ID and rank}
         frequencies: {type: array, items: {type: integer}, description: Always empty}
         instances: {type: object, additionalProperties: {$ref: "#/components/schemas/Score"}, description: By worker ID; workers without a match are omitted}
+        sources: {type: array, items: {$ref: "#/components/schemas/Source"}, description: "On request, by falling cpu and then disk"}
         partial: {type: boolean, description: "Part of the index was unavailable, or a credited worker is behind"}
         missing: {type: array, items: {type: string}, description: "What is unavailable; the last may be \"and 7 more\""}
         stale: {type: boolean, description: "The shard map is unconfirmed or hints from a peer were used, so scores may be too high or too low"}

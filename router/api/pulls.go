@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"net/url"
 	"regexp"
+	"slices"
 	"strconv"
 )
 
@@ -51,4 +52,66 @@ func (r Registration) PullEndpoint(rank uint32) (host string, port uint16, ok bo
 		return "", 0, false
 	}
 	return host, uint16(ofRank), true
+}
+
+// HostPort is the address of one rank's p2p tier.
+type HostPort struct {
+	Host string
+	Port uint16
+}
+
+// PullClaims finds the ranks that have a pull address to themselves. Two engines on one host share the default, and a
+// request would then name its own engine, or one with other weights. T describes a rank. The zero value is empty.
+type PullClaims[T any] struct {
+	byAddress map[HostPort][]pullClaim[T]
+}
+
+type pullClaim[T any] struct {
+	owner      T
+	servingURL string
+	rank       uint32
+	registered bool // the address is not only the default
+}
+
+// Add records the address of a rank with this registration, if it has one.
+func (c *PullClaims[T]) Add(r Registration, rank uint32, owner T) {
+	host, port, ok := r.PullEndpoint(rank)
+	if !ok {
+		return
+	}
+	if c.byAddress == nil {
+		c.byAddress = map[HostPort][]pullClaim[T]{}
+	}
+	address := HostPort{host, port}
+	c.byAddress[address] = append(c.byAddress[address], pullClaim[T]{owner, r.ServingURL, rank, r.PullAddress != ""})
+}
+
+// Undisputed yields the ranks that keep their address, in no order. A registered address beats an assumed one, and a
+// rank that is registered under several models does not dispute itself.
+func (c *PullClaims[T]) Undisputed(yield func(HostPort, T) bool) {
+	for address, claims := range c.byAddress {
+		for _, claim := range claims {
+			rival := func(other pullClaim[T]) bool {
+				sameRank := other.servingURL == claim.servingURL && other.rank == claim.rank
+				return !sameRank && (other.registered || !claim.registered)
+			}
+			if !slices.ContainsFunc(claims, rival) && !yield(address, claim.owner) {
+				return
+			}
+		}
+	}
+}
+
+// Source is a rank from which a vLLM can pull a prefix, if both have a p2p tier and the same weights.
+type Source struct {
+	Instance string `json:"instance_id"`
+	Rank     uint32 `json:"rank"`
+	// Host and Port have the names that vLLM expects in kv_transfer_params.remote_kv_source.
+	Host string `json:"remote_host"`
+	Port uint16 `json:"remote_port"`
+	// CPU and Disk are the leading tokens in each tier alone, as in Prefixes. The device cache cannot be pulled.
+	CPU       uint64 `json:"cpu"`
+	Disk      uint64 `json:"disk"`
+	ModelPath string `json:"model_path,omitempty"`
+	Draining  bool   `json:"draining,omitempty"`
 }

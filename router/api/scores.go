@@ -6,6 +6,9 @@ import "strconv"
 type Scores struct {
 	// Instances omits workers that hold no block of the prompt's prefix.
 	Instances map[string]Score `json:"instances"`
+	// Sources has the best ranks to pull the prompt from, best first. It is nil unless the query asks for them and the
+	// node has version 1.3 or later.
+	Sources []Source `json:"sources,omitzero"`
 	// Partial means that part of the index was unavailable, so scores may be too low, or that
 	// a credited worker's stream is behind, so its score may be too high or too low.
 	Partial bool     `json:"partial,omitempty"`

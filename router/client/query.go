@@ -30,6 +30,8 @@ type Query struct {
 	Candidates []api.ID `json:"candidates,omitzero"`
 	// Prefixes asks for api.Score.Prefixes or api.RankScores.Prefixes.
 	Prefixes bool `json:"prefixes,omitempty"`
+	// Sources asks Query for up to that many api.Scores.Sources, and implies Prefixes. TopK and Candidates do not limit them.
+	Sources int `json:"sources,omitempty"`
 	// ExternalApart makes QueryRanks fill RankScores.External.
 	ExternalApart bool `json:"-"`
 	// Hashed spares Options.HashBlocks its work if the caller already has the result. It may continue beyond Tokens.

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // Depths holds a number of leading blocks for each tier. In a score, it is what the rank's tier walk has covered after
@@ -220,6 +221,8 @@ type Result struct {
 	Details indexer.Details
 	// Doubts has the ranks whose scores may be wrong, or is nil.
 	Doubts *Doubts
+	// Sources is nil unless the query asks for them.
+	Sources []api.Source
 	// Hinted is set if a score comes from a peer's dump.
 	Hinted bool
 	// Completeness is left to the caller, who gets it from Scorer.End.

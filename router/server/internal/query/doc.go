@@ -16,7 +16,7 @@
 //
 //	parse     request.go, fields.go, query.go; commands.go and profile.go for the other routes
 //	score     searcher.go, scorer.go, collect.go; board.go, roster.go and names.go hold the result;
-//	          behind.go and doubts.go mark it; hints.go adds a peer's dump
+//	          behind.go and doubts.go mark it; hints.go adds a peer's dump, and sources.go the ranks to pull from
 //	write     response.go; dynamo.go, compact.go, mooncake.go and conductor.go for the dialects
 //	explain   explain.go, explanation.go
 package query

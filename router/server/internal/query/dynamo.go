@@ -28,6 +28,7 @@ func appendDynamo(b []byte, l *Limits, found *Result) []byte {
 		b = appendNumber(b, `,"events_lost":{"ranks":`, uint64(lost.Ranks))
 		b = append(appendStrings(append(b, `,"instances":`...), lost.Instances), '}')
 	}
+	b = appendSources(b, found.Sources)
 	b = appendDoubts(b, l, found)
 	return append(appendCompleteness(b, &found.Completeness), '}')
 }

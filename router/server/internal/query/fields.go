@@ -61,6 +61,7 @@ const (
 	fBy
 	fOver
 	fPrefixes
+	fSources
 	numFields
 )
 
@@ -75,7 +76,7 @@ var fieldNames = [numFields]string{
 	"multimodal",
 	"top_k", "candidates",
 	"by", "over_seconds",
-	"prefixes",
+	"prefixes", "sources",
 }
 
 var fieldByName = func() map[string]field {
@@ -115,7 +116,7 @@ var (
 	poolFields  = fieldsOf(fPool, fPoolURL, fPoolModel, fPoolParts, fPoolStandbys, fModelPath, fUnset)
 	cacheFields = fieldsOf(fUntrackedGroups, fCapacity, fUnindexedReason)
 	// optionFields shape the response to a query.
-	optionFields = fieldsOf(fTopK, fCandidates, fPrefixes)
+	optionFields = fieldsOf(fTopK, fCandidates, fPrefixes, fSources)
 )
 
 // The bodies of the routes.
@@ -243,6 +244,8 @@ func (q *Request) read(f field, v wire.Value) (err error) {
 		q.candidates, err = readCandidates(v)
 	case fPrefixes:
 		q.prefixes, err = v.Bool()
+	case fSources:
+		q.sources, err = uint32Value(v)
 	case fURL:
 		q.url, err = v.String()
 	case fCacheGroup:
@@ -327,6 +330,8 @@ func (q *Request) unset(f field) {
 		q.candidates = nil
 	case fPrefixes:
 		q.prefixes = false
+	case fSources:
+		q.sources = 0
 	case fCacheGroup:
 		q.cacheGroup = 0
 	case fHashProfile:

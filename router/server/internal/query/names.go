@@ -21,8 +21,9 @@ type usage struct {
 // Names caches each group's newest roster that a query has used, and keeps the usage counters, which
 // outlive views. It is safe for concurrent use.
 type Names struct {
-	building sync.Mutex // so that concurrent queries build a roster once
-	groups   sync.Map   // group ID to *groupNames
+	building  sync.Mutex                    // so that concurrent queries build a roster once
+	groups    sync.Map                      // group ID to *groupNames
+	endpoints atomic.Pointer[pullEndpoints] // of the latest view for which a query has asked for sources
 }
 
 // groupNames is all that Names keeps of one group.

@@ -16,6 +16,7 @@ type Query struct {
 	Prompt
 	Limits    Limits
 	Prefixes  bool   // the response includes api.Prefixes
+	Sources   int    // the most api.Source that the response lists
 	BlockSize uint32 // that a Mooncake client expects; 0 = any
 }
 
@@ -144,7 +145,7 @@ func (q *Request) query(p Prompt) (Query, error) {
 		return q.mooncakeQuery(p)
 	}
 	limits, err := q.limits()
-	return Query{Prompt: p, Limits: limits, Prefixes: q.prefixes}, err
+	return Query{Prompt: p, Limits: limits, Prefixes: q.prefixes || q.sources > 0, Sources: int(q.sources)}, err
 }
 
 // mooncakeQuery also tells the first draft from the current JSON dialect. The draft has neither tenants nor block

@@ -81,6 +81,7 @@ type Request struct {
 	topK       uint32
 	candidates []string
 	prefixes   bool
+	sources    uint32
 
 	Tokens []uint32
 	hashes [3][]uint64 // block_hashes (local), seq_hashes, block_hash (both sequence)

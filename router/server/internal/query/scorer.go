@@ -20,7 +20,7 @@ func (s *Scorer) Score(g *catalog.Group, q *Query, want indexer.Details, hints H
 	paths := s.Paths(g, &q.Prompt)
 	s.prepareSelection(before, g, &q.Limits, paths[0])
 	read := indexer.Read{Sequence: q.Kind == SequenceHashes, Traits: groupTraits(g), Details: want}
-	if hints == nil { // they change the order of the ranks
+	if hints == nil && q.Sources == 0 { // hints change the order of the ranks, and a source need not be a candidate
 		read.Selection = s.selection
 	}
 	results := s.read(g, paths, read)
@@ -39,6 +39,10 @@ func (s *Scorer) Score(g *catalog.Group, q *Query, want indexer.Details, hints H
 	}
 	if hints != nil {
 		s.applyHints(hints, q.Kind, paths[0])
+	}
+	found.Sources = nil
+	if q.Sources > 0 {
+		found.Sources = found.bestSources(q.Sources, s.names.pullEndpoints(s.node.View()))
 	}
 	s.applyLimits(&q.Limits)
 	found.Hinted = slices.ContainsFunc(s.hinted, found.Has)
