@@ -73,7 +73,7 @@ func TestCauseEndsWithItsNotice(t *testing.T) {
 }
 
 func TestCaughtUpIsWhenABacklogLastEnded(t *testing.T) {
-	var m Monitor
+	m := Monitor{State: new(State)}
 	start := time.Now()
 	one := []local.Backlog{{Node: "a", Streams: 1, Group: 1}}
 	other := []local.Backlog{{Node: "a", Streams: 1, Group: 2}}
