@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"cmp"
 	"math"
 	"time"
 )
@@ -83,7 +84,9 @@ const (
 type gauge struct {
 	at, interval time.Duration
 	requests     float32 // the routers' count at that time
-	cleared      float32 // like requests, once a reading has shown that none of them waits; otherwise 0
+	// missingSince is the first of the latest readings that all lacked many of those requests; 0 = the last one did not.
+	missingSince time.Duration
+	cleared      float32 // like requests, if they are missing for good and none waits; otherwise 0
 	outcome      gaugeOutcome
 	stuck        bool // more requests waited than the prefills explain
 	// excuses is set from a reading in which nothing waited although a stream was overdue, until one in which a request
@@ -95,13 +98,14 @@ type gauge struct {
 func (k *Load) overdue(now float64) bool { return k.waiting > 0 && now > k.due+k.quickest }
 
 // WantsGauge reports whether the engine should be asked how many requests run and wait on the rank. Only that shows
-// the wait of a response that is not streamed, and whether a late stream waits at all. It also corrects a capacity for
-// which this router sends the rank nothing. If WantsGauge returns true, it expects the reading to begin now.
+// the wait of a response that is not streamed, and whether a late stream waits at all. It also corrects a capacity or a
+// backlog for which this router sends the rank nothing. If WantsGauge returns true, it expects the reading to begin now.
 func (k *Load) WantsGauge(now time.Duration) bool {
 	g := &k.gauge
 	overfull := k.capacity.confidence > 0 && k.requests > k.capacity.full()
 	overdue := k.overdue(now.Seconds())
-	if k.requests < 2 && !overdue || k.unobserved == 0 && !overfull && !overdue && !g.excuses && g.outcome != bypassed {
+	unseen := k.unobserved > 0 || k.queued == 0 && k.prefillEnd > now.Seconds()+ampleSeconds
+	if k.requests < 2 && !overdue || !unseen && !overfull && !overdue && !g.excuses && g.outcome != bypassed {
 		return false
 	}
 	grown := k.requests > (1+confirmShare)*max(g.requests, k.capacity.requests)+1
@@ -123,6 +127,32 @@ func (k *Load) GaugeFailed() {
 	k.gauge.stuck = false
 }
 
+// noteMissing compares a reading with the routers' count. vLLM counts a request only after the pass that follows its
+// arrival, so a flood at first reads as an empty queue. Requests that stay missing for much longer than a first token
+// takes wait for no slot: they download images, or the gauge does not cover them.
+func (k *Load) noteMissing(now time.Duration, running, waiting int) {
+	g := &k.gauge
+	g.cleared = 0
+	if waiting > 0 || g.requests-float32(running) < rampStep {
+		g.missingSince = 0
+		return
+	}
+	g.missingSince = cmp.Or(g.missingSince, now)
+	if (now - g.missingSince).Seconds() < k.quickest+ampleSeconds {
+		g.interval = gaugeInterval
+	} else {
+		g.cleared = g.requests
+	}
+}
+
+// limitBacklog bounds the backlog by the requests that do not run yet, and one whose prefill is under way. The errors of
+// an estimate add up while a peer keeps the rank busy without streams, and would shut this router out for good.
+func (k *Load) limitBacklog(now time.Duration, token float64, running int) {
+	total := k.Total()
+	prefills := max(total.Requests-running, 0) + 1
+	k.prefillEnd = min(k.prefillEnd, now.Seconds()+token*float64(prefills)*prefillWork(0, total.Tokens/total.Requests))
+}
+
 // Gauge takes an engine's counts of the requests that run and wait on a rank. A request also waits for a moment
 // behind a prefill or a pass, so a wait counts only if two readings in a row show it, and the backlog does not explain
 // it.
@@ -140,13 +170,15 @@ func (l *LoadBalancer) Gauge(now time.Duration, k *Load, running, waiting int) {
 		g.interval = gaugeInterval
 	}
 	token, _ := l.seconds(k)
+	if k.peers.Requests > 0 && k.queued == 0 {
+		k.limitBacklog(now, token, running)
+	}
 	prefills := 0.0
 	if l.speedKnown() {
 		prefills = math.Ceil(max(k.prefillEnd-now.Seconds(), 0) / (token * max(l.charged.value, 1)))
 	}
-	g.cleared = g.requests
+	k.noteMissing(now, running, waiting)
 	if waiting > 0 {
-		g.cleared = 0
 		g.excuses = false
 	} else if k.overdue(now.Seconds()) {
 		g.excuses = true

@@ -150,7 +150,7 @@ func (r *Room) hasSlot(k *Load) bool {
 // rampBase returns the requests from which a rank without a known capacity may grow.
 func (r *Room) rampBase(k *Load) float32 {
 	switch {
-	case r.need.Stance == Yielding && k.unobserved > 0: // only the gauge shows whether those requests wait
+	case r.need.Stance == Yielding && (k.unobserved > 0 || k.gauge.excuses): // only the gauge shows whether requests wait
 		return max(k.gauge.cleared, k.capacity.requests)
 	case r.need.Stance != Alone && r.now-k.settledAt < rampPeriod:
 		return max(k.settled, k.capacity.requests)
@@ -287,16 +287,20 @@ func (l *LoadBalancer) testBacklog(b *Booking, elapsed time.Duration, work, pass
 }
 
 // timeWholeResponse is timeFirstToken for a response that is not streamed. The first token is taken to have come after
-// its predicted share of the duration. That guess counts only until the rank has had a stream. The
-// arguments work and passes are as in learn.
+// its predicted share of the duration, without the backlog. A router whose first responses came from a flood would
+// otherwise allow a longer backlog than its peers, and keep the rank to itself. The guess counts only until the rank has
+// had a stream. The arguments work and passes are as in learn.
 func (l *LoadBalancer) timeWholeResponse(now time.Duration, b *Booking, work, passes float64) {
 	if b.load.streams {
 		return
 	}
 	token, pass := l.seconds(b.load)
 	overhead := l.overheadSeconds()
-	share := (token*b.prefill() + firstTokenPasses*pass + overhead) / (token*work + pass*passes + overhead)
-	l.timeFirstToken(b, min(share, 1)*(now-b.since).Seconds())
+	elapsed := (now - b.since).Seconds()
+	slowness := elapsed / (token*work + pass*passes + overhead)
+	predicted := token*b.prefill() + firstTokenPasses*pass + overhead
+	withoutBacklog := (predicted - token*b.ahead) * max(slowness, 1) // a quick response may have skipped the backlog
+	l.timeFirstToken(b, min(elapsed, slowness*predicted, withoutBacklog))
 }
 
 // ExpectedTime returns the engine time that a request is expected to use on a candidate; see EngineTime.

@@ -15,6 +15,8 @@ const (
 	headStart = 16
 	// contestFor is how long a client is expected to send further requests.
 	contestFor = time.Minute
+	// maxIdle bounds the classes without requests, because clients can make up priorities.
+	maxIdle = 4096
 	// memory is the number of requests that the queue's means cover.
 	memory = 32
 )
@@ -24,7 +26,8 @@ type classKey struct {
 	tenant   string
 }
 
-// class is one tenant's requests of one priority. It exists while any of them waits or is in flight.
+// class is one tenant's requests of one priority. It outlasts them by contestFor, so that a tenant with short requests
+// still counts as a competitor between them, and a pause clears no tenant's account.
 type class struct {
 	classKey
 	level  *level
@@ -34,6 +37,10 @@ type class struct {
 	used     float64
 	promised float64 // what the parked requests will add to used
 	requests int     // waiting or in flight
+	newcomer bool    // none of the class's requests has ended yet
+
+	inIdle    *list.Element // in Queue.idle, while the class has no request
+	idleSince time.Duration
 
 	waiting    list.List // of *Request, oldest first
 	warm, cold list.List // the waiting requests that are not parked
@@ -48,9 +55,8 @@ type class struct {
 
 // level is the classes of one priority.
 type level struct {
-	classes     int
-	clock       float64       // the highest class.used at which a request was sent
-	sharedUntil time.Duration // several tenants have had requests lately
+	classes int
+	clock   float64 // the highest class.used at which a request was sent
 }
 
 // compareTurns orders classes by priority, and then by the engine time that they have used.
@@ -62,10 +68,15 @@ func (c *class) inLine() int { return c.warm.Len() + c.cold.Len() }
 
 // join adds a request to its class, and notes who competes for the engines.
 func (q *Queue) join(now time.Duration, r *Request) {
+	q.forgetIdle(now)
 	key := classKey{r.Priority, r.Tenant}
 	c := q.classes[key]
 	if c == nil {
 		c = q.newClass(key)
+	}
+	if c.inIdle != nil {
+		q.idle.Remove(c.inIdle)
+		c.inIdle = nil
 	}
 	c.listed = r.Listed
 	c.weight = cmp.Or(r.Weight, 1)
@@ -74,8 +85,8 @@ func (q *Queue) join(now time.Duration, r *Request) {
 	if c.waiting.Len() == 0 { // a tenant saves up no turns while it sends nothing
 		c.used = max(c.used, c.level.clock-q.headStart(c))
 	}
-	if c.level.classes > 1 {
-		c.level.sharedUntil = now + contestFor
+	if c.newcomer && c.requests > headStart/2 { // a flood needs no head start, and must not count as light
+		c.used = max(c.used, c.level.clock)
 	}
 	if r.Priority >= q.highest || now >= q.highestUntil {
 		q.highest = r.Priority
@@ -93,7 +104,7 @@ func (q *Queue) newClass(key classKey) *class {
 		q.levels[key.priority] = l
 	}
 	l.classes++
-	c := &class{classKey: key, level: l, used: math.Inf(-1)}
+	c := &class{classKey: key, level: l, used: math.Inf(-1), newcomer: true}
 	q.classes[key] = c
 	return c
 }
@@ -104,13 +115,27 @@ func (q *Queue) leave(r *Request) {
 	r.class = nil
 	r.state = outside
 	c.requests--
-	if c.requests > 0 {
-		return
+	c.newcomer = false
+	if c.requests == 0 {
+		c.idleSince = q.sweptAt
+		c.inIdle = q.idle.PushBack(c)
 	}
-	delete(q.classes, c.classKey)
-	c.level.classes--
-	if c.level.classes == 0 {
-		delete(q.levels, c.priority)
+}
+
+// forgetIdle drops the classes that have had no request for contestFor.
+func (q *Queue) forgetIdle(now time.Duration) {
+	q.sweptAt = now
+	for q.idle.Len() > 0 {
+		c := q.idle.Front().Value.(*class)
+		if now-c.idleSince < contestFor && q.idle.Len() <= maxIdle {
+			return
+		}
+		q.idle.Remove(c.inIdle)
+		delete(q.classes, c.classKey)
+		c.level.classes--
+		if c.level.classes == 0 {
+			delete(q.levels, c.priority)
+		}
 	}
 }
 
@@ -118,7 +143,7 @@ func (q *Queue) headStart(c *class) float64 { return headStart * q.meanTime / c.
 
 // stance returns how a class's requests relate to those of the other clients.
 func (q *Queue) stance(now time.Duration, c *class) policy.Stance {
-	shared := now < c.level.sharedUntil
+	shared := c.level.classes > 1
 	light := c.used <= c.level.clock-q.headStart(c)/2
 	switch {
 	case c.priority < q.highest && now < q.highestUntil, shared && !light:
@@ -131,7 +156,13 @@ func (q *Queue) stance(now time.Duration, c *class) policy.Stance {
 
 // charge adds engine time to a class. The time is negative if a request has used less than was expected. The other
 // tenants have been moved up to the expected time meanwhile, so such a refund gives no more than a head start.
+//
+// A tenant that is alone takes no other's time, and is not charged. Otherwise a batch that begins beside steady chats
+// would go before them for its whole head start.
 func (q *Queue) charge(c *class, seconds float64) {
+	if c.level.classes == 1 {
+		c.used = math.Inf(-1)
+	}
 	c.used = max(c.used+seconds/c.weight, c.level.clock-q.headStart(c))
 	if c.inLine() > 0 {
 		q.turns.moved(c)

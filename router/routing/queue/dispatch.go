@@ -120,6 +120,7 @@ func (q *Queue) Dispatch(now time.Duration) {
 		return
 	}
 	q.round++
+	q.forgetIdle(now)
 	// Routers that polled at the same moments would all fill the same room, so the interval varies.
 	jitter := (uint64(now) + q.round) * 0x9e3779b97f4a7c15 >> 32 % uint64(pollInterval)
 	q.nextPoll = now + pollInterval/2 + time.Duration(jitter)

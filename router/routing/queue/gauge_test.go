@@ -88,6 +88,31 @@ func TestFloodWaitsForAReadingOfTheGauge(t *testing.T) {
 	}
 }
 
+// vLLM's gauge shows neither the requests that it still tokenizes, nor those that arrived during the last passes.
+func TestFloodWaitsUntilTheGaugeShowsIt(t *testing.T) {
+	for _, routers := range []int{1, 3} {
+		g := newRig(routers, 1, engine{slots: 8, token: fewSlots.token, pass: time.Second, gaugeLag: 1500 * time.Millisecond})
+		g.unstreamed = "batch"
+		g.clients(80, Terms{Tenant: "batch", Priority: Low}, 200, 60)
+		g.run(10 * time.Second)
+		if waiting := len(g.engines[0].waiting); waiting > 16 {
+			t.Errorf("%d routers: %d requests wait inside the engine", routers, waiting)
+		}
+	}
+}
+
+func TestFloodYieldsToATenantBetweenItsRequests(t *testing.T) {
+	g := newRig(1, 1, fewSlots)
+	g.unstreamed = "batch"
+	g.add(chat, 200, 5)
+	g.run(5 * time.Second)
+	g.clients(80, batch, 200, 600)
+	g.run(5 * time.Second)
+	if waiting := len(g.engines[0].waiting); waiting > 12 {
+		t.Errorf("%d requests wait inside the engine", waiting)
+	}
+}
+
 func TestLowPriorityFillsALargeEngineWithinSeconds(t *testing.T) {
 	for _, gauge := range []string{"exact", "missing", "blind"} {
 		g := newRig(1, 1, engine{slots: 256, token: time.Microsecond, pass: time.Second, noGauge: gauge == "missing", blindGauge: gauge == "blind"})

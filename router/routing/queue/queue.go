@@ -102,6 +102,9 @@ type Queue struct {
 	lanes    []*lane
 	bytes    int
 
+	idle    list.List     // of *class without requests, the longest idle first
+	sweptAt time.Duration // of the last forgetIdle
+
 	highest      Priority // among the recent requests
 	highestUntil time.Duration
 	urgentUntil  time.Duration // an urgent request has arrived lately

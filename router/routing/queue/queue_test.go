@@ -55,6 +55,32 @@ func TestOrderIsPriorityThenTenantThenWarmthWithinAge(t *testing.T) {
 	}
 }
 
+func TestSteadyChatsStayUrgentWhenABatchBegins(t *testing.T) {
+	g := newRig(1, 1, fewSlots)
+	g.clients(2, chat, 200, 60)
+	g.run(2 * time.Minute)
+	g.clients(80, batch, 200, 60)
+	g.run(2 * time.Second)
+	sentBefore := g.now
+	j := g.add(chat, 200, 60)
+	g.run(time.Minute)
+	for _, other := range g.finished("batch", 0) {
+		if other.sentAt > sentBefore && other.sentAt < j.sentAt {
+			t.Fatalf("a request of the batch left at %v, and the chat at %v", other.sentAt, j.sentAt)
+		}
+	}
+}
+
+func TestMadeUpPrioritiesLeaveBoundedState(t *testing.T) {
+	g := newRig(1, 1, fewSlots)
+	for i := range 2 * maxIdle {
+		g.add(Terms{Priority: Priority(-i)}, 200, 60).abort()
+	}
+	if q := g.routers[0]; len(q.classes) > maxIdle+1 || len(q.levels) > maxIdle+1 {
+		t.Errorf("%d classes and %d levels", len(q.classes), len(q.levels))
+	}
+}
+
 func TestConversationWaitsForItsEngineUntilThatStalls(t *testing.T) {
 	g := fullRig(t, 2)
 	turn := func() *job {
@@ -347,7 +373,8 @@ func TestHistoriesLeaveNoRankIdleAndNothingBehind(t *testing.T) {
 				}
 			}
 			for _, r := range h.routers {
-				left := r.Len() + r.Bytes() + len(r.classes) + len(r.levels) + len(r.lanes) + r.turns.Len() + r.sizes.Len()
+				r.forgetIdle(h.now + contestFor)
+				left := r.idle.Len() + r.Len() + r.Bytes() + len(r.classes) + len(r.levels) + len(r.lanes) + r.turns.Len() + r.sizes.Len()
 				if usage := policy.UsageOf(r.ranks(), h.now); left != 0 || usage.Own != 0 || r.Next() != Never {
 					t.Errorf("%d bookings are left, and the queue is %+v", usage.Own, r.Queue)
 				}

@@ -19,6 +19,7 @@ type engine struct {
 	noGauge     bool
 	blindGauge  bool          // it shows no request
 	gaugeFrom   time.Duration // earlier readings get no response
+	gaugeLag    time.Duration // it shows a request only this long after its arrival
 
 	waiting, running []*job
 	busyUntil        time.Duration
@@ -186,10 +187,19 @@ func (r *router) readGauges() {
 			case e.blindGauge:
 				r.balancer.Gauge(now, k, 0, 0)
 			case now >= e.gaugeFrom:
-				r.balancer.Gauge(now, k, len(e.running), len(e.waiting))
+				r.balancer.Gauge(now, k, e.shown(e.running, now), e.shown(e.waiting, now))
 			}
 		}
 	}
+}
+
+func (e *engine) shown(jobs []*job, now time.Duration) (n int) {
+	for _, j := range jobs {
+		if now-j.sentAt >= e.gaugeLag {
+			n++
+		}
+	}
+	return n
 }
 
 func (g *rig) share() {
