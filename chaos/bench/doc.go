@@ -4,6 +4,7 @@
 // loadbench and goodput are `kvcluster bench load` and `kvcluster bench goodput`, which users run.
 // Command kvbench runs the developers' benchmarks, each of which is the package whose name ends in "bench".
 // indexbench also implements `kvbench oplist`, fleetbench `kvbench size`, and streamsbench `kvbench queue`.
+// scalebench uses a kvcluster with slowed clocks (chaos/internal/slowclock).
 // Command overload is `make overload` and `make bench NAME=scale-out`, and command overflow is `make overflow`.
 // The other packages support them, and import only those listed below them:
 //

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"math"
+	"path/filepath"
 	"slices"
 	"testing"
 	"time"
@@ -13,6 +14,8 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/chaos/bench/realtimebench"
 	"github.com/kvcluster/kvcluster/chaos/bench/report"
+	"github.com/kvcluster/kvcluster/chaos/bench/scalebench"
+	"github.com/kvcluster/kvcluster/chaos/internal/slowclock"
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
@@ -37,18 +40,28 @@ func TestRealtimeInItsShortForm(t *testing.T) {
 	}
 }
 
-func TestGrowthInItsShortForm(t *testing.T) {
+func TestScaleInItsShortForm(t *testing.T) {
 	testtier.Long.Require(t)
 	t.Parallel()
-	c := compare.Config{Ours: []string{buildCommand(t)}, Only: []string{"growth-chat"}, Repeat: 1, Quick: true}
-	for _, c.OwnFirstBlocks = range []bool{false, true} {
-		r, err := realtimebench.Measure(t.Context(), c)
-		if err != nil {
-			t.Fatalf("own first blocks %t: %v", c.OwnFirstBlocks, err)
+	c := scalebench.Config{Slowed: filepath.Join(t.TempDir(), "slowed"), Slow: 8, Nodes: []int{1, 4}, Warm: time.Second}
+	c.Config = compare.Config{Ours: []string{buildCommand(t)}, Only: []string{"coding", "documents", "own", "check"}, Repeat: 2, Quick: true}
+	c.Queries = 400
+	c.Window = time.Second
+	if err := slowclock.Build(t.Context(), "../..", "./cmd/kvcluster", c.Slowed); err != nil {
+		t.Fatal(err)
+	}
+	r, err := scalebench.Measure(t.Context(), c)
+	if err != nil || len(r.Rows) != len(c.Only) {
+		t.Fatalf("%+v: %v", r, err)
+	}
+	for _, row := range r.Rows {
+		keys := []string{"slowed1.cores", "slowed4.busiest", "slowed4.factor", "slowed4.rpcs", "slowed4.memory"}
+		if row.Name == "check" {
+			keys = []string{"slowed1.error", "slowed3.error", "real3.cores"}
 		}
-		for _, key := range []string{"one.cores", "eight.busiest", "factor", "eight.lag50", "eight.query50"} {
-			if got := r.Rows[0].Figures["kvcluster."+key].Median; got <= 0 {
-				t.Errorf("own first blocks %t: %s is %v", c.OwnFirstBlocks, key, got)
+		for _, key := range keys {
+			if got := row.Figures[key].Median; got <= 0 {
+				t.Errorf("%s: %s is %v", row.Name, key, got)
 			}
 		}
 	}

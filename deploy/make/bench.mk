@@ -36,7 +36,11 @@ bench.fleet: kvbench # registration, idle CPU, scrapes and failover with 200 and
 bench.size: kvbench # failover time, restart time and peak memory with 10 and 100 million blocks (8 GiB, 8 minutes)
 	$(KVBENCH) size $(ARGS)
 
-bench.scale-out: overload-runner # the highest real-time load of 1 to 8 nodes with limited bandwidth or CPU
+bench.scale: kvbench # CPU of one node over that of the busiest of 8 and 32, with slowed clocks (15 minutes)
+	@$(GO) run ./chaos/internal/slowclock/build . bin/kvcluster-slowed
+	$(KVBENCH) scale $(WITH_TRACE) --out bench-out $(ARGS)
+
+bench.scale-out: overload-runner # the highest real-time load of 1 to 8 nodes with limited bandwidth
 	@bin/overload scale -binary '$(BINARY)' $(ARGS)
 
 bench.chain: kvbench chain-index # the index beside smg's chain index on two op lists (installs Rust; 2 minutes)

@@ -29,10 +29,10 @@ type fleetLoadFlags struct {
 
 type realtimeCmd struct {
 	Baseline string   `help:"Another kvcluster binary to compare with in interleaved runs." type:"existingfile" placeholder:"FILE"`
-	Only     []string `help:"Rows to measure: one, eight, page1, idle, proxy, picker, growth-2m, growth-4m, growth-chat, reference16, reference1, reference16-router, reference1-router. Default: the first six."`
+	Only     []string `help:"Rows to measure: one, three, eight, page1, idle, proxy, picker, reference16, reference1, reference16-router, reference1-router. Default: the first seven."`
 	Repeat   int      `help:"Runs of each binary." default:"5" short:"n"`
 	fleetLoadFlags
-	OwnFirstBlocks bool   `help:"Begin every prompt with its own block, instead of one system prompt. For the rows one and eight, and the growth rows."`
+	OwnFirstBlocks bool   `help:"Begin every prompt with its own block, instead of one system prompt. For the rows one and eight."`
 	Quick          bool   `help:"Small inputs, to check that it runs."`
 	Out            string `help:"Write realtime.json and the chart realtime.svg into this directory." type:"path" placeholder:"DIR"`
 }
@@ -44,12 +44,10 @@ with evictions. Sampled scores and all routing decisions are checked.
 
 Rows:
   one, eight     cores, memory, publish-to-visible lag and query latency of one and eight nodes
+  three          the same for three nodes, which the default load keeps about a quarter busy
   page1          the same for one node at page size 1, with a sixteenth of the workers
   idle           CPU of a proxy without requests
   proxy, picker  CPU per request of the router and its node, with 16 workers and with all
-  growth-2m      CPU of one node and of the busiest of eight, for 2 M block operations per second from 400 workers
-  growth-4m      the same for 4 M
-  growth-chat    the same for 400 requests per second, each with 25 batches and a router's query
   reference16    cores of "kvcluster dynamo" for NVIDIA's reference load: 3.49 M block operations and
                  1,944 queries per second, or the largest part of it that this machine keeps up with
   reference1     the same at page size 1: 22 M operations and 780 queries. Both ignore --rate and --queries.
@@ -57,7 +55,7 @@ Rows:
 
 Examples:
   kvbench realtime --only one --repeat 1
-  kvbench realtime --only growth-4m --own-first-blocks
+  kvbench realtime --only eight --own-first-blocks
   kvbench realtime --baseline ./kvcluster-old --out bench-out`
 }
 

@@ -30,6 +30,7 @@ type commands struct {
 	Oplist    oplistCmd    `cmd:"" help:"The common op list: rate, query latency and memory, beside a plain index of Go maps."`
 	Index     indexCmd     `cmd:"" help:"All measures of the index: op list, lane, open-loop replay, shapes that could collapse."`
 	Realtime  realtimeCmd  `cmd:"" help:"2,000 workers in real time: cores, memory, lag and latency of nodes, and CPU of the proxy and the picker."`
+	Scale     scaleCmd     `cmd:"" help:"CPU of one node over that of the busiest of 8 and 32, with slowed clocks."`
 	Release   releaseCmd   `cmd:"" help:"Ingest CPU, query CPU and query latency beside another kvcluster binary."`
 	Fleet     fleetCmd     `cmd:"" help:"Registration, failover, join, stop, rollout, memory and tools on three nodes with thousands of workers."`
 	Streams   streamsCmd   `cmd:"" help:"CPU per streamed request of the proxy and the picker beside smg."`

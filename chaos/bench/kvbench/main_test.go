@@ -27,7 +27,7 @@ func TestBenchRefusesWhatCannotBeMeasured(t *testing.T) {
 		{"fleet --phases kill,crash", `unknown phase "crash"`},
 		{"fleet --prompts mixed", "unknown kind of prompt"},
 		{"fleet --cache-blocks 8", "expected 64 to"},
-		{"realtime --only two", "one, eight"},
+		{"realtime --only two", "one, three, eight"},
 		{"realtime --workers=-1", "workers"},
 		{"realtime --rate NaN", "requests per second"},
 		{"realtime --queries=-1", "queries per second"},

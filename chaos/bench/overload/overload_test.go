@@ -92,7 +92,7 @@ func TestBalanceFollowsEventsNotStreams(t *testing.T) {
 }
 
 func TestChartsAreWellFormed(t *testing.T) {
-	for _, chart := range [][]byte{cleanTimeline().Chart(`<"a">`), scaleChart([][]capacity{{{Limit: "<", Nodes: 1, Mbit: 30}, {Nodes: 8, Mbit: 170}}})} {
+	for _, chart := range [][]byte{cleanTimeline().Chart(`<"a">`), scaleChart([]capacity{{Limit: "<", Nodes: 1, Mbit: 30}, {Nodes: 8, Mbit: 170}})} {
 		if err := xml.Unmarshal(chart, new(struct{})); err != nil || bytes.Contains(chart, []byte("NaN")) {
 			t.Errorf("%v:\n%s", err, chart)
 		}
@@ -100,7 +100,7 @@ func TestChartsAreWellFormed(t *testing.T) {
 }
 
 func TestInvalidFlagsAreNamed(t *testing.T) {
-	for _, line := range []string{"check -rows x", "check -workers 64,64", "check -mbit NaN", "scale -page-size 3", "scale -cpu 0"} {
+	for _, line := range []string{"check -rows x", "check -workers 64,64", "check -mbit NaN", "scale -page-size 3", "scale -card 0"} {
 		args := strings.Fields(line)
 		if err := run(args); err == nil || !strings.Contains(err.Error(), args[1]) {
 			t.Errorf("%s: %v", line, err)
@@ -139,10 +139,10 @@ func TestSpreadRejectsABusyNodeAndAFailedQuery(t *testing.T) {
 func TestEachCaseReportsItsMedianRun(t *testing.T) {
 	var runs []capacity
 	for _, mbit := range []float64{30, 50, 40} {
-		runs = append(runs, capacity{Limit: "nic", Nodes: 8, Mbit: 5 * mbit}, capacity{Limit: "nic", Nodes: 1, Mbit: mbit}, capacity{Limit: "cpu", Nodes: 8})
+		runs = append(runs, capacity{Limit: "nic", Nodes: 8, Mbit: 5 * mbit}, capacity{Limit: "nic", Nodes: 1, Mbit: mbit})
 	}
 	want := capacity{Limit: "nic", Nodes: 8, Mbit: 200, LowestMbit: 150, HighestMbit: 250}
-	if series := medians(runs); len(series) != 2 || len(series[0]) != 2 || series[0][1] != want {
-		t.Errorf("got %+v", series)
+	if sizes := medians(runs); len(sizes) != 2 || sizes[1] != want {
+		t.Errorf("got %+v", sizes)
 	}
 }

@@ -26,8 +26,8 @@ const (
 
 // searchSpec describes the search for one cluster's capacity. The flags of scale describe the fields.
 type searchSpec struct {
-	CPU, OperationsPerQuery, From float64
-	Window                        int
+	OperationsPerQuery, From float64
+	Window                   int
 }
 
 // capacity is the highest load that a cluster sustained, and what that took.
@@ -43,10 +43,8 @@ type capacity struct {
 func scale(s *bench.Scenario, args []string) {
 	o := newOptions("scale", "bench-out", 1)
 	var spec searchSpec
-	limitList := o.String("limits", "nic,cpu", "what limits the nodes")
 	nodeList := o.String("nodes", "1,2,4,8", "sizes of the cluster")
-	card := o.Float64("card", 40, "each node's card in Mbit/s, with the limit nic")
-	cpu := o.Float64("cpu", 0.1, "each node's share of a core, with the limit cpu")
+	card := o.Float64("card", 40, "each node's card in Mbit/s")
 	repeat := o.Int("repeat", 1, "interleaved runs of each case; the table and the chart have the median")
 	withRescue := o.Bool("rescue", true, "also draw three nodes joining one whose card is full")
 	o.IntVar(&o.job.Fleet.Workers, "workers", 128, "size of the fleet")
@@ -55,24 +53,19 @@ func scale(s *bench.Scenario, args []string) {
 	o.Float64Var(&spec.From, "from", 0, "first load in Mbit/s; 0 = estimate it")
 	o.IntVar(&spec.Window, "window", 10, "seconds for which the reported load must hold")
 	_ = o.Parse(args) // exits on an error
-	limits, sizes := choices("-limits", *limitList, []string{"nic", "cpu"}), numbers("-nodes", *nodeList, 1, 32)
-	o.prepare(s, bench.Within("-card", 1, 10_000, *card), bench.Within("-cpu", 0.01, 2, *cpu), bench.Within("-workers", 10, maxWorkers, o.job.Fleet.Workers),
+	sizes := numbers("-nodes", *nodeList, 1, 32)
+	o.prepare(s, bench.Within("-card", 1, 10_000, *card), bench.Within("-workers", 10, maxWorkers, o.job.Fleet.Workers),
 		bench.Within("-repeat", 1, 100, *repeat), bench.Within("-operations-per-query", 100, 1e9, spec.OperationsPerQuery), bench.Within("-from", 0, 100_000, spec.From),
 		bench.Within("-window", driver.StepSeconds, 600, spec.Window))
 
 	var jobs []job
 	for n := range uint64(*repeat) {
-		for _, limit := range limits {
-			for _, nodes := range sizes {
-				j := o.job.repetition(fmt.Sprint(limit, "-", nodes), n)
-				j.Search, j.Limits.Hosts = new(spec), nodes
-				if limit == "nic" {
-					j.Limits.CardMbit = *card
-				} else {
-					j.Search.CPU = *cpu
-				}
-				jobs = append(jobs, j)
-			}
+		for _, nodes := range sizes {
+			j := o.job.repetition(fmt.Sprint("nic-", nodes), n)
+			j.Search = new(spec)
+			j.Limits.Hosts = nodes
+			j.Limits.CardMbit = *card
+			jobs = append(jobs, j)
 		}
 	}
 	if *withRescue {
@@ -99,9 +92,8 @@ func (j *job) runSearch(scenario *bench.Scenario, out io.Writer, r *result) {
 }
 
 func (s *search) measure(r *result) {
-	const mbitPerCore = 1000 // only a starting point
 	nodes := s.Limits.Hosts
-	single := 0.45 * cmp.Or(s.Limits.CardMbit, s.CPU*mbitPerCore)
+	single := 0.45 * s.Limits.CardMbit
 	load := cmp.Or(s.From, single*math.Pow(float64(nodes), 0.7))
 	// Two nodes receive every block until the system prompt's partition is striped, so the warm-up begins with
 	// the load of a single node.
@@ -110,16 +102,12 @@ func (s *search) measure(r *result) {
 		s.Run(warmSeconds + nodes)
 		s.calm(warm)
 	}
-	s.LimitCPU(s.CPU)
 	_, err := driver.HighestLoad(load, s.Window, s.holds)
 	bench.Require(err == nil, bench.ErrCluster, "%w Mbit/s; use an idle machine, or set -from", err)
 	x := &capacity{
 		Limit: fmt.Sprintf("a card of %g Mbit/s", s.Limits.CardMbit), Nodes: nodes, AllCores: allCores(s.held), Mbit: s.held.Mbit(),
 		Operations: s.held.Mean(func(s driver.Sample) float64 { return s.Operations }),
 		Queries:    float64(s.held.Scores().Routed) / s.held.Seconds(),
-	}
-	if s.CPU > 0 {
-		x.Limit = fmt.Sprintf("%g cores", s.CPU)
 	}
 	_, x.BusiestMbit = s.held.Busiest(driver.NodeSample.Card)
 	_, x.BusiestCores = s.held.Busiest(driver.NodeSample.CPU)
@@ -140,9 +128,7 @@ func (s *search) holds(mbit float64, seconds int) bool {
 		s.held = phase
 		return true
 	}
-	s.LimitCPU(0)
 	s.calm(mbit / 2)
-	s.LimitCPU(s.CPU)
 	return false
 }
 
@@ -152,29 +138,20 @@ func (s *search) calm(mbit float64) {
 	s.RunToRest(calmTimeout, func(phase driver.Timeline) bool { return phase.Last().Clean() && !s.Timeline.Tail(2).StreamsMoved() })
 }
 
-// medians returns one series for each limit, with the median run of each size. Of two middle runs it takes the lower.
-func medians(runs []capacity) (series [][]capacity) {
-	byLimit := map[string]map[int][]capacity{}
-	var limits []string
+// medians returns the median run of each size. Of two middle runs it takes the lower.
+func medians(runs []capacity) (sizes []capacity) {
+	bySize := map[int][]capacity{}
 	for _, run := range runs {
-		if byLimit[run.Limit] == nil {
-			byLimit[run.Limit] = map[int][]capacity{}
-			limits = append(limits, run.Limit)
-		}
-		byLimit[run.Limit][run.Nodes] = append(byLimit[run.Limit][run.Nodes], run)
+		bySize[run.Nodes] = append(bySize[run.Nodes], run)
 	}
-	for _, limit := range limits {
-		var sizes []capacity
-		for _, nodes := range slices.Sorted(maps.Keys(byLimit[limit])) {
-			alike := byLimit[limit][nodes]
-			slices.SortFunc(alike, func(a, b capacity) int { return cmp.Compare(a.Mbit, b.Mbit) })
-			median := alike[(len(alike)-1)/2]
-			median.LowestMbit, median.HighestMbit = alike[0].Mbit, alike[len(alike)-1].Mbit
-			sizes = append(sizes, median)
-		}
-		series = append(series, sizes)
+	for _, nodes := range slices.Sorted(maps.Keys(bySize)) {
+		alike := bySize[nodes]
+		slices.SortFunc(alike, func(a, b capacity) int { return cmp.Compare(a.Mbit, b.Mbit) })
+		median := alike[(len(alike)-1)/2]
+		median.LowestMbit, median.HighestMbit = alike[0].Mbit, alike[len(alike)-1].Mbit
+		sizes = append(sizes, median)
 	}
-	return series
+	return sizes
 }
 
 // reportScale prints the capacities and writes the charts.
@@ -192,43 +169,38 @@ func reportScale(dir string, results []result) {
 			runs = append(runs, *r.Capacity)
 		}
 	}
-	if series := medians(runs); len(series) > 0 {
+	if sizes := medians(runs); len(sizes) > 0 {
 		fmt.Println("\n| Each node has | Nodes | Events, Mbit/s | Factor | M operations/s | Queries/s | Busiest card, Mbit/s | Busiest node, cores | Cores with fleet and proxy |")
 		fmt.Println("| --- | --- | --- | --- | --- | --- | --- | --- | --- |")
-		for _, s := range series {
-			for _, c := range s {
-				fmt.Printf("| %s | %d | %.0f (%.0f to %.0f) | %.1f | %.2f | %.0f | %.0f | %.3f | %.2f |\n",
-					c.Limit, c.Nodes, c.Mbit, c.LowestMbit, c.HighestMbit, c.Mbit/s[0].Mbit, c.Operations/1e6, c.Queries, c.BusiestMbit, c.BusiestCores, c.AllCores)
-			}
+		for _, c := range sizes {
+			fmt.Printf("| %s | %d | %.0f (%.0f to %.0f) | %.1f | %.2f | %.0f | %.0f | %.3f | %.2f |\n",
+				c.Limit, c.Nodes, c.Mbit, c.LowestMbit, c.HighestMbit, c.Mbit/sizes[0].Mbit, c.Operations/1e6, c.Queries, c.BusiestMbit, c.BusiestCores, c.AllCores)
 		}
-		write(dir, "scale-out.json", bench.Must(json.Marshal(series)))
-		write(dir, "scale-out.svg", scaleChart(series))
+		write(dir, "scale-out.json", bench.Must(json.Marshal(sizes)))
+		write(dir, "scale-out.svg", scaleChart(sizes))
 	}
 	bench.Check(errs)
 }
 
-// scaleChart draws one panel of capacities for each limit.
-func scaleChart(series [][]capacity) []byte {
+// scaleChart draws the capacities.
+func scaleChart(sizes []capacity) []byte {
 	// Geometry, in pixels.
 	const chartWidth, chartLeft, plotWidth = 860, 56, 780
 	const top, height = 90, 220
 	var c report.Canvas
 	c.Legend(c.Legend(16, 48, report.Blue, "measured, in Mbit/s of events"), 48, report.Grey, "proportional to the nodes")
-	for i, s := range series {
-		span := float64(plotWidth+chartLeft) / float64(len(series))
-		left, column := chartLeft+float64(i)*span, (span-chartLeft)/float64(len(s))
-		perNode, highest := s[0].Mbit/float64(s[0].Nodes), 0.0
-		for _, x := range s {
-			highest = max(highest, x.Mbit, perNode*float64(x.Nodes))
-		}
-		y := c.Panel("Nodes with "+s[0].Limit+" each", left, top, span-chartLeft, height, highest)
-		for k, x := range s {
-			middle, linear := left+column*(float64(k)+0.5), y(perNode*float64(x.Nodes))
-			c.Box(middle-0.4*column, linear, 0.8*column, y(0)-linear, report.Grey)
-			c.Box(middle-0.4*column, y(x.Mbit), 0.8*column, y(0)-y(x.Mbit), report.Blue)
-			c.Label(middle, y(x.Mbit)-5, "mid", fmt.Sprintf("%.1f×", x.Mbit/s[0].Mbit))
-			c.Label(middle, y(0)+18, "mid", fmt.Sprint(x.Nodes))
-		}
+	column := plotWidth / float64(len(sizes))
+	perNode, highest := sizes[0].Mbit/float64(sizes[0].Nodes), 0.0
+	for _, x := range sizes {
+		highest = max(highest, x.Mbit, perNode*float64(x.Nodes))
+	}
+	y := c.Panel("Nodes with "+sizes[0].Limit+" each", chartLeft, top, plotWidth, height, highest)
+	for k, x := range sizes {
+		middle, linear := chartLeft+column*(float64(k)+0.5), y(perNode*float64(x.Nodes))
+		c.Box(middle-0.4*column, linear, 0.8*column, y(0)-linear, report.Grey)
+		c.Box(middle-0.4*column, y(x.Mbit), 0.8*column, y(0)-y(x.Mbit), report.Blue)
+		c.Label(middle, y(x.Mbit)-5, "mid", fmt.Sprintf("%.1f×", x.Mbit/sizes[0].Mbit))
+		c.Label(middle, y(0)+18, "mid", fmt.Sprint(x.Nodes))
 	}
 	return c.Titled("Highest real-time load with exact and unmarked scores", chartWidth, top+height+32)
 }

@@ -13,10 +13,6 @@
 // In the served rows, all processes have default settings, and queries go through Dynamo's request plane and list every
 // worker. A cluster's CPU and memory include its query server.
 //
-// The growth rows play one load to one node and then to eight, with default settings. The nodes share one core, which the
-// generator does not use. Queries come from the routers' client. One node's CPU over that of the busiest of eight says how
-// many times a node's work the cluster does for the same CPU per node.
-//
 // The reference rows play the loads at which NVIDIA has measured Dynamo's indexer, in the same way as the served rows, or
 // in vLLM's format with the routers' client. They lower the rates of events and queries alike until the node and the fleet keep up,
 // and report that part of the load.
@@ -30,7 +26,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -83,6 +78,7 @@ func Rows(other string) []compare.Row {
 	busiest := figure{key: "busiest", title: "cores of the busiest node, ingest", unit: "cores", must: 0.7, aim: 0.4}
 	return []compare.Row{
 		fleetRow("one", "real-time ingest and queries, one node", other, pacedIngest(1, pacedfleet.BlockSize), ingestFigures(0.75, 0.5, 1.1)...),
+		fleetRow("three", "real-time ingest and queries, three nodes", other, pacedIngest(3, pacedfleet.BlockSize), ingestFigures(0, 0, 1.1)...),
 		fleetRow("eight", "real-time ingest and queries, eight nodes", other, pacedIngest(8, pacedfleet.BlockSize), slices.Insert(ingestFigures(0, 0, 1.1), 0, busiest)...),
 		fleetRow("page1", "real-time ingest and queries, one node, page size 1", other, pacedIngest(1, 1), ingestFigures(0, 0, 1.1)...),
 		fleetRow("idle", "a proxy without requests", other, prepareIdleProxy, figure{key: "cores", title: "CPU", unit: "cores", must: 0.25, aim: 0.1}),
@@ -112,15 +108,15 @@ func Measure(ctx context.Context, c compare.Config) (*report.Report, error) {
 	}
 	rows := Rows(other)
 	if len(c.Only) > 0 {
-		rows = slices.Concat(rows, growthRows(other), referenceRows(other))
+		rows = slices.Concat(rows, referenceRows(other))
 	}
 	return c.Run(ctx, "realtime", func(b *compare.Bench) {
 		bench.Check(bench.Among("row", compare.Names(rows), c.Only...))
 		for i, r := range rows {
 			if c.OwnFirstBlocks && bench.Selects(c.Only, r.Name) {
 				// In the other rows, first blocks would repeat, or every worker needs a score.
-				allowed := r.Name == "one" || r.Name == "eight" || strings.HasPrefix(r.Name, "growth")
-				bench.Require(allowed, bench.ErrJob, "row %s has no prompts with their own first blocks; select one, eight or a growth row with --only", r.Name)
+				allowed := r.Name == "one" || r.Name == "eight"
+				bench.Require(allowed, bench.ErrJob, "row %s has no prompts with their own first blocks; select one or eight with --only", r.Name)
 				rows[i].Title += ", prompts with their own first blocks"
 			}
 		}

@@ -1,5 +1,5 @@
-// Package overlay edits source for `go build -overlay`, and leaves the files as they are. Mutants and the
-// replay build use it. One build holds all mutants, and an environment variable selects one at run time.
+// Package overlay edits source for `go build -overlay`, and leaves the files as they are. Mutants, the replay build
+// and the build with slowed clocks use it. One build holds all mutants, and an environment variable selects one at run time.
 package overlay
 
 import (

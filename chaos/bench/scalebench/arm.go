@@ -1,0 +1,230 @@
+package scalebench
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/kvcluster/kvcluster/chaos/bench"
+	"github.com/kvcluster/kvcluster/chaos/bench/driver"
+	"github.com/kvcluster/kvcluster/chaos/bench/pacedfleet"
+	"github.com/kvcluster/kvcluster/chaos/bench/workload"
+	"github.com/kvcluster/kvcluster/chaos/internal/slowclock"
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+const (
+	// operationsPerQuery is the mix of NVIDIA's load at block size 16: 3.49 M block operations and 1,944 queries a second.
+	operationsPerQuery = 1795
+	// maxImbalance is the most blocks of one node, over the mean, at which a cluster counts as settled.
+	maxImbalance = 1.35
+	// maxInFlight bounds the connections to an index that is behind.
+	maxInFlight = 256
+	// queryTimeout is long, because a slowed node's batching delays are long in real time.
+	queryTimeout = 10 * time.Second
+	// checkedPrompts is the number of the latest prompts whose scores must be exact after a workload.
+	checkedPrompts = 20
+	// routingDelay is the number of later queries after which a prompt reaches its worker, so that no query finds the
+	// blocks of its own request.
+	routingDelay = 5
+)
+
+// shape tells the arms of a row apart.
+type shape struct {
+	nodes int
+	slow  int // the factor on its clocks; 1 = real nodes
+}
+
+func (s shape) String() string {
+	if s.slow == 1 {
+		return fmt.Sprint(s.nodes, " real")
+	}
+	return fmt.Sprint(s.nodes, " slowed")
+}
+
+// arm is a cluster with a fleet of its own. All arms get the same requests.
+type arm struct {
+	shape
+	*driver.Fleet
+	cfg     *Config
+	clock   *slowclock.Clock // nil for real nodes
+	gateway *pacedfleet.Gateway
+	router  *client.Client
+	prompts prompts
+	latest  []pacedfleet.Request
+}
+
+// startArm starts a cluster in real time, and subscribes its fleet.
+func startArm(s *bench.Scenario, cfg *Config, sh shape, ownFirstBlocks bool) *arm {
+	a := &arm{shape: sh, cfg: cfg}
+	dir := s.TempDir()
+	key := filepath.Join(dir, "cluster.key")
+	bench.Check(os.WriteFile(key, []byte(strings.Repeat("5c", 32)), 0o600))
+	settings := driver.Config{
+		Command: cfg.Ours, Dir: dir, Env: []string{"GOMAXPROCS=1"}, Timeout: driver.DrainTimeout,
+		// All nodes compete for the machine until their clocks slow down.
+		Flags: []string{"--key-file", key, "--detection", "6s", "--snapshot-every", "0"},
+	}
+	if sh.slow > 1 {
+		a.clock = bench.Must(slowclock.Create(filepath.Join(dir, "clock")))
+		s.Cleanup(func() { bench.Check(a.clock.Close()) })
+		settings.Command = []string{cfg.Slowed}
+		settings.Env = append(settings.Env, a.clock.Env())
+	}
+	s.Stage("start %v nodes", sh)
+	cluster := driver.Start(s, settings, sh.nodes)
+	a.Fleet = cluster.OpenFleet(pacedfleet.Config{Workers: cfg.workers(), Capacity: capacity, Seed: cfg.Seed, OwnFirstBlocks: ownFirstBlocks})
+	for i := range a.Workers {
+		if a.clock != nil {
+			a.SetClock(i, a.clock.Now)
+		}
+	}
+	s.Stage("register at %v nodes", sh)
+	a.Subscribe(driver.Range(0, a.Workers), a.Announce)
+	a.gateway = a.NewGateway(operationsPerQuery)
+	a.router = cluster.RouterClient(queryTimeout)
+	return a
+}
+
+// fill replaces the content of the caches with that of a workload, as fast as the cluster reads it.
+func (a *arm) fill(w traffic) {
+	a.prompts = w.begin(a.cfg, rand.New(rand.NewPCG(a.cfg.Seed, 1)))
+	a.gateway.BeginTrace()
+	a.Cluster.Stage("%s: fill %v nodes", w.name, a.shape)
+	const steps = 4
+	for range steps {
+		for end := a.gateway.Stored() + a.Workers*capacity/steps; a.gateway.Stored() < end; {
+			a.gateway.Serve(a.gateway.Resolve(a.prompts()))
+			a.gateway.Hurry()
+		}
+		a.CatchUp()
+	}
+}
+
+// settle waits until the leader has spread the blocks, and moves nothing more.
+func (a *arm) settle() {
+	if a.nodes > 1 && !a.cfg.Quick {
+		a.Cluster.Stage("wait for %v nodes to settle", a.shape)
+		a.Cluster.Await("an even cluster", func() error {
+			a.Cluster.Sleep(time.Second)
+			return a.Cluster.Even(maxImbalance)
+		})
+		a.Cluster.AwaitRest(5 * time.Second)
+	}
+}
+
+// running lets the nodes' clocks run during some steps.
+func (a *arm) running(steps func()) {
+	if a.clock != nil {
+		a.clock.Slow(a.slow)
+		defer a.clock.Stop()
+	}
+	steps()
+}
+
+// window is what one measurement has found.
+type window struct {
+	cores                           []float64 // by node, as it appears to the node
+	queries, incomplete, operations float64
+	rpcs                            float64
+	late                            time.Duration // how much longer than planned the fleet took
+}
+
+// play sends the load for some real time. Each request is a query, and then the batches of the worker that serves it.
+func (a *arm) play(length time.Duration) (w window) {
+	var queries errgroup.Group
+	queries.SetLimit(maxInFlight)
+	var complete atomic.Int64
+	ask := func(q client.Query) {
+		w.queries++
+		queries.TryGo(func() error {
+			if scores, err := a.router.QueryRanks(a.Cluster, q); err == nil && !scores.Partial && !scores.Stale {
+				complete.Add(1)
+			}
+			return nil
+		})
+	}
+	load := pacedfleet.Task{PerSecond: a.cfg.Queries / float64(a.slow) * pacedfleet.RequestBatches, Do: func(n int, _ time.Duration) {
+		if n%pacedfleet.RequestBatches != 0 {
+			a.gateway.Decode()
+			return
+		}
+		r := a.gateway.Resolve(a.prompts())
+		ask(a.Query(a.gateway.Tokens(r)))
+		a.latest = append(a.latest[max(0, len(a.latest)-checkedPrompts+1):], r)
+		if routed := len(a.latest) - 1 - routingDelay; routed >= 0 {
+			a.gateway.Serve(a.latest[routed])
+		}
+	}}
+
+	published := a.Published().Operations
+	usage := a.Cluster.Measure(func() { bench.Check(pacedfleet.Play(a.Cluster, length, load)) })
+	_ = queries.Wait() // they return no error
+	w.cores = bench.Map(usage.Each, func(cpu float64) float64 { return cpu / length.Seconds() * float64(a.slow) })
+	w.incomplete = w.queries - float64(complete.Load())
+	w.operations = float64(a.Published().Operations - published)
+	w.late = time.Duration(usage.Wall*float64(time.Second)) - length
+	return w
+}
+
+// shorten returns the arm's part of a real duration. Real nodes get many times as many requests in it.
+func (a *arm) shorten(d time.Duration) time.Duration {
+	if a.slow == 1 {
+		return d / 4
+	}
+	return d
+}
+
+// measure plays one window.
+func (a *arm) measure() (w window) {
+	before := a.rpcs()
+	a.running(func() {
+		a.Cluster.Stage("%v nodes", a.shape)
+		w = a.play(a.shorten(a.cfg.Window))
+	})
+	w.rpcs = a.rpcs() - before
+	return w
+}
+
+// rpcs returns those that all nodes have made, for any purpose.
+func (a *arm) rpcs() float64 {
+	return driver.Scrape(a.Cluster.Nodes()...).Sum("link_rpcs_total", `kind="made"`)
+}
+
+// verify checks every worker's score for the latest prompts.
+func (a *arm) verify() {
+	a.CatchUp()
+	for turn, r := range a.latest {
+		a.Cluster.Await("the scores of a recent prompt", func() error {
+			got, _, err := a.Cluster.Scores(turn, a.Query(a.gateway.Tokens(r)))
+			if err != nil {
+				return err
+			}
+			return workload.Compare(got, a.gateway.Scores(r))
+		})
+	}
+}
+
+// profile writes a CPU profile of each node into dir. It plays for one second of the nodes' time, which is the
+// shortest that they offer.
+func (a *arm) profile(dir string) {
+	ctx, cancel := context.WithTimeout(a.Cluster, driver.DrainTimeout)
+	defer cancel()
+	nodes := a.Cluster.Nodes()
+	wait := a.Cluster.Go(func() {
+		a.Cluster.Each(len(nodes), len(nodes), func(i int) {
+			profile := bench.Must(nodes[i].Profile(ctx, "profile?seconds=1"))
+			bench.Check(os.WriteFile(filepath.Join(dir, nodes[i].Name+".pprof"), profile, 0o644))
+		})
+	})
+	a.play(time.Duration(a.slow) * time.Second)
+	wait()
+	a.Cluster.Stage("wrote profiles into %s", dir)
+}
