@@ -20,6 +20,9 @@ const (
 	stallFrom = 4 * time.Second / freeRate
 	// shortestDelay is the least delay worth a timer. The runtime rounds a sleep up to about a millisecond.
 	shortestDelay = 100 * time.Microsecond
+
+	// LongestPeriod is that at which a busy member reads its streams and sends their frames.
+	LongestPeriod = 20 * time.Millisecond
 )
 
 // Load measures the rate of a counter. The zero value is ready, and safe for concurrent use.
@@ -58,6 +61,11 @@ type LoopUsage struct {
 	busy  time.Duration // the busy time at last
 	used  time.Duration // in the current window
 	share float64       // averaged over the latest windows
+
+	paused   time.Duration // the period that Pace has chosen since last; such a pause is no stall
+	cpuStart time.Time     // start of the current window of Pace
+	cpuBase  time.Duration // the CPU time per core at cpuStart
+	cpuShare float64       // of the whole process, averaged like share
 }
 
 // Shorten takes the total busy time so far, and shortens a delay as far as the loop has time to spare. A shorter
@@ -66,20 +74,46 @@ func (u *LoopUsage) Shorten(now time.Time, busy, delay time.Duration) time.Durat
 	if u.last.IsZero() {
 		u.start, u.last = now, now
 	}
-	if gap := now.Sub(u.last); gap >= stallFrom && delay > 0 {
+	if gap := now.Sub(u.last) - u.paused; gap >= stallFrom && delay > 0 {
 		u.used += gap
 	} else {
 		u.used += busy - u.busy
 	}
 	u.last, u.busy = now, busy
+	u.paused = 0
 	if elapsed := now.Sub(u.start); elapsed >= loadWindow {
 		u.start, u.used, u.share = now, 0, (u.share+float64(u.used)/float64(elapsed))/2
 	}
-	need := min(u.share/fullShare, 1)
-	if delay = time.Duration(float64(delay) * need * need); delay < shortestDelay {
+	if delay = neededPart(delay, u.share); delay < shortestDelay {
 		return 0
 	}
 	return delay
+}
+
+// neededPart returns how much of the longest delay a busy share calls for.
+func neededPart(longest time.Duration, share float64) time.Duration {
+	need := min(share/fullShare, 1)
+	return time.Duration(float64(longest) * need * need)
+}
+
+// Pace follows Shorten in a loop that feeds other nodes. It doubles their shortest period, up to LongestPeriod, as far
+// as the loop or the process lacks spare CPU. Every result divides the next, so busy and idle nodes stay in step.
+//
+// The process counts too, because each turn also wakes lanes and links, which compete with the queries. cpuPerCore
+// returns its CPU time so far, over the cores that it may use.
+func (u *LoopUsage) Pace(now time.Time, period time.Duration, cpuPerCore func() time.Duration) time.Duration {
+	if elapsed := now.Sub(u.cpuStart); elapsed >= loadWindow {
+		cpu := cpuPerCore()
+		u.cpuShare = (u.cpuShare + float64(cpu-u.cpuBase)/float64(elapsed)) / 2
+		u.cpuStart = now
+		u.cpuBase = cpu
+	}
+	needed := neededPart(LongestPeriod, max(u.share, u.cpuShare))
+	for 2*period <= needed {
+		period *= 2
+	}
+	u.paused = period
+	return period
 }
 
 // UntilTogether returns the time until the next multiple of every on the wall clock. Nodes use it to align

@@ -108,3 +108,27 @@ func TestSleepEndsWithItsContext(t *testing.T) {
 		}
 	})
 }
+
+// A member is paced by the busier of its loop and its process. Its own long pauses must not count as stalls, or the
+// longest period would outlast the load.
+func TestPaceFollowsTheSpareCPU(t *testing.T) {
+	const shortest = LongestPeriod / 8
+	var usage LoopUsage
+	var busy, cpu time.Duration
+	now, period := time.Unix(1, 0), shortest
+	for _, step := range []struct {
+		loop, process float64
+		want          time.Duration
+	}{{0.05, 0.1, shortest}, {0.1, 0.3, 2 * shortest}, {0.1, 0.6, LongestPeriod}, {0.6, 0.1, LongestPeriod}, {0.05, 0.1, shortest}} {
+		for range 1000 {
+			now = now.Add(period)
+			busy += time.Duration(step.loop * float64(period))
+			cpu += time.Duration(step.process * float64(period))
+			usage.Shorten(now, busy, time.Millisecond)
+			period = usage.Pace(now, shortest, func() time.Duration { return cpu })
+		}
+		if period != step.want {
+			t.Errorf("%+v: the period is %v", step, period)
+		}
+	}
+}

@@ -55,8 +55,8 @@ type Loop interface {
 	Stats() LoopStats
 
 	// SetPace makes a busy loop read once per period, at the times given by UntilTogether, so that it is in step
-	// with the consumer of its messages. The loop calls period before each pause. If period returns 0, the loop
-	// chooses the pause.
+	// with the consumer of its messages. The loop calls period before each pause, and may multiply the result while
+	// CPU is short (LoopUsage.Pace). If period returns 0, the loop chooses the pause.
 	SetPace(period func() time.Duration)
 	// SetCongested suspends the fast detection of unreachable hosts, which would close working connections during
 	// packet loss. Heartbeats still detect them.

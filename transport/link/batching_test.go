@@ -1,6 +1,7 @@
 package link
 
 import (
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -89,7 +90,7 @@ func TestFlushDelay(t *testing.T) {
 		time.Sleep(a.cfg.FlushDelay)
 		synctest.Wait()
 		st := a.PeerStats()["b"]
-		if most := uint64(many*each/a.cfg.FlushDelay) + 3; st.MessagesOut-before > most {
+		if most := uint64(many*each/min(a.cfg.FlushDelay, a.CoalescePeriod())) + 3; st.MessagesOut-before > most {
 			t.Errorf("%d frames in %v made %d messages, want at most %d", many, many*each, st.MessagesOut-before, most)
 		}
 		if st.Sent != st.Last {
@@ -156,7 +157,7 @@ func TestQueueAndFlush(t *testing.T) {
 			}
 			a.Flush()
 			time.Sleep(time.Microsecond)
-			want := a.cfg.CoalesceDelay - time.Duration(time.Now().UnixNano())%a.cfg.CoalesceDelay
+			want := a.CoalescePeriod() - time.Duration(time.Now().UnixNano())%a.CoalescePeriod()
 			if urgent { // the transmission for Send includes the queued frames
 				want = a.cfg.FlushDelay
 				if _, err := a.Send(to[1], []byte("x")); err != nil {
@@ -242,7 +243,7 @@ func TestFlushCoalesced(t *testing.T) {
 		f.startAll()
 		defer f.stopAll()
 		a := f.nodes[0]
-		to, period := a.session("b", Session{}), a.cfg.CoalesceDelay
+		to, period := a.session("b", Session{}), a.cfg.CoalesceDelay/8
 		sentAtOnce := func(offset time.Duration) bool {
 			time.Sleep(period - time.Duration(time.Now().UnixNano())%period + offset)
 			before := a.PeerStats()["b"].Sent
@@ -264,4 +265,25 @@ func TestFlushCoalesced(t *testing.T) {
 			t.Errorf("sent at once early in the period: %t, late: %t", early, late)
 		}
 	})
+}
+
+func TestCoalescePeriodGrowsWithThePeers(t *testing.T) {
+	for members, want := range map[int]time.Duration{3: 2500 * time.Microsecond, 5: 5 * time.Millisecond, 8: 10 * time.Millisecond, 12: 20 * time.Millisecond} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newFleet(t, 1, strings.Split("abcdefghijkl"[:members], "")...)
+			f.startAll()
+			defer f.stopAll()
+			a := f.nodes[0]
+			to := a.session("b", Session{})
+			a.CoalescePeriod() // starts the window in which the rate is measured
+			for range 200 {
+				if _, err := a.Queue(to, []byte("x")); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if got := a.CoalescePeriod(); got != want {
+				t.Errorf("%d members: the period is %v, want %v", members, got, want)
+			}
+		})
+	}
 }

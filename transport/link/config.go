@@ -107,7 +107,7 @@ func (c Config) withDefaults() Config {
 	set(&c.Idle, max(c.Heartbeat, c.Timeout/6))
 	set(&c.AckDelay, 25*time.Millisecond)
 	set(&c.FlushDelay, 5*time.Millisecond)
-	set(&c.CoalesceDelay, max(20*time.Millisecond, c.FlushDelay))
+	set(&c.CoalesceDelay, max(transport.LongestPeriod, c.FlushDelay))
 	if c.MaxPayload == 0 {
 		c.MaxPayload = 16 << 20
 	}

@@ -79,7 +79,7 @@
 //   - Send transmits immediately after a pause. Frames sent within FlushDelay of the last transmission wait for
 //     the end of that delay, and are then transmitted to all peers together.
 //   - Queue is for frames that are not urgent, such as those of engine batches. The caller follows it with
-//     Flush. At low rates Flush transmits immediately. Otherwise frames wait up to CoalesceDelay, and all hubs
+//     Flush. At low rates Flush transmits immediately. Otherwise frames wait up to CoalescePeriod, and all hubs
 //     transmit at the same wall-clock times.
 //   - An acknowledgement piggybacks on the next Data message to its peer, or is sent alone after AckDelay.
 //   - An idle link sends one Both message per Idle, which carries the stamp for one direction and the echo for

@@ -291,9 +291,19 @@ func (h *Hub) untilBatchTick() time.Duration {
 	return transport.UntilTogether(time.Now(), every)
 }
 
-// CoalescePeriod returns how often queued frames are transmitted at the current rate; 0 = at once.
+// periodPerPeer bounds the cost of a short period. In each, a node may send a message to every peer and receive one,
+// which takes about 50 µs.
+const periodPerPeer = 1250 * time.Microsecond
+
+// CoalescePeriod returns how often queued frames are transmitted at the current rate; 0 = at once. It is CoalesceDelay,
+// halved as often as the number of peers allows. A caller that is short of CPU flushes less often.
 func (h *Hub) CoalescePeriod() time.Duration {
-	return h.load.Delay(time.Now(), h.frames.Load(), h.cfg.CoalesceDelay)
+	least := periodPerPeer * time.Duration(max(2, len(*h.peers.Load())))
+	period := h.cfg.CoalesceDelay
+	for period/2 >= least {
+		period /= 2
+	}
+	return h.load.Delay(time.Now(), h.frames.Load(), period)
 }
 
 // flushWait returns the time until least has passed since the last flush. The result may be negative.
