@@ -3,6 +3,8 @@ package shard
 import (
 	"iter"
 	"math/bits"
+
+	"github.com/kvcluster/kvcluster/shard/keyspace"
 )
 
 // DefaultPartitions is the number of partitions of a new cluster: 64 for each of four nodes. About 64 per node is
@@ -17,17 +19,7 @@ type Layout struct {
 // Partition returns the partition of a chain, from its group and its first local hash. A hot partition
 // is divided into stripes, which change its owners but not its number.
 func (l Layout) Partition(group uint32, first uint64) uint32 {
-	h := mix(first ^ mix(uint64(group)))
-	// Multiply-high maps the hash evenly to any number of partitions.
-	return uint32((h >> 32) * uint64(l.Partitions) >> 32)
-}
-
-// mix is the finaliser of splitmix64: a bijection that spreads every input bit.
-func mix(x uint64) uint64 {
-	x += 0x9e3779b97f4a7c15
-	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
-	x = (x ^ x>>27) * 0x94d049bb133111eb
-	return x ^ x>>31
+	return keyspace.Partition(l.Partitions, group, first)
 }
 
 // Stripes is the number of stripes. Every source belongs to one, and the shard map assigns
@@ -64,4 +56,4 @@ func (s StripeSet) All() iter.Seq[Stripe] {
 }
 
 // HashStripe returns the stripe of a source that was registered without one.
-func HashStripe(source uint64) Stripe { return Stripe(mix(source) % Stripes) }
+func HashStripe(source uint64) Stripe { return Stripe(keyspace.Mix(source) % Stripes) }

@@ -38,6 +38,24 @@ func (b *backend) NewSearcher() server.Searcher {
 	return server.NewLocalSearcher(b.node.Index().NewReader(), func() uint64 { return b.node.View().Index })
 }
 
+// BetterOwners implements server.Cluster.
+func (b *backend) BetterOwners(partition uint32) (names []string) {
+	v := b.node.View()
+	if int(partition) >= len(v.Owners) { // the node has not yet applied the bootstrap
+		return nil
+	}
+	for _, o := range v.Owners[partition] {
+		if o.Except != 0 || !v.Ready(partition, o.Name) {
+			continue
+		}
+		if o.Name == b.cfg.Name {
+			return nil
+		}
+		names = append(names, o.Name)
+	}
+	return names
+}
+
 func (b *backend) Register(ctx context.Context, r catalog.Registration) error {
 	return b.node.Register(ctx, r)
 }

@@ -11,6 +11,9 @@ import (
 // differences in distance into large differences in load. Far nodes get turns while the near ones are busy. If no
 // near node is usable, the next nearest take their place.
 //
+// A near owner of the query's partition goes out of turn, which saves an RPC. It pays for that with a later turn, so
+// the shares stay the same however unequal the partitions' popularity is.
+//
 // A node loses its turns while it is far slower than the median, or for a while after it has failed.
 
 const (
@@ -21,10 +24,13 @@ const (
 	// the first backoff.
 	trialInterval = time.Second
 	maxBackoff    = 16 * time.Second
+	// maxLead is how many queries an owner may be ahead of the node whose turn it is.
+	maxLead = 32
 )
 
 // nodeLoad is the record of one node's queries and probes.
 type nodeLoad struct {
+	name         string
 	listedWeight float64 // above 0
 	otherZone    bool    // it is known to be outside the client's zone
 
@@ -42,7 +48,8 @@ type nodeLoad struct {
 }
 
 // pickNode returns the index of the node for a query, or -1 if all are backing off. Call done on it when the query ends.
-func pickNode(nodes []*nodeLoad, now time.Time) int {
+// owners names the nodes that would need no RPC.
+func pickNode(nodes []*nodeLoad, owners []string, now time.Time) int {
 	limit := slowFactor*medianDelay(nodes, now, func(*nodeLoad) bool { return true }) + slowMargin
 	for _, n := range nodes {
 		n.checkSlow(limit, now)
@@ -50,6 +57,7 @@ func pickNode(nodes []*nodeLoad, now time.Time) int {
 	near := nearLimit(nodes, func(n *nodeLoad) bool { return n.available(now) && !n.slow() })
 	nearDelay := medianDelay(nodes, now, func(n *nodeLoad) bool { return n.distance <= near && !n.slow() })
 	best := -1
+	owner := -1
 	total := 0.0
 	for i, n := range nodes {
 		weight := n.weight(near, nearDelay, now)
@@ -62,9 +70,16 @@ func pickNode(nodes []*nodeLoad, now time.Time) int {
 		if best < 0 || n.credit > nodes[best].credit {
 			best = i
 		}
+		preferred := n.distance <= near && !n.slow() && slices.Contains(owners, n.name)
+		if preferred && (owner < 0 || n.credit > nodes[owner].credit) {
+			owner = i
+		}
 	}
 	if best < 0 {
 		return -1
+	}
+	if owner >= 0 && nodes[best].credit-nodes[owner].credit <= maxLead*total {
+		best = owner
 	}
 	n := nodes[best]
 	n.credit -= total

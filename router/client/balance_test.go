@@ -12,7 +12,7 @@ func play(nodes []*nodeLoad, now *time.Time, seconds int, respond func(node int)
 	counts := make([]int, len(nodes))
 	for range 100 * seconds {
 		*now = now.Add(10 * time.Millisecond)
-		i := pickNode(nodes, *now)
+		i := pickNode(nodes, nil, *now)
 		counts[i]++
 		outcome, latency := respond(i)
 		nodes[i].done(outcome, *now, now.Add(latency))
@@ -70,7 +70,7 @@ func TestABadNodeGetsOnlyTrialsAndReturnsEachTime(t *testing.T) {
 func TestASilentNodeIsLeftBeforeItsQueryEnds(t *testing.T) {
 	nodes := []*nodeLoad{{listedWeight: 1}, {listedWeight: 1}, {listedWeight: 1}}
 	now := time.Now()
-	silent := pickNode(nodes, now)
+	silent := pickNode(nodes, nil, now)
 	if counts := play(nodes, &now, 5, healthy); counts[silent] > 0 {
 		t.Errorf("node %d is silent, and the counts are %v", silent, counts)
 	}

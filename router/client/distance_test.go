@@ -133,7 +133,7 @@ func (w *world) run(seconds int, rate float64) tally {
 
 func (w *world) query(r *router, c *tally) {
 	began := w.now
-	i := pickNode(r.nodes, began)
+	i := pickNode(r.nodes, nil, began)
 	c.total++
 	if i < 0 {
 		c.late++

@@ -175,6 +175,7 @@ func (s *spreader) adopt(cluster string, listed []api.Member) {
 	own := canonicalZone(s.opts.Zone)
 	for _, m := range next {
 		m.alive = wanted[m.address].Alive
+		m.load.name = wanted[m.address].Name
 		zone := canonicalZone(wanted[m.address].Zone)
 		m.load.otherZone = own != "" && zone != "" && zone != own
 		m.load.listedWeight = wanted[m.address].Weight

@@ -29,7 +29,8 @@ type Options struct {
 	// addresses, and only the context limits it.
 	Handler http.Handler
 	// Spread divides Query and QueryRanks by weight over the cluster's nearest ready nodes, and over the others while
-	// those are busy or fail. The client learns the nodes from the given addresses, which serve all other calls, and
+	// those are busy or fail. Within those shares, a query goes to a node that holds its blocks, if it has Hashes or
+	// HashBlocks is set. The client learns the nodes from the given addresses, which serve all other calls, and
 	// also the queries if no node can be reached and verified. A node's certificate must name its advertised address
 	// or one of the given hosts. Queries still see the client's own Register and Unregister calls.
 	Spread bool

@@ -87,7 +87,7 @@ func TestQueryBodies(t *testing.T) {
 
 func TestImportsNoOtherModuleAndNoCgo(t *testing.T) {
 	out, err := exec.Command("go", "list", "-deps", "-f", "{{if not .Standard}}{{.Name}} {{len .CgoFiles}}{{end}}", ".").Output()
-	if got := strings.Join(strings.Fields(string(out)), " "); err != nil || got != "api 0 rawconn 0 httpconn 0 client 0" {
+	if got := strings.Join(strings.Fields(string(out)), " "); err != nil || got != "api 0 rawconn 0 httpconn 0 keyspace 0 client 0" {
 		t.Errorf("packages and cgo files: %q, %v", got, err)
 	}
 }

@@ -24,6 +24,7 @@ type spreader struct {
 	opts    Options
 	proxy   proxyFunc // for the members
 	writes  ownWrites
+	hints   ownerHints
 
 	mu          sync.Mutex // also guards the mutable fields of the members
 	members     []*member
@@ -56,13 +57,14 @@ func (c *Client) query(ctx context.Context, r call) (res response, err error) {
 
 func (s *spreader) query(ctx context.Context, r call) (response, error) {
 	needed := s.writes.needed()
+	owners := s.hints.of(r.query, s.opts.HashBlocks)
 	var tried *member
 	var notFound error
 	for range memberAttempts {
 		if ctx.Err() != nil || needed == unknownIndex {
 			break
 		}
-		m, route, overloaded := s.pick(tried)
+		m, route, overloaded := s.pick(tried, owners)
 		if overloaded {
 			return response{}, errWithheld
 		}
@@ -70,6 +72,7 @@ func (s *spreader) query(ctx context.Context, r call) (response, error) {
 			break
 		}
 		res, err := s.queryMember(ctx, m, route, r)
+		s.hints.observe(r.query, res.header)
 		s.given.retries.record(r.previous, err)
 		r.previous = err
 		if err == nil && (needed == 0 || catalogIndex(res.header) >= needed) {
@@ -95,14 +98,15 @@ func (s *spreader) query(ctx context.Context, r call) (response, error) {
 	return res, err
 }
 
-// pick begins a query at a ready member. It returns nil if there is none, and then reports whether overload is the cause.
-func (s *spreader) pick(except *member) (_ *member, route *Client, overloaded bool) {
+// pick begins a query at a ready member, preferably one of the named owners. It returns nil if there is none, and then
+// reports whether overload is the cause.
+func (s *spreader) pick(except *member, owners []string) (_ *member, route *Client, overloaded bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
 	s.refresh(now)
 	ready, loads := s.readyExcept(except, now)
-	i := pickNode(loads, now)
+	i := pickNode(loads, owners, now)
 	if i < 0 {
 		return nil, nil, slices.ContainsFunc(s.members, func(m *member) bool { return m.ready(now) && m.full(now) })
 	}

@@ -34,6 +34,7 @@ type fakeNode struct {
 	blocked  string
 	stripped bool
 
+	hint    string // its api.OwnersHeader
 	phase   string
 	delay   time.Duration
 	catalog int // 0 = a gateway removes api.CatalogHeader
@@ -79,6 +80,7 @@ func (f *fakeCluster) RoundTrip(r *http.Request) (*http.Response, error) {
 	if !n.foreign && !n.stripped {
 		w.Header().Set(api.ClusterHeader, "ours")
 	}
+	w.Header().Set(api.OwnersHeader, n.hint)
 	if n.catalog > 0 {
 		w.Header().Set(api.CatalogHeader, fmt.Sprint(n.catalog))
 	}
@@ -91,7 +93,7 @@ func (f *fakeCluster) RoundTrip(r *http.Request) (*http.Response, error) {
 		delete(nodes, "service")
 		var members []api.Member
 		for name, n := range nodes {
-			members = append(members, api.Member{HTTP: name + ":8090", Zone: "zone-" + name, Alive: true, Phase: cmp.Or(n.phase, "active")})
+			members = append(members, api.Member{Name: name, HTTP: name + ":8090", Zone: "zone-" + name, Alive: true, Phase: cmp.Or(n.phase, "active")})
 		}
 		_ = json.NewEncoder(w).Encode(members)
 	default:

@@ -17,6 +17,8 @@ type Cluster interface {
 	View() *catalog.View
 	// Layout returns the partitioning of the key space. It never changes.
 	Layout() shard.Layout
+	// BetterOwners returns the members that are ready owners of the whole partition, unless this node is one.
+	BetterOwners(partition uint32) []string
 	// Bigram reports whether engines of the group send EAGLE pages, whose local hashes cover one more token.
 	// It may become true when the first such page arrives.
 	Bigram(group uint32) bool

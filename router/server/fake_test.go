@@ -73,6 +73,8 @@ func (f *fakeCluster) View() *catalog.View {
 	return f.catalog.View()
 }
 
+func (f *fakeCluster) BetterOwners(uint32) []string { return nil }
+
 func (f *fakeCluster) Layout() shard.Layout { return f.layout }
 
 func (f *fakeCluster) Bigram(g uint32) bool { return f.bigram[g] }

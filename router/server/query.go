@@ -68,6 +68,7 @@ func (c *call) score(g *catalog.Group, q *query.Query) (found *query.Result, err
 	found.Completeness, err = c.endSearch(found.Hinted, asText)
 	if err == nil {
 		c.count(g, q, found)
+		c.announceOwners(g, found.Path)
 	}
 	found.Path = nil
 	found.SecondPath = nil
@@ -76,6 +77,19 @@ func (c *call) score(g *catalog.Group, q *query.Query) (found *query.Result, err
 		err = errClientLeft
 	}
 	return found, err
+}
+
+// announceOwners implements api.OwnersHeader.
+func (c *call) announceOwners(g *catalog.Group, path []uint64) {
+	if len(path) == 0 || len(c.r.Header[api.ClusterHeader]) == 0 {
+		return
+	}
+	layout := c.router.cluster.Layout()
+	partition := layout.Partition(g.ID, path[0])
+	if owners := c.router.cluster.BetterOwners(partition); len(owners) > 0 {
+		hint := api.OwnerHint{Partitions: layout.Partitions, Partition: partition, Group: g.ID, BlockSize: g.BlockSize, Owners: owners}
+		c.w.Header()[api.OwnersHeader] = []string{hint.String()}
+	}
 }
 
 // BeforeWait implements query.Borrower.
