@@ -153,6 +153,7 @@ type routedKey struct{ group, instance string }
 // routersDoubts has the remark for each value of api.RoutedEngine.Doubt that is not among the rank's own doubts.
 var routersDoubts = map[string]string{
 	api.DoubtPoolUnused: "no credit for its pool: it misses what the pool holds; check its --pool and its connector",
+	api.DoubtPullsFail:  "pulls from or to it never arrive; its --pull-address must be the host and port of its p2p tier, spelled alike",
 }
 
 func keyOf(w *api.Worker) routedKey { return routedKey{w.Group, string(w.Instance)} }

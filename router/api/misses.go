@@ -45,6 +45,8 @@ type ModelMisses struct {
 	// Under other routers, it is estimated from blocks that gain holders.
 	OtherWorker          float64 `json:"other_worker"`
 	OtherWorkerEstimated bool    `json:"other_worker_estimated,omitempty"`
+	// Pulled is the part of the held tokens that the chosen worker pulled from another one. Proxies and pickers report it.
+	Pulled float64 `json:"pulled,omitempty"`
 	// Unscored is the part of the unknown tokens that proxies and pickers routed without scores.
 	Unscored float64 `json:"unscored"`
 	// HitRate is the held share without OtherWorker, plus the hits that only the engines have reported. It may be higher

@@ -34,6 +34,7 @@ const (
 const (
 	DoubtSilentTier = "silent_tier" // it hits more than it announces, so its scores are too low
 	DoubtPoolUnused = "pool_unused" // it misses what its pool holds, so it has lost that credit
+	DoubtPullsFail  = "pulls_fail"  // pulls from it or to it never arrive, or its pull address is not its own
 	DoubtAsleep     = "asleep"      // it sleeps, and has not announced the loss of its cache
 	// DoubtAdapterUnproved says that it has just loaded an adapter's name from another path.
 	DoubtAdapterUnproved = "adapter_unproved"
@@ -79,6 +80,8 @@ type ModelReport struct {
 	PromptTokens uint64 `json:"prompt_tokens,omitempty"`
 	// OtherWorkerTokens were held by the best rank, and not by the chosen one.
 	OtherWorkerTokens uint64 `json:"other_worker_tokens,omitempty"`
+	// PulledTokens came to the chosen rank from another one. Nodes before 1.3 ignore them.
+	PulledTokens uint64 `json:"pulled_tokens,omitempty"`
 	// UnscoredTokens are those of the requests that were routed without scores.
 	UnscoredTokens uint64 `json:"unscored_tokens,omitempty"`
 	// ReportedPromptTokens is as in Traffic. UnpredictedTokens are the hits that those responses state beyond the best score.
@@ -95,6 +98,8 @@ type EngineReport struct {
 	OutDetail string `json:"out_detail,omitempty"`
 	Unindexed bool   `json:"unindexed,omitempty"`
 	Doubt     string `json:"doubt,omitempty"`
+	// PullSource says that a rank in service can pull from this draining one. Nodes before 1.3 ignore it.
+	PullSource bool `json:"pull_source,omitempty"`
 	// UnindexedReason is set for an engine that the router was given by URL. A stand-in has its own.
 	UnindexedReason string `json:"unindexed_reason,omitempty"`
 }

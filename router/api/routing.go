@@ -107,8 +107,10 @@ type RoutedEngine struct {
 	Unindexed bool `json:"unindexed,omitempty"`
 	// UnindexedReason says why, if a router was given the engine by URL and has it in service.
 	UnindexedReason string `json:"unindexed_reason,omitempty"`
-	// Doubt says how its responses contradict its scores: DoubtSilentTier or DoubtPoolUnused.
+	// Doubt says how its responses contradict its scores: DoubtSilentTier, DoubtPoolUnused or DoubtPullsFail.
 	Doubt string `json:"doubt,omitempty"`
+	// PullSource means that the rank is draining, and that a rank in service can pull its conversations.
+	PullSource bool `json:"pull_source,omitempty"`
 }
 
 // Traffic describes the requests that ended in a period, and the load at its end.

@@ -162,5 +162,10 @@ func (a *Attempt) appendFields(b []byte, began time.Time) []byte {
 	if a.outcome != nil && a.outcome.Counts.ReportedPromptTokens > 0 {
 		b = wire.AppendUintField(b, "cached_tokens", a.outcome.Counts.ReportedTokens)
 	}
+	if source := a.booking.Source; source != nil {
+		b = wire.AppendStringField(b, "source", source.Worker)
+		b = wire.AppendUintField(b, "source_rank", uint64(source.Rank))
+		b = wire.AppendUintField(b, "pulled_tokens", a.pulledTokens())
+	}
 	return b
 }

@@ -54,7 +54,7 @@ func (a *Attempt) EngineFrozen() bool { return a.target.Engine.Frozen.Load() }
 // interchangeable reports whether t is on another engine that would accept the request exactly as it was prepared
 // for a. A gateway sends the same headers and body to a fallback.
 func (a *Attempt) interchangeable(t *scheduler.Target) bool {
-	return t.Engine != a.target.Engine && t.RankHeader == a.target.RankHeader
+	return t.Engine != a.target.Engine && t.RankHeader == a.target.RankHeader && a.booking.MayReceive(t)
 }
 
 // Fallbacks returns the addresses of up to n other engines that a gateway may try, best first. They are not
@@ -81,7 +81,9 @@ func (a *Attempt) ServedBy(address netip.AddrPort) *Attempt {
 		a.route.last = nil
 		return nil
 	}
-	return a.route.newAttempt(a.route.core.scheduler.BookSent(&a.route.request, targets))
+	moved := a.route.newAttempt(a.route.core.scheduler.BookSent(&a.route.request, targets))
+	moved.predicted.Offered = a.predicted.Offered // the body still names the source
+	return moved
 }
 
 // Responded records the response's status, and returns the response headers that describe the routing decision. An
@@ -147,7 +149,8 @@ func (a *Attempt) Observe(chunk []byte) {
 func (r *Route) forgetChoices() {
 	r.scored.DropScores()
 	r.request.Credits = nil
-	clear(r.request.RemoteCredits[:])
+	r.request.PoolCredits = nil
+	r.request.Holdings = nil
 	r.request.Targets = nil
 }
 

@@ -138,6 +138,7 @@ func (c *Call) Route(ctx context.Context, req Request) (*Route, *request.Error) 
 		defer view.Release()
 		req.Body = view
 	}
+	req.FixedBody = view != nil || c.route == "" // a gateway that passes no path on also ignores a changed body
 	req.Path = c.routingPath(ctx)
 	req.Authorization = c.authorization
 	req.Client = c.authorization

@@ -64,7 +64,22 @@ func (a *Attempt) heldElsewhere() uint64 {
 		return 0
 	}
 	best := min(uint64(a.predicted.BestOfModel), c.PromptTokens)
-	return best - min(best, max(c.PredictedTokens, c.ReportedTokens))
+	predicted := c.PredictedTokens
+	if c.ReportedPromptTokens > 0 { // a pull that has missed leaves the tokens on the other rank
+		predicted -= min(uint64(a.predicted.Pulled), predicted)
+	}
+	return best - min(best, max(predicted, c.ReportedTokens))
+}
+
+// pulledTokens returns the tokens that the rank has pulled from its source: by the engine's count of cached tokens, or
+// else as predicted.
+func (a *Attempt) pulledTokens() uint64 {
+	p := &a.predicted
+	if a.outcome == nil || a.outcome.Counts.ReportedPromptTokens == 0 {
+		return uint64(min(p.Pulled, a.promptTokens()))
+	}
+	withoutPull := max(p.Expected-p.Pulled, 0)
+	return uint64(max(min(int(a.outcome.Counts.ReportedTokens), p.Offered)-withoutPull, 0))
 }
 
 // unpredictedHit returns the tokens that the engine has hit beyond the score of the model's best rank.
@@ -75,10 +90,10 @@ func (a *Attempt) unpredictedHit() uint64 {
 
 // expectPool lets the policy learn from the response whether the rank loads from its pool. A partial or stale
 // score may be too high or too low, so the response then shows nothing. Neither does a response without a
-// prediction.
+// prediction, or with a pull.
 func (a *Attempt) expectPool() {
 	p := &a.predicted
-	if p.Pooled > 0 {
+	if p.Pooled > 0 && p.Offered == 0 {
 		marked := p.Basis == scoring.Partial || p.Basis == scoring.Stale
 		a.booking.ExpectRemote(a.route.request.Prompt, p.Own, p.Pooled, !marked && p.Tokens >= 0)
 		a.booking.DoubtRemote(p.PoolDoubt.TooHigh || p.OwnDoubt.TooHigh)
@@ -105,6 +120,7 @@ func (a *Attempt) compareUsage() {
 	// rounded down to a stride, hence the tolerance below.
 	excess := int(c.ReportedTokens) - max(a.predicted.Tokens, a.predicted.Pooled, a.booking.Credited)
 	trusted := a.predicted.Exact && a.predicted.Basis == scoring.Cache && !a.predicted.OwnDoubt.TooLow
+	trusted = trusted && a.predicted.Offered == 0 // the source may have held more than its score by then
 	a.outcome.Compared = trusted
 	if trusted && excess > policy.Stride {
 		a.outcome.Unannounced = excess
@@ -119,10 +135,10 @@ func (a *Attempt) doubt() string {
 	usesPool := a.booking.LoadsRemote
 	var directions []string
 	silentTier := p.OwnDoubt.SilentTier || a.booking.SilentTier
-	if p.OwnDoubt.TooLow || usesPool && p.PoolDoubt.TooLow || silentTier {
+	if p.OwnDoubt.TooLow || usesPool && p.PoolDoubt.TooLow || p.SourceDoubt.TooLow || silentTier {
 		directions = append(directions, "too_low")
 	}
-	if p.Own > 0 && p.OwnDoubt.TooHigh || p.Tokens > p.Own && p.PoolDoubt.TooHigh {
+	if p.Own > 0 && p.OwnDoubt.TooHigh || p.Tokens > p.Own && p.PoolDoubt.TooHigh || p.Pulled > 0 && p.SourceDoubt.TooHigh {
 		directions = append(directions, "too_high")
 	}
 	return strings.Join(directions, ", ")

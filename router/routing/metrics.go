@@ -76,7 +76,7 @@ func newMetrics(c *Core) *metrics {
 		prompt:         counters("model_prompt_tokens_total", "Prompt tokens of successful requests, by the model of the index.", "model"),
 		reportedPrompt: counters("model_reported_prompt_tokens_total", "The part of a model's prompt tokens for which the engine reported its cached tokens.", "model"),
 		best:           counters("model_best_cached_tokens_total", "Cached tokens predicted for a model's requests on the rank that held the most.", "model"),
-		predicted:      counters("model_predicted_cached_tokens_total", "Cached tokens predicted for a model's requests, by tier: device, host, disk or pool.", "model", "tier"),
+		predicted:      counters("model_predicted_cached_tokens_total", "Cached tokens predicted for a model's requests, by tier: device, host, disk, pool or peer.", "model", "tier"),
 		actual:         counters("model_actual_cached_tokens_total", "Cached tokens that a model's engines reported, by the tier that the index predicted for them, or unknown.", "model", "tier"),
 	}
 	m.initLabels()
@@ -196,9 +196,10 @@ func (m *modelMetrics) add(a *Attempt) {
 	m.reportedPrompt.WithLabelValues(model).Add(float64(c.ReportedPromptTokens))
 	m.best.WithLabelValues(model).Add(float64(c.BestTokens))
 	held := a.predicted.Held
-	ends := [...]uint64{held.GPU, held.CPU, held.Disk, c.PredictedTokens}
+	withoutPull := uint64(max(a.predicted.Expected-a.predicted.Pulled, 0))
+	ends := [...]uint64{held.GPU, held.CPU, held.Disk, withoutPull, c.PredictedTokens}
 	var from uint64
-	for i, tier := range [...]string{"device", "host", "disk", "pool"} {
+	for i, tier := range [...]string{"device", "host", "disk", "pool", "peer"} {
 		to := max(from, min(ends[i], c.PredictedTokens))
 		m.predicted.WithLabelValues(model, tier).Add(float64(to - from))
 		m.actual.WithLabelValues(model, tier).Add(float64(min(to, c.ReportedTokens) - min(from, c.ReportedTokens)))

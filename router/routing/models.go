@@ -38,6 +38,7 @@ func (m *modelTokens) add(a *Attempt) {
 		sum.UnscoredTokens += prompt
 	default:
 		sum.OtherWorkerTokens += a.heldElsewhere()
+		sum.PulledTokens += a.pulledTokens()
 	}
 	m.sums[sum.Model] = sum
 }
@@ -45,7 +46,7 @@ func (m *modelTokens) add(a *Attempt) {
 // take returns the sums since the last call, for the busiest models that fit into a report. It also returns an
 // upper bound for the size of their JSON.
 func (m *modelTokens) take() (models []api.ModelReport, bytes int) {
-	const rowBytes = 210 // without the name
+	const rowBytes = 250 // without the name
 	m.mu.Lock()
 	sums := m.sums
 	m.sums = map[string]api.ModelReport{}

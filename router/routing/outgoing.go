@@ -20,8 +20,8 @@ func (a *Attempt) Headers() []Header {
 	return append([]Header{{upstream.RankHeader, a.target.RankHeader}}, a.traceHeaders()...)
 }
 
-// members returns the top-level members that the attempt's body must have, with their values as JSON. It returns nil
-// if the client's body can be sent as it is.
+// members returns the top-level members that the attempt's body must have besides its source, with their values as
+// JSON. It returns nil if there are none.
 func (a *Attempt) members() map[string]string {
 	// SGLang's /generate ignores the rank header. A batch has no scores, so its engine may spread it over all ranks.
 	r := a.route
@@ -31,11 +31,12 @@ func (a *Attempt) members() map[string]string {
 	return nil
 }
 
-// addMembers sets the attempt's members in the body. A member that only an earlier attempt needed becomes null, so
-// that a retry does not carry what was meant for another engine.
+// addMembers sets the attempt's members and its source in the body. A member that only an earlier attempt needed becomes
+// null, and its source is removed, so that a retry does not carry what was meant for another engine.
 func (c *Call) addMembers(attempt *Attempt) *request.Error {
 	wanted := attempt.members()
-	if wanted == nil && c.addedMembers == nil {
+	source := attempt.booking.Source
+	if wanted == nil && source == nil && c.addedMembers == nil {
 		return nil
 	}
 	members := map[string]string{}
@@ -44,10 +45,23 @@ func (c *Call) addMembers(attempt *Attempt) *request.Error {
 	}
 	maps.Copy(members, wanted)
 	content, _ := c.body.Bytes() // the front end reports a body that is no longer held
+	fields, _ := request.Parse(content)
+	switch {
+	case source != nil:
+		members[request.TransferField] = fields.TransferParams(source.Peer.Source)
+	case members[request.TransferField] != "":
+		members[request.TransferField] = fields.TransferParams(request.Source{})
+	}
 	changed := request.WithMembers(content, members)
 	if changed == nil {
 		return nil
 	}
+	refusal := c.rewrite(c.body, changed)
+	if refusal != nil && wanted == nil && c.addedMembers == nil { // without memory for the new body, the request loses only its pull
+		attempt.booking.DropSource()
+		attempt.predicted = attempt.scored.Predict(&attempt.route.request, attempt.booking)
+		return nil
+	}
 	c.addedMembers = slices.Collect(maps.Keys(members))
-	return c.rewrite(c.body, changed)
+	return refusal
 }

@@ -61,6 +61,8 @@ type Request struct {
 	Lenient bool
 	// ResponseHidden says that the front end will not see the response body.
 	ResponseHidden bool
+	// FixedBody says that a change of the body would not reach the engine.
+	FixedBody bool
 	// SkipsQueue says that the request must not wait at the router.
 	SkipsQueue bool
 }
@@ -133,6 +135,7 @@ func (r *Route) parse(req Request) *parsed {
 	body, _ := req.Body.Bytes()
 	p := &parsed{Input: scoring.Input{Session: req.Session, Client: req.Client, ResponseHidden: req.ResponseHidden}}
 	p.Authorization = req.Authorization
+	p.FixedBody = req.FixedBody
 	p.Reserve = req.Body.Charge
 	p.Bytes = len(body)
 	p.Fields, _ = request.Parse(body) // nil for a body that is not JSON, which the engine rejects
@@ -305,7 +308,7 @@ func (r *Route) newAttempt(b *scheduler.Booking) *Attempt {
 		scored:    scored,
 		span:      r.span.begin("forward", trace.SpanKindClient),
 		queue:     r.core.waits.sent(r, t.Model),
-		predicted: scored.Predict(&r.request, t, b.LoadsRemote),
+		predicted: scored.Predict(&r.request, b),
 		scanner:   scan.Response{Dialect: t.Engine.Dialect(), WantID: r.path == request.ResponsesPath},
 	}
 	b.Unscored = !a.predicted.Counted

@@ -149,7 +149,7 @@ func BenchmarkDecisionWithPool(b *testing.B) {
 	for b.Loop() {
 		tokens[1024]++
 		found := f.Scores("m", response)
-		q := scheduler.Request{Credits: found.Credits, RemoteCredits: scheduler.RemoteCredits{found.PoolCredits}, Prompt: policy.NewPrompt(tokens, 0)}
+		q := scheduler.Request{Credits: found.Credits, PoolCredits: found.PoolCredits, Prompt: policy.NewPrompt(tokens, 0)}
 		r := Route{core: c, scored: scoring.Result{Scores: found}, request: q}
 		c.scheduler.End(r.bookOn(f.All).booking, &scheduler.Outcome{})
 	}

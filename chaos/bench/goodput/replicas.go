@@ -168,7 +168,7 @@ func (r *replicas) list(t *ticket, engines int) []policy.Candidate {
 		c.Adapter = r.adapters[i].State(p.Adapter, r.slots[i], c.Cached > 0)
 	}
 	if r.usesPool && !p.SkipsCache {
-		policy.CreditRemote(p, r.candidates, policy.FromPool, func(i int) int {
+		policy.CreditPool(p, r.candidates, func(i int) int {
 			together := uint64(max(scores[i].reusable, scores[i].pooled))
 			return int(fleet.Value(api.Tiers{GPU: uint64(scores[i].reusable), CPU: together, Disk: together}))
 		})

@@ -95,8 +95,8 @@ func (p *missPage) model(m *api.ModelMisses) {
 	if changes := changesText(m); changes != "" {
 		p.paragraph("changed", changes)
 	}
-	if losses := routerLosses(m); losses != "" {
-		p.paragraph("routers", losses)
+	if parts := routersText(m); parts != "" {
+		p.paragraph("routers", parts)
 	}
 	if m.Queries > 0 {
 		p.curve(m)
@@ -194,19 +194,22 @@ func outcomeBar(o *api.Outcomes, width int) string {
 	return b.String()
 }
 
-func routerLosses(m *api.ModelMisses) string {
-	var losses []string
+func routersText(m *api.ModelMisses) string {
+	var parts []string
 	if m.OtherWorker > 0 {
 		loss := shareText(m.OtherWorker) + " were held only by another worker"
 		if m.OtherWorkerEstimated {
 			loss += " (estimated)"
 		}
-		losses = append(losses, loss)
+		parts = append(parts, loss)
+	}
+	if m.Pulled > 0 {
+		parts = append(parts, shareText(m.Pulled)+" were pulled from another worker")
 	}
 	if m.Unscored > 0 {
-		losses = append(losses, shareText(m.Unscored)+" were routed without scores")
+		parts = append(parts, shareText(m.Unscored)+" were routed without scores")
 	}
-	return strings.Join(losses, "; ")
+	return strings.Join(parts, "; ")
 }
 
 // minIdleSeconds is above the time that a node's figures take to reach the measuring node.

@@ -15,6 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/routing/policy"
+	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
 	"github.com/kvcluster/kvcluster/router/routing/upstream"
 )
@@ -34,8 +35,10 @@ type Fleet struct {
 	engines         map[string]*upstream.Engine // by URL
 	prefixSteps     map[string]int              // by model; see PrefixStep
 	targets         map[rankOfModel]*scheduler.Target
-	pools           map[string][]api.ID // by model
-	poolOf          []int32             // by Target.Index: the position of the target's pool in pools, if it has one
+	pools           map[string][]api.ID              // by model
+	poolOf          []int32                          // by Target.Index: the position of the target's pool in pools, if it has one
+	pulling         map[string]bool                  // by model; see Pulls
+	addresses       map[request.Source][]addressUser // only while the fleet is built
 	shortestContext int
 	numberings      sync.Map // a cache: model to *numbering
 }
@@ -56,6 +59,8 @@ func (f *Fleet) Next(workers []api.Worker, group string, newEngine func(*url.URL
 		targets:         map[rankOfModel]*scheduler.Target{},
 		pools:           map[string][]api.ID{},
 		prefixSteps:     map[string]int{},
+		pulling:         map[string]bool{},
+		addresses:       map[request.Source][]addressUser{},
 		shortestContext: math.MaxInt,
 	}
 	var targets []scheduler.Target // one array, because every decision passes over it
@@ -75,6 +80,7 @@ func (f *Fleet) Next(workers []api.Worker, group string, newEngine func(*url.URL
 	for i := range targets {
 		next.add(&targets[i])
 	}
+	next.dropSharedAddresses()
 	if len(next.pools) > 0 {
 		next.assignPools(workers, group)
 	}
@@ -151,6 +157,7 @@ func (f *Fleet) ranksOf(w api.Worker, old *Fleet, newEngine func(*url.URL) *upst
 		if limit := e.BaseModel().MaxTokens; limit > 0 {
 			t.MaxTokens = limit
 		}
+		f.addPeer(&t, l.Registration)
 		targets = append(targets, t)
 		byEngine[e] = append(byEngine[e], t.Rank)
 	}

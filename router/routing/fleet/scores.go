@@ -142,11 +142,19 @@ func (s Scores) noCredits(dst []scheduler.Credit) []scheduler.Credit {
 func (s Scores) Of(t *scheduler.Target) api.Tiers { return s.at(int(s.number[t.Index])) }
 
 func (s Scores) at(number int) api.Tiers {
+	if run := s.runOf(number); run >= 0 {
+		return s.runs[run].Tiers
+	}
+	return api.Tiers{}
+}
+
+// runOf returns the position of the run with a rank of the table, or -1.
+func (s Scores) runOf(number int) int {
 	i := sort.Search(len(s.runs), func(i int) bool { return s.runs[i].End > number })
 	if i == len(s.runs) || s.runs[i].First > number {
-		return api.Tiers{}
+		return -1
 	}
-	return s.runs[i].Tiers
+	return i
 }
 
 // Best returns the longest prefix that any rank holds, in any tier or in its pool.

@@ -36,6 +36,7 @@ type Booking struct {
 	RemoteTrusted bool // the rank's registration or its responses support that belief
 	SilentTier    bool // see Load.SilentTier
 	remoteTest    remoteTest
+	Pull          *Pull // nil unless the request names a source; see TakeOffer
 
 	phase       phase
 	work, ahead float64 // the request's prefill, and the prefills queued before it; see prefillWork
@@ -188,6 +189,7 @@ func (l *LoadBalancer) FirstToken(now time.Duration, b *Booking) {
 		l.learn(k, now-b.since, b.prefill(), passes)
 	default:
 		l.timeAssumedHit(b, now-b.since, b.prefill(), passes)
+		l.timePull(b, now-b.since, b.prefill(), passes)
 	}
 	k.prefillEnd = now.Seconds() + token*b.later() // engines prefill in order of arrival
 	b.startTiming(now)
@@ -207,6 +209,7 @@ func (l *LoadBalancer) Complete(now time.Duration, b Booking, outputTokens int) 
 			l.output.add(length, outputMemory)
 		}
 	}
+	l.learnPull(b.Pull)
 	l.Finish(now, b)
 }
 
@@ -235,6 +238,7 @@ func (l *LoadBalancer) learnFromDuration(now time.Duration, b *Booking, outputTo
 	case limited && float32(b.requests) > k.capacity.full():
 	case !b.workKnown():
 		l.timeAssumedHit(b, now-b.since, work, passes)
+		l.timePull(b, now-b.since, work, passes)
 	case limited || !l.endedLate(now, b, work, passes):
 		l.timeWholeResponse(now, b, work, passes)
 		l.testBacklog(b, now-b.since, work, passes)

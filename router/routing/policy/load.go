@@ -69,7 +69,7 @@ type Load struct {
 	hybrid bool    // the index has reported a junction for the rank
 	held   average // the share of recent assumed hits that the reported cached tokens confirmed
 	early  average // the share of recent assumed hits whose response came too early for a miss
-	remote [RemoteKinds]remoteUse
+	pool   remoteUse
 
 	missedUnderMark float64 // the share of recent assumed hits that missed, since the rank's score was last unmarked
 

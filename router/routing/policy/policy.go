@@ -39,7 +39,7 @@
 //   - the tokens that the index reports for it;
 //   - the tokens of requests that were just routed to it (credit.go);
 //   - the previous turn of a conversation that it served (previous.go);
-//   - the tokens that it can load from elsewhere, such as its pool (remote.go);
+//   - the tokens that it can load from its pool (remote.go), or pull from another rank (peer.go);
 //   - a popular prefix that too few candidates hold (popularity.go);
 //   - the loading of a popular adapter (adapter.go).
 //
@@ -90,9 +90,9 @@ type Candidate struct {
 	Junction int32
 	Adapter  AdapterState // of the request's adapter
 
-	remoteKind RemoteKind // the source of the best remote prefix
-	assumed    int32      // what AssumePrevious or CreditRemote added to Cached
-	remote     int32      // the part of assumed that the candidate would load from remoteKind
+	remoteKind remoteKind // the source of the best remote prefix
+	assumed    int32      // what AssumePrevious or a remote prefix added to Cached
+	remote     int32      // the value of what the candidate would load from remoteKind; for a pool, a part of assumed
 	indexed    int32      // Cached as the index reported it, without assumptions and credits
 }
 
@@ -103,6 +103,7 @@ type LoadBalancer struct {
 	popularity popularity
 	adapters   adapters
 	fleet      speed // the speed of a rank without history
+	pulls      pullSpeed
 	fit        fit
 	overhead   estimate // a factor on timingNoise
 	misses     misses
@@ -240,6 +241,7 @@ func (l *LoadBalancer) Discount(now time.Duration, p *Prompt, candidates []Candi
 		// models alternate.
 		l.turn += 0x9e3779b9
 		candidates[uint64(l.turn)*uint64(len(candidates))>>32].Load.age(l.misses.noise.value)
+		l.pulls.age()
 		p.loadCosts = l.adapters.count(p, candidates)
 		p.counted = true
 	}

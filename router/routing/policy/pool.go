@@ -5,9 +5,9 @@ package policy
 
 // PoolUnused reports whether the rank's responses show that it loads less than half of what its pool holds for it.
 func (k *Load) PoolUnused() bool {
-	loaded := k.remote[FromPool].loaded
+	loaded := k.pool.loaded
 	return loaded.samples > 0 && loaded.value < 0.5
 }
 
 // SetPool forgets the rank's use of an earlier pool. Presumed says that the rank's registration names no pool.
-func (k *Load) SetPool(presumed bool) { k.remote[FromPool] = remoteUse{presumed: presumed} }
+func (k *Load) SetPool(presumed bool) { k.pool = remoteUse{presumed: presumed} }

@@ -20,7 +20,7 @@ func (f *fleet) bookTurn(onDevice int) Booking {
 	own[home] = onDevice
 	candidates[home].Cached = onDevice
 	AssumePrevious(p, candidates)
-	CreditRemote(p, candidates, FromPool, func(i int) int { return own[i] + (turnTokens-own[i])*8/10 })
+	CreditPool(p, candidates, func(i int) int { return own[i] + (turnTokens-own[i])*8/10 })
 	b := f.Book(f.now, p, candidates)
 	b.ExpectRemote(p, own[b.Index], turnTokens, true)
 	return b
@@ -41,7 +41,7 @@ func TestConversationLeavesForThePoolOnlyIfThatPays(t *testing.T) {
 	} {
 		f := newFleet(2)
 		if c.refuted {
-			f.loads[0].remote[FromPool].loaded.add(0, remoteMemory)
+			f.loads[0].pool.loaded.add(0, remoteMemory)
 		}
 		if c.queued > 0 {
 			f.Book(0, &Prompt{Tokens: c.queued, Streamed: true}, []Candidate{{Load: &f.loads[1]}})
@@ -61,11 +61,11 @@ func TestHitsAtHomeDoNotRestoreThePoolsCredit(t *testing.T) {
 		b.Reported(min(turn, 1) * turnTokens)
 		f.Finish(f.now, b)
 	}
-	if share := f.loads[0].remote[FromPool].share(); share != 0 || !b.LoadsRemote {
+	if share := f.loads[0].pool.share(); share != 0 || !b.LoadsRemote {
 		t.Errorf("the share is %g, and a hit at home is predicted: %v", share, b.LoadsRemote)
 	}
 	f.loads[0].Forget()
-	if share := f.loads[0].remote[FromPool].share(); share != 1 {
+	if share := f.loads[0].pool.share(); share != 1 {
 		t.Errorf("a new engine has the share %g", share)
 	}
 }
@@ -85,7 +85,7 @@ func TestMissInAPresumedPoolDoesNotMakeTheEngineSlow(t *testing.T) {
 	f.loads[0].SetPool(true)
 	p := &Prompt{Tokens: turnTokens, Streamed: true}
 	candidates := []Candidate{{Load: &f.loads[0]}}
-	CreditRemote(p, candidates, FromPool, func(int) int { return turnTokens * 8 / 10 })
+	CreditPool(p, candidates, func(int) int { return turnTokens * 8 / 10 })
 	b := f.Book(0, p, candidates)
 	before, _ := f.seconds(&f.loads[0])
 	f.FirstToken(time.Duration(before*prefillWork(0, turnTokens)*float64(time.Second)), &b)
@@ -102,7 +102,7 @@ func TestEvictionsBetweenHitsAtHomeCostNoCredit(t *testing.T) {
 		b.Reported(turnTokens * min((turn+1)%5, 1))
 		f.Finish(f.now, b)
 	}
-	if k := &f.loads[0]; k.remote[FromPool].share() != 1 || k.PoolUnused() {
-		t.Errorf("the share is %g", k.remote[FromPool].share())
+	if k := &f.loads[0]; k.pool.share() != 1 || k.PoolUnused() {
+		t.Errorf("the share is %g", k.pool.share())
 	}
 }

@@ -3,19 +3,17 @@ package policy
 // A remote prefix is a part of a prompt that a rank does not hold, but can load from elsewhere instead of computing
 // it. The index reports what the source holds, but not whether an engine really loads from there. So the credit for a
 // remote prefix is worth the share of such prefixes that the rank's responses have reported as cached. Before the
-// first such report, the registration is believed. This share is learned separately for each kind of source.
+// first such report, the registration is believed. This file learns the share for a pool, and peer.go for peers.
 //
 // A source may have evicted a block that the index still reports, so a miss need not be the rank's fault. Where there
 // is a sign of such evictions, only a run of misses counts against the rank.
 
-// RemoteKind is a kind of source from which a rank can load a prefix.
-type RemoteKind uint8
+// remoteKind is a kind of source from which a rank can load a prefix.
+type remoteKind uint8
 
 const (
-	// FromPool is the rank's pool (pool.go).
-	FromPool RemoteKind = iota
-	// RemoteKinds is the number of kinds.
-	RemoteKinds
+	fromPool remoteKind = iota // the rank's pool (pool.go)
+	fromPeer                   // another rank's host memory (peer.go)
 )
 
 const (
@@ -33,7 +31,7 @@ const (
 	loadWaitWeight   = 3
 )
 
-// remoteUse is what is known about a rank's use of one kind of source.
+// remoteUse is what is known about a rank's use of its pool.
 type remoteUse struct {
 	presumed   bool    // the rank's registration does not name the source
 	unreported bool    // the last response that could have shown a load stated no cached tokens
@@ -87,22 +85,18 @@ func (u *remoteUse) share() float64 {
 // guessed reports whether neither the registration nor a response has said that the rank uses the source.
 func (u *remoteUse) guessed() bool { return u.presumed && u.loaded.samples == 0 }
 
-// CreditRemote credits the candidates with one kind of remote prefix. The function together returns the value of the
-// prefix that candidate i holds together with its source of that kind. A candidate keeps the kind that saves it most.
+// CreditPool credits the candidates with the prefixes in their pools. The function together returns the value of the
+// prefix that candidate i holds together with its pool.
 //
-// Call CreditRemote once for each kind, after AssumePrevious. An assumed hit and a remote prefix stand for the same
-// tokens, so only the larger one counts.
-func CreditRemote(p *Prompt, candidates []Candidate, kind RemoteKind, together func(i int) int) {
+// Call CreditPool after AssumePrevious. An assumed hit and a remote prefix stand for the same tokens, so only the larger
+// one counts.
+func CreditPool(p *Prompt, candidates []Candidate, together func(i int) int) {
 	var bestOwn, best int
 	var context float64
 	for i := range candidates {
 		c := &candidates[i]
 		own := c.Cached - int(c.assumed)
-		credit := int32(c.Load.remote[kind].share() * float64(max(together(i)-own, 0)))
-		if credit > c.remote {
-			c.remote = credit
-			c.remoteKind = kind
-		}
+		c.remote = int32(c.Load.pool.share() * float64(max(together(i)-own, 0)))
 		c.assumed = max(c.assumed, c.remote)
 		c.Cached = own + int(c.assumed)
 		bestOwn = max(bestOwn, own)
@@ -134,10 +128,10 @@ func (s spill) wait(k *Load, token, duration float64) float64 {
 }
 
 // remoteHitUnknown reports whether the candidate is credited with a remote prefix, although its responses have not
-// reliably confirmed such credits.
+// reliably confirmed such credits. A pull may always miss.
 func (c *Candidate) remoteHitUnknown() bool {
-	use := &c.Load.remote[c.remoteKind]
-	return c.remote > Stride && (use.guessed() || use.share() < reliableShare)
+	use := &c.Load.pool
+	return c.remote > Stride && (c.remoteKind == fromPeer || use.guessed() || use.share() < reliableShare)
 }
 
 // noteRemote records whether the chosen candidate is believed to load its remote prefix. A conversation's own rank
@@ -145,8 +139,7 @@ func (c *Candidate) remoteHitUnknown() bool {
 // from.
 func (b *Booking) noteRemote(p *Prompt, c *Candidate) {
 	t := &b.remoteTest
-	use := &c.Load.remote[c.remoteKind]
-	t.kind = c.remoteKind
+	use := &c.Load.pool
 	t.credited = use.share() >= 0.5
 	b.RemoteTrusted = t.credited && !use.guessed()
 	t.home = c.ID == p.Previous.Rank || c.ID == p.Home
@@ -156,7 +149,6 @@ func (b *Booking) noteRemote(p *Prompt, c *Candidate) {
 // remoteTest is the part of a prompt that the rank can have cached only by loading it. The response's count of
 // cached tokens shows whether the rank did so.
 type remoteTest struct {
-	kind     RemoteKind
 	from, to int  // token positions; to is 0 if the response can show nothing
 	credited bool // the rank gets at least half of the remote prefix as credit
 	home     bool // the rank served the conversation, so a silent tier may hold that part
@@ -193,7 +185,7 @@ func (b *Booking) reportRemote(cached int) {
 	}
 	t.settled = true
 	loaded := min(max(float64(cached-t.from)/float64(t.to-t.from), 0), 1)
-	use := &b.load.remote[t.kind]
+	use := &b.load.pool
 	run := &use.away
 	if t.home {
 		run = &use.atHome
@@ -211,6 +203,6 @@ func (b *Booking) reportRemote(cached int) {
 
 func (b *Booking) finishRemoteTest() {
 	if t := &b.remoteTest; t.to > 0 {
-		b.load.remote[t.kind].unreported = !t.settled
+		b.load.pool.unreported = !t.settled
 	}
 }

@@ -203,9 +203,7 @@ func (k *Load) Forget() {
 	k.overlap = 0
 	k.held = average{}
 	k.early = average{}
-	for kind, use := range k.remote {
-		k.remote[kind] = remoteUse{presumed: use.presumed}
-	}
+	k.SetPool(k.pool.presumed)
 	k.slowerPrefill = 0
 	k.slowerDecode = 0
 }

@@ -29,13 +29,14 @@ const (
 	EventsOmitSalts                            // the events show a salted prompt as a plain one
 	ReportsLoads                               // /v1/loads counts each rank's requests; otherwise /metrics may
 	AnyPriorityMayLead                         // a request with any value in the field "priority" may go before those without one
+	MayPull                                    // /metrics shows whether the engine can pull a prefix from a peer that the request names
 )
 
 // The dialects. An unknown engine is read as vLLM, but may still refuse after message_start, and order
 // priorities in another way.
 const (
 	UnknownDialect = ScoresMedia | Truncates | TemplateOptions | RenamesReasoning | TokenizeOmitsOptions | PromptLogprobs | AdapterMetric | AnyPriorityMayLead
-	VLLM           = UnknownDialect&^AnyPriorityMayLead | StartsAfterPrefill | MaySleep
+	VLLM           = UnknownDialect&^AnyPriorityMayLead | StartsAfterPrefill | MaySleep | MayPull
 	SGLang         = ColonAdapters | SlowHealth | FailsWithoutGeneration | EventsMayOmitAdapters | HoldsAfterClear | ReportsRole | AnyPriorityMayLead | ReportsLoads
 )
 

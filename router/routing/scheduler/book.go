@@ -21,13 +21,15 @@ type Request struct {
 	Targets []*Target
 	Prompt  *policy.Prompt
 	Credits func(dst []Credit) []Credit // returns each rank's cached tokens, by Target.Index; nil = unknown
-	// RemoteCredits is like Credits for each kind of remote prefix, and returns what a rank holds together with its
-	// source of that kind. An entry is nil if no such source holds the prompt.
-	RemoteCredits RemoteCredits
-	Mixed         uint64 // the conversation's key if the request has scores but some targets have none; otherwise 0
-	Fingerprint   uint64 // a hash of the body, which is equal for a client's retries
-	Generation    bool   // the request asks for generated tokens
-	Unlisted      bool   // no engine lists the request's adapter, so the name may be mistyped
+	// PoolCredits is like Credits for what a rank holds together with its pool; nil = no pool holds the prompt.
+	PoolCredits func(dst []Credit) []Credit
+	// Holdings is like Credits for what the ranks could pull from each other; nil = the request names no source.
+	Holdings    func(dst []policy.Holding) []policy.Holding
+	Adapter     string // the name of the request's LoRA adapter, if it has Holdings
+	Mixed       uint64 // the conversation's key if the request has scores but some targets have none; otherwise 0
+	Fingerprint uint64 // a hash of the body, which is equal for a client's retries
+	Generation  bool   // the request asks for generated tokens
+	Unlisted    bool   // no engine lists the request's adapter, so the name may be mistyped
 
 	Terms      queue.Terms
 	SkipsQueue bool
@@ -46,16 +48,15 @@ type Request struct {
 // Credit is what the index reports for a request on one rank. The fields mean the same as in policy.Candidate.
 type Credit struct{ Cached, Junction int32 }
 
-// RemoteCredits has a function for each policy.RemoteKind.
-type RemoteCredits [policy.RemoteKinds]func(dst []Credit) []Credit
-
 // Booking is a request in flight on one rank. Pass it to Scheduler.End exactly once.
 type Booking struct {
 	Target Target // a copy, because a long request must not keep the fleet's array alive
 	policy.Booking
-	request *Request
-	began   time.Duration
-	line    *line // nil if the request has not passed through a queue
+	Source       *Target // a copy of the rank that the request names for its Pull; nil = none
+	pulledBefore float64 // see endedPull
+	request      *Request
+	began        time.Duration
+	line         *line // nil if the request has not passed through a queue
 }
 
 // Outcome is the one classification of how an attempt ended. Health, learning, metrics and reports all read it.
@@ -101,6 +102,14 @@ func (s *Scheduler) Fallbacks(r *Request, n int, passes func(*Target) bool) (eng
 func (s *Scheduler) Book(ctx context.Context, r *Request, targets []*Target) (*Booking, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	b, err := s.bookTarget(ctx, r, targets)
+	if err == nil && b.Source != nil {
+		s.confirmSource(ctx, b)
+	}
+	return b, err
+}
+
+func (s *Scheduler) bookTarget(ctx context.Context, r *Request, targets []*Target) (*Booking, error) {
 	for choices := 1; ; choices++ {
 		b, err := s.awaitTurn(ctx, r, targets)
 		if err != nil {
@@ -124,6 +133,7 @@ func (s *Scheduler) Book(ctx context.Context, r *Request, targets []*Target) (*B
 func (s *Scheduler) BookSent(r *Request, targets []*Target) *Booking {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	r.Holdings = nil
 	return s.commit(s.reserveAtOnce(r, targets))
 }
 
@@ -138,7 +148,10 @@ func (s *Scheduler) reserveAtOnce(r *Request, targets []*Target) *Booking {
 // waits. Either commit or withdraw must follow.
 func (s *Scheduler) reserve(now time.Duration, r *Request, booked policy.Booking) *Booking {
 	b := &Booking{Booking: booked, request: r, began: now}
-	b.Target = *s.list.targets[b.Index]
+	b.Target = s.list.targets[b.Index].detached()
+	if r.Holdings != nil {
+		s.chooseSource(now, b)
+	}
 	for _, share := range s.list.failing {
 		share.PassOver()
 	}
@@ -241,6 +254,7 @@ func (s *Scheduler) End(b *Booking, o *Outcome) {
 	if o.Counts.ReportedPromptTokens > 0 {
 		b.Reported(int(o.Counts.ReportedTokens))
 	}
+	s.endPull(b, o)
 	if o.Compared {
 		k.hidden.add(o)
 	}

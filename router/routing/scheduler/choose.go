@@ -12,9 +12,11 @@ import (
 // shortlist holds the ranks among which the policy decides. The scheduler reuses one shortlist, so a decision
 // allocates nothing in proportion to the fleet.
 type shortlist struct {
+	balancer   *policy.LoadBalancer
 	targets    []*Target
 	candidates []policy.Candidate // one for each of targets
 	credit     []Credit           // by Target.Index
+	holdings   policy.Holdings    // likewise
 	failing    []*health.Share    // the ranks of the best condition that have recent failures, even if they were dropped from targets
 	cleared    []*Target          // the ranks that are suspect only for a clear, even if they were dropped from targets
 }
@@ -59,17 +61,18 @@ func (l *shortlist) build(r *Request, targets []*Target, now time.Duration) {
 			c.Adapter = t.state.adapters.State(key, t.Engine.AdapterSlots(), c.Cached > 0)
 		}
 	}
-	together := func(i int) int {
-		if index := l.targets[i].Index; index != unscored {
-			return int(l.credit[index].Cached)
-		}
-		return 0
+	if r.PoolCredits != nil {
+		l.credit = r.PoolCredits(l.credit)
+		policy.CreditPool(r.Prompt, l.candidates, func(i int) int {
+			if index := l.targets[i].Index; index != unscored {
+				return int(l.credit[index].Cached)
+			}
+			return 0
+		})
 	}
-	for kind := range policy.RemoteKinds {
-		if credits := r.RemoteCredits[kind]; credits != nil {
-			l.credit = credits(l.credit)
-			policy.CreditRemote(r.Prompt, l.candidates, kind, together)
-		}
+	if r.Holdings != nil {
+		l.holdings.Read(r.Holdings)
+		l.balancer.CreditPeers(l.candidates, func(i int) policy.Offer { return l.offer(now, r, l.targets[i]) })
 	}
 	if failureRates > 0 {
 		l.limitShares(r, failureRates/float64(len(l.candidates)), now)

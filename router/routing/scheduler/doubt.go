@@ -33,6 +33,8 @@ func (t *Target) doubt() string {
 		return api.DoubtAsleep
 	case t.Engine.AdapterMoved():
 		return api.DoubtAdapterUnproved
+	case t.pullsFail() && t.state.doubt() == "":
+		return api.DoubtPullsFail
 	}
 	return t.state.doubt()
 }

@@ -2,6 +2,7 @@
 //
 //   - choose.go lists the ranks that may take a request, and book.go books the request on the one that the policy
 //     chooses. wait.go holds the request in a queue until a rank has room.
+//   - partners.go pairs the ranks that can pull prefixes from each other, and pulls.go gives a booking its source.
 //   - supervise.go runs the probes and tests that package health needs.
 //   - identify.go keeps requests from an engine that may have restarted with another model.
 //   - doubt.go notices ranks that contradict their scores, and snapshot.go reports all ranks.
@@ -55,6 +56,7 @@ type Target struct {
 	StreamErr string // why the rank's event stream is dead, which makes it Unindexed; "" = the stream works
 	MaxTokens int    // the engine's context length; math.MaxInt if unknown
 	Engine    *upstream.Engine
+	Peer      *Peer // nil if the rank cannot pull
 
 	Key
 	BlockSize      int
@@ -104,6 +106,7 @@ type rank struct {
 	traffic                   api.Counts // since the last report
 	adapters                  policy.AdapterSet
 	hidden                    hiddenHits
+	pulls                     rankPulls
 	clears                    uint64 // the Target.Clears that noteClears has seen
 }
 
@@ -117,6 +120,8 @@ type server struct {
 	lastAlive      atomicTime    // the time of the engine's last output or passed probe
 	identity       identity
 	gauging        bool // a reading of the engine's gauges is under way
+	introducing    bool // its ranks are being introduced to their partners
+	pulled         pulledCounter
 }
 
 // atomicTime is a value of Scheduler.now that can be read and written without the lock.
@@ -150,6 +155,9 @@ type Scheduler struct {
 	traffic   api.Counts      // of all ranks
 	list      shortlist
 
+	pairs       map[pairKey]*policy.Pair
+	introducing int // the servers whose ranks are being introduced
+
 	fleets  int // counts the calls of Attach
 	lines   map[lineKey]*line
 	waiting []*line     // the lines that may have waiting requests
@@ -159,7 +167,9 @@ type Scheduler struct {
 
 // New returns a scheduler without ranks.
 func New(cfg Config) *Scheduler {
-	return &Scheduler{cfg: cfg, began: time.Now(), ranks: map[Key]*rank{}, generates: map[string]bool{}, lines: map[lineKey]*line{}}
+	s := &Scheduler{cfg: cfg, began: time.Now(), ranks: map[Key]*rank{}, generates: map[string]bool{}, lines: map[lineKey]*line{}}
+	s.list.balancer = &s.balancer
+	return s
 }
 
 func (s *Scheduler) now() time.Duration { return time.Since(s.began) }
@@ -201,6 +211,7 @@ func (s *Scheduler) Attach(targets []*Target, engines []*upstream.Engine) {
 	})
 	maps.DeleteFunc(s.generates, func(model string, _ bool) bool { return !models[model] })
 	maps.DeleteFunc(s.lines, func(key lineKey, _ *line) bool { return !models[key.first] || !models[key.last] })
+	s.link(targets)
 	s.targets = targets
 	s.servers = servers
 }
@@ -232,6 +243,9 @@ func (s *Scheduler) attach(t *Target, now time.Duration) {
 	if was.Pool != t.Pool || was.PoolID != t.PoolID {
 		k.load.SetPool(t.Pool == PoolPresumed)
 		k.hidden = hiddenHits{} // the new pool may explain the hidden hits
+	}
+	if was.Engine != t.Engine || was.Peer == nil || t.Peer == nil || was.Peer.Source != t.Peer.Source {
+		k.pulls = rankPulls{}
 	}
 	s.noteClears(t)
 	s.logListing(was, t)

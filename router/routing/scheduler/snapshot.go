@@ -35,13 +35,14 @@ func (s *Scheduler) Snapshot(take bool) (total api.Counts, ranks int, rows []api
 		}
 		if out != "" || k.traffic.Requests+k.traffic.InFlight > 0 || t.Unindexed || doubt != "" && doubt != api.DoubtPoolUnused {
 			rows = append(rows, api.EngineReport{
-				Instance:  t.Worker,
-				Rank:      t.Rank,
-				Counts:    read(&k.traffic),
-				Out:       out,
-				OutDetail: detail,
-				Unindexed: t.Unindexed,
-				Doubt:     doubt,
+				Instance:   t.Worker,
+				Rank:       t.Rank,
+				Counts:     read(&k.traffic),
+				Out:        out,
+				OutDetail:  detail,
+				Unindexed:  t.Unindexed,
+				Doubt:      doubt,
+				PullSource: t.Draining && s.suppliesPeers(now, t),
 			})
 		}
 	}

@@ -63,6 +63,8 @@ func (s *Scheduler) Supervise(ctx context.Context) {
 		for _, e := range s.servers {
 			s.supervise(e, now)
 			s.readGauges(e, now)
+			s.readPulled(e)
+			s.introduce(e)
 		}
 		s.mu.Unlock()
 	}
@@ -122,6 +124,12 @@ func (s *Scheduler) confirm(ctx context.Context, b *Booking) (stands bool, err e
 	if trusted || h.State() >= health.Silent {
 		return true, nil
 	}
+	err = s.awaitProbe(ctx, e)
+	return err == nil && h.State() < health.Silent, err
+}
+
+// awaitProbe probes an engine, and waits briefly for the result without the lock. It fails only if ctx ends.
+func (s *Scheduler) awaitProbe(ctx context.Context, e *server) (err error) {
 	s.probe(e, false)
 	probed := e.probing
 	late := false
@@ -137,7 +145,7 @@ func (s *Scheduler) confirm(ctx context.Context, b *Booking) (stands bool, err e
 	if late && e.probing == probed {
 		s.applyToEngine(e, health.ProbeLate, nil)
 	}
-	return err == nil && h.State() < health.Silent, err
+	return err
 }
 
 func (s *Scheduler) probe(e *server, thenList bool) {
@@ -161,6 +169,7 @@ func (s *Scheduler) probe(e *server, thenList bool) {
 		returned := s.applyToEngine(e, health.ProbePassed, nil)
 		if returned {
 			s.cfg.Returned(e.Engine)
+			s.forgetSessions(e)
 			for _, t := range e.targets {
 				t.state.hidden = hiddenHits{} // the engine may have restarted with other tiers
 			}

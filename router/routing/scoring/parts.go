@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/kvcluster/kvcluster/router/routing/policy"
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
 )
 
@@ -65,9 +66,11 @@ func (s *Scorer) scoreParts(ctx context.Context, in Input, q *scheduler.Request,
 	}
 	*q = *lead.q
 	q.Targets = targets
-	q.Credits = mergedCredits(passes, func(own *scheduler.Request) credits { return own.Credits })
-	for kind := range q.RemoteCredits {
-		q.RemoteCredits[kind] = mergedCredits(passes, func(own *scheduler.Request) credits { return own.RemoteCredits[kind] })
+	q.Credits = merged(passes, func(p *pass) credits { return p.q.Credits }, scaleCredit)
+	q.PoolCredits = merged(passes, func(p *pass) credits { return p.q.PoolCredits }, scaleCredit)
+	q.Holdings = merged(passes, func(p *pass) holdings { return p.q.Holdings }, scaleHolding)
+	for _, p := range passes {
+		q.Adapter = cmp.Or(q.Adapter, p.q.Adapter)
 	}
 	return lead
 }
@@ -139,34 +142,45 @@ func fitting(passes []*pass) (targets []*scheduler.Target) {
 	return targets
 }
 
-type credits = func(dst []scheduler.Credit) []scheduler.Credit
+type (
+	credits  = func(dst []scheduler.Credit) []scheduler.Credit
+	holdings = func(dst []policy.Holding) []policy.Holding
+)
 
-// mergedCredits combines the passes' credits into one list. The models count tokens differently, so each credit is
+func scaleCredit(c scheduler.Credit, scale func(int32) int32) scheduler.Credit {
+	return scheduler.Credit{Cached: scale(c.Cached), Junction: scale(c.Junction)}
+}
+
+func scaleHolding(h policy.Holding, scale func(int32) int32) policy.Holding {
+	return policy.Holding{Longest: scale(h.Longest), Host: scale(h.Host)}
+}
+
+// merged combines the passes' credits or holdings into one list. The models count tokens differently, so each entry is
 // scaled to the length of the lead's prompt: a rank that holds half of its own model's prompt gets half of the
-// lead's.
-func mergedCredits(passes []*pass, creditsOf func(*scheduler.Request) credits) credits {
+// lead's. The list includes the draining ranks, which are still sources.
+func merged[T any](passes []*pass, listOf func(*pass) func([]T) []T, scaled func(T, func(int32) int32) T) func(dst []T) []T {
 	lead := passes[0]
-	var merged, own []scheduler.Credit
+	var all, own []T
 	for _, p := range passes {
-		read := creditsOf(p.q)
+		read := listOf(p)
 		if read == nil {
 			continue
 		}
 		own = read(own)
-		if merged == nil {
-			merged = make([]scheduler.Credit, len(own))
+		if all == nil {
+			all = make([]T, len(own))
 		}
-		scaled := func(tokens int32) int32 {
+		scale := func(tokens int32) int32 {
 			return int32(int64(tokens) * int64(lead.q.Prompt.Tokens) / int64(cmp.Or(p.q.Prompt.Tokens, 1)))
 		}
-		for _, t := range p.q.Targets {
-			merged[t.Index] = scheduler.Credit{Cached: scaled(own[t.Index].Cached), Junction: scaled(own[t.Index].Junction)}
+		for _, t := range p.Model.Targets {
+			all[t.Index] = scaled(own[t.Index], scale)
 		}
 	}
-	if merged == nil {
+	if all == nil {
 		return nil
 	}
-	return func(dst []scheduler.Credit) []scheduler.Credit { return append(dst[:0], merged...) }
+	return func(dst []T) []T { return append(dst[:0], all...) }
 }
 
 // Of returns the result for the model of t, which must be one of the request's targets.

@@ -80,7 +80,7 @@ func (p *pass) byPrefix(ctx context.Context) verdict {
 	}
 	cached := p.estimateWhole()
 	whole := api.WholePrompt{Blocks: uint32(p.out.tokens / known.blockSize), Matched: uint32(cached / known.blockSize)}
-	q := client.Query{Hashes: known.hashes, Whole: whole}
+	q := client.Query{Hashes: known.hashes, Whole: whole, Prefixes: p.mayPull()}
 	p.addSketch(&q)
 	found := p.query(ctx, q)
 	if found == nil {
@@ -96,6 +96,7 @@ func (p *pass) byPrefix(ctx context.Context) verdict {
 	p.out.expected = int(whole.Matched) * known.blockSize
 	previousPrompt := p.out.reply.from / known.blockSize * known.blockSize // engines seldom store a reply in the pool
 	p.out.estimated = p.out.Scores.Beyond(len(known.hashes)*known.blockSize, previousPrompt)
+	p.out.estimateHost(home, len(known.hashes)*known.blockSize, previousPrompt)
 	p.informed = true
 	p.out.prefix = known.Digest
 	checkDue := p.turnChecks.trusted(p.kind())

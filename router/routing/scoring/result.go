@@ -19,7 +19,8 @@ type Result struct {
 	Basis  string
 	Scores fleet.Scores
 
-	estimated  fleet.Scores    // Scores, plus what the pools are assumed to hold beyond a remembered prefix
+	estimated  fleet.Scores // Scores, plus what the pools are assumed to hold beyond a remembered prefix
+	atHome     hostEstimate
 	prefixOnly bool            // the scores cover only the beginning of the prompt
 	needs      request.Dialect // the scores hold only for engines with these traits
 	scorer     *Scorer
@@ -42,7 +43,7 @@ type Result struct {
 // Prediction is the cache hit that a request is expected to get on one rank.
 type Prediction struct {
 	Basis       string
-	Tokens      int  // the index's score: Own, or Pooled if that is longer and the rank loads it; -1 = unknown
+	Tokens      int  // the index's score: Own, or a longer prefix that the rank loads or pulls; -1 = unknown
 	Own, Pooled int  // the scores of the rank's own cache and of its pool
 	Expected    int  // Tokens, plus an estimate for the turns after a remembered prefix
 	Best        int  // the highest Expected of any rank; 0 if unknown
@@ -51,15 +52,19 @@ type Prediction struct {
 	Exact       bool // Tokens is a score of the whole prompt
 	Counted     bool
 
-	// Held is the part of Expected that the rank holds itself, by tier. The rest is in the rank's pool.
-	Held api.Tiers
+	// Held is the part of Expected that the rank holds itself, by tier. Pulled is the last part, which it pulls from
+	// its source. The rest is in the rank's pool.
+	Held   api.Tiers
+	Pulled int
+	// Offered is the prefix of the source that the request names, even if the pull is not expected to arrive.
+	Offered int
 
-	OwnDoubt, PoolDoubt fleet.Doubt // the index's doubts about Own and Pooled
+	OwnDoubt, PoolDoubt, SourceDoubt fleet.Doubt // the index's doubts about Own, Pooled and Offered
 }
 
-// Predict returns the prediction for t, which is one of q's targets. The argument loadsFromPool says whether the
-// rank is believed to load from its pool.
-func (r *Result) Predict(q *scheduler.Request, t *scheduler.Target, loadsFromPool bool) Prediction {
+// Predict returns the prediction for a booking of q.
+func (r *Result) Predict(q *scheduler.Request, b *scheduler.Booking) Prediction {
+	t := &b.Target
 	p := Prediction{Basis: r.Basis, Tokens: -1, Expected: -1, Prompt: cmp.Or(r.tokens, q.Prompt.Tokens)}
 	p.BestOfModel = r.best()
 	p.Best = max(p.BestOfModel, r.bestOfName)
@@ -88,13 +93,16 @@ func (r *Result) Predict(q *scheduler.Request, t *scheduler.Target, loadsFromPoo
 		p.Tokens = p.Own
 		p.Expected = p.Own
 		p.Exact = !r.prefixOnly && !unchecked
-		if loadsFromPool {
+		if b.LoadsRemote {
 			p.Tokens = max(p.Own, p.Pooled)
 			p.Expected = max(p.Own, r.estimated.InPool(t))
 		}
 		if unchecked {
 			p.Expected = max(p.Expected, r.expected)
 			p.assumeOnDevice(r.expected)
+		}
+		if b.Source != nil {
+			r.addPull(&p, b)
 		}
 	}
 	p.Counted = p.Exact && r.counted == nil
@@ -167,10 +175,10 @@ func (r *Result) remember(rank uint64) {
 // Check compares a prediction with the cached tokens that the engine reported. If the engine hit less than the
 // score of a remembered prefix, that prefix is no longer trusted.
 func (r *Result) Check(p Prediction, cached int) {
-	if p.Pooled <= p.Own { // a hit from a pool shows nothing here, because a pool may lack a reply that its engine holds
+	if max(p.Pooled, p.Offered) <= p.Own { // a remote hit shows nothing here, because a lower tier may lack a reply that its engine holds
 		r.learnReply(cached)
 	}
-	if r.prefix != 0 && cached < p.Tokens {
+	if r.prefix != 0 && cached < p.Tokens && p.Pulled == 0 { // a failed pull says nothing about the prefix
 		r.scorer.memory.contradict(r.prefix)
 	}
 }

@@ -23,6 +23,7 @@ import (
 	"context"
 	"errors"
 	"hash/maphash"
+	"strings"
 	"sync/atomic"
 
 	"golang.org/x/time/rate"
@@ -111,6 +112,8 @@ type Input struct {
 	Client  string // the client's credentials, which separate its conversations from those of other clients
 	// ResponseHidden says that Result.Served is called before the engine has the request.
 	ResponseHidden bool
+	// FixedBody says that the body cannot be changed, so the request can name no source.
+	FixedBody bool
 }
 
 // verdict is the result of trying to score a request without all of its tokens.
@@ -250,7 +253,11 @@ func (p *pass) setCredits() {
 		p.q.Credits = p.out.Scores.Credits
 	}
 	if p.out.estimated.Pooled() {
-		p.q.RemoteCredits[policy.FromPool] = p.out.estimated.PoolCredits
+		p.q.PoolCredits = p.out.estimated.PoolCredits
+	}
+	if p.mayPull() && p.out.Scores.Pullable() {
+		p.q.Holdings = p.out.holdings
+		p.q.Adapter = strings.Clone(p.Model.Lora)
 	}
 }
 

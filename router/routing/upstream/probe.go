@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"net/http"
 	"strconv"
 	"sync"
@@ -26,6 +27,7 @@ func (e *Engine) Probe(thorough bool) error {
 	} else {
 		e.DoubtRole() // the engine may be restarting
 		e.doubtOwnName()
+		e.pulls.nextRead.Store(0)
 	}
 	if errors.Is(err, syscall.ECONNREFUSED) { // the next process begins with an empty cache
 		e.adapters.paths.Store(nil)
@@ -147,7 +149,10 @@ func Unhealthy(err error) bool {
 
 // Test asks a rank to generate one token. An error status is returned as an engineapi.StatusError, even if it
 // appears only in the body.
-func (e *Engine) Test(model, rankHeader string) error {
+func (e *Engine) Test(model, rankHeader string) error { return e.generate(model, rankHeader, nil) }
+
+// generate is Test with further members of the body.
+func (e *Engine) generate(model, rankHeader string, members map[string]any) error {
 	ctx, cancel := context.WithTimeout(e.Context, generateTimeouts*e.cfg.ProbeTimeout)
 	defer cancel()
 	server := e.ownAPI()
@@ -155,6 +160,7 @@ func (e *Engine) Test(model, rankHeader string) error {
 		server.Header = http.Header{RankHeader: {rankHeader}}
 	}
 	body := map[string]any{"model": cmp.Or(e.BaseModel().ID, model), "prompt": "a", "max_tokens": 1}
+	maps.Copy(body, members)
 	text, err := server.Fetch(ctx, request.CompletionsPath, body)
 	var s scan.Response
 	s.Write(text)

@@ -34,7 +34,7 @@ type Config struct {
 	ProbeTimeout  time.Duration
 	Warn          func(message string, args ...any)
 	RenderRefused func(path string, engine *url.URL) // optional
-	Relisted      func(e *Engine, first bool)        // the engine's model list or role has changed
+	Relisted      func(e *Engine, first bool)        // the engine's model list, role or ability to pull has changed
 	AdaptersUsed  func(e *Engine, names []string)    // the adapters that any client has used lately; the latest is last
 	ClientsPair   bool                               // clients may name a prefill engine to a sidecar
 }
@@ -69,6 +69,7 @@ type Engine struct {
 	roleKnown  atomic.Bool
 	versioned  atomic.Uint32 // the request.Dialect of the engine's version; 0 = not read yet
 	adapters   adapterFacts
+	pulls      pullFacts
 	names      names
 	usage      sync.Map // of *Usage, by the path of an API
 }
@@ -150,14 +151,15 @@ func (e *Engine) Dialect() request.Dialect {
 	return d
 }
 
-// Relist runs List in the background, unless that is under way, and then reads which adapters the engine has used.
-// The adapters come last because requests wait for List, which slow metrics must not delay.
+// Relist runs List in the background, unless that is under way, and then reads the engine's adapters and tiers.
+// Those come last because requests wait for List, which slow metrics must not delay.
 func (e *Engine) Relist() {
 	if e.listing.CompareAndSwap(false, true) {
 		go func() {
 			e.List()
 			e.listing.Store(false)
 			e.readAdapters()
+			e.readPulls()
 		}()
 	}
 }
@@ -204,7 +206,7 @@ func (e *Engine) ListModels() error {
 
 // routedAlike reports whether two entries of a model list agree in the fields that decide routing.
 func routedAlike(a, b engineapi.Model) bool {
-	sameModel := a.ID == b.ID && a.Parent == b.Parent
+	sameModel := a.ID == b.ID && a.Parent == b.Parent && a.Root == b.Root
 	return sameModel && a.Owner == b.Owner && a.MaxTokens == b.MaxTokens
 }
 

@@ -332,7 +332,7 @@ func round(m *api.ModelMisses) {
 	o := &m.Outcomes
 	shares := []*float64{
 		&o.Device, &o.Host, &o.Disk, &o.Pool, &o.Evicted, &o.ChangedPrefix, &o.New, &o.Unknown,
-		&m.Error, &m.MaybeChanged, &m.OtherWorker, &m.Unscored, &m.HitRate, &m.MaybeHeld, &m.MissRise, &m.Unlimited,
+		&m.Error, &m.MaybeChanged, &m.OtherWorker, &m.Pulled, &m.Unscored, &m.HitRate, &m.MaybeHeld, &m.MissRise, &m.Unlimited,
 	}
 	m.Curve = append([]api.CapacityRate{}, m.Curve...)
 	for i := range m.Curve {

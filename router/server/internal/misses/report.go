@@ -108,6 +108,7 @@ func (r *report) addRouted(w *tally) {
 	if routed.Prompt > 0 {
 		r.OtherWorker = min(float64(routed.OtherWorker)/float64(routed.Prompt), r.Outcomes.Held())
 		r.OtherWorkerEstimated = false
+		r.Pulled = min(float64(routed.Pulled)/float64(routed.Prompt), r.Outcomes.Held()-r.OtherWorker)
 	}
 	r.Unscored = ratio(float64(routed.Unscored), tokens)
 	r.Incomplete = ratio(float64(w.Unknown-routed.Unscored), tokens)

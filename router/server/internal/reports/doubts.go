@@ -19,6 +19,7 @@ var reportable = [...]struct {
 	{api.DoubtAdapterUnproved, catalog.DoubtAdapterUnproved},
 	{api.DoubtPoolUnused, 0},
 	{api.DoubtSilentTier, catalog.DoubtSilentTier},
+	{api.DoubtPullsFail, 0},
 }
 
 // doubtCounts has the number of a rank's rows with each doubt of reportable.

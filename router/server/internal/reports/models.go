@@ -14,7 +14,7 @@ const (
 
 // ModelTokens sums the api.ModelReport of one model.
 type ModelTokens struct {
-	Prompt, OtherWorker, Unscored, ReportedPrompt, Unpredicted uint64
+	Prompt, OtherWorker, Unscored, ReportedPrompt, Unpredicted, Pulled uint64
 }
 
 // Add adds x to m.
@@ -24,6 +24,7 @@ func (m *ModelTokens) Add(x ModelTokens) {
 	m.Unscored += x.Unscored
 	m.ReportedPrompt += x.ReportedPrompt
 	m.Unpredicted += x.Unpredicted
+	m.Pulled += x.Pulled
 }
 
 // modelSums holds the tokens that have not been taken yet. The zero value is empty.
@@ -46,7 +47,7 @@ func (s *modelSums) add(group string, m api.ModelReport) {
 	if s.sums == nil {
 		s.sums = map[catalog.GroupKey]ModelTokens{}
 	}
-	sum.Add(ModelTokens{m.PromptTokens, m.OtherWorkerTokens, m.UnscoredTokens, m.ReportedPromptTokens, m.UnpredictedTokens})
+	sum.Add(ModelTokens{m.PromptTokens, m.OtherWorkerTokens, m.UnscoredTokens, m.ReportedPromptTokens, m.UnpredictedTokens, m.PulledTokens})
 	s.sums[key] = sum
 }
 

@@ -167,6 +167,8 @@ func (p parser) engine(r *api.RouterReport) error {
 			e.Doubt, err = p.text(api.MaxReportText)
 		case "unindexed_reason":
 			e.UnindexedReason, err = p.text(api.MaxReportReason)
+		case "pull_source":
+			e.PullSource, err = p.Bool()
 		case "unindexed":
 			e.Unindexed, err = p.Bool()
 		default:
@@ -197,6 +199,8 @@ func (p parser) model(r *api.RouterReport) error {
 			m.PromptTokens, err = p.Uint(maxCount)
 		case "other_worker_tokens":
 			m.OtherWorkerTokens, err = p.Uint(maxCount)
+		case "pulled_tokens":
+			m.PulledTokens, err = p.Uint(maxCount)
 		case "unscored_tokens":
 			m.UnscoredTokens, err = p.Uint(maxCount)
 		case "reported_prompt_tokens":

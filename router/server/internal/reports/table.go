@@ -98,12 +98,13 @@ func (k rankKey) bytes() int { return rankBytes + len(k.group) + len(k.instance)
 // rank is one rank, summed over the routers.
 type rank struct {
 	rankKey
-	rows      int    // that point to it
-	inFlight  uint64 // the sum of those rows
-	unindexed bool
-	doubts    doubtCounts
-	window    window
-	active    int64 // the last step in which it had traffic, or -windowSteps
+	rows       int    // that point to it
+	inFlight   uint64 // the sum of those rows
+	unindexed  bool
+	pullSource bool // by the latest report
+	doubts     doubtCounts
+	window     window
+	active     int64 // the last step in which it had traffic, or -windowSteps
 }
 
 type sample struct {
@@ -313,6 +314,7 @@ func (t *Table) addRows(r *router, engines []api.EngineReport) {
 			t.bytes += key.bytes()
 		}
 		k.unindexed = e.Unindexed
+		k.pullSource = e.PullSource
 		if counts := tallyOf(&e.Counts); counts != (tally{}) {
 			k.window.add(t.step, &counts)
 			k.active = t.step

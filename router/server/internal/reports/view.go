@@ -207,14 +207,15 @@ func verdictsOf(routers []*router) map[*rank]verdict {
 
 func (t *Table) describe(k *rank, v verdict) api.RoutedEngine {
 	return api.RoutedEngine{
-		Instance:  k.instance,
-		Rank:      k.rank,
-		Group:     k.group,
-		Traffic:   k.window.traffic(t.step, k.inFlight),
-		Out:       v.out,
-		OutDetail: v.detail,
-		OutAt:     v.routers,
-		Unindexed: k.unindexed,
-		Doubt:     k.doubt(),
+		Instance:   k.instance,
+		Rank:       k.rank,
+		Group:      k.group,
+		Traffic:    k.window.traffic(t.step, k.inFlight),
+		Out:        v.out,
+		OutDetail:  v.detail,
+		OutAt:      v.routers,
+		Unindexed:  k.unindexed,
+		Doubt:      k.doubt(),
+		PullSource: k.pullSource && k.rows > 0,
 	}
 }
