@@ -16,8 +16,8 @@ import (
 )
 
 type benchGoodputCmd struct {
-	Workloads  []string            `help:"Workloads: ${enum}." enum:"conversation,not-streamed,two-speeds,synthetic,shared-prefix,documents,hybrid,few-slots,one-small,coding,silent-chat,silent-coding,pool-chat,pool-coding" default:"conversation,not-streamed,two-speeds,synthetic,shared-prefix,documents,hybrid,few-slots,one-small,coding,silent-chat,silent-coding,pool-chat,pool-coding"`
-	Policies   []goodput.Policy    `help:"Policies: ${enum}. kvcluster-exact tokenizes every request, at no cost. kvcluster-no-pool gives no credit for a pool. kvcluster-no-queue holds no request. The rivals are formulas, not programs. Default: kvcluster and the rivals without a queue, or with --situations those with one." enum:"kvcluster,kvcluster-exact,kvcluster-no-pool,kvcluster-no-queue,kvcluster-0.3,least-requests,session-affinity,smg,llm-d,dynamo,lmetric,smg-queue,llm-d-queue,dynamo-queue,llm-d-agents,dynamo-agents"`
+	Workloads  []string            `help:"Workloads: ${enum}." enum:"conversation,not-streamed,two-speeds,synthetic,shared-prefix,documents,hybrid,few-slots,one-small,coding,silent-chat,silent-coding,pool-chat,pool-coding,host-chat,host-coding,hot-documents,growing,shrinking" default:"conversation,not-streamed,two-speeds,synthetic,shared-prefix,documents,hybrid,few-slots,one-small,coding,silent-chat,silent-coding,pool-chat,pool-coding,host-chat,host-coding,hot-documents,growing,shrinking"`
+	Policies   []goodput.Policy    `help:"Policies: ${enum}. kvcluster-exact tokenizes every request, at no cost. kvcluster-no-pool gives no credit for a pool. kvcluster-no-pulls names no source. kvcluster-no-queue holds no request. The rivals are formulas, not programs. Default: kvcluster and the rivals without a queue, or with --situations those with one." enum:"kvcluster,kvcluster-exact,kvcluster-no-pool,kvcluster-no-pulls,kvcluster-no-queue,kvcluster-0.3,least-requests,session-affinity,smg,llm-d,dynamo,lmetric,smg-queue,llm-d-queue,dynamo-queue,llm-d-agents,dynamo-agents"`
 	Situations []goodput.Situation `help:"Overload the fleet in these ways, instead of searching for the goodput: ${enum}." enum:"batch,tenants,kill,deadlines,agents"`
 	Batches    []string            `help:"Jobs of the situations batch, tenants and kill, by the resource that they exhaust: ${enum}. slow has two engines of eight slots, and drawn differs with each seed." enum:"slots,memory,prefill,slow,drawn" default:"slots,memory,prefill,slow"`
 	Traces     string              `help:"Directory with conversation_trace.jsonl, synthetic_trace.jsonl and coding_sessions.jsonl. A missing one is generated." default:"." placeholder:"DIR"`
@@ -26,6 +26,7 @@ type benchGoodputCmd struct {
 	Streamed   float64             `help:"Share of the requests that are streamed, 0 to 1. Routers see no first token of the others." default:"1"`
 	Hybrid     bool                `help:"Give every workload a hybrid model, which resumes only at checkpoints."`
 	HostTokens uint32              `help:"Give every engine a cache of this many tokens in host memory, for which it publishes no events; 0 = the workload's default." default:"0"`
+	Pulls      bool                `help:"Let the host tiers publish events, and the engines pull from each other. A workload without a host tier gets ten times its device's cache."`
 	PoolTokens uint32              `help:"Let the engines share a pool of this many tokens; 0 = the workload's default." default:"0"`
 	Requests   int                 `help:"Requests in one simulation; 0 = the workload's default, or the whole --trace." default:"0"`
 	Replicas   []int               `help:"Numbers of router replicas." default:"1,4"`
@@ -41,8 +42,9 @@ type benchGoodputCmd struct {
 func (benchGoodputCmd) Help() string {
 	return `Simulates engines that slow down with load, in virtual time, and searches each policy's goodput: the
 highest load at which 90% of the requests meet both latency targets. Fails if kvcluster's goodput is more
-than 5% below a rival's or 2% below kvcluster-exact's or kvcluster-no-pool's, or 3% below
-kvcluster-no-queue's, or if its time to first token misses a target against kvcluster-0.3.
+than 5% below a rival's or 2% below kvcluster-exact's, kvcluster-no-pool's or kvcluster-no-pulls', or 3% below
+kvcluster-no-queue's, or if its time to first token misses a target against kvcluster-0.3. On hot-documents,
+growing and shrinking, it must be 10% above kvcluster-no-pulls'.
 
 --situations measures the router's queue, and fails if a figure misses the target above its table:
   batch      chats beside a batch of 1, 3 and 10 times the requests that the fleet runs at once
@@ -164,6 +166,9 @@ func (c *benchGoodputCmd) workloads(cfg goodput.SituationConfig) (workloads []go
 		w.Hybrid = w.Hybrid || c.Hybrid
 		w.HostTokens = cmp.Or(int(c.HostTokens), w.HostTokens)
 		w.PoolTokens = cmp.Or(int(c.PoolTokens), w.PoolTokens)
+		if c.Pulls {
+			w = w.WithPulls()
+		}
 		workloads = append(workloads, w)
 	}
 	return workloads, nil

@@ -68,13 +68,13 @@ func (c *conversations) previous(id int) policy.Turn {
 func (c *conversations) score(id int, scores []score) bool {
 	r := &c.requests[id]
 	home, unseen, known := c.recall(id)
-	if home < 0 || known < 0 || home >= len(scores) { // dead engines have no score
+	if home < 0 || known < 0 || home >= len(scores) || scores[home].unlisted { // dead engines have no score
 		c.replace(known, id)
 		return false
 	}
 	whole, holders := c.shared(known, id), 0
 	for _, s := range scores {
-		if s.reusable >= whole {
+		if max(s.reusable, s.host) >= whole {
 			holders++
 		}
 	}
@@ -83,12 +83,15 @@ func (c *conversations) score(id int, scores []score) bool {
 		return false
 	}
 	for i, s := range scores {
-		scores[i] = score{reusable: min(s.reusable, whole), pooled: min(s.pooled, whole), partial: s.partial}
+		scores[i] = score{reusable: min(s.reusable, whole), pooled: min(s.pooled, whole), host: min(s.host, whole), partial: s.partial}
 		if s.pooled >= whole {
 			scores[i].pooled = max(whole, int32(c.requests[id-r.back].input))
 		}
 	}
 	scores[home].reusable = max(whole, int32(c.requests[id-r.back].input))
+	if scores[home].host == whole {
+		scores[home].host = scores[home].reusable
+	}
 	if float64(c.requests[known].input) < scoring.RefreshBelow*float64(r.input) {
 		c.awaited[id] = known
 	}

@@ -11,8 +11,9 @@ type engine struct {
 	*enginemodel.Engine
 	s     *simulation
 	cache cache
-	host  *cache // that no score shows; may be nil
-	loads bool   // from the pool
+	host  *cache  // may be nil
+	token float64 // see enginemodel.Hardware
+	loads bool    // from the pool
 }
 
 // sequence returns the request and the memory of an engine's ID.
@@ -29,8 +30,15 @@ func (e *engine) Admit(id int) (cached int, ok bool) {
 	}
 	cached = int(l.shared) * blockTokens
 	loaded := 0
-	if e.host != nil {
+	if e.s.pulls { // no peer can pull a block before it is computed, so FirstToken stores the prompt
+		loaded = max(int(e.inHost(r))-cached, 0)
+	} else if e.host != nil {
 		loaded = max(int(e.host.writeThrough(r.path))*blockTokens-cached, 0)
+	}
+	f.pulled = 0
+	if f.source != nil && id%maxSamples == 0 {
+		f.pulled = max(int(f.source.inHost(r))-cached-loaded, 0)
+		loaded += f.pulled
 	}
 	if r.skipsCache {
 		cached = 0
@@ -64,6 +72,9 @@ func (e *engine) FirstToken(sequence int, now time.Duration) {
 	}
 	f.firstToken = now
 	f.running, _ = e.Requests()
+	if s.pulls {
+		e.host.writeThrough(s.requests[id].path)
+	}
 	if s.pool != nil {
 		s.pool.writeThrough(s.requests[id].path)
 	}

@@ -14,6 +14,7 @@ const (
 	Kvcluster     Policy = "kvcluster"
 	Exact         Policy = "kvcluster-exact"    // it tokenizes every request, at no cost
 	NoPool        Policy = "kvcluster-no-pool"  // it gives no credit for a pool
+	NoPulls       Policy = "kvcluster-no-pulls" // it names no source
 	NoQueue       Policy = "kvcluster-no-queue" // it holds no request, and sends none again
 	Previous      Policy = "kvcluster-0.3"
 	LeastRequests Policy = "least-requests"
@@ -34,7 +35,7 @@ const (
 // replicated reports whether the policy is simulated replica by replica. The others always run as
 // one router that sees all load, which is the best that their replicas could do.
 func (p Policy) replicated() bool {
-	return p == Kvcluster || p == Exact || p == NoPool || p == NoQueue || p == Previous
+	return p == Kvcluster || p == Exact || p == NoPool || p == NoPulls || p == NoQueue || p == Previous
 }
 
 // formula routes to the lowest of a published cost, and breaks ties at random. Every formula gets
@@ -44,6 +45,7 @@ type formula struct {
 	requests []request
 	token    float64 // seconds per prefilled token on the first engine
 	ties     *rand.Rand
+	serving  func() int
 
 	ranks  []rankView
 	served map[int]int // the engine of each request
@@ -59,6 +61,7 @@ type rankView struct {
 
 func newFormula(s *simulation, p Policy, ties *rand.Rand) *formula {
 	f := &formula{policy: p, requests: s.requests, token: s.fleet[0].Token, ties: ties, queued: make([]int32, len(s.requests))}
+	f.serving = s.serving
 	f.served = map[int]int{}
 	for range s.fleet {
 		f.ranks = append(f.ranks, rankView{users: make([]int32, s.segments+1)})
@@ -67,6 +70,7 @@ func newFormula(s *simulation, p Policy, ties *rand.Rand) *formula {
 }
 
 func (f *formula) route(_ time.Duration, id int, scores []score) int {
+	scores = scores[:min(len(scores), f.serving())]
 	r := &f.requests[id]
 	cost, best, lowest, equal := f.cost(r, scores), 0, math.Inf(1), 0
 	for i := range scores {

@@ -27,6 +27,10 @@
 //   - pool-chat and pool-coding have the same devices, and a pool of 32,000,000 tokens in place of the
 //     host tiers. All engines write to it, and kvcluster presumes that all load from it. Its score
 //     is exact, and each engine has its own link to it. The rivals do not see that score, although Dynamo can.
+//   - host-chat and host-coding are silent-chat and silent-coding with host tiers that publish events, and from which the
+//     engines can pull (pulls.go). hot-documents has such engines too, and sends up to 60 requests about each of 8
+//     long documents at a time. growing and shrinking run host-coding while the fleet doubles or halves. A pull
+//     waits only for its engine's earlier pulls, never for its source. The rivals see only the devices.
 //
 // A missing trace is replaced by a generated one, with other results. A dense engine caches 400,000
 // tokens. A sparse one caches 1,500,000 and is faster. These constants are estimates.
@@ -244,6 +248,8 @@ func (b *bench) newSimulation(seed int) *simulation {
 	s := &simulation{script: b.scripts[seed], targets: b.Targets, streamed: share(b.workload.Streamed), hybrid: b.workload.Hybrid}
 	s.hidesHits = b.workload.HidesHits
 	s.hidesSlots = b.workload.HidesSlots
+	s.pulls = b.workload.Pulls
+	s.resize = b.workload.Resize
 	s.failovers = b.workload.Failovers
 	s.hostTokens = int(float64(b.workload.HostTokens) / b.scale)
 	if tokens := b.workload.PoolTokens; tokens > 0 {
@@ -258,7 +264,7 @@ func (b *bench) newSimulation(seed int) *simulation {
 func (s *simulation) setRouter(p Policy, replicas int, seed uint64) {
 	random := rand.New(rand.NewPCG(seed, 2))
 	switch p {
-	case Kvcluster, Exact, NoPool:
+	case Kvcluster, Exact, NoPool, NoPulls:
 		q := newQueuedReplicas(s, newReplicas(s, replicas, p, random))
 		s.router = q
 		s.queue = q

@@ -49,7 +49,7 @@ func newQueuedReplicas(s *simulation, r *replicas) *queuedReplicas {
 			ranks = append(ranks, &at.loads[engine])
 		}
 		cfg := queue.Config{
-			Ranks: func() []*policy.Load { return ranks[:len(s.engines)] },
+			Ranks: func() []*policy.Load { return ranks[:s.serving()] },
 			Peers: func() int { return len(r.all) - 1 },
 		}
 		q.queues = append(q.queues, replicaQueue{Queue: queue.New(&at.LoadBalancer, cfg), replica: at})
@@ -142,8 +142,8 @@ func (w *waiter) done(engineTime float64) {
 	w.queue.changed = true
 }
 
-func (w *waiter) Candidates(time.Duration) []policy.Candidate {
-	return w.router.list(&w.router.tickets[w.id], len(w.router.s.engines))
+func (w *waiter) Candidates(now time.Duration) []policy.Candidate {
+	return w.router.list(now, &w.router.tickets[w.id])
 }
 
 func (w *waiter) Send(now time.Duration, candidates []policy.Candidate, engine int) {

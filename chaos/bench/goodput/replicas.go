@@ -15,10 +15,12 @@ const peerDelay = 2 * time.Millisecond
 // replicas runs package policy behind a load balancer that picks replicas at random. As in the
 // routing core, a replica reads its peers' updates just before its own events.
 type replicas struct {
+	s         *simulation
 	requests  []request
 	streams   func(id int) bool
 	previous  bool // decide by the cost function of version 0.3
 	usesPool  bool
+	pulls     bool
 	balancer  *rand.Rand
 	hidesHits bool
 	adapters  []policy.AdapterSet   // by engine, as the bookings of all replicas suggest
@@ -28,6 +30,7 @@ type replicas struct {
 	tickets    []ticket // by request
 	updates    []update // in order of time
 	candidates []policy.Candidate
+	holdings   policy.Holdings
 }
 
 type replica struct {
@@ -37,10 +40,14 @@ type replica struct {
 	peers  []policy.Work // by engine
 	read   int           // updates
 	recent []float64     // by engine, for the cost function of version 0.3
+
+	partners   [][]policy.Partner // by engine
+	introduced int                // the first engines whose pairs are connected
 }
 
 // ticket is a replica's record of a request.
 type ticket struct {
+	id      int
 	replica *replica
 	prompt  *policy.Prompt
 	scores  []score // as the replica assumes them
@@ -60,6 +67,8 @@ func newReplicas(s *simulation, n int, p Policy, balancer *rand.Rand) *replicas 
 		requests: s.requests, streams: s.streams, previous: p == Previous, balancer: balancer,
 		tickets: make([]ticket, len(s.requests)), candidates: make([]policy.Candidate, engines),
 	}
+	r.s = s
+	r.pulls = s.pulls && p != NoPulls && p != Previous
 	r.hidesHits = s.hidesHits
 	r.usesPool = s.pool != nil && p != NoPool && p != Previous
 	for _, h := range s.fleet {
@@ -74,6 +83,9 @@ func newReplicas(s *simulation, n int, p Policy, balancer *rand.Rand) *replicas 
 		r.all = append(r.all, replica{loads: make([]policy.Load, engines), peers: make([]policy.Work, engines), recent: make([]float64, engines)})
 		for engine := range engines {
 			r.all[i].loads[engine].SetPool(true)
+			if r.pulls {
+				r.all[i].partners = append(r.all[i].partners, r.all[i].newPartners(engine))
+			}
 		}
 		if p != Exact && p != Previous {
 			r.all[i].memory = newConversations(s.requests, served)
@@ -107,7 +119,7 @@ func (r *replicas) change(now time.Duration, at *replica, engine int, f func()) 
 
 func (r *replicas) route(now time.Duration, id int, scores []score) int {
 	t := r.accept(now, id, scores)
-	candidates := r.list(t, len(scores))
+	candidates := r.list(now, t)
 	engine, start := 0, t.replica.Discount(now, t.prompt, candidates)
 	if r.previous {
 		engine = t.replica.choosePrevious(t.prompt.Tokens, candidates, start)
@@ -145,12 +157,13 @@ func (r *replicas) accept(now time.Duration, id int, scores []score) *ticket {
 	p.Samples = request.samples
 	p.SkipsCache = request.skipsCache
 	p.Adapter = uint64(request.adapter)
-	r.tickets[id] = ticket{replica: at, prompt: p, scores: scores}
+	r.tickets[id] = ticket{id: id, replica: at, prompt: p, scores: scores}
 	return &r.tickets[id]
 }
 
-// list returns a request's candidates among the first engines, until the next call.
-func (r *replicas) list(t *ticket, engines int) []policy.Candidate {
+// list returns a request's candidates, until the next call.
+func (r *replicas) list(now time.Duration, t *ticket) []policy.Candidate {
+	engines := r.s.serving()
 	at := t.replica
 	p := t.prompt
 	scores := t.scores[:engines]
@@ -158,7 +171,10 @@ func (r *replicas) list(t *ticket, engines int) []policy.Candidate {
 	for i, s := range scores {
 		c := &r.candidates[i]
 		*c = policy.Candidate{Load: &at.loads[i], Cached: int(s.reusable), ID: rankID(i)}
-		if s.held > s.reusable && !r.previous {
+		if s.host > s.reusable {
+			c.Cached = s.value(0)
+		}
+		if s.held > max(s.reusable, s.host) && !r.previous {
 			c.Junction = s.held
 		}
 	}
@@ -169,18 +185,29 @@ func (r *replicas) list(t *ticket, engines int) []policy.Candidate {
 	}
 	if r.usesPool && !p.SkipsCache {
 		policy.CreditPool(p, r.candidates, func(i int) int {
-			together := uint64(max(scores[i].reusable, scores[i].pooled))
-			return int(fleet.Value(api.Tiers{GPU: uint64(scores[i].reusable), CPU: together, Disk: together}))
+			return scores[i].value(scores[i].pooled)
 		})
 	}
+	if r.pulls {
+		r.creditPeers(now, t)
+	}
 	return r.candidates
+}
+
+// value returns the credit for what an engine holds, together with a prefix in its pool.
+func (s score) value(pooled int32) int {
+	together := uint64(max(s.reusable, s.host, pooled))
+	return int(fleet.Value(api.Tiers{GPU: uint64(s.reusable), CPU: together, Disk: together}))
 }
 
 func (r *replicas) book(now time.Duration, t *ticket, candidates []policy.Candidate, engine int) {
 	p := t.prompt
 	r.change(now, t.replica, engine, func() { t.booking = t.replica.Assign(now, p, candidates, engine) })
-	if s := t.scores[engine]; r.usesPool && !p.SkipsCache {
-		t.booking.ExpectRemote(p, int(s.reusable), int(s.pooled), !s.partial)
+	if r.pulls {
+		r.nameSource(now, t, &candidates[engine], engine)
+	}
+	if s := t.scores[engine]; r.usesPool && !p.SkipsCache && t.booking.Pull == nil {
+		t.booking.ExpectRemote(p, int(max(s.reusable, s.host)), int(s.pooled), !s.partial)
 	}
 	if p.Adapter != 0 {
 		r.adapters[engine].Begin(p.Adapter)
@@ -213,6 +240,9 @@ func (r *replicas) finish(now time.Duration, id, engine, cached int) {
 	}
 	if !r.hidesHits {
 		t.booking.Reported(cached)
+	}
+	if pull := t.booking.Pull; pull != nil && !r.hidesHits {
+		pull.Report(now, cached-pull.From)
 	}
 	r.change(now, t.replica, engine, func() { t.replica.Complete(now, t.booking, request.output*request.sequences()) })
 }

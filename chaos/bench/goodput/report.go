@@ -14,12 +14,16 @@ import (
 // The targets of a Report.
 const (
 	minGoodputRatio = 0.95 // kvcluster's over the best rival's
-	minVariantRatio = 0.98 // over that with exact scores, and that without the credit for a pool
+	minVariantRatio = 0.98 // over that with exact scores, and those without the credit for a pool and without pulls
 	minHoldingRatio = 0.97 // its goodput, and its throughput beside a batch, over those without a queue
+	minPullGain     = 1.1  // its goodput over that without pulls, on movingWorkloads
 	maxLightRatio   = 1.05 // its median time to first token at light load over the previous version's
 	// maxTailRatio bounds the same ratio of the p99 at the previous version's goodput, on tailWorkload.
 	maxTailRatio, tailWorkload = 1.0 / 3, "one-small"
 )
+
+// movingWorkloads are those whose prefixes must move between engines.
+var movingWorkloads = []string{"hot-documents", "growing", "shrinking"}
 
 // Report holds the cases, by workload and then scale.
 type Report []Case
@@ -86,10 +90,13 @@ func (r Report) Check() error {
 				missed("goodput is %.2f times that of %s", ratio, best)
 			}
 			ours, previous := c.find(Kvcluster, n), c.find(Previous, n)
-			for _, p := range []Policy{Exact, NoPool, NoQueue} {
+			for _, p := range []Policy{Exact, NoPool, NoPulls, NoQueue} {
 				least := minVariantRatio
 				if p == NoQueue {
 					least = minHoldingRatio
+				}
+				if p == NoPulls && slices.Contains(movingWorkloads, c.Workload) {
+					least = minPullGain
 				}
 				if variant := c.find(p, n); ours != nil && variant != nil && ours.goodput() < least*variant.goodput() {
 					missed("goodput is %.3f times that of %s", ours.goodput()/variant.goodput(), p)

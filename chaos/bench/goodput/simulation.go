@@ -51,6 +51,8 @@ type score struct {
 	reusable int32
 	held     int32 // the full-attention prefix
 	pooled   int32 // the pool's prefix
+	host     int32 // the prefix in a host tier that publishes events
+	unlisted bool  // the engine takes no requests
 	partial  bool  // the response may omit any engine
 }
 
@@ -81,9 +83,11 @@ type flight struct {
 	stage                      stage
 	arrival, firstToken, ended time.Duration
 	engine                     int
-	running                    int // requests on its engine at its first token
-	cached                     int // tokens, in any tier
-	pooled                     int // tokens that its last admitted sample loads from the pool
+	running                    int     // requests on its engine at its first token
+	cached                     int     // tokens, in any tier
+	pooled                     int     // tokens that its last admitted sample loads from the pool
+	pulled                     int     // likewise from its source
+	source                     *engine // that the router has named; may be nil
 	counted                    bool
 	scores                     []score // between the index's response and the decision
 	leases                     []lease // by sample
@@ -127,6 +131,8 @@ type simulation struct {
 	streamed   share
 	hybrid     bool
 	hostTokens int // see Workload.HostTokens
+	pulls      bool
+	resize     Resize
 	hidesHits  bool
 	hidesSlots bool
 	failovers  bool
@@ -144,6 +150,7 @@ type simulation struct {
 	upcoming arrivals
 	scored   []int // requests that await their decision, in order
 	spare    [][]score
+	begun    int // sessions of the Poisson process
 	arrived  int
 	late     int
 	outcome  outcome
@@ -180,7 +187,7 @@ func (s *simulation) begin(load float64) {
 	s.wake = enginemodel.Never
 	s.flights = make([]flight, len(s.requests))
 	for _, h := range s.fleet {
-		e := &engine{s: s, cache: newCache(s.segments, h.KVTokens, s.hybrid), loads: h.PoolLoad > 0}
+		e := &engine{s: s, cache: newCache(s.segments, h.KVTokens, s.hybrid), loads: h.PoolLoad > 0, token: h.Token}
 		if s.hostTokens > 0 {
 			e.host = new(newCache(s.segments, s.hostTokens, s.hybrid))
 		}
@@ -247,6 +254,7 @@ func (s *simulation) step(end time.Duration) bool {
 			for _, id := range s.sessions[a.nextSession-1].forks {
 				heap.Push(&s.upcoming, arrival{at: now + s.requests[id].think, request: id})
 			}
+			s.begun = a.nextSession
 			s.startSession(a.nextSession)
 		}
 	}
@@ -272,13 +280,16 @@ func (s *simulation) appendScores(scores []score, now time.Duration, id int) []s
 	pooled := s.inPool(&s.requests[id])
 	partial := s.failovers && now%failoverEvery < failoverLasts
 	failedNode := int(now/failoverEvery) % indexNodes
+	serving := s.serving()
 	for i, e := range s.engines {
 		hit, blocks := e.cache.match(s.requests[id].path)
+		host := e.inHost(&s.requests[id])
 		if partial && i%indexNodes == failedNode {
 			hit = 0
 			blocks = 0
+			host = 0
 		}
-		scores = append(scores, score{hit * blockTokens, blocks * blockTokens, pooled, partial})
+		scores = append(scores, score{hit * blockTokens, blocks * blockTokens, pooled, host, i >= serving, partial})
 	}
 	return scores
 }

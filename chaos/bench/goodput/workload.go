@@ -66,8 +66,10 @@ type Workload struct {
 	Streamed  float64 // the share of the requests whose first tokens a router sees
 	Hybrid    bool    // the engines can resume only at checkpoints
 	Generated bool    // it stands in for a public trace that was not found
-	// HostTokens is the size of each engine's cache in host memory, for which it publishes no events.
+	// HostTokens is the size of each engine's cache in host memory, for which it publishes no events without Pulls.
 	HostTokens int
+	Pulls      bool // see WithPulls
+	Resize     Resize
 	PoolTokens int  // the size of a pool that the engines share; 0 = none
 	HidesHits  bool // responses do not state their cached tokens
 	HidesSlots bool // engines do not state their adapter slots
@@ -90,9 +92,12 @@ func (w *Workload) script(seed uint64) *script {
 		case s.requests[i].group > 0:
 			s.loops[s.requests[i].group] = append(s.loops[s.requests[i].group], i)
 		default:
-			at += random.ExpFloat64()
-			s.sessions = append(s.sessions, session{at: at, first: i})
+			s.sessions = append(s.sessions, session{first: i})
 		}
+	}
+	for i := range s.sessions {
+		at += random.ExpFloat64() / w.Resize.share(i, len(s.sessions))
+		s.sessions[i].at = at
 	}
 	return s
 }
@@ -123,12 +128,17 @@ func LoadWorkload(name, dir string, requests int) (w Workload, err error) {
 		sparse.KVTokens = dense.KVTokens
 		w.HostTokens = 10 * sparse.KVTokens
 	}
+	pulls := slices.Contains([]string{"host-chat", "host-coding", "hot-documents", "growing", "shrinking"}, name)
+	if pulls {
+		sparse.KVTokens = dense.KVTokens
+	}
+	w.Resize = map[string]Resize{"growing": {0.5, 1}, "shrinking": {1, 0.5}}[name]
 	if name == "pool-chat" || name == "pool-coding" {
 		sparse.KVTokens = dense.KVTokens
 		w.PoolTokens = 80 * sparse.KVTokens
 	}
 	switch name {
-	case "conversation", "not-streamed", "silent-chat", "pool-chat":
+	case "conversation", "not-streamed", "silent-chat", "pool-chat", "host-chat":
 		w.Fleet, w.guess = fleet(16, sparse), 24
 		err = w.readTrace(filepath.Join(dir, "conversation_trace.jsonl"), trace.DefaultGenerate(count(traceRequests)))
 	case "two-speeds":
@@ -147,16 +157,23 @@ func LoadWorkload(name, dir string, requests int) (w Workload, err error) {
 		w.Fleet = fleet(8, sparse)
 		w.Hybrid = true
 		w.guess = 20
-		w.draw = library{count(4000), 200, 2000, 16000, 200, 200}.draw
+		w.draw = library{count(4000), 200, 11, 2000, 16000, 200, 200}.draw
+	case "hot-documents":
+		w.Fleet = fleet(8, dense)
+		w.guess = 5
+		w.draw = library{count(4000), 8, 60, 2000, 48000, 200, 200}.draw
 	case "few-slots":
 		w.Fleet, w.guess, w.draw = fleet(8, slots(12)), 5, groups{count(2000), 40, 4200, 200, 1000, 0}.draw
 	case "one-small":
 		w.Fleet, w.guess, w.draw = append(fleet(7, slots(32)), slots(8)), 10, groups{count(2000), 40, 4200, 200, 1000, 0}.draw
-	case "coding", "silent-coding", "pool-coding":
+	case "coding", "silent-coding", "pool-coding", "host-coding", "growing", "shrinking":
 		w.Fleet, w.guess = fleet(8, sparse), 0.32
 		err = w.readCoding(filepath.Join(dir, "coding_sessions.jsonl"), count(400*codingTurns)/codingTurns)
 	default:
 		err = fmt.Errorf("unknown workload %q", name)
+	}
+	if pulls {
+		w = w.WithPulls()
 	}
 	return w, err
 }
@@ -249,9 +266,9 @@ func (g groups) draw(random *rand.Rand) (requests []request) {
 	return requests
 }
 
-// library is requests about documents below one system prompt. Each document gets 1 to 11 of them.
+// library is requests about documents below one system prompt. Each document gets 1 to uses of them.
 type library struct {
-	requests, open                int // open documents get requests at the same time
+	requests, open, uses          int // open documents get requests at the same time
 	system, document, own, output int // tokens; document and output are means
 }
 
@@ -268,7 +285,7 @@ func (l library) draw(random *rand.Rand) (requests []request) {
 		if d.left == 0 {
 			d.tokens = l.system + around(l.document)
 			d.blocks = extend(system, d.tokens, constant(random.Uint64()))
-			d.left = 1 + random.IntN(11)
+			d.left = 1 + random.IntN(l.uses)
 		}
 		d.left--
 		input := d.tokens + l.own

@@ -42,7 +42,14 @@ type PoolHost interface {
 	Pooled(id int) (tokens int)
 }
 
-// load is an admitted request that waits for its pool.
+// PullHost is a Host whose engine pulls from its peers.
+type PullHost interface {
+	Host
+	// Pulling follows a successful Admit. It returns how long the request waits for its peer, in turn with the loads.
+	Pulling(id int) (seconds float64)
+}
+
+// load is an admitted request that waits for its pool or its peer.
 type load struct {
 	request
 	ends time.Duration
@@ -271,6 +278,9 @@ func (e *Engine) start(r request) {
 	var duration time.Duration
 	if host, ok := e.host.(PoolHost); ok {
 		duration = time.Duration(e.hardware.PoolLoad * float64(host.Pooled(r.id)) * float64(time.Second))
+	}
+	if host, ok := e.host.(PullHost); ok {
+		duration += time.Duration(host.Pulling(r.id) * float64(time.Second))
 	}
 	if duration == 0 {
 		e.prefilling = append(e.prefilling, r)

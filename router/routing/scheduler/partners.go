@@ -16,8 +16,8 @@ import (
 // all routers choose the same partners, and ranks that are drained together are not each other's only ones.
 
 const (
-	// partnersPerSide is the number of a rank's partners in each direction of the ring.
-	partnersPerSide = 16
+	// PartnersPerSide is the number of a rank's partners in each direction of the ring.
+	PartnersPerSide = 16
 	// maxIntroducing bounds the engines that get introductions at once.
 	maxIntroducing = 16
 )
@@ -76,7 +76,7 @@ func (s *Scheduler) link(targets []*Target) {
 	for _, ring := range rings {
 		slices.SortFunc(ring, func(a, b *Target) int { return cmp.Compare(a.ID, b.ID) })
 		for i, t := range ring {
-			for distance := 1; distance <= min(partnersPerSide, len(ring)/2); distance++ {
+			for distance := 1; distance <= min(PartnersPerSide, len(ring)/2); distance++ {
 				other := ring[(i+distance)%len(ring)]
 				s.addPartner(t, other, old)
 				s.addPartner(other, t, old)
