@@ -79,6 +79,7 @@ type simulation struct {
 	mu      sync.Mutex // guards the engines and their ranks
 	engines []*simEngine
 	query   http.HandlerFunc // replaces the scores of the ranks' caches; may be nil
+	workers http.HandlerFunc // replaces the list of the engines; may be nil
 	report  http.HandlerFunc // receives the reports; may be nil
 	log     slog.Handler     // may be nil
 
@@ -141,6 +142,10 @@ func (s *simulation) start() {
 func (s *simulation) serveIndex(w http.ResponseWriter, r *http.Request) {
 	if s.query != nil && r.URL.Path == "/query" {
 		s.query(w, r)
+		return
+	}
+	if s.workers != nil && r.URL.Path == "/workers" {
+		s.workers(w, r)
 		return
 	}
 	if s.report != nil && r.URL.Path == "/routing/report" {
