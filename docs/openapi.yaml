@@ -1143,6 +1143,7 @@ components:
         sequence_hashes: {type: boolean, description: "Most queries had only such hashes, in which a changed prefix looks new"}
         other_worker: {type: number, description: "Held, but not by the worker that the router chose"}
         other_worker_estimated: {type: boolean, description: No proxy or picker reported other_worker}
+        pulled: {type: number, description: "Held by another worker, from which the chosen one pulled them"}
         unscored: {type: number, description: The part of unknown that proxies and pickers routed without scores}
         hit_rate: {type: number, description: "The held share without other_worker, plus hits that only the engines report"}
         maybe_held: {type: number, description: The share by which the hit rates may be too low}
@@ -1277,7 +1278,8 @@ components:
         out_at_routers: {type: integer}
         unindexed: {type: boolean, description: "It is served without scores, because the index cannot take it or read its events"}
         unindexed_reason: {type: string, description: "Why, if a router was given the engine by URL"}
-        doubt: {type: string, description: "How its engine contradicts its scores: `asleep`, `adapter_unproved`, `silent_tier` or `pool_unused`"}
+        doubt: {type: string, description: "How its engine contradicts its scores: `asleep`, `adapter_unproved`, `silent_tier`, `pool_unused` or `pulls_fail`"}
+        pull_source: {type: boolean, description: "The rank is draining, and a rank in service can pull its conversations"}
         requests: {type: integer}
         errors: {type: integer, description: "Those that an engine failed or refused"}
         in_flight: {type: integer}
@@ -1397,6 +1399,7 @@ components:
         model_name: {type: string, maxLength: 4096}
         prompt_tokens: {type: integer, description: "Of successful generations"}
         other_worker_tokens: {type: integer, description: "Held by the best rank, and not by the chosen one"}
+        pulled_tokens: {type: integer, description: "Pulled by the chosen rank from another one"}
         unscored_tokens: {type: integer, description: "Of the requests that were routed without scores"}
         reported_prompt_tokens: {type: integer, description: "Of the responses that state their cached tokens"}
         unpredicted_tokens: {type: integer, description: "Their hits beyond the best score"}
@@ -1451,6 +1454,7 @@ components:
         unindexed: {type: boolean}
         unindexed_reason: {type: string, maxLength: 1024}
         doubt: {type: string}
+        pull_source: {type: boolean}
         requests: {type: integer}
         errors: {type: integer, description: "Those that an engine failed or refused"}
         in_flight: {type: integer}
