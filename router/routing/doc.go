@@ -8,7 +8,8 @@
 //	book      Call.Next        the scheduler lists the ranks that health allows, and the policy chooses one;
 //	                           while they are full, the queue holds the request and decides its turn (queueing.go);
 //	                           an engine that may have restarted must list the model again (scheduler/identify.go)
-//	          Attempt.Headers  the attempt says what to send to its rank (outgoing.go)
+//	                           if another rank holds more of the prompt, that rank becomes the source (scheduler/pulls.go)
+//	          Attempt.Headers  the attempt says what to send to its rank, such as the source's address (outgoing.go)
 //	exchange  Attempt.Observe  the front end forwards the request, and shows the response (attempt.go, trust.go)
 //	account   Attempt.End      one Outcome feeds health, learning, metrics and reports (hits.go)
 //	          Call.End         the request gets its line of the access log (accesslog.go), and ends its span (spans.go)
