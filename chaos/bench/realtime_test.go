@@ -43,7 +43,7 @@ func TestRealtimeInItsShortForm(t *testing.T) {
 func TestScaleInItsShortForm(t *testing.T) {
 	testtier.Long.Require(t)
 	t.Parallel()
-	c := scalebench.Config{Slowed: filepath.Join(t.TempDir(), "slowed"), Slow: 8, Nodes: []int{1, 4}, Warm: time.Second}
+	c := scalebench.Config{Slowed: filepath.Join(t.TempDir(), "slowed"), Slow: 8, StartSlow: 1, Nodes: []int{1, 4}, Warm: time.Second}
 	c.Config = compare.Config{Ours: []string{buildCommand(t)}, Only: []string{"coding", "documents", "own", "check"}, Repeat: 2, Quick: true}
 	c.Queries = 400
 	c.Window = time.Second

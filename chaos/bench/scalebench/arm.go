@@ -2,6 +2,7 @@ package scalebench
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -24,7 +25,9 @@ const (
 	// operationsPerQuery is the mix of NVIDIA's load at block size 16: 3.49 M block operations and 1,944 queries a second.
 	operationsPerQuery = 1795
 	// maxImbalance is the most blocks of one node, over the mean, at which a cluster counts as settled.
-	maxImbalance = 1.35
+	maxImbalance  = 1.35
+	settleTimeout = 10 * time.Minute
+	joinsAtOnce   = 8
 	// maxInFlight bounds the connections to an index that is behind.
 	maxInFlight = 256
 	// queryTimeout is long, because a slowed node's batching delays are long in real time.
@@ -61,7 +64,7 @@ type arm struct {
 	latest  []pacedfleet.Request
 }
 
-// startArm starts a cluster in real time, and subscribes its fleet.
+// startArm starts a cluster, and subscribes its fleet.
 func startArm(s *bench.Scenario, cfg *Config, sh shape, ownFirstBlocks bool) *arm {
 	a := &arm{shape: sh, cfg: cfg}
 	dir := s.TempDir()
@@ -75,11 +78,13 @@ func startArm(s *bench.Scenario, cfg *Config, sh shape, ownFirstBlocks bool) *ar
 	if sh.slow > 1 {
 		a.clock = bench.Must(slowclock.Create(filepath.Join(dir, "clock")))
 		s.Cleanup(func() { bench.Check(a.clock.Close()) })
+		a.clock.Slow(cfg.StartSlow)
 		settings.Command = []string{cfg.Slowed}
 		settings.Env = append(settings.Env, a.clock.Env())
 	}
 	s.Stage("start %v nodes", sh)
-	cluster := driver.Start(s, settings, sh.nodes)
+	cluster := driver.Start(s, settings, 1)
+	s.Each(sh.nodes-1, joinsAtOnce, func(i int) { cluster.StartNode(1 + i) }) // one after another, each would cause its own moves
 	a.Fleet = cluster.OpenFleet(pacedfleet.Config{Workers: cfg.workers(), Capacity: capacity, Seed: cfg.Seed, OwnFirstBlocks: ownFirstBlocks})
 	for i := range a.Workers {
 		if a.clock != nil {
@@ -112,11 +117,21 @@ func (a *arm) fill(w traffic) {
 func (a *arm) settle() {
 	if a.nodes > 1 && !a.cfg.Quick {
 		a.Cluster.Stage("wait for %v nodes to settle", a.shape)
-		a.Cluster.Await("an even cluster", func() error {
-			a.Cluster.Sleep(time.Second)
-			return a.Cluster.Even(maxImbalance)
+		var index uint64
+		a.Cluster.AwaitRestBy(driver.Rest{
+			Interval: 2 * time.Second,
+			Limit:    settleTimeout,
+			Activity: func() error {
+				before := index
+				index = a.Cluster.Node(0).Status().Cluster.MapIndex
+				if index != before {
+					return errors.New("the shard map still changes")
+				}
+				return nil
+			},
+			Quiet:   func() time.Duration { return 4 * time.Second },
+			Confirm: func() error { return a.Cluster.Even(maxImbalance) },
 		})
-		a.Cluster.AwaitRest(5 * time.Second)
 	}
 }
 

@@ -41,12 +41,13 @@ const (
 // time, and Rate has no meaning.
 type Config struct {
 	compare.Config
-	Slowed   string // the kvcluster that slowclock.Build has built
-	Slow     int    // the factor on the clocks
-	Nodes    []int  // the first size is the one that the others are compared with
-	Seed     uint64
-	Warm     time.Duration // real time of load before the first window of a workload
-	Profiles string        // a directory for CPU profiles of the last size; "" = none
+	Slowed    string // the kvcluster that slowclock.Build has built
+	Slow      int    // the factor on the clocks
+	StartSlow int    // the same until the cluster has settled
+	Nodes     []int  // the first size is the one that the others are compared with
+	Seed      uint64
+	Warm      time.Duration // real time of load before the first window of a workload
+	Profiles  string        // a directory for CPU profiles of the last size; "" = none
 }
 
 func (c *Config) workers() int { return cmp.Or(c.Workers, c.Size(1000, 24)) }
@@ -56,6 +57,7 @@ func (c *Config) validate() error {
 	return errors.Join(
 		bench.Among("row", rows, c.Only...),
 		bench.Within("--slow", 2, slowclock.MaxFactor, c.Slow),
+		bench.Within("--start-slow", 1, c.Slow, c.StartSlow),
 		bench.Within("the number of sizes in --nodes", 1, 10, len(c.Nodes)),
 		errors.Join(bench.Map(c.Nodes, func(n int) error { return bench.Within("--nodes", 1, 64, n) })...),
 		bench.Within("--queries", 1, 100_000, c.Queries),
