@@ -76,7 +76,12 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case "GET /version":
 		respond(w, http.StatusOK, object{"version": "0.36.0"})
 	case "GET /v1/models":
-		respond(w, http.StatusOK, object{"object": "list", "data": []object{{"id": cfg.Model, "object": "model"}}})
+		card := object{"id": cfg.Model, "object": "model"}
+		if s.peers != nil { // routers name sources only to vLLM, and only within one path of weights
+			card["owned_by"] = "vllm"
+			card["root"] = cfg.Model
+		}
+		respond(w, http.StatusOK, object{"object": "list", "data": []object{card}})
 	case "GET /kv_event_sources":
 		respond(w, http.StatusOK, object{"0": object{"endpoint": at.Publish, "replay_endpoint": at.Replay, "topic": s.engine.topic}})
 	case "GET /metrics":
