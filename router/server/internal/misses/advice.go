@@ -204,7 +204,8 @@ func (r *report) withoutLoss(largest float64) finding {
 
 func (r *report) onCapacity() string {
 	after := time.Duration(r.EvictedAfter.P50Seconds) * time.Second
-	return fmt.Sprintf("The caches are too small: %s of the tokens were evicted before their next use about %v later, and %s.",
+	return fmt.Sprintf("The caches are too small: %s of the tokens were evicted before their next use about %v later, and %s. "+
+		"To add host memory, see docs/engines.md#host-tier.",
 		percent(r.Outcomes.Evicted), max(after, time.Second), r.gainOfCapacity())
 }
 
