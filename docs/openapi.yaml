@@ -1280,6 +1280,8 @@ components:
         unindexed_reason: {type: string, description: "Why, if a router was given the engine by URL"}
         doubt: {type: string, description: "How its engine contradicts its scores: `asleep`, `adapter_unproved`, `silent_tier`, `pool_unused` or `pulls_fail`"}
         pull_source: {type: boolean, description: "The rank is draining, and a rank in service can pull its conversations"}
+        gradual: {type: boolean, description: "The rank is draining, and a router may still send it the turns of its conversations"}
+        conversations: {type: integer, description: "Those whose latest turn was on the draining rank, within five minutes. Each router that has seen one counts it."}
         requests: {type: integer}
         errors: {type: integer, description: "Those that an engine failed or refused"}
         in_flight: {type: integer}
@@ -1455,6 +1457,8 @@ components:
         unindexed_reason: {type: string, maxLength: 1024}
         doubt: {type: string}
         pull_source: {type: boolean}
+        gradual: {type: boolean}
+        conversations: {type: integer}
         requests: {type: integer}
         errors: {type: integer, description: "Those that an engine failed or refused"}
         in_flight: {type: integer}

@@ -2,12 +2,10 @@ package main
 
 import (
 	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/url"
 	"slices"
-	"strings"
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
@@ -56,7 +54,7 @@ func (c *unregisterCmd) Run(a *app) error {
 func (c *unregisterCmd) unregister(a *app, cl *client.Client) (response []byte, err error) {
 	// The API needs the model, and without the group it would remove all ranks.
 	if c.Model == "" || c.Rank != nil && c.Group == "" {
-		w, err := c.lookUp(a, cl)
+		w, err := lookUpWorker(a, cl, c.Instance)
 		if err != nil {
 			return nil, err
 		}
@@ -72,74 +70,22 @@ func (c *unregisterCmd) unregister(a *app, cl *client.Client) (response []byte, 
 	}
 	err = cl.Post(a.ctx, "/unregister", body, &response)
 	if errors.Is(err, client.ErrNotFound) && c.Group == "" { // the API also says that of another model's worker
-		if w, lookUpErr := c.lookUp(a, cl); lookUpErr == nil {
+		if w, lookUpErr := lookUpWorker(a, cl, c.Instance); lookUpErr == nil {
 			err = fmt.Errorf("%w for model %q; its model is %q", err, c.Model, w.Model)
 		}
 	}
 	return response, err
 }
 
-func (c *unregisterCmd) lookUp(a *app, cl *client.Client) (api.Worker, error) {
+func lookUpWorker(a *app, cl *client.Client, instance string) (api.Worker, error) {
 	var workers []api.Worker
-	err := cl.Get(a.ctx, "/workers", url.Values{"streams": {"false"}, "instance_id": {c.Instance}}, &workers)
+	err := cl.Get(a.ctx, "/workers", url.Values{"streams": {"false"}, "instance_id": {instance}}, &workers)
 	if err != nil {
 		return api.Worker{}, err
 	}
-	i := slices.IndexFunc(workers, func(w api.Worker) bool { return w.Instance == api.ID(c.Instance) })
+	i := slices.IndexFunc(workers, func(w api.Worker) bool { return w.Instance == api.ID(instance) })
 	if i < 0 {
 		return api.Worker{}, fmt.Errorf("%w; kvcluster workers lists the IDs", client.ErrNotFound)
 	}
 	return workers[i], nil
-}
-
-type drainCmd struct {
-	serverFlags
-	Instance string `arg:"" help:"Worker ID."`
-	Undo     bool   `help:"Route requests to the worker again."`
-	By       string `help:"Whose drain to set or undo: operator or discovery." enum:"operator,discovery" default:"operator"`
-	JSON     bool   `help:"Print the response as JSON." name:"json"`
-}
-
-// Help explains what a drain changes.
-func (drainCmd) Help() string {
-	return `The proxy and the picker stop sending the worker new requests at their next refresh, and requests
-in flight finish. The worker keeps its blocks, its stream and its scores. A drain lasts until it
-is undone or the worker is unregistered.
-
-Discovery drains unready and terminating pods by itself, and undoes only its own drains.
-
-Examples:
-  kvcluster drain 7
-  kvcluster drain --undo 7`
-}
-
-// Run changes the drain and prints the worker's state.
-func (c *drainCmd) Run(a *app) error {
-	cl, err := c.client()
-	if err != nil {
-		return err
-	}
-	verb, change := "drain", cl.Drain
-	if c.Undo {
-		verb, change = "undrain", cl.Undrain
-	}
-	name := client.Printable(c.Instance)
-	state, err := change(a.ctx, api.ID(c.Instance), c.By)
-	switch {
-	case err != nil:
-		return fmt.Errorf("%s %s: %w", verb, name, err)
-	case c.JSON:
-		return json.NewEncoder(a.stdout).Encode(state)
-	case !state.Draining:
-		_, err = fmt.Fprintf(a.stdout, "%s is routable\n", name)
-	case c.Undo:
-		_, err = fmt.Fprintf(a.stdout, "%s is still %s\n", name, drainRemark(state.DrainedBy))
-	default:
-		_, err = fmt.Fprintf(a.stdout, "%s is %s; it keeps its blocks and gets no new requests\n", name, drainRemark(state.DrainedBy))
-	}
-	return err
-}
-
-func drainRemark(by []string) string {
-	return "drained by " + client.Printable(strings.Join(by, " and "))
 }

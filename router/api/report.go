@@ -18,6 +18,9 @@ const (
 // ReportInterval is the time between two reports of a router.
 const ReportInterval = 2 * time.Second
 
+// ConversationIdle is the time without a turn after which a drain no longer waits for a conversation.
+const ConversationIdle = 5 * time.Minute
+
 // The values of RoutedEngine.Out that have a meaning for a node. It shows any other as a fault.
 const (
 	OutDraining    = "draining" // no fault
@@ -100,6 +103,10 @@ type EngineReport struct {
 	Doubt     string `json:"doubt,omitempty"`
 	// PullSource says that a rank in service can pull from this draining one. Nodes before 1.3 ignore it.
 	PullSource bool `json:"pull_source,omitempty"`
+	// Gradual says that the router may still send a draining rank the turns of its conversations. Conversations counts
+	// those whose latest turn it has sent there, within ConversationIdle. Nodes before 1.3 ignore both.
+	Gradual       bool   `json:"gradual,omitempty"`
+	Conversations uint32 `json:"conversations,omitempty"`
 	// UnindexedReason is set for an engine that the router was given by URL. A stand-in has its own.
 	UnindexedReason string `json:"unindexed_reason,omitempty"`
 }

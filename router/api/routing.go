@@ -111,6 +111,9 @@ type RoutedEngine struct {
 	Doubt string `json:"doubt,omitempty"`
 	// PullSource means that the rank is draining, and that a rank in service can pull its conversations.
 	PullSource bool `json:"pull_source,omitempty"`
+	// Gradual and Conversations are as in EngineReport. Each router that has seen a conversation counts it.
+	Gradual       bool   `json:"gradual,omitempty"`
+	Conversations uint64 `json:"conversations,omitempty"`
 }
 
 // Traffic describes the requests that ended in a period, and the load at its end.

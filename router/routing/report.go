@@ -16,6 +16,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/router/routing/policy"
 )
 
 const (
@@ -158,6 +159,9 @@ func (c *Core) nextReport(report api.RouterReport) *api.RouterReport {
 			report.RanksOut++
 		}
 	}
+	if report.RanksDrained > 0 {
+		c.countConversations(rows)
+	}
 	c.reportStatic(&report)
 	models, modelBytes := c.models.take()
 	report.Models = models
@@ -165,6 +169,20 @@ func (c *Core) nextReport(report api.RouterReport) *api.RouterReport {
 	report.Queues = queues
 	report.Engines = fitReport(report.Engines, api.MaxReportBody-modelBytes-queueBytes)
 	return &report
+}
+
+// countConversations completes the rows of draining ranks.
+func (c *Core) countConversations(rows []api.EngineReport) {
+	counts := map[uint64]uint32{}
+	for _, row := range rows {
+		if row.Out == api.OutDraining {
+			counts[policy.RankID(row.Instance, row.Rank)] = 0
+		}
+	}
+	c.scorer.CountConversations(time.Now(), counts)
+	for i, row := range rows {
+		rows[i].Conversations = counts[policy.RankID(row.Instance, row.Rank)]
+	}
 }
 
 // fitReport drops rows until a node accepts their number, and they fit into a body of the given bytes. The rows of
@@ -187,7 +205,7 @@ func rowsThatFit(rows []api.EngineReport, bytes int) int {
 	// Upper bounds of the JSON.
 	const (
 		headBytes   = 64 << 10 // all but the rows, the models and the queues
-		rowBytes    = 430      // a row without texts and buckets
+		rowBytes    = 480      // a row without texts and buckets
 		bucketBytes = 7
 	)
 	left := bytes - headBytes

@@ -123,6 +123,9 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *request.Error) 
 	if ctx.Err() != nil {
 		return r, request.ErrCanceled
 	}
+	if len(r.request.Targets) == 0 { // only draining ranks were left, and the conversation is not theirs
+		return r, errNoEngine
+	}
 	r.describeWork(p)
 	r.request.SkipsQueue = req.SkipsQueue
 	r.delay = time.Since(began)
@@ -201,6 +204,7 @@ func (r *Route) findTargets(ctx context.Context, req Request, p *parsed) (refusa
 		r.scored.Basis = scoring.StoredResponse
 	} else {
 		r.acceptJoiningRanks(req, strings.Clone(p.Model.Lora))
+		targets = r.withKeepers(p, targets, holders)
 	}
 	if len(targets) == 0 {
 		return noEngineAmong(holders)
@@ -211,6 +215,19 @@ func (r *Route) findTargets(ctx context.Context, req Request, p *parsed) (refusa
 	r.request.Terms.Priority = tenancy.Lower(req.Terms.Priority, p.Fields, r.dialects)
 	r.discreet = p.Model.Dialects.Has(request.EventsOmitSalts)
 	return nil
+}
+
+// withKeepers adds to the serving ranks those holders that are drained gradually, and would still keep the request's
+// conversation. Scoring then drops the ones that do not have it.
+func (r *Route) withKeepers(p *parsed, serving, holders []*scheduler.Target) []*scheduler.Target {
+	now := time.Now()
+	if now.UnixMilli() >= p.Fleet.DrainsEnd || p.responseID != "" {
+		return serving
+	}
+	conversation := p.Fields.Conversation(p.Path, p.Session)
+	targets := scheduler.Filter(holders, func(t *scheduler.Target) bool { return !t.Draining || t.Keeps(conversation, now) })
+	r.request.Stays = len(targets) > len(serving)
+	return targets
 }
 
 // selectModel sets the model, or returns why no engine should get the request.

@@ -56,7 +56,8 @@ type simEngine struct {
 	sglang   bool
 	ranks    []*simRank
 	unlisted bool
-	health   int // the status of /health and /ready; 0 = 200
+	period   api.DrainPeriod // of its drain; zero = it is not drained
+	health   int             // the status of /health and /ready; 0 = 200
 	frozen   bool
 	keyed    bool           // the core lacks its key
 	calls    map[string]int // from the core, by path
@@ -164,6 +165,8 @@ func (s *simulation) serveIndex(w http.ResponseWriter, r *http.Request) {
 			continue
 		}
 		worker := api.Worker{Instance: api.ID(e.name), Model: "m", Group: "default", Listeners: map[string]api.Listener{}}
+		worker.Draining = e.period.End != 0
+		worker.DrainPeriod = e.period
 		score := api.Score{DP: map[string]uint64{}}
 		for _, k := range e.ranks {
 			worker.Listeners[strconv.Itoa(k.number)] = api.Listener{Status: "active", Registration: api.Registration{ServingURL: "http://" + e.name}}

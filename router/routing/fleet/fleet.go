@@ -15,7 +15,6 @@ import (
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/routing/policy"
-	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
 	"github.com/kvcluster/kvcluster/router/routing/upstream"
 )
@@ -27,18 +26,19 @@ type Fleet struct {
 	Workers       map[string]bool
 	Models        map[string]bool // the names under which the index knows the models
 	Catalog       *Catalog
-	WithoutModels int // engines whose model list is not known
-	Unindexed     int // the number of targets without scores
-	Prefill       int // workers that are labeled as prefill engines, and get whole requests
-	PoolUnknown   int // targets whose model has several pools, of which no worker names one
+	WithoutModels int   // engines whose model list is not known
+	Unindexed     int   // the number of targets without scores
+	Prefill       int   // workers that are labeled as prefill engines, and get whole requests
+	PoolUnknown   int   // targets whose model has several pools, of which no worker names one
+	DrainsEnd     int64 // the latest end of a gradual drain, in Unix milliseconds
 
 	engines         map[string]*upstream.Engine // by URL
 	prefixSteps     map[string]int              // by model; see PrefixStep
 	targets         map[rankOfModel]*scheduler.Target
-	pools           map[string][]api.ID              // by model
-	poolOf          []int32                          // by Target.Index: the position of the target's pool in pools, if it has one
-	pulling         map[string]bool                  // by model; see Pulls
-	addresses       map[request.Source][]addressUser // only while the fleet is built
+	pools           map[string][]api.ID             // by model
+	poolOf          []int32                         // by Target.Index: the position of the target's pool in pools, if it has one
+	pulling         map[string]bool                 // by model; see Pulls
+	addresses       api.PullClaims[*scheduler.Peer] // only while the fleet is built
 	shortestContext int
 	numberings      sync.Map // a cache: model to *numbering
 }
@@ -60,7 +60,6 @@ func (f *Fleet) Next(workers []api.Worker, group string, newEngine func(*url.URL
 		pools:           map[string][]api.ID{},
 		prefixSteps:     map[string]int{},
 		pulling:         map[string]bool{},
-		addresses:       map[request.Source][]addressUser{},
 		shortestContext: math.MaxInt,
 	}
 	var targets []scheduler.Target // one array, because every decision passes over it
@@ -80,7 +79,7 @@ func (f *Fleet) Next(workers []api.Worker, group string, newEngine func(*url.URL
 	for i := range targets {
 		next.add(&targets[i])
 	}
-	next.dropSharedAddresses()
+	next.assignAddresses()
 	if len(next.pools) > 0 {
 		next.assignPools(workers, group)
 	}
@@ -94,6 +93,7 @@ func (f *Fleet) add(t *scheduler.Target) {
 	f.targets[rankOfModel{t.Model, t.Key}] = t
 	f.Workers[t.Worker] = true
 	f.Models[t.Model] = true
+	f.DrainsEnd = max(f.DrainsEnd, t.Period.End)
 	f.shortestContext = min(f.shortestContext, t.MaxTokens)
 	if t.Unindexed {
 		f.Unindexed++
@@ -150,7 +150,10 @@ func (f *Fleet) ranksOf(w api.Worker, old *Fleet, newEngine func(*url.URL) *upst
 			t.BlockSize = 0
 			t.Unindexed = true
 		}
-		if out := e.OutForRole(); out != "" && !w.Draining {
+		switch out := e.OutForRole(); {
+		case out == "":
+			t.Period = w.DrainPeriod
+		case !w.Draining:
 			t.RoleOut = out
 			t.Draining = true
 		}

@@ -8,7 +8,6 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/policy"
 	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
-	"github.com/kvcluster/kvcluster/router/routing/upstream"
 )
 
 // addPeer lets a rank take part in pulls, if its engine can. A rank without scores cannot, because no lead over it is
@@ -19,35 +18,15 @@ func (f *Fleet) addPeer(t *scheduler.Target, r api.Registration) {
 	}
 	t.Peer = &scheduler.Peer{Path: t.Engine.BaseModel().Root}
 	f.pulling[t.Model] = true
-	if host, port, ok := r.PullEndpoint(t.Rank); ok {
-		t.Peer.Source = request.Source{Host: host, Port: port}
-		f.addresses[t.Peer.Source] = append(f.addresses[t.Peer.Source], addressUser{t.Peer, t.Engine, t.RankKey, r.PullAddress != ""})
-	}
+	f.addresses.Add(r, t.Rank, t.Peer)
 }
 
-// addressUser is a rank that is registered or assumed at the address of a p2p tier.
-type addressUser struct {
-	peer       *scheduler.Peer
-	engine     *upstream.Engine
-	rankKey    string
-	registered bool
-}
-
-// dropSharedAddresses takes an address from the ranks that share it, as two engines on one host share the default. A
-// request would otherwise name its own rank, or one with other weights. A registered address beats an assumed one.
-func (f *Fleet) dropSharedAddresses() {
-	for _, users := range f.addresses {
-		for _, u := range users {
-			rival := func(other addressUser) bool {
-				sameRank := other.engine == u.engine && other.rankKey == u.rankKey
-				return !sameRank && (other.registered || !u.registered)
-			}
-			if slices.ContainsFunc(users, rival) {
-				u.peer.Source = request.Source{}
-			}
-		}
+// assignAddresses makes sources of the ranks that have an address to themselves.
+func (f *Fleet) assignAddresses() {
+	for address, peer := range f.addresses.Undisputed {
+		peer.Source = request.Source(address)
 	}
-	f.addresses = nil
+	f.addresses = api.PullClaims[*scheduler.Peer]{}
 }
 
 // Pulls reports whether any rank of a model can pull.

@@ -1,6 +1,10 @@
 package policy
 
-import "github.com/zeebo/xxh3"
+import (
+	"cmp"
+
+	"github.com/zeebo/xxh3"
+)
 
 const (
 	// maxHomes is the number of ranks that a conversation may call home. The number is small, so that a key which
@@ -63,6 +67,10 @@ func homeWeight(key, id uint64) uint64 {
 	x := (key ^ id) * 0x9e3779b97f4a7c15
 	return (x^x>>32)*0xd6e8feb86659fd93 | 1
 }
+
+// CompareHomes is positive if the conversation with a key prefers the rank with the RankID a as its home, and negative
+// if it prefers b.
+func CompareHomes(key, a, b uint64) int { return cmp.Compare(homeWeight(key, a), homeWeight(key, b)) }
 
 // Best returns the index of the first home within the load bound.
 func (c *homeChoice) Best() (index int, ok bool) {

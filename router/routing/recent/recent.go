@@ -58,3 +58,19 @@ func (s *Shared[K, V]) Put(key K, value V) {
 	defer s.mu.Unlock()
 	s.m.Put(key, value)
 }
+
+// All yields the keys and their values, in no order. yield must not use the map.
+func (s *Shared[K, V]) All(yield func(K, V) bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for key, value := range s.m.young {
+		if !yield(key, value) {
+			return
+		}
+	}
+	for key, value := range s.m.old {
+		if _, replaced := s.m.young[key]; !replaced && !yield(key, value) {
+			return
+		}
+	}
+}

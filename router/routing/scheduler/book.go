@@ -30,6 +30,7 @@ type Request struct {
 	Fingerprint uint64 // a hash of the body, which is equal for a client's retries
 	Generation  bool   // the request asks for generated tokens
 	Unlisted    bool   // no engine lists the request's adapter, so the name may be mistyped
+	Stays       bool   // Targets has a rank that is drained gradually, and keeps the conversation for now
 
 	Terms      queue.Terms
 	SkipsQueue bool

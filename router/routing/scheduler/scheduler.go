@@ -4,6 +4,7 @@
 //     chooses. wait.go holds the request in a queue until a rank has room.
 //   - partners.go pairs the ranks that can pull prefixes from each other, and pulls.go gives a booking its source.
 //   - supervise.go runs the probes and tests that package health needs.
+//   - drain.go says how long a rank that is drained gradually keeps a conversation.
 //   - identify.go keeps requests from an engine that may have restarted with another model.
 //   - doubt.go notices ranks that contradict their scores, and snapshot.go reports all ranks.
 //
@@ -50,7 +51,7 @@ type Target struct {
 	state     *rank
 	ID        uint64 // policy.RankID
 	Index     int32  // the position in Fleet.All, or unscored
-	Draining  bool   // the rank gets no new requests: it is being drained, or RoleOut is set
+	Draining  bool   // the rank gets no new conversations: it is being drained, or RoleOut is set
 	Unindexed bool   // the index has no scores for the rank
 	Pool      PoolUse
 	StreamErr string // why the rank's event stream is dead, which makes it Unindexed; "" = the stream works
@@ -61,11 +62,12 @@ type Target struct {
 	Key
 	BlockSize      int
 	Model, RankKey string
-	RankHeader     string // the value of upstream.RankHeader; "" if the engine serves only this rank
-	RoleOut        string // see upstream.Engine.OutForRole
-	PoolID         api.ID // "" unless Pool is set
-	WorkerDigest   string // see api.Worker.MetricsID
-	Clears         uint64 // see api.Listener
+	RankHeader     string          // the value of upstream.RankHeader; "" if the engine serves only this rank
+	RoleOut        string          // see upstream.Engine.OutForRole
+	PoolID         api.ID          // "" unless Pool is set
+	WorkerDigest   string          // see api.Worker.MetricsID
+	Clears         uint64          // see api.Listener
+	Period         api.DrainPeriod // of a gradual drain; see Keeps
 	// EngineModel is the model name that the engine gave when the fleet was built. RecordedName is the name that
 	// the engine gave when it was registered. Either is "" if it is unknown.
 	EngineModel, RecordedName string

@@ -2,6 +2,7 @@ package scheduler
 
 import (
 	"fmt"
+	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/routing/health"
@@ -43,6 +44,7 @@ func (s *Scheduler) Snapshot(take bool) (total api.Counts, ranks int, rows []api
 				Unindexed:  t.Unindexed,
 				Doubt:      doubt,
 				PullSource: t.Draining && s.suppliesPeers(now, t),
+				Gradual:    t.inPeriod(time.Now()),
 			})
 		}
 	}

@@ -79,17 +79,24 @@ func (w *waiter) Candidates(now time.Duration) []policy.Candidate {
 	if w.fleet != s.fleets && w.request.Accepts != nil {
 		w.followFleet()
 	}
+	if w.request.Stays {
+		w.dropEndedDrains()
+	}
 	s.list.build(w.request, w.targets, now)
 	return s.list.candidates
 }
 
-// followFleet drops the targets that have left or are draining, and adds the ranks that have joined. The request's
-// scores do not cover those, but a new rank caches nothing. If no target would remain, the request keeps its old ones.
+// followFleet drops the targets that have left or have begun to drain, and adds the ranks that have joined. The
+// request's scores do not cover those, but a new rank caches nothing. If no target would remain, the request keeps
+// its old ones.
 func (w *waiter) followFleet() {
 	s := w.scheduler
 	context := slices.MinFunc(w.targets, func(a, b *Target) int { return cmp.Compare(a.MaxTokens, b.MaxTokens) }).MaxTokens
 	targets := slices.DeleteFunc(slices.Clone(w.targets), func(t *Target) bool {
 		k := t.state
+		if k.target != nil && t.inPeriod(time.Now()) && k.target.Period == t.Period {
+			return false
+		}
 		return k.target == nil || k.target.Draining || k.joined > w.fleet
 	})
 	for _, t := range s.targetsOf(w.line) {

@@ -84,7 +84,7 @@ func (s *Scorer) passesByModel(in Input, q *scheduler.Request, basis string) (pa
 	for _, model := range in.Model.Parts {
 		own := *q
 		own.Prompt = new(*q.Prompt)
-		own.Targets = scheduler.Filter(model.Serving, func(t *scheduler.Target) bool { return allowed[t.Index] })
+		own.Targets = scheduler.Filter(model.Targets, func(t *scheduler.Target) bool { return allowed[t.Index] })
 		if len(own.Targets) > 0 {
 			in.Model = model
 			passes = append(passes, s.newPass(in, &own, &Result{Basis: basis}))

@@ -65,7 +65,9 @@ func (p *pass) placeByHash() {
 		}
 		prompt.Even = now.Unix() > p.hashUntil.Load()
 	}
-	if !prompt.Even { // remember nothing, so that all routers keep following the hash
+	// Remember nothing, so that all routers keep following the hash. But the hash of a conversation that begins during a
+	// gradual drain may select the draining rank, which would then get the next turn.
+	if !prompt.Even && !p.q.Stays {
 		p.out.digest = 0
 		p.out.keys = nil
 	}

@@ -3,6 +3,7 @@ package scoring
 import (
 	"cmp"
 	"sync/atomic"
+	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
@@ -25,6 +26,7 @@ type Result struct {
 	needs      request.Dialect // the scores hold only for engines with these traits
 	scorer     *Scorer
 	digest     uint64   // the key under which this router remembers the serving rank; 0 = none
+	opening    uint64   // the key of the whole conversation at this router; 0 = none
 	keys       []uint64 // the keys under which all routers remember that rank
 	tokens     int      // the prompt's length, counted or derived from an earlier turn; 0 = unknown
 	expected   int      // the estimated hit at the conversation's home, after scoring by a prefix or by a stored response
@@ -140,6 +142,9 @@ func (r *Result) DropScores() {
 // Served records that the conversation is now cached on t, and lets any tokenizing in the background begin.
 func (r *Result) Served(t *scheduler.Target) {
 	r.remember(t.ID)
+	if r.opening != 0 {
+		r.scorer.latest.Put(r.opening, latestTurn{t.ID, time.Now().Unix()})
+	}
 	select {
 	case <-r.served: // drop an earlier rank, because a gateway has used another engine
 	default:

@@ -15,7 +15,8 @@
 // most a cache hit, because the request is always forwarded whole.
 //
 // If several models serve the requested name, each is scored separately, but never by a head (parts.go). Of all the
-// queries for one request, exactly one counts in the index's statistics (counting.go, sketch.go).
+// queries for one request, exactly one counts in the index's statistics (counting.go, sketch.go). A rank that is
+// being drained serves only its own conversations, which are counted until they have moved (drain.go).
 package scoring
 
 import (
@@ -82,8 +83,9 @@ type Scorer struct {
 	ctx        context.Context
 	seed       maphash.Seed
 	memory     memory
-	replies    *recent.Shared[uint64, bool] // by History.Template: whether engines also hit the previous reply
-	hashUntil  atomic.Int64                 // see placeByHash; Unix seconds
+	replies    *recent.Shared[uint64, bool]       // by History.Template: whether engines also hit the previous reply
+	latest     *recent.Shared[uint64, latestTurn] // by Result.opening
+	hashUntil  atomic.Int64                       // see placeByHash; Unix seconds
 	turnChecks turnChecks
 	refreshes  *budget.Memory // for the bodies and tokens of prompts that are tokenized in the background
 	sketches   *rate.Limiter
@@ -96,6 +98,7 @@ func New(ctx context.Context, cfg Config) *Scorer {
 		ctx:        ctx,
 		seed:       maphash.MakeSeed(),
 		replies:    recent.NewShared[uint64, bool](maxKinds),
+		latest:     recent.NewShared[uint64, latestTurn](maxConversations),
 		refreshes:  budget.New(refreshMemory),
 		sketches:   rate.NewLimiter(sketchedPerSecond, sketchedPerSecond),
 		turnChecks: turnChecks{kinds: recent.New[turnKind, kindChecks](maxKinds)},
@@ -166,6 +169,9 @@ func (s *Scorer) Score(ctx context.Context, in Input, q *scheduler.Request, out 
 		}
 		q.Targets = in.Fleet.Fitting(q.Targets, p.contextNeeded())
 		p.complete()
+	}
+	if q.Stays {
+		p.dropOthersKeepers(q)
 	}
 	if p.informed && unindexed > 0 {
 		q.Mixed = p.Fields.Conversation(p.Path, p.Session)
@@ -278,6 +284,7 @@ func (p *pass) read() {
 	}
 	p.out.scorer = p.Scorer
 	p.out.digest = p.history.Last().Digest
+	p.out.opening = p.opening()
 	p.out.needs = p.Needs
 }
 

@@ -167,6 +167,10 @@ func (p parser) engine(r *api.RouterReport) error {
 			e.Doubt, err = p.text(api.MaxReportText)
 		case "unindexed_reason":
 			e.UnindexedReason, err = p.text(api.MaxReportReason)
+		case "gradual":
+			e.Gradual, err = p.Bool()
+		case "conversations":
+			e.Conversations, err = p.uint32()
 		case "pull_source":
 			e.PullSource, err = p.Bool()
 		case "unindexed":

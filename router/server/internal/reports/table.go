@@ -41,7 +41,7 @@ const (
 	// for one of each, without text.
 	maxBytes        = 48 << 20
 	rankBytes       = 1424
-	rowBytes        = 80
+	rowBytes        = 88
 	deploymentBytes = 160
 )
 
@@ -86,6 +86,10 @@ type row struct {
 	out      string
 	detail   string // the error behind out, or else why the rank is unindexed
 	doubt    string // see knownDoubt
+
+	// These are set only for a draining rank.
+	conversations uint32
+	gradual       bool
 }
 
 type rankKey struct {
@@ -331,6 +335,8 @@ func (t *Table) addRows(r *router, engines []api.EngineReport) {
 		case e.Out != "":
 			w.out = e.Out
 			w.detail = e.OutDetail
+			w.conversations = e.Conversations
+			w.gradual = e.Gradual
 			out = append(out, w)
 		case e.Unindexed && e.UnindexedReason != "":
 			w.detail = e.UnindexedReason

@@ -175,6 +175,10 @@ func (t *Table) outage(routers []*router) api.Outage {
 type verdict struct {
 	out, detail string
 	routers     int
+
+	// These sum up the progress of a drain.
+	conversations uint64
+	gradual       bool
 }
 
 func severityOfOut(out string) int {
@@ -193,13 +197,18 @@ func verdictsOf(routers []*router) map[*rank]verdict {
 	verdicts := map[*rank]verdict{}
 	for _, r := range routers {
 		for _, w := range r.rows[:r.outRows] {
-			switch v := verdicts[w.rank]; {
+			v := verdicts[w.rank]
+			switch {
 			case severityOfOut(w.out) > severityOfOut(v.out):
-				verdicts[w.rank] = verdict{w.out, w.detail, 1}
+				v.out = w.out
+				v.detail = w.detail
+				v.routers = 1
 			case severityOfOut(w.out) == severityOfOut(v.out):
 				v.routers++
-				verdicts[w.rank] = v
 			}
+			v.conversations += uint64(w.conversations)
+			v.gradual = v.gradual || w.gradual
+			verdicts[w.rank] = v
 		}
 	}
 	return verdicts
@@ -207,15 +216,17 @@ func verdictsOf(routers []*router) map[*rank]verdict {
 
 func (t *Table) describe(k *rank, v verdict) api.RoutedEngine {
 	return api.RoutedEngine{
-		Instance:   k.instance,
-		Rank:       k.rank,
-		Group:      k.group,
-		Traffic:    k.window.traffic(t.step, k.inFlight),
-		Out:        v.out,
-		OutDetail:  v.detail,
-		OutAt:      v.routers,
-		Unindexed:  k.unindexed,
-		Doubt:      k.doubt(),
-		PullSource: k.pullSource && k.rows > 0,
+		Instance:      k.instance,
+		Rank:          k.rank,
+		Group:         k.group,
+		Traffic:       k.window.traffic(t.step, k.inFlight),
+		Out:           v.out,
+		OutDetail:     v.detail,
+		OutAt:         v.routers,
+		Unindexed:     k.unindexed,
+		Doubt:         k.doubt(),
+		PullSource:    k.pullSource && k.rows > 0,
+		Gradual:       v.gradual,
+		Conversations: v.conversations,
 	}
 }
