@@ -370,6 +370,18 @@ func TestOneEvictionCostsOnePrediction(t *testing.T) {
 	})
 }
 
+func TestReportCountsAPullAsPulledAndItsMissAsHeldElsewhere(t *testing.T) {
+	runPullFleet(t, 2, nil, func(f *pullFleet) {
+		f.wantPulls(2)
+		f.change(func() { f.lost = true })
+		f.move(false)
+		want := api.ModelReport{Model: "m", PromptTokens: 9000, ReportedPromptTokens: 9000, PulledTokens: 2 * pulledPrefix, OtherWorkerTokens: pulledPrefix}
+		if got, _ := f.core.models.take(); len(got) != 1 || got[0] != want {
+			f.Errorf("got %+v, want %+v", got, want)
+		}
+	})
+}
+
 func TestNoPullFromAnUnsuitableSource(t *testing.T) {
 	for name, prepare := range map[string]func(source, target *pullEngine){
 		"other weights":              func(source, _ *pullEngine) { source.weights = "/other" },

@@ -98,10 +98,11 @@ func (c *conversations) score(id int, scores []score) bool {
 	return true
 }
 
-// shared returns the tokens of the blocks with which both requests begin.
-func (c *conversations) shared(a, b int) int32 {
-	x, y := c.requests[a].blocks, c.requests[b].blocks
-	return blockTokens * int32(sort.Search(min(len(x), len(y)), func(i int) bool { return x[i] != y[i] }))
+func (c *conversations) shared(a, b int) int32 { return sharedTokens(&c.requests[a], &c.requests[b]) }
+
+// sharedTokens returns the tokens of the blocks with which both requests begin.
+func sharedTokens(a, b *request) int32 {
+	return blockTokens * int32(sort.Search(min(len(a.blocks), len(b.blocks)), func(i int) bool { return a.blocks[i] != b.blocks[i] }))
 }
 
 func (c *conversations) replace(old, id int) {

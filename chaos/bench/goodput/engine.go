@@ -1,6 +1,7 @@
 package goodput
 
 import (
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/mock/enginemodel"
@@ -13,6 +14,7 @@ type engine struct {
 	cache cache
 	host  *cache  // may be nil
 	token float64 // see enginemodel.Hardware
+	pulls []pull  // of the requests without a first token
 	loads bool    // from the pool
 }
 
@@ -35,10 +37,10 @@ func (e *engine) Admit(id int) (cached int, ok bool) {
 	} else if e.host != nil {
 		loaded = max(int(e.host.writeThrough(r.path))*blockTokens-cached, 0)
 	}
-	f.pulled = 0
-	if f.source != nil && id%maxSamples == 0 {
-		f.pulled = max(int(f.source.inHost(r))-cached-loaded, 0)
-		loaded += f.pulled
+	if e.s.pulls && !r.skipsCache {
+		awaited, pulled := e.pullFor(id/maxSamples, cached+loaded)
+		cached += awaited
+		loaded += pulled
 	}
 	if r.skipsCache {
 		cached = 0
@@ -74,6 +76,7 @@ func (e *engine) FirstToken(sequence int, now time.Duration) {
 	f.running, _ = e.Requests()
 	if s.pulls {
 		e.host.writeThrough(s.requests[id].path)
+		e.pulls = slices.DeleteFunc(e.pulls, func(p pull) bool { return p.id == id })
 	}
 	if s.pool != nil {
 		s.pool.writeThrough(s.requests[id].path)

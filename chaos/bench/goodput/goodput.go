@@ -29,8 +29,9 @@
 //     is exact, and each engine has its own link to it. The rivals do not see that score, although Dynamo can.
 //   - host-chat and host-coding are silent-chat and silent-coding with host tiers that publish events, and from which the
 //     engines can pull (pulls.go). hot-documents has such engines too, and sends up to 60 requests about each of 8
-//     long documents at a time. growing and shrinking run host-coding while the fleet doubles or halves. A pull
-//     waits only for its engine's earlier pulls, never for its source. The rivals see only the devices.
+//     long documents at a time. growing and shrinking are host-coding in the two minutes after the fleet has
+//     doubled or halved. A pull waits only for its engine's earlier pulls, never for its source.
+//     The rivals see only the devices.
 //
 // A missing trace is replaced by a generated one, with other results. A dense engine caches 400,000
 // tokens. A sparse one caches 1,500,000 and is faster. These constants are estimates.

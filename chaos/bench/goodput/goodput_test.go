@@ -98,6 +98,17 @@ func TestPoolCreditPaysAndAWrongOneDoesNoHarm(t *testing.T) {
 	}
 }
 
+func TestPullsPayWhereAPrefixMustMove(t *testing.T) {
+	testtier.System.Require(t)
+	for _, workload := range []string{"hot-documents", "shrinking"} {
+		cfg := Config{Policies: []Policy{Kvcluster, NoPulls}, Replicas: []int{1}}
+		c := run(t, workload, 2000, 1, cfg)[0]
+		if ours, without := c.find(Kvcluster, 1).goodput(), c.find(NoPulls, 1).goodput(); ours < minPullGain*without {
+			t.Errorf("%s: goodput %.3f, and %.3f without pulls", workload, ours, without)
+		}
+	}
+}
+
 func TestReportIsRepeatableAndComplete(t *testing.T) {
 	testtier.System.Require(t)
 	cfg := Config{Policies: []Policy{Kvcluster, SMG, LLMD, Dynamo}, Replicas: []int{2}, Curves: true}

@@ -28,23 +28,54 @@ func (w Workload) WithPulls() Workload {
 	return w
 }
 
-// Resize is the share of a fleet that serves at the first and at the last session. Engines join empty, or are drained
-// and keep their caches. That happens one by one during the middle three fifths of the sessions, whose rate follows
-// the share. The zero value keeps the whole fleet.
+// Resize is the share of a fleet that serves before and after the middle session. Engines then join empty, or are drained
+// and keep their caches. The load stays as it is. The zero value keeps the whole fleet.
 type Resize struct{ From, To float64 }
 
-// share returns the share of the fleet that serves when a session begins.
-func (r Resize) share(session, sessions int) float64 {
-	if r == (Resize{}) {
-		return 1
-	}
-	progress := (warmupDivisor*float64(session)/float64(sessions) - 1) / (warmupDivisor - 2)
-	return r.From + (r.To-r.From)*min(max(progress, 0), 1)
-}
+// Only the requests of resizeWindow after a resize count, because a mean over the whole run would hide the change. Those
+// that have not ended after as long again are late.
+const resizeWindow = 2 * time.Minute
 
 // serving returns how many of the first engines take requests.
 func (s *simulation) serving() int {
-	return max(int(math.Round(s.resize.share(s.begun, len(s.sessions))*float64(len(s.engines)))), 1)
+	if s.resize == (Resize{}) {
+		return len(s.engines)
+	}
+	share := s.resize.From
+	if s.begun > len(s.sessions)/2 {
+		share = s.resize.To
+	}
+	return max(int(math.Round(share*float64(len(s.engines)))), 1)
+}
+
+// resizeTime returns when the middle session begins.
+func (s *simulation) resizeTime() time.Duration {
+	return seconds(s.sessions[len(s.sessions)/2].at / s.load)
+}
+
+// counts reports whether a request that arrives now is counted.
+func (s *simulation) counts(now time.Duration) bool {
+	if s.resize == (Resize{}) {
+		return s.arrived >= len(s.requests)/warmupDivisor
+	}
+	return now >= s.resizeTime() && now < s.resizeTime()+resizeWindow
+}
+
+// runResize plays a begun simulation until after its resize, and returns the share of timely requests.
+func (s *simulation) runResize() float64 {
+	s.runUntil(s.resizeTime() + 2*resizeWindow)
+	counted := 0
+	late := s.late
+	for _, f := range s.flights {
+		if !f.counted {
+			continue
+		}
+		counted++
+		if f.stage < answered {
+			late++
+		}
+	}
+	return 1 - float64(late)/float64(counted) // the middle session's first request counts
 }
 
 // inHost returns the leading tokens of a request that the engine's host tier holds and announces.
@@ -56,12 +87,42 @@ func (e *engine) inHost(r *request) int32 {
 	return hit * blockTokens
 }
 
-// Pulling implements enginemodel.PullHost.
-func (e *engine) Pulling(id int) (seconds float64) {
-	if tokens := e.s.flights[id/maxSamples].pulled; tokens > 0 {
-		return pullDelay + pullShare*e.token*float64(tokens)
+// pull is a request's prefix on its way from a source to the device.
+type pull struct {
+	id     int
+	tokens int
+}
+
+// arriving returns the leading tokens of a request that the engine is pulling for others. As in vLLM, the request waits
+// for those instead of computing or pulling them again.
+func (e *engine) arriving(id int) (tokens int) {
+	for _, p := range e.pulls {
+		tokens = max(tokens, min(p.tokens, int(sharedTokens(&e.s.requests[p.id], &e.s.requests[id]))))
 	}
-	return 0
+	return tokens
+}
+
+// pullFor begins the pull of an admitted request that has some tokens already. It returns the tokens that arrive for
+// other requests, and those of its own pull.
+func (e *engine) pullFor(id, held int) (awaited, pulled int) {
+	f := &e.s.flights[id]
+	f.pullTime = 0
+	if awaited = max(e.arriving(id)-held, 0); awaited > 0 {
+		f.pullTime = time.Microsecond.Seconds() // enough for a turn behind the other pulls
+	}
+	if f.source != nil {
+		pulled = max(int(f.source.inHost(&e.s.requests[id]))-held-awaited, 0)
+	}
+	if pulled > 0 {
+		f.pullTime = pullDelay + pullShare*e.token*float64(pulled)
+		e.pulls = append(e.pulls, pull{id, held + awaited + pulled})
+	}
+	return awaited, pulled
+}
+
+// Pulling implements enginemodel.PullHost.
+func (e *engine) Pulling(sequence int) (seconds float64) {
+	return e.s.flights[sequence/maxSamples].pullTime
 }
 
 // newPartners returns the sources of an engine at a replica. As in package scheduler, they are its neighbors on a ring.

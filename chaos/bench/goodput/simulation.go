@@ -86,7 +86,7 @@ type flight struct {
 	running                    int     // requests on its engine at its first token
 	cached                     int     // tokens, in any tier
 	pooled                     int     // tokens that its last admitted sample loads from the pool
-	pulled                     int     // likewise from its source
+	pullTime                   float64 // seconds that the same sample waits for a pull
 	source                     *engine // that the router has named; may be nil
 	counted                    bool
 	scores                     []score // between the index's response and the decision
@@ -160,12 +160,21 @@ type simulation struct {
 // requests are late.
 func (s *simulation) run(load, giveUp float64) outcome {
 	s.begin(load)
+	if s.resize == (Resize{}) {
+		s.outcome.timely = s.runToEnd(giveUp)
+	} else {
+		s.outcome.timely = s.runResize()
+	}
+	slices.Sort(s.outcome.firstTokens)
+	return s.outcome
+}
+
+// runToEnd plays a begun simulation, and returns the share of timely requests.
+func (s *simulation) runToEnd(giveUp float64) float64 {
 	counted := float64(len(s.requests) - len(s.requests)/warmupDivisor)
 	for float64(s.late) <= giveUp*counted && s.step(enginemodel.Never) {
 	}
-	s.outcome.timely = 1 - float64(s.late+s.unanswered(giveUp*counted))/counted
-	slices.Sort(s.outcome.firstTokens)
-	return s.outcome
+	return 1 - float64(s.late+s.unanswered(giveUp*counted))/counted
 }
 
 // unanswered returns the counted requests that a router has never released, unless more than tolerated were late.
@@ -308,7 +317,7 @@ func (s *simulation) arrive(now time.Duration) {
 	id := s.scored[0]
 	s.scored = s.scored[1:]
 	f := &s.flights[id]
-	f.counted = s.arrived >= len(s.requests)/warmupDivisor
+	f.counted = s.counts(now)
 	s.arrived++
 	s.offer(now, id, f.scores[:len(s.engines)]) // engines may have died since the query
 	s.spare = append(s.spare, f.scores)

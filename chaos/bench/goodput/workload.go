@@ -92,12 +92,9 @@ func (w *Workload) script(seed uint64) *script {
 		case s.requests[i].group > 0:
 			s.loops[s.requests[i].group] = append(s.loops[s.requests[i].group], i)
 		default:
-			s.sessions = append(s.sessions, session{first: i})
+			at += random.ExpFloat64()
+			s.sessions = append(s.sessions, session{at: at, first: i})
 		}
-	}
-	for i := range s.sessions {
-		at += random.ExpFloat64() / w.Resize.share(i, len(s.sessions))
-		s.sessions[i].at = at
 	}
 	return s
 }
@@ -160,7 +157,7 @@ func LoadWorkload(name, dir string, requests int) (w Workload, err error) {
 		w.draw = library{count(4000), 200, 11, 2000, 16000, 200, 200}.draw
 	case "hot-documents":
 		w.Fleet = fleet(8, dense)
-		w.guess = 5
+		w.guess = 6.5
 		w.draw = library{count(4000), 8, 60, 2000, 48000, 200, 200}.draw
 	case "few-slots":
 		w.Fleet, w.guess, w.draw = fleet(8, slots(12)), 5, groups{count(2000), 40, 4200, 200, 1000, 0}.draw
@@ -174,6 +171,9 @@ func LoadWorkload(name, dir string, requests int) (w Workload, err error) {
 	}
 	if pulls {
 		w = w.WithPulls()
+	}
+	if w.Resize != (Resize{}) {
+		w.guess *= 0.45
 	}
 	return w, err
 }

@@ -16,7 +16,7 @@ func evictingModel() api.ModelMisses {
 		Model: "llama", Group: "eu", WindowSeconds: 120, IdleSeconds: 40, Queries: 900, PromptTokens: 1_200_000, HistorySeconds: 300, Restarted: true,
 		Outcomes: api.Outcomes{Device: 0.25, Pool: 0.002, Evicted: 0.498, ChangedPrefix: 0.125, New: 0.125}, Error: 0.013,
 		EvictedAfter: &api.Ages{P50Seconds: 14.2, P90Seconds: 95}, DivergesAt: new(uint64(32)), BlockSize: 16,
-		OtherWorker: 0.05, OtherWorkerEstimated: true, Unscored: 0.02, HitRate: 0.2,
+		OtherWorker: 0.05, OtherWorkerEstimated: true, Pulled: 0.03, Unscored: 0.02, HitRate: 0.2,
 		CachedTokens: 96_000, Curve: []api.CapacityRate{{Capacity: 0.5, HitRate: 0.1}, {Capacity: 1, HitRate: 0.25}, {Capacity: 2, HitRate: 0.6}}, Unlimited: 0.75,
 		Cause: api.CauseCapacity, Advice: "The caches are too small: twice the capacity would hit 60%.", Collapsed: true,
 	}
@@ -31,7 +31,8 @@ func TestMissesOfOneModel(t *testing.T) {
   evicted   last used 14s earlier (median); 90% within 1m35s
   changed   prompts diverge within tokens 33 to 48 (median)
   routers   5% were held only by another worker (estimated);
-            2% were routed without scores
+            3% were pulled from another worker; 2% were
+            routed without scores
   capacity  best possible hit rate; the workers hold 96k
             tokens now
             0.5x       10% ███······························

@@ -17,9 +17,6 @@ const (
 	// minLead is the least number of tokens by which a source must exceed a rank's own prefix. A shorter pull saves
 	// nothing, and its response cannot show whether it arrived.
 	minLead = 2 * Stride
-	// copyShare is the part of a pulled token's value that pays for its second copy, which displaces other blocks in
-	// both of the rank's tiers. It was tuned on seeds 101 to 103 of the workloads with host tiers.
-	copyShare = 0.1
 	// Before any sample, a pull takes initialPullDelay seconds, and initialPullShare of a prefill for each token. These
 	// are the published measurements of vLLM over TCP.
 	initialPullDelay = 0.02
@@ -203,7 +200,7 @@ func (l *LoadBalancer) CreditPeers(candidates []Candidate, offer func(i int) Off
 			continue
 		}
 		c := &candidates[i]
-		credit := int32(o.share*price.saving(o) - copyShare*o.expected())
+		credit := int32(o.share * price.saving(o))
 		if credit <= c.remote {
 			continue
 		}

@@ -271,7 +271,7 @@ func TestExactTotals(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
 		s.add("m", newFleet(1, 1000))
-		s.route("m", reports.ModelTokens{Prompt: 2000, OtherWorker: 140, Unscored: 100 * blockSize})
+		s.route("m", reports.ModelTokens{Prompt: 2000, OtherWorker: 140, Pulled: 100, Unscored: 100 * blockSize})
 		traffic := chats{}.begin(1)
 		s.query("m", traffic.blocks(nil, 50), func(q *Query) {
 			q.Held = [numTiers]uint32{5, 15, 30, 50}
@@ -282,6 +282,9 @@ func TestExactTotals(t *testing.T) {
 		awaitReport()
 		m := s.find("m")
 		want := api.Outcomes{Device: 0.04, Host: 0.05, Disk: 0.075, Pool: 0.10, New: 0.085, Unknown: 0.65}
+		if m.Pulled != 0.05 {
+			t.Errorf("the pulled share is %g", m.Pulled)
+		}
 		if m.Outcomes != want || m.HitRate != 0.195 || m.MaybeHeld != 0.65 || m.Unscored != 0.5 || m.OtherWorkerEstimated || m.Cause != api.CauseUnscored || m.PromptTokens != 200*blockSize {
 			t.Errorf("%+v", m)
 		}

@@ -15,7 +15,7 @@ func TestModelsAreSummedOverRoutersUntilTheyAreTaken(t *testing.T) {
 		send := func(router, group, model string) {
 			report := r.report(router)
 			report.Group = group
-			report.Models = []api.ModelReport{{Model: model, PromptTokens: 100, OtherWorkerTokens: 20, UnscoredTokens: 3, ReportedPromptTokens: 50, UnpredictedTokens: 4}}
+			report.Models = []api.ModelReport{{Model: model, PromptTokens: 100, OtherWorkerTokens: 20, UnscoredTokens: 3, ReportedPromptTokens: 50, UnpredictedTokens: 4, PulledTokens: 9}}
 			r.accept(report, report)
 		}
 		send("p", "default", "a")
@@ -24,9 +24,9 @@ func TestModelsAreSummedOverRoutersUntilTheyAreTaken(t *testing.T) {
 		send("q", "default", "a")
 		send("q", "default", "b")
 		key := func(model, group string) catalog.GroupKey { return catalog.GroupKey{Model: model, RoutingGroup: group} }
-		once := ModelTokens{100, 20, 3, 50, 4}
+		once := ModelTokens{100, 20, 3, 50, 4, 9}
 		for _, want := range []map[catalog.GroupKey]ModelTokens{
-			{key("a", "default"): {200, 40, 6, 100, 8}, key("a", "eu"): once, key("b", "default"): once},
+			{key("a", "default"): {200, 40, 6, 100, 8, 18}, key("a", "eu"): once, key("b", "default"): once},
 			{},
 		} {
 			if got := r.TakeModels(); !maps.Equal(got, want) {
