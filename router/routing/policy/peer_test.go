@@ -111,6 +111,21 @@ func TestVerySlowPullsBecomeRareAndReturnOnceTheyAreFast(t *testing.T) {
 	}
 }
 
+func TestStalledPullIsNoSignOfAFullRank(t *testing.T) {
+	r := newPullRig()
+	for range 20 {
+		other := r.Book(r.now, &Prompt{Tokens: 100}, []Candidate{{Load: &r.loads[1]}})
+		b := r.book(1)
+		r.now += 15 * time.Second
+		r.Finish(r.now, other)
+		r.FirstToken(r.now, &b)
+		r.Finish(r.now, b)
+	}
+	if k := &r.loads[1]; k.slots.confidence > 0 || k.capacity.confidence > 0 {
+		t.Errorf("the rank is believed to have %+v and %+v", k.slots, k.capacity)
+	}
+}
+
 func TestBestOfferIsTheLongestThatWorksFromTheLeastBusySource(t *testing.T) {
 	var held Holdings
 	held.Read(func([]Holding) []Holding {

@@ -131,6 +131,9 @@ func (l *LoadBalancer) waitedForSlot(now time.Duration, b *Booking) bool {
 	late := (now - b.since).Seconds() > lateFactor*(own+token*b.ahead)+lateSeconds
 	freed := running < b.requests && (now-k.lastFinish).Seconds() < lateFactor*own+lateSeconds
 	waited := late && freed
+	if late && b.Pull != nil { // the pull may have stalled, which is no sign of a full rank
+		return waited
+	}
 	k.slots.observe(float32(running), waited)
 	if waited && (now-b.since).Seconds() > lateFactor*k.quickest && !k.gauge.excuses {
 		k.capacity.waited(float32(running))
