@@ -7,11 +7,13 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/bench/mockfleet"
 	"github.com/kvcluster/kvcluster/chaos/mock/mockengine"
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
 func TestDrainIsSafeOnlyWhenEveryRouterAndRankSaysSo(t *testing.T) {
@@ -96,11 +98,16 @@ func startDrainSite(t *testing.T, pulls bool) *drainSite {
 	return s
 }
 
-// turn sends a turn of a conversation that opens with 2,048 tokens of its own, and returns the response.
+// turn sends a turn of a conversation, and returns the response.
 func (s *drainSite) turn(conversation, turn int) string {
+	return s.proxy.call("/v1/chat/completions", s.chat(conversation, turn))
+}
+
+// chat returns a turn of a conversation that opens with 2,048 tokens of its own.
+func (s *drainSite) chat(conversation, turn int) string {
 	messages := fmt.Sprintf(`{"role":"user","content":%q}`, strings.Repeat(fmt.Sprint("w", conversation, " "), 2047))
 	messages += strings.Repeat(`,{"role":"assistant","content":"a"},{"role":"user","content":"q"}`, turn)
-	return s.proxy.call("/v1/chat/completions", `{"model":"m","max_tokens":1,"messages":[`+messages+`]}`)
+	return `{"model":"m","max_tokens":1,"messages":[` + messages + `]}`
 }
 
 // begin starts a conversation, and returns its worker and the other one.
@@ -120,6 +127,25 @@ func (s *drainSite) wantText(got string, parts ...string) {
 	}
 }
 
+// wantSource checks that the Go client finds a drained worker as the only source of a conversation's first turn.
+func (s *drainSite) wantSource(worker string, conversation int) {
+	s.t.Helper()
+	index, err := client.New(s.node, time.Minute)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	defer index.Close()
+	tokenized := s.proxy.call("/tokenize", s.chat(conversation, 0))
+	tokens := parsed[struct{ Tokens []uint32 }](s.t, tokenized[strings.LastIndexByte(tokenized, '{'):]).Tokens
+	scores, err := index.Query(s.t.Context(), client.Query{Model: "m", Tokens: tokens, Sources: 2})
+	if err != nil || len(scores.Sources) != 1 {
+		s.t.Fatalf("scores %+v: %v", scores, err)
+	}
+	if got := scores.Sources[0]; got.Instance != worker || !got.Draining || got.CPU != 2048 || fmt.Sprint("e", got.Port-7000) != worker {
+		s.t.Errorf("the source is %+v, want %s", got, worker)
+	}
+}
+
 func TestDrainWaitsUntilConversationsHavePulled(t *testing.T) {
 	s := startDrainSite(t, true)
 	home, other := s.begin(0)
@@ -127,6 +153,7 @@ func TestDrainWaitsUntilConversationsHavePulled(t *testing.T) {
 	if code, _, errs := kvcluster(t, "drain", home, "--wait", "1ms", "-s", s.node); code != exitFailed {
 		t.Errorf("a wait that ends early: exit code %d: %s", code, errs)
 	}
+	s.wantSource(home, 0)
 	s.wantText(s.turn(0, 1), "Worker:["+other+"]", `"cached_tokens":2048`)
 	s.wantText(ok(t, "drain", home, "--wait", "1m", "-s", s.node), "safe to stop: no request or recent conversation remains")
 }

@@ -15,7 +15,8 @@ import (
 // workerFile has every field of both dialects, as export writes them.
 const workerFile = `[
 {"instance_id":7,"model_name":"m","routing_group":"eu","block_size":16,"dp_rank":1,"endpoint":"ipc:///nonexistent/a","replay_endpoint":"ipc:///nonexistent/b",
- "topic":"t","lora_name":"l","cache_salt":"s","count_copies":true,"no_full_reports":true,"pool":12,"serving_url":"http://127.0.0.1:1"},
+ "topic":"t","lora_name":"l","cache_salt":"s","count_copies":true,"no_full_reports":true,"pool":12,"serving_url":"http://127.0.0.1:1",
+ "pull_address":":7777"},
 {"instance_id":"pool","model_name":"m","routing_group":"tenant","block_size":32,"dp_rank":0,"endpoint":"ipc:///nonexistent/c","cache_salt":"x","type":"Mooncake",
  "pool_url":"http://127.0.0.1:1","pool_model":"tag_m","pool_parts":4,
  "hash_profile":{"strategy":"vllm_v1","algorithm":"sha256","python_hash_seed":"00","index_projection":"low64_be"}}]`

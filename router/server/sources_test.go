@@ -11,6 +11,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/auth"
 )
 
 func TestQueryListsTheBestSources(t *testing.T) {
@@ -69,4 +70,19 @@ func TestQueryListsTheBestSources(t *testing.T) {
 		t.Errorf("once the engines of one host have their own addresses (-want +got):\n%s", d)
 	}
 	f.mustPost("/query_by_hash", `{"model_name":"m","block_hashes":[7],"sources":-1}`, 422)
+}
+
+// Engines would take their cache from that address.
+func TestOnlyTheRoleRouteSetsAPullAddress(t *testing.T) {
+	access := allRoles()
+	access.Route = &TokenSet{}
+	access.Route.Replace([]string{"secret-for-route"})
+	f, _ := guarded(t, access)
+	const body = `{"instance_id":1,"model_name":"m","block_size":4,"endpoint":"tcp://127.0.0.1:1","pull_address":"engine:7777"}`
+	register := func(token string) int {
+		return f.do("POST", "/register", "application/json", body, "Authorization", "Bearer "+token).status
+	}
+	if refused, accepted := register(testTokens[auth.Register]), register("secret-for-route"); refused != 403 || accepted != 201 {
+		t.Errorf("the role register gets status %d, and route %d", refused, accepted)
+	}
 }
