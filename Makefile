@@ -126,7 +126,7 @@ conformance: build ## publish vectors and a replay with the engines' own Python 
 ENGINES_ENV ?= bin/.engines
 ENGINES     ?= vllm sglang
 .PHONY: engines engines-record
-engines: build ## compare scores with vLLM's and SGLang's own caches, on one node and on three with a kill; ENGINES=chat or documents tests the proxy in front of vLLM (installs 7 GB)
+engines: build ## compare scores with vLLM's and SGLang's own caches, on one node and on three with a kill; ENGINES=chat, documents or pulls tests the proxy in front of vLLM (installs 7 GB)
 	@chaos/engines/install.sh $(ENGINES_ENV)
 	@failed=0; for engine in $(ENGINES); do chaos/engines/run.sh $(abspath $(ENGINES_ENV)) $$engine $(SCENARIOS) --binary $(BIN) || failed=1; done; exit $$failed
 

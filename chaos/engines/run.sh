@@ -12,4 +12,12 @@ export SGLANG_HOST_IP=127.0.0.1 SGLANG_USE_CPU_ENGINE=1 SGLANG_RUST_BUILD_MODE=n
 if [ "${1-}" = chat ] || [ "${1-}" = documents ]; then # run.sh DIR chat|documents --binary PATH: vLLM behind the proxy
 	exec "$dir/bin/python" "$here/$1.py" "${@:2}"
 fi
+if [ "${1-}" = pulls ]; then # run.sh DIR pulls --binary PATH: killed engines leave their host tiers in /dev/shm
+	nixl=$dir/nixl-1.5.2 # outside the environment, whose other users must not find it
+	"$here/../../deploy/setup.sh" namespaces
+	[ -d "$nixl/nixl" ] || UV_NATIVE_TLS=1 UV_HTTP_TIMEOUT=300 "$dir/bin/uv" pip install -q --python "$dir/bin/python" --target "$nixl" --no-deps nixl{,-cu13}==1.5.2
+	export PYTHONPATH=$here:$nixl UCX_TLS=tcp,self UCX_NET_DEVICES=lo
+	exec unshare --map-root-user --net --mount sh -c 'PATH=$PATH:/usr/sbin:/sbin; ip link set lo up && mount -t tmpfs shm /dev/shm && exec "$@"' - \
+		"$dir/bin/python" "$here/pulls.py" "${@:2}"
+fi
 exec "$dir/bin/python" "$here/main.py" "$@"
