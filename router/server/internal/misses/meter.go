@@ -95,11 +95,13 @@ func (m *Meter) observerOf(q *Query) *observer {
 }
 
 func (m *Meter) addObserver(g *catalog.Group) *observer {
+	_, members := m.node.Keepers()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	all := maps.Clone(*m.observers.Load())
 	if all[g.ID] == nil {
 		o := newObserver(g, m.reports[g.Key].Level, len(all)+1)
+		o.limitSamples(len(all)+1, len(members))
 		o.following = following{follower: m.follower, delay: minFollowDelay}
 		o.following.earn(math.Inf(1), len(all)+1)
 		all[g.ID] = o
@@ -193,6 +195,10 @@ func (m *Meter) sendBatches(dropIdle bool) {
 		return
 	}
 	self, keepers := m.node.Keepers()
+	observers := *m.observers.Load()
+	for _, o := range observers {
+		o.limitSamples(len(observers), len(keepers))
+	}
 	byKeeper := map[string][]batch{}
 	for _, b := range batches {
 		if keeper, ok := keeperOf(b.key(), keepers); ok {

@@ -154,7 +154,10 @@ func (m *model) classify(limit int, now time.Time) {
 		}
 		h.fit(limit, now)
 	}
-	m.waiting = slices.Clone(m.waiting[done:])
+	m.waiting = slices.Delete(m.waiting, 0, done)
+	if len(m.waiting) < cap(m.waiting)/4 { // a burst has passed
+		m.waiting = slices.Clone(m.waiting)
+	}
 }
 
 func (m *model) add(t *tally, s *timedSample, before reuse, blind bool) {

@@ -151,6 +151,15 @@ const (
 	scannedPerNode, minScanned = 1 << 14, 1 << 10 // in scanCost
 )
 
+// samplesPerKeeper bounds the samples of all nodes together. One node classifies all those of a model, so its work
+// would otherwise grow with the cluster.
+const samplesPerKeeper = 4 * samplesPerNode
+
+// sampleLimit returns the samples that one model's batch may have.
+func sampleLimit(models, members int) int {
+	return max(minSamples, min(samplesPerNode, samplesPerKeeper/max(members, 1))/models)
+}
+
 // scanCost is a scan's missed blocks, within limits that allow a node between 32 and 512 scans per batch.
 func scanCost(blocks uint64) uint64 { return min(max(blocks, scannedPerNode/512), scannedPerNode/32) }
 
@@ -176,11 +185,18 @@ type observer struct {
 }
 
 func newObserver(g *catalog.Group, level uint8, models int) *observer {
-	o := &observer{group: g, began: time.Now(), maxSamples: max(minSamples, samplesPerNode/models)}
+	o := &observer{group: g, began: time.Now(), maxSamples: sampleLimit(models, 1)}
 	o.level.Store(uint32(level))
 	o.scanEvery.Store(1)
 	o.current.Level = level
 	return o
+}
+
+// limitSamples applies sampleLimit from now on.
+func (o *observer) limitSamples(models, members int) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.maxSamples = sampleLimit(models, members)
 }
 
 // mix spreads a client's hashes, which may be small numbers, over all bits.
@@ -378,7 +394,6 @@ func (o *observer) take(level uint8, known bool, models int) batch {
 		level = b.Level
 	}
 	o.began = time.Now()
-	o.maxSamples = max(minSamples, samplesPerNode/models)
 	o.current = batch{Level: level}
 	o.scanned = 0
 	o.following.earn(followsPerNode, models)
