@@ -18,6 +18,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/chaos/bench/workload"
 	"github.com/kvcluster/kvcluster/chaos/internal/slowclock"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
@@ -25,7 +26,9 @@ const (
 	// operationsPerQuery is the mix of NVIDIA's load at block size 16: 3.49 M block operations and 1,944 queries a second.
 	operationsPerQuery = 1795
 	// maxImbalance is the most blocks of one node, over the mean, at which a cluster counts as settled.
-	maxImbalance  = 1.35
+	maxImbalance = 1.35
+	// acceptedAfter without a move, the leader has shown that it accepts a higher imbalance.
+	acceptedAfter = 25 * time.Second
 	settleTimeout = 10 * time.Minute
 	joinsAtOnce   = 8
 	// maxInFlight bounds the connections to an index that is behind.
@@ -115,24 +118,33 @@ func (a *arm) fill(w traffic) {
 
 // settle waits until the leader has spread the blocks, and moves nothing more.
 func (a *arm) settle() {
-	if a.nodes > 1 && !a.cfg.Quick {
-		a.Cluster.Stage("wait for %v nodes to settle", a.shape)
-		var index uint64
-		a.Cluster.AwaitRestBy(driver.Rest{
-			Interval: 2 * time.Second,
-			Limit:    settleTimeout,
-			Activity: func() error {
-				before := index
-				index = a.Cluster.Node(0).Status().Cluster.MapIndex
-				if index != before {
-					return errors.New("the shard map still changes")
-				}
-				return nil
-			},
-			Quiet:   func() time.Duration { return 4 * time.Second },
-			Confirm: func() error { return a.Cluster.Even(maxImbalance) },
-		})
+	if a.nodes == 1 || a.cfg.Quick {
+		return
 	}
+	c := a.Cluster
+	c.Stage("wait for %v nodes to settle", a.shape)
+	var index uint64
+	var changed time.Time
+	c.AwaitRestBy(driver.Rest{
+		Interval: 2 * time.Second,
+		Limit:    settleTimeout,
+		Activity: func() error {
+			status, err := driver.Get[api.Status](c, c.Node(0), "status")
+			if err != nil || status.Cluster.MapIndex == index {
+				return err
+			}
+			index = status.Cluster.MapIndex
+			changed = time.Now()
+			return errors.New("the shard map still changes")
+		},
+		Quiet: func() time.Duration { return 4 * time.Second },
+		Confirm: func() error {
+			if time.Since(changed) > acceptedAfter*time.Duration(a.cfg.StartSlow) {
+				return c.Balanced()
+			}
+			return c.Even(maxImbalance)
+		},
+	})
 }
 
 // running lets the nodes' clocks run during some steps.

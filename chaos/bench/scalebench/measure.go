@@ -2,7 +2,7 @@
 // so that two cores show what many nodes with whole cores would spend.
 //
 // Each size has one cluster with a key and one thread per node, and a fleet in NVIDIA's mix of events and queries.
-// The routers' client sends the queries. A cluster starts and settles in real time. Its clocks then run slowly during its
+// The routers' client sends the queries. A cluster starts and settles, by default in real time. Its clocks then run slowly during its
 // own windows, and stand still during those of the others. To a cluster, its windows are therefore one steady load.
 //
 // The workloads below a system prompt follow each other in the same clusters, because they stripe the same partition.
@@ -141,6 +141,7 @@ func (c *Config) interleave(arms []*arm) []result {
 	for i, a := range arms {
 		results[i].shape = a.shape
 		results[i].memory = a.Cluster.Memory("RssAnon")
+		results[i].imbalance = report.MostOverMean(a.Cluster.Held())
 		results[i].mapChanged = a.Cluster.MapIndex() != mapIndexes[i]
 	}
 	return results

@@ -17,6 +17,7 @@ type result struct {
 	shape
 	windows    []window
 	memory     float64 // anonymous bytes of all nodes, after the last window
+	imbalance  float64 // the most blocks of one node, over the mean
 	mapChanged bool
 }
 
@@ -48,6 +49,7 @@ func (r result) addTo(s *report.Series) {
 	if r.nodes > 1 {
 		add("busiest", "the busiest node", "cores", r.busiest()...)
 		add("first", "the first node, which usually leads", "cores", r.coresOf(0)...)
+		add("imbalance", "blocks of the fullest node over the mean", "x", r.imbalance)
 		add("rpcs", "RPCs per query", "", r.each(func(w window) float64 { return w.rpcs / w.queries })...)
 	}
 	add("incomplete", "marked or failed queries, all windows", "", report.Sum(r.each(func(w window) float64 { return w.incomplete })))
