@@ -40,7 +40,7 @@ const (
 	// maxBytes bounds the ranks, rows and deployments, with their texts. The other constants are upper bounds
 	// for one of each, without text.
 	maxBytes        = 48 << 20
-	rankBytes       = 1424
+	rankBytes       = 1432
 	rowBytes        = 88
 	deploymentBytes = 160
 )
