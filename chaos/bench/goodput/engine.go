@@ -1,7 +1,6 @@
 package goodput
 
 import (
-	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/mock/enginemodel"
@@ -75,8 +74,7 @@ func (e *engine) FirstToken(sequence int, now time.Duration) {
 	f.firstToken = now
 	f.running, _ = e.Requests()
 	if s.pulls {
-		e.host.writeThrough(s.requests[id].path)
-		e.pulls = slices.DeleteFunc(e.pulls, func(p pull) bool { return p.id == id })
+		e.storeInHost(id)
 	}
 	if s.pool != nil {
 		s.pool.writeThrough(s.requests[id].path)

@@ -2,6 +2,8 @@ package goodput
 
 import (
 	"math"
+	"slices"
+	"sort"
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/routing/policy"
@@ -118,6 +120,18 @@ func (e *engine) pullFor(id, held int) (awaited, pulled int) {
 		e.pulls = append(e.pulls, pull{id, held + awaited + pulled})
 	}
 	return awaited, pulled
+}
+
+// storeInHost ends a request's pull, and stores its prompt in the host tier. A pulled prefix of a hybrid model keeps the
+// checkpoint at which it ends.
+func (e *engine) storeInHost(id int) {
+	path := e.s.requests[id].path
+	if i := slices.IndexFunc(e.pulls, func(p pull) bool { return p.id == id }); i >= 0 {
+		blocks := int32(e.pulls[i].tokens / blockTokens)
+		e.host.writeThrough(path[:sort.Search(len(path), func(n int) bool { return path[n].to > blocks })])
+		e.pulls = slices.Delete(e.pulls, i, i+1)
+	}
+	e.host.writeThrough(path)
 }
 
 // Pulling implements enginemodel.PullHost.
