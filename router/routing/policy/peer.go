@@ -17,6 +17,9 @@ const (
 	// minLead is the least number of tokens by which a source must exceed a rank's own prefix. A shorter pull saves
 	// nothing, and its response cannot show whether it arrived.
 	minLead = 2 * Stride
+	// copyShare is the part of a pulled token that pays for its second copy, which displaces other blocks in both of the
+	// rank's tiers. It was tuned on seeds 101 to 103 of the goodput model, where only documents and hybrid need it.
+	copyShare = 0.2
 	// Before any sample, a pull takes initialPullDelay seconds, and initialPullShare of a prefill for each token. These
 	// are the published measurements of vLLM over TCP.
 	initialPullDelay = 0.02
@@ -200,7 +203,7 @@ func (l *LoadBalancer) CreditPeers(candidates []Candidate, offer func(i int) Off
 			continue
 		}
 		c := &candidates[i]
-		credit := int32(o.share * price.saving(o))
+		credit := int32(o.share*price.saving(o) - copyShare*o.expected())
 		if credit <= c.remote {
 			continue
 		}

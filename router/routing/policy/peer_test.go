@@ -60,9 +60,9 @@ func TestConversationMovesByAPullOnlyIfThatPays(t *testing.T) {
 	}{
 		{name: "idle"},
 		{name: "a short wait", queued: 10_000},
-		{name: "a long wait", queued: 70_000, moves: true},
-		{name: "a long wait, and slow pulls", queued: 70_000, slower: true},
-		{name: "a long wait, and failing pulls", queued: 70_000, misses: missesToRest},
+		{name: "a long wait", queued: 90_000, moves: true},
+		{name: "a long wait, and slow pulls", queued: 90_000, slower: true},
+		{name: "a long wait, and failing pulls", queued: 90_000, misses: missesToRest},
 	} {
 		r := newPullRig()
 		r.batch = 2
