@@ -27,6 +27,8 @@ const (
 	operationsPerQuery = 1795
 	// maxImbalance is the most blocks of one node, over the mean, at which a cluster counts as settled.
 	maxImbalance = 1.35
+	// quietTime covers three of the leader's measurements, after which it may begin a move.
+	quietTime = 10 * time.Second
 	// acceptedAfter without a move, the leader has shown that it accepts a higher imbalance.
 	acceptedAfter = 25 * time.Second
 	settleTimeout = 10 * time.Minute
@@ -137,7 +139,7 @@ func (a *arm) settle() {
 			changed = time.Now()
 			return errors.New("the shard map still changes")
 		},
-		Quiet: func() time.Duration { return 4 * time.Second },
+		Quiet: func() time.Duration { return quietTime * time.Duration(a.cfg.StartSlow) },
 		Confirm: func() error {
 			if time.Since(changed) > acceptedAfter*time.Duration(a.cfg.StartSlow) {
 				return c.Balanced()
@@ -160,7 +162,8 @@ func (a *arm) running(steps func()) {
 type window struct {
 	cores                           []float64 // by node, as it appears to the node
 	queries, incomplete, operations float64
-	rpcs                            float64
+	rpcs, allRPCs                   float64 // the second includes those for leases, probes and this benchmark's scrapes
+	topsUsed, topBytes              float64
 	late                            time.Duration // how much longer than planned the fleet took
 }
 
@@ -211,18 +214,18 @@ func (a *arm) shorten(d time.Duration) time.Duration {
 
 // measure plays one window.
 func (a *arm) measure() (w window) {
-	before := a.rpcs()
+	before := driver.Scrape(a.Cluster.Nodes()...)
 	a.running(func() {
 		a.Cluster.Stage("%v nodes", a.shape)
 		w = a.play(a.shorten(a.cfg.Window))
 	})
-	w.rpcs = a.rpcs() - before
+	after := driver.Scrape(a.Cluster.Nodes()...)
+	growth := func(name, label string) float64 { return after.Sum(name, label) - before.Sum(name, label) }
+	w.rpcs = growth("query_rpcs_total", "")
+	w.allRPCs = growth("link_rpcs_total", `kind="made"`)
+	w.topsUsed = growth("query_tops_used_total", "")
+	w.topBytes = after.Sum("query_tops_bytes", "")
 	return w
-}
-
-// rpcs returns those that all nodes have made, for any purpose.
-func (a *arm) rpcs() float64 {
-	return driver.Scrape(a.Cluster.Nodes()...).Sum("link_rpcs_total", `kind="made"`)
 }
 
 // verify checks every worker's score for the latest prompts.

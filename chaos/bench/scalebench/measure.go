@@ -142,7 +142,7 @@ func (c *Config) interleave(arms []*arm) []result {
 		results[i].shape = a.shape
 		results[i].memory = a.Cluster.Memory("RssAnon")
 		results[i].imbalance = report.MostOverMean(a.Cluster.Held())
-		results[i].mapChanged = a.Cluster.MapIndex() != mapIndexes[i]
+		results[i].mapChanged = a.Cluster.MapIndex() != mapIndexes[i] || a.Cluster.Balanced() != nil
 	}
 	return results
 }

@@ -51,11 +51,14 @@ func (r result) addTo(s *report.Series) {
 		add("first", "the first node, which usually leads", "cores", r.coresOf(0)...)
 		add("imbalance", "blocks of the fullest node over the mean", "x", r.imbalance)
 		add("rpcs", "RPCs per query", "", r.each(func(w window) float64 { return w.rpcs / w.queries })...)
+		add("allRPCs", "the same, with those for any purpose", "", r.each(func(w window) float64 { return w.allRPCs / w.queries })...)
+		add("tops", "tops used per query", "", r.each(func(w window) float64 { return w.topsUsed / w.queries })...)
+		add("topMemory", "memory of all tops", "MiB", r.each(func(w window) float64 { return w.topBytes / (1 << 20) })...)
 	}
 	add("incomplete", "marked or failed queries, all windows", "", report.Sum(r.each(func(w window) float64 { return w.incomplete })))
 	add("memory", "anonymous memory of all nodes", "MiB", r.memory/(1<<20))
 	if r.mapChanged {
-		s.Invalid = append(s.Invalid, fmt.Sprintf("the shard map of %v nodes changed between the first window and the last", r.shape))
+		s.Invalid = append(s.Invalid, fmt.Sprintf("the shard map of %v nodes was changing during the windows", r.shape))
 	}
 	if slices.ContainsFunc(r.windows, func(w window) bool { return w.late > maxLate }) {
 		s.Invalid = append(s.Invalid, fmt.Sprintf("the fleet of %v nodes fell behind; use an idle machine, or raise --slow", r.shape))
