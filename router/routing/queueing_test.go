@@ -121,6 +121,28 @@ func (f *fullFleet) waiting() (requests int) {
 	return requests
 }
 
+// Full engines have no output for a while if their requests are long, and keep the router's test request waiting too.
+func TestDoubtedEnginesLetNoFloodIn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFullFleet(t, 2)
+		f.flood(48, queue.Terms{Tenant: "batch"})
+		f.locked(func() {
+			for _, e := range f.engines {
+				e.ranks[0].fault = stalls
+				e.ranks[0].until = time.Hour
+				slots := f.slots[e.name]
+				for range simSlots {
+					f.clients.Go(func() { slots <- struct{}{} })
+				}
+			}
+		})
+		time.Sleep(25 * time.Second)
+		if waiting := f.waiting(); waiting < 24 {
+			t.Errorf("%d requests still wait at the router", waiting)
+		}
+	})
+}
+
 func TestFullFleetServesChatFirstAndRefusesAHopelessDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFullFleet(t, 2)

@@ -146,3 +146,18 @@ func TestTenantsShareSlowEnginesWithoutStreams(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// The routers can only estimate each other's prefills, and one of them must not keep an engine to itself.
+func TestTenantsShareEnginesThatPrefillsLimitBehindThreeRouters(t *testing.T) {
+	testtier.System.Require(t)
+	cfg := SituationConfig{Situations: []Situation{Tenants}, Batches: []string{"prefill"}, Config: situationConfig([]Policy{Kvcluster})}
+	cfg.Replicas = []int{3}
+	cfg.Seeds = []uint64{1}
+	figures, err := RunSituations(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := figures.Check(); err != nil {
+		t.Error(err)
+	}
+}

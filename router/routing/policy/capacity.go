@@ -1,7 +1,6 @@
 package policy
 
 import (
-	"cmp"
 	"math"
 	"time"
 )
@@ -17,6 +16,9 @@ const (
 	// interval, up to maxGaugeInterval, because a reading costs vLLM about 20 ms.
 	gaugeInterval    = 500 * time.Millisecond
 	maxGaugeInterval = 16 * time.Second
+	// A gauge is unreadable after maxGaugeFailures in a row. A single reading also times out while the engine's API server
+	// tokenizes a flood.
+	maxGaugeFailures = 3
 	// A router with a queue sends a rank little more than its capacity. Unknown requests beyond bypassFactor times the
 	// running ones therefore come from clients without one.
 	bypassFactor = 2
@@ -87,6 +89,7 @@ type gauge struct {
 	// missingSince is the first of the latest readings that all lacked many of those requests; 0 = the last one did not.
 	missingSince time.Duration
 	cleared      float32 // like requests, if they are missing for good and none waits; otherwise 0
+	failures     int     // in a row
 	outcome      gaugeOutcome
 	stuck        bool // more requests waited than the prefills explain
 	// excuses is set from a reading in which nothing waited although a stream was overdue, until one in which a request
@@ -123,8 +126,14 @@ func (k *Load) WantsGauge(now time.Duration) bool {
 
 // GaugeFailed records that a reading has given no counts for the rank.
 func (k *Load) GaugeFailed() {
-	k.gauge.outcome = unreadable
-	k.gauge.stuck = false
+	g := &k.gauge
+	g.stuck = false
+	g.failures++
+	if g.failures < maxGaugeFailures {
+		g.interval = gaugeInterval
+	} else {
+		g.outcome = unreadable
+	}
 }
 
 // noteMissing compares a reading with the routers' count. vLLM counts a request only after the pass that follows its
@@ -137,7 +146,9 @@ func (k *Load) noteMissing(now time.Duration, running, waiting int) {
 		g.missingSince = 0
 		return
 	}
-	g.missingSince = cmp.Or(g.missingSince, now)
+	if g.missingSince == 0 || float32(running) > k.capacity.requests { // the gauge may still be catching up
+		g.missingSince = now
+	}
 	if (now - g.missingSince).Seconds() < k.quickest+ampleSeconds {
 		g.interval = gaugeInterval
 	} else {
@@ -159,6 +170,7 @@ func (k *Load) limitBacklog(now time.Duration, token float64, running int) {
 func (l *LoadBalancer) Gauge(now time.Duration, k *Load, running, waiting int) {
 	g := &k.gauge
 	c := &k.capacity
+	g.failures = 0
 	unknown := running + waiting - int(max(k.requests, g.requests))
 	switch {
 	case running == 0 || unknown <= bypassFactor*running:
@@ -181,8 +193,10 @@ func (l *LoadBalancer) Gauge(now time.Duration, k *Load, running, waiting int) {
 	if waiting > 0 {
 		g.excuses = false
 	} else if k.overdue(now.Seconds()) {
+		if g.excuses { // in a single reading, the stream may have just got its slot
+			c.confidence /= 4
+		}
 		g.excuses = true
-		c.confidence /= 4
 	}
 	wasStuck := g.stuck
 	g.stuck = running > 0 && float64(waiting) > prefills

@@ -141,11 +141,15 @@ func (l *LoadBalancer) SetPeers(now time.Duration, k *Load, peers Work) {
 	if change.Queued > 0 {
 		k.peerStreamMark = k.work
 	}
-	if change.Requests < 0 {
+	arrived := max(change.Requests, 0)
+	if change.Requests == 0 && change.Context != 0 { // a peer has replaced a request that ended
+		arrived = 1
+	}
+	if arrived > change.Requests {
 		k.lastFinish = now
 	}
 	k.peers = peers
-	k.arrivals += max(change.Requests, 0)
+	k.arrivals += arrived
 	k.add(Work{})
 	switch {
 	case k.queued > 0:

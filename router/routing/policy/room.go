@@ -42,6 +42,8 @@ const (
 	busyShare = 0.15
 	// paceShare of a request's Need.Pace may be used up when the request is sent. Later prefills take the rest.
 	paceShare = 0.65
+	// A request's own prefill counts as at most maxOwnShare of the time, or a long prompt would fit only an idle rank.
+	maxOwnShare = 0.25
 	// A pace counts only if its share exceeds the pass of an idle rank by the factor minPaceRoom. A tighter one would
 	// leave each rank a single request, and gain that request next to nothing.
 	minPaceRoom = 1.25
@@ -73,6 +75,9 @@ type Need struct {
 	Pace time.Duration
 	// Slowdown is a further limit on that time, as a multiple of the rank's idle pass; 0 = none.
 	Slowdown float64
+	// Prefill is the request's own prefill, which counts against Pace and Slowdown. A cached prompt thus finds room
+	// before an uncached one, even if they wait at different routers.
+	Prefill time.Duration
 	// Usual stands in for the limits that a rank has not shown yet. A rank that joins a full fleet would otherwise get
 	// all waiting requests at once.
 	Usual Limits
@@ -194,9 +199,10 @@ func (r *Room) keepsPace(k *Load) bool {
 	token := r.token * float64(1+k.slowerPrefill)
 	idlePass := r.pass * float64(1+k.slowerDecode)
 	pass := idlePass*(1+float64(k.context)/contextPerPass) + token*float64(k.requests)
+	prefills := k.prefillShare(r.now) + min(r.need.Prefill.Seconds()/prefillWindow, maxOwnShare)
 	keeps := func(pace float64) bool {
 		allowed := paceShare * pace
-		return allowed < minPaceRoom*idlePass || pass < allowed*(1-k.prefillShare(r.now))
+		return allowed < minPaceRoom*idlePass || pass < allowed*(1-prefills)
 	}
 	return keeps(r.need.Pace.Seconds()) && keeps(r.need.Slowdown*idlePass)
 }

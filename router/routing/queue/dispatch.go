@@ -93,6 +93,10 @@ func (q *Queue) need(now time.Duration, r *Request, f *fleet) policy.Need {
 		need.Deferred = q.thrash.defers(now, r)
 		need.Slowdown = q.slowdown(r)
 	}
+	if r.warmth != warm && (need.Pace > 0 || need.Slowdown > 0) {
+		room := q.balancer.Room(now, need)
+		need.Prefill = room.Prefill(r.Prompt, 0)
+	}
 	need.Reserved = need.Stance == policy.Yielding && f.Scarce && now < q.urgentUntil
 	return need
 }

@@ -101,6 +101,19 @@ func TestFloodWaitsUntilTheGaugeShowsIt(t *testing.T) {
 	}
 }
 
+// A flood keeps vLLM's API server busy, so that a reading times out just when it matters.
+func TestFailedReadingLetsNoFloodIn(t *testing.T) {
+	g := newRig(1, 1, engine{slots: 8, token: fewSlots.token, pass: time.Second, noGauge: true})
+	g.unstreamed = "batch"
+	g.clients(80, Terms{Tenant: "batch", Priority: Low}, 200, 60)
+	g.run(700 * time.Millisecond)
+	g.engines[0].noGauge = false
+	g.run(10 * time.Second)
+	if waiting := len(g.engines[0].waiting); waiting > 12 {
+		t.Errorf("%d requests wait inside the engine", waiting)
+	}
+}
+
 func TestFloodYieldsToATenantBetweenItsRequests(t *testing.T) {
 	g := newRig(1, 1, fewSlots)
 	g.unstreamed = "batch"

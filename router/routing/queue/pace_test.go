@@ -59,3 +59,22 @@ func TestRefusalsKeepNoDeadlineOutOfBusyRanks(t *testing.T) {
 		t.Errorf("a request waits beside free slots; refusal %v", j.refusal)
 	}
 }
+
+func TestCachedPromptFindsRoomBeforeAnUncachedOne(t *testing.T) {
+	g := newRig(1, 1, engine{slots: 100, token: 10 * time.Microsecond, pass: 20 * time.Millisecond})
+	for i := range 40 {
+		g.add(chat, 200+500*(i%8), 60)
+		g.run(2 * time.Second)
+	}
+	g.add(chat, 20_000, 5000)
+	g.run(time.Second)
+	paced := Terms{Tenant: "chat", Pace: 45 * time.Millisecond}
+	if !g.add(paced, 100_000, 60).waits() {
+		t.Error("a prefill was sent that leaves too little time for the passes")
+	}
+	warm := g.newJob(paced, 100_000, 60)
+	warm.cached = map[int]int{0: 99_900}
+	if warm.add().waits() {
+		t.Error("a cached prompt waits")
+	}
+}

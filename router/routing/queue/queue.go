@@ -148,11 +148,11 @@ func (q *Queue) Next() time.Duration {
 func (q *Queue) Add(now time.Duration, r *Request) {
 	q.join(now, r)
 	r.added = now
-	r.warmth = warm
 	candidates := r.Host.Candidates(now)
 	start := q.balancer.Discount(now, r.Prompt, candidates)
 	if q.Len() == 0 && !q.thrash.overloaded(now) {
 		i, _ := q.balancer.Choose(now, r.Prompt, candidates, start)
+		r.warmth = warmthOf(r.Prompt, candidates[i].Cached)
 		room := q.balancer.Room(now, q.need(now, r, &fleet{Usage: policy.Usage{Scarce: true}}))
 		if room.On(candidates[i].Load) {
 			q.send(now, r, candidates, i)

@@ -47,11 +47,24 @@ func (s *Scheduler) targetsOf(l *line) []*Target {
 	return l.targets
 }
 
+// inService returns the ranks whose room counts. A flood makes all engines answer their probes and tests late, and must
+// not be let in for that, so doubted ranks count while there is no better one.
 func (s *Scheduler) inService(l *line) []*policy.Load {
 	now := s.now()
 	l.loads = l.loads[:0]
 	for _, t := range s.targetsOf(l) {
 		if t.state.health.State() == health.Serving || t.condition(now) == health.InService {
+			l.loads = append(l.loads, &t.state.load)
+		}
+	}
+	if len(l.loads) > 0 {
+		return l.loads
+	}
+	for _, t := range s.targetsOf(l) {
+		switch t.condition(now) {
+		case health.Paced: // such a rank gets the requests, so the room of the doubted ones says nothing
+			return nil
+		case health.Doubted:
 			l.loads = append(l.loads, &t.state.load)
 		}
 	}
