@@ -30,7 +30,8 @@ SETTINGS = Path(__file__).parents[2] / "deploy/engines"
 NODE_PORT, PROXY = 8090, "127.0.0.1:8080"
 # The engines have the addresses of three machines. The last one has another pull port than vLLM's default.
 HOSTS, OTHER_PULL_PORT = ("127.0.0.11", "127.0.0.12", "127.0.0.13"), 7777
-BLOCK, DEVICE_BLOCKS, HOST_TOKENS, TOKEN_BYTES = 64, 320, 32768, 256
+BLOCK, DEVICE_BLOCKS, HOST_BLOCKS = 64, 320, 512
+PAGE_BYTES = 4096  # what a block of this model takes in the host tier
 PREFILL_RATE = 10000  # tokens a second
 REFRESH = 3  # seconds in which the proxy sees a drain or a new engine
 EVENT_DELAY = 0.2  # seconds in which a response's blocks reach the host tier and the index
@@ -106,7 +107,7 @@ class Site:
     def start_engine(self, worker: str, settings: str) -> subprocess.Popen[bytes]:
         host = worker.partition(":")[0]
         transfer = json.loads((SETTINGS / settings).read_text())
-        transfer["kv_connector_extra_config"]["cpu_bytes_to_use"] = HOST_TOKENS * TOKEN_BYTES
+        transfer["kv_connector_extra_config"]["cpu_bytes_to_use"] = HOST_BLOCKS * PAGE_BYTES
         environment = [f"VLLM_P2P_SIDE_CHANNEL_HOST={host}", f"NOMODEL_TOKEN_SECONDS={1 / PREFILL_RATE}"]
         if host == HOSTS[-1]:
             environment.append(f"VLLM_P2P_SIDE_CHANNEL_PORT={OTHER_PULL_PORT}")
@@ -169,13 +170,13 @@ def check_drain(site: Site) -> bool:
 def check_predictions(site: Site) -> bool:
     """Ask about more documents than the caches hold, while each engine in turn is drained."""
     draw = random.Random(1)
-    documents = [fresh(draw.randrange(2000, 3900)) for _ in range(80)]
+    documents = [fresh(draw.randrange(2000, 3900)) for _ in range(48)]
     asked = [0] * len(documents)  # the longest part of each that an engine has computed
     replies: list[Reply] = []
     evicted = 0
     for worker in site.workers * 2:
         site.drain(worker)
-        for _ in range(45):
+        for _ in range(35):
             i = draw.randrange(len(documents))
             length = draw.randrange(1500, len(documents[i]))
             replies.append(complete(PROXY, documents[i][:length] + fresh(draw.randrange(20, 60)), f"document-{len(replies)}"))

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/routing/request"
 	"github.com/kvcluster/kvcluster/router/routing/routingtest"
@@ -48,6 +49,7 @@ func (s *scenario) servedByDrained(path string, turn int) (served []int) {
 }
 
 func TestGradualDrainMovesTheSameConversationsAtEveryRouter(t *testing.T) {
+	testtier.System.Require(t)
 	began := time.Now()
 	stayed := map[float64][]int{} // by share, at the first front end
 	runScenario(t, func(s *scenario) {
@@ -99,6 +101,7 @@ func TestGradualDrainTakesNoNewConversation(t *testing.T) {
 
 // Without scores, a conversation's hash says where it began.
 func TestGradualDrainKeepsConversationsWithoutScores(t *testing.T) {
+	testtier.System.Require(t)
 	runScenario(t, func(s *scenario) {
 		for _, e := range s.engines {
 			e.Reply(request.MessagesPath, "{}")
