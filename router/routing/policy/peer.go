@@ -241,7 +241,7 @@ const (
 // without credit: the rank would otherwise compute the prefix, and only a pull can show that the pair works.
 func (l *LoadBalancer) TakeOffer(now time.Duration, p *Prompt, c *Candidate, b *Booking, o Offer) {
 	o.From = max(o.From, b.Credited)
-	loadsFromPool := c.remoteKind == fromPool && c.remote > 0 && float64(c.remote) >= maxAssumedShare*o.expected()
+	loadsFromPool := c.remoteKind == fromPool && c.remote > 0 // the pool saves more, by CreditPeers
 	if p.SkipsCache || loadsFromPool || o.To-o.From <= max(minLead, p.BlockSize-1) {
 		return
 	}

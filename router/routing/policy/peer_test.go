@@ -126,6 +126,22 @@ func TestStalledPullIsNoSignOfAFullRank(t *testing.T) {
 	}
 }
 
+func TestPoolIsPreferredToAnEquallyLongPull(t *testing.T) {
+	for pooled, pulls := range map[int]bool{turnTokens - 1: false, turnTokens / 4: true} {
+		r := newPullRig()
+		p := &Prompt{Tokens: turnTokens + 100}
+		candidates := []Candidate{{Load: &r.loads[1]}}
+		offer := Offer{To: turnTokens, share: 1, pair: r.pair}
+		CreditPool(p, candidates, func(int) int { return pooled * 8 / 10 })
+		r.CreditPeers(candidates, func(int) Offer { return offer })
+		b := r.Book(r.now, p, candidates)
+		r.TakeOffer(r.now, p, &candidates[0], &b, offer)
+		if (b.Pull != nil) != pulls {
+			t.Errorf("with %d tokens in the pool, the pull is %+v", pooled, b.Pull)
+		}
+	}
+}
+
 func TestBestOfferIsTheLongestThatWorksFromTheLeastBusySource(t *testing.T) {
 	var held Holdings
 	held.Read(func([]Holding) []Holding {
