@@ -23,6 +23,7 @@ type slotTable struct {
 	// them (addCatchingUp), so an owner need not check or send them.
 	catchingUp indexer.SlotSet
 	occupied   shard.StripeSet // the stripes that have a live slot
+	pools      shard.StripeSet // the stripes that have a pool's slot
 	// workers returns the list of each stripe's workers, as Completeness.Missing has it.
 	workers func() *[shard.Stripes]string
 }
@@ -138,8 +139,12 @@ func (last *groupSlots) derive(v *state.View, g *catalog.Group) *slotTable {
 	if newIncarnations {
 		t.byStripes = new(stripeSlots)
 		t.occupied = 0
-		for _, stripe := range t.stripes {
+		t.pools = 0
+		for slot, stripe := range t.stripes {
 			t.occupied |= stripe
+			if rank := g.Rank(uint32(slot)); rank != nil && rank.IsPool() {
+				t.pools |= stripe
+			}
 		}
 		t.workers = sync.OnceValue(func() *[shard.Stripes]string { return listWorkers(g, t.stripes) })
 	}

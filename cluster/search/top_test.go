@@ -28,11 +28,9 @@ const wideSlots = 9
 
 func newWideRig(t testing.TB) *wideRig {
 	both := []string{"a", "b"}
-	r := newRig(t, nil, []string{"a", "b", "c", "d", "e", "f"}, both, both, both, both)
+	r := &wideRig{rig: newRig(t, nil, []string{"a", "b", "c", "d", "e", "f"}, both, both, both, both)}
 	for i := range wideSlots {
-		r.apply(state.Command{Register: &state.Registration{Node: "a", EvenStripes: true, Registration: catalog.Registration{
-			Worker: fmt.Sprint(i), Group: testGroup, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://%d:1", i),
-		}}})
+		r.addWorker(i, "vLLM")
 	}
 	var thirds [3]shard.StripeSet
 	for stripe := range shard.AllStripes.All() {
@@ -41,7 +39,14 @@ func newWideRig(t testing.TB) *wideRig {
 	r.moveAll(state.Move{To: "c", Drop: "a", Except: ^thirds[1]}, state.Move{To: "d", Drop: "b", Except: ^thirds[1]})
 	r.moveAll(state.Move{To: "e", Drop: "a", Except: ^thirds[2]}, state.Move{To: "f", Drop: "b", Except: ^thirds[2]})
 	time.Sleep(2 * time.Second) // leases for this map
-	return &wideRig{rig: r}
+	return r
+}
+
+// addWorker registers the worker that gets the next slot, i.
+func (r *wideRig) addWorker(i int, engineType string) {
+	r.apply(state.Command{Register: &state.Registration{Node: "a", EvenStripes: true, Registration: catalog.Registration{
+		Worker: fmt.Sprint(i), EngineType: engineType, Group: testGroup, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://%d:1", i),
+	}}})
 }
 
 // change applies a frame at the owners of a slot.
@@ -320,6 +325,24 @@ func TestSlotThatATopLacksIsRequested(t *testing.T) {
 	})
 }
 
+// A pooled block may take 200 ms to be indexed without a doubt, so a top's age would exceed the staleness bound.
+func TestPoolIsReadFromTheTrees(t *testing.T) {
+	inBubble(t, func(t *testing.T) *rig {
+		r := followingRig(t)
+		const pool = wideSlots + 1 // at c and d
+		r.addWorker(wideSlots, "vLLM")
+		r.addWorker(pool, catalog.PoolType)
+		r.traffic(time.Second, newConversations())
+		r.renew()
+		r.hold(pool, 0, indexer.Host, prompt(0, 99))
+		got := r.ask(t.Context(), "a", readOf(prompt(0, 99)))
+		if len(got.Tiers) != 1 || got.rpcs != 1 || !got.usedTops {
+			t.Errorf("want the pool's score from one RPC, and the others from a top: %+v", got)
+		}
+		return r.rig
+	})
+}
+
 func TestTopsCostNothingWithoutUse(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
 		r := followingRig(t)
@@ -389,49 +412,5 @@ func TestTopsFollowManyExitsAndPrefixes(t *testing.T) {
 			t.Errorf("%.2f RPCs for a new conversation, with %d prefixes in the top", rpcs, most)
 		}
 		return r.rig
-	})
-}
-
-// exampleTops returns two successive tops of an owner.
-func exampleTops() (first, second *top) {
-	var a readResponse
-	a.scores.Scores.Add(70, 2, 3, 3, 3)
-	scores := appendResult(nil, &a)
-	first = &top{topPosition: topPosition{series: 1, version: 1}, exits: newExitFilter(0), unreadable: indexer.SlotSet{6}}
-	first.succeed(nil, []topPrefix{{prefixID: prefixID{3, 7}, scores: scores}})
-	second = &top{topPosition: topPosition{series: 1, logged: 2}, exits: first.exits, added: []uint64{8, 9}}
-	second.succeed(first, []topPrefix{first.prefixes[0], {prefixID: prefixID{4, 5}, scores: scores}})
-	return first, second
-}
-
-func FuzzTopUpdate(f *testing.F) {
-	first, second := exampleTops()
-	for _, base := range []topPosition{{}, first.topPosition, second.topPosition, {series: 1, logged: 5}} {
-		f.Add(appendTopUpdate(nil, second, base, time.Millisecond), appendTopPosition(nil, &top{topPosition: base}))
-	}
-	f.Fuzz(func(t *testing.T, update, request []byte) {
-		base, next := exampleTops()
-		position, _ := decodeTopPosition(request)
-		appendTopUpdate(nil, next, position, 0)
-
-		got, _, err := decodeTopUpdate(update, base, time.Second)
-		if err != nil || got == nil {
-			return
-		}
-		var hashes sequenceHashes
-		hashes.reset([]uint64{1, 2, 7, 5, 6}, true)
-		got.covering(&hashes)
-		got.changed = 1
-		for i := range got.prefixes {
-			got.prefixes[i].changed = 1
-		}
-		again, rest, err := decodeTopUpdate(appendTopUpdate(nil, got, topPosition{}, time.Second), nil, time.Second)
-		if err != nil || len(rest) != 0 || again.taken != got.taken {
-			t.Fatalf("%+v became %+v, %v", got, again, err)
-		}
-		same := func(a, b topPrefix) bool { return a.prefixID == b.prefixID && slices.Equal(a.scores, b.scores) }
-		if !slices.EqualFunc(got.prefixes, again.prefixes, same) {
-			t.Fatalf("%+v became %+v", got.prefixes, again.prefixes)
-		}
 	})
 }

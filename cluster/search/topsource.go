@@ -93,6 +93,10 @@ func (s *Search) offerTop(x *server) *top {
 		return nil
 	}
 	key := x.req.topKey()
+	// A pooled block may wait 200 ms for its tokens without a doubt, which leaves no time for a top's age.
+	if p := s.plan(); p.segment(key.partition).here&p.slots(key.group).pools != 0 {
+		return nil
+	}
 	known, ok := s.tops.sources.Load(key)
 	if !ok {
 		known, _ = s.tops.sources.LoadOrStore(key, newTopSource(key))
