@@ -25,3 +25,19 @@ func TestDrainProgressSumsTheRoutersLatestReports(t *testing.T) {
 		want(2, 5, false)
 	})
 }
+
+// A router that has just started knows no pair of engines yet.
+func TestRankIsASourceIfAnyRouterSaysSo(t *testing.T) {
+	run(t, func(r *rig) {
+		source := api.EngineReport{Instance: "7", Out: api.OutDraining, PullSource: true}
+		noSource := api.EngineReport{Instance: "7", Out: api.OutDraining}
+		r.accept(r.report("a", source), r.report("b", noSource))
+		if !r.Routing(false).Engines[0].PullSource {
+			t.Error("the later report hides that the rank is a source")
+		}
+		r.accept(r.report("a", noSource))
+		if r.Routing(false).Engines[0].PullSource {
+			t.Error("the rank remains a source")
+		}
+	})
+}

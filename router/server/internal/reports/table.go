@@ -90,6 +90,7 @@ type row struct {
 	// These are set only for a draining rank.
 	conversations uint32
 	gradual       bool
+	pullSource    bool
 }
 
 type rankKey struct {
@@ -102,13 +103,12 @@ func (k rankKey) bytes() int { return rankBytes + len(k.group) + len(k.instance)
 // rank is one rank, summed over the routers.
 type rank struct {
 	rankKey
-	rows       int    // that point to it
-	inFlight   uint64 // the sum of those rows
-	unindexed  bool
-	pullSource bool // by the latest report
-	doubts     doubtCounts
-	window     window
-	active     int64 // the last step in which it had traffic, or -windowSteps
+	rows      int    // that point to it
+	inFlight  uint64 // the sum of those rows
+	unindexed bool
+	doubts    doubtCounts
+	window    window
+	active    int64 // the last step in which it had traffic, or -windowSteps
 }
 
 type sample struct {
@@ -318,7 +318,6 @@ func (t *Table) addRows(r *router, engines []api.EngineReport) {
 			t.bytes += key.bytes()
 		}
 		k.unindexed = e.Unindexed
-		k.pullSource = e.PullSource
 		if counts := tallyOf(&e.Counts); counts != (tally{}) {
 			k.window.add(t.step, &counts)
 			k.active = t.step
@@ -337,6 +336,7 @@ func (t *Table) addRows(r *router, engines []api.EngineReport) {
 			w.detail = e.OutDetail
 			w.conversations = e.Conversations
 			w.gradual = e.Gradual
+			w.pullSource = e.PullSource
 			out = append(out, w)
 		case e.Unindexed && e.UnindexedReason != "":
 			w.detail = e.UnindexedReason

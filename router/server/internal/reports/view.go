@@ -179,6 +179,7 @@ type verdict struct {
 	// These sum up the progress of a drain.
 	conversations uint64
 	gradual       bool
+	pullSource    bool
 }
 
 func severityOfOut(out string) int {
@@ -208,6 +209,7 @@ func verdictsOf(routers []*router) map[*rank]verdict {
 			}
 			v.conversations += uint64(w.conversations)
 			v.gradual = v.gradual || w.gradual
+			v.pullSource = v.pullSource || w.pullSource
 			verdicts[w.rank] = v
 		}
 	}
@@ -225,7 +227,7 @@ func (t *Table) describe(k *rank, v verdict) api.RoutedEngine {
 		OutAt:         v.routers,
 		Unindexed:     k.unindexed,
 		Doubt:         k.doubt(),
-		PullSource:    k.pullSource && k.rows > 0,
+		PullSource:    v.pullSource,
 		Gradual:       v.gradual,
 		Conversations: v.conversations,
 	}
