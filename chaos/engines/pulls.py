@@ -104,17 +104,17 @@ class Site:
         command = [str(binary), "proxy", f"--listen={PROXY}", f"--server=127.0.0.1:{NODE_PORT}", f"--access-log={directory}/access.log", *timeouts]
         await_http(start(stack, directory / "proxy.log", command), f"http://{PROXY}/ready")
 
-    def start_engine(self, worker: str, settings: str) -> subprocess.Popen[bytes]:
+    def start_engine(self, worker: str, settings: str, *flags: str, logprob: float = -5) -> subprocess.Popen[bytes]:
         host = worker.partition(":")[0]
         transfer = json.loads((SETTINGS / settings).read_text())
         transfer["kv_connector_extra_config"]["cpu_bytes_to_use"] = HOST_BLOCKS * PAGE_BYTES
-        environment = [f"VLLM_P2P_SIDE_CHANNEL_HOST={host}", f"NOMODEL_TOKEN_SECONDS={1 / PREFILL_RATE}"]
+        environment = [f"VLLM_P2P_SIDE_CHANNEL_HOST={host}", f"NOMODEL_TOKEN_SECONDS={1 / PREFILL_RATE}", f"NOMODEL_LOGPROB={logprob}"]
         if host == HOSTS[-1]:
             environment.append(f"VLLM_P2P_SIDE_CHANNEL_PORT={OTHER_PULL_PORT}")
         command = [
             "env", *environment, VLLM, "serve", str(self.directory / "model"), f"--served-model-name={MODEL}", f"--host={host}", "--port=8000",
             f"--block-size={BLOCK}", f"--num-gpu-blocks-override={DEVICE_BLOCKS}", "--max-model-len=4096", "--enforce-eager",
-            "--enable-prefix-caching", "--enable-prompt-tokens-details",
+            "--enable-prefix-caching", "--enable-prompt-tokens-details", *flags,
             "--kv-events-config", (SETTINGS / "vllm-free-ports.json").read_text(), "--kv-transfer-config", json.dumps(transfer)]
         return start(self.stack, self.directory / f"{host}-{settings}.log", command)
 
@@ -220,6 +220,32 @@ def check_failed_source(site: Site, worker: str, fault: signal.Signals) -> bool:
                        f"{len(named)} named the source, the last after {last:.1f} s; {pulled} tokens pulled before the fault")
 
 
+def check_update(site: Site, worker: str) -> bool:
+    """Restart an engine at its address with new weights, with another revision, and as it was. Only the last may be a source."""
+
+    def cached_after_restart(*flags: str, logprob: float = -5) -> int:
+        kill(site.engines[worker])
+        site.engines[worker] = site.start_engine(worker, "vllm-pulls.json", *flags, logprob=logprob)
+        await_http(site.engines[worker], f"http://{worker}/health")
+        site.run("unregister", worker)  # the engine has chosen new ports for its events
+        site.run("register", f"http://{worker}", f"--pull-address=:{OTHER_PULL_PORT}")
+        wait_for("an active stream", lambda: site.cluster.streams()[worker]["status"] == "active")
+        prompts = [fresh(1100) for _ in range(8)]
+        for prompt in prompts:
+            complete(worker, prompt)
+        site.drain(worker)
+        cached = 0
+        for prompt in prompts:
+            time.sleep(1)
+            cached += complete(PROXY, prompt).cached
+        return cached
+
+    tuned = cached_after_restart(logprob=-4)
+    revised = cached_after_restart("--revision=other")
+    same = cached_after_restart()
+    return verdict(tuned == revised == 0 < same, f"update: {tuned} tokens pulled from new weights, {revised} from another revision, and {same} from the same")
+
+
 def check_host_tier(site: Site, worker: str) -> bool:
     """Start a killed engine with the settings for a host tier alone, and push a prompt off its device."""
     kill(site.engines[worker])
@@ -252,6 +278,7 @@ def main() -> int:
             check_predictions(site),
             check_failed_source(site, site.workers[0], signal.SIGSTOP),
             check_failed_source(site, site.workers[-1], signal.SIGKILL),
+            check_update(site, site.workers[-1]),
             check_host_tier(site, site.workers[-1]),
         ]
     if not all(results):

@@ -36,6 +36,8 @@ const (
 type pullEngine struct {
 	name, servingHost, pullAddress string
 	weights, adapter, version      string
+	fingerprint, streamFault       string
+	logprob                        float64 // of its only token; 0 = it refuses to state any
 	state                          processState
 	holds, draining                bool // it has pulledPrefix tokens of every prompt in host memory
 	development, hidesHits         bool
@@ -77,6 +79,8 @@ func runPullFleet(t *testing.T, engines int, prepare, run func(*pullFleet)) {
 func (f *pullFleet) add() *pullEngine {
 	name := fmt.Sprint("e", len(f.all))
 	e := &pullEngine{name: name, weights: "/weights", adapter: "/adapter", version: "0.36.0", sessions: map[string]bool{}}
+	e.fingerprint = "vllm-0.36.0-aaaaaaaa"
+	e.logprob = -1
 	f.all = append(f.all, e)
 	return e
 }
@@ -102,6 +106,10 @@ func (f *pullFleet) listWorkers(w http.ResponseWriter, _ *http.Request) {
 	var workers []api.Worker
 	for _, e := range f.all {
 		rank := api.Listener{Status: "active", Registration: api.Registration{ServingURL: "http://" + e.host(), PullAddress: e.pullAddress}}
+		if e.streamFault != "" {
+			rank.Status = "pending"
+			rank.LastError = e.streamFault
+		}
 		workers = append(workers, api.Worker{
 			Instance: api.ID(e.name), Model: "m", Group: "default", BlockSize: 16, Draining: e.draining, Listeners: map[string]api.Listener{"0": rank},
 		})
@@ -156,6 +164,9 @@ func (f *pullFleet) answer(e *pullEngine, r *http.Request) (status int, body str
 		}
 	case path == request.CompletionsPath:
 		text, _ := io.ReadAll(r.Body) // it is in memory
+		if gjson.GetBytes(text, "logprobs").Exists() {
+			return e.sample()
+		}
 		e.stepped = true
 		e.tests++
 		f.connect(e, gjson.GetBytes(text, "kv_transfer_params.remote_kv_source.remote_host").Str)
@@ -164,6 +175,14 @@ func (f *pullFleet) answer(e *pullEngine, r *http.Request) (status int, body str
 		return http.StatusNotFound, ""
 	}
 	return http.StatusOK, body
+}
+
+func (e *pullEngine) sample() (status int, body string) {
+	if e.logprob == 0 {
+		return http.StatusBadRequest, ""
+	}
+	const form = `{"system_fingerprint":%q,"choices":[{"index":0,"logprobs":{"top_logprobs":[{"a":%g}]}}]}`
+	return http.StatusOK, fmt.Sprintf(form, e.fingerprint, e.logprob)
 }
 
 // connect opens an engine's session with a host, and reports whether it was open already.
@@ -370,6 +389,19 @@ func TestOneEvictionCostsOnePrediction(t *testing.T) {
 	})
 }
 
+// Otherwise drain --wait would end, although the other conversations can still pull.
+func TestDrainedEngineRemainsASourceAfterOneEviction(t *testing.T) {
+	runPullFleet(t, 2, nil, func(f *pullFleet) {
+		f.change(func() { f.lost = true })
+		for _, want := range []string{"e0", ""} {
+			f.move(false)
+			if got := f.reported(func(e api.EngineReport) bool { return e.PullSource }); got != want {
+				f.Errorf("the sources are %q, want %q", got, want)
+			}
+		}
+	})
+}
+
 func TestReportCountsAPullAsPulledAndItsMissAsHeldElsewhere(t *testing.T) {
 	runPullFleet(t, 2, nil, func(f *pullFleet) {
 		f.wantPulls(2)
@@ -385,6 +417,9 @@ func TestReportCountsAPullAsPulledAndItsMissAsHeldElsewhere(t *testing.T) {
 func TestNoPullFromAnUnsuitableSource(t *testing.T) {
 	for name, prepare := range map[string]func(source, target *pullEngine){
 		"other weights":              func(source, _ *pullEngine) { source.weights = "/other" },
+		"another revision":           func(source, _ *pullEngine) { source.fingerprint = "vllm-0.36.0-bbbbbbbb" },
+		"new weights at the path":    func(_, target *pullEngine) { target.logprob = -1.5 },
+		"no evidence of the weights": func(source, target *pullEngine) { source.logprob, target.logprob = 0, 0 },
 		"old source":                 func(source, _ *pullEngine) { source.version = "0.35.1" },
 		"old target":                 func(_, target *pullEngine) { target.version = "0.35.1" },
 		"weights that can be set":    func(source, _ *pullEngine) { source.development = true },
@@ -402,10 +437,45 @@ func TestNoPullFromAnUnsuitableSource(t *testing.T) {
 	}
 }
 
-func TestAdapterIsPulledOnlyFromTheSamePath(t *testing.T) {
-	for path, want := range map[string]string{"/adapter": "e0", "/other": "", "": ""} {
+// A rolling update restarts an engine at its URL, with other weights at the same path.
+func TestRestartedEngineMustShowItsWeightsAgain(t *testing.T) {
+	for witness, stop := range map[string]func(*pullEngine){
+		"a probe":   func(e *pullEngine) { e.state = killed },
+		"the index": func(e *pullEngine) { e.streamFault = "connection refused" }, // a large fleet's idle engines are rarely probed
+	} {
+		for restarted, role := range []string{"source", "target"} {
+			t.Run(witness+" sees the "+role, func(t *testing.T) {
+				runPullFleet(t, 2, nil, func(f *pullFleet) {
+					e := f.all[restarted]
+					restart := func(logprob float64) {
+						f.change(func() { stop(e) })
+						time.Sleep(12 * time.Second)
+						f.change(func() {
+							e.state = running
+							e.streamFault = ""
+							e.logprob = logprob
+							clear(e.sessions)
+						})
+					}
+					f.wantPulls(1)
+					restart(-1.5)
+					if named, _ := f.moveFor(80 * time.Second); named > 0 {
+						f.Errorf("%d requests named a source with other weights", named)
+					}
+					restart(-1.01)
+					time.Sleep(70 * time.Second) // the longest ejection
+					f.wantPulls(3)
+				})
+			})
+		}
+	}
+}
+
+// Two engines may have read the same path before and after its adapter was replaced.
+func TestAdapterIsNeverPulled(t *testing.T) {
+	for _, path := range []string{"/adapter", "/other", ""} {
 		runPullFleet(t, 2, func(f *pullFleet) { f.all[0].adapter = path }, func(f *pullFleet) {
-			if m := f.move(true); m.source != want {
+			if m := f.move(true); m.source != "" {
 				f.Errorf("with the source's adapter from %q: %+v", path, m)
 			}
 			f.wantPulls(1)
@@ -417,8 +487,9 @@ func TestFallbackOfAPullIsNeitherItsSourceNorOtherWeights(t *testing.T) {
 	prepare := func(f *pullFleet) {
 		f.all[0].draining = false
 		f.all[3].weights = "/other"
+		f.all[4].logprob = -1.5
 	}
-	runPullFleet(t, 4, prepare, func(f *pullFleet) {
+	runPullFleet(t, 5, prepare, func(f *pullFleet) {
 		for session := range uint32(50) { // the requests stay in flight, until one moves away from the source
 			route, _ := f.route(simRequest{session: session, tokens: 3000})
 			a := route.Next()
@@ -426,8 +497,8 @@ func TestFallbackOfAPullIsNeitherItsSourceNorOtherWeights(t *testing.T) {
 			if a.booking.Source == nil {
 				continue
 			}
-			engines := f.core.scheduler.Fallbacks(&route.request, 3, a.interchangeable)
-			if len(engines) != 1 || engines[0].URL.Host == "e0" || engines[0].URL.Host == "e3" {
+			engines := f.core.scheduler.Fallbacks(&route.request, 4, a.interchangeable)
+			if len(engines) != 1 || !slices.Contains([]string{"e1", "e2"}, engines[0].URL.Host) {
 				f.Errorf("a pull by %s has %d fallbacks", a.target.Worker, len(engines))
 			}
 			return

@@ -64,6 +64,10 @@ func (s *scenario) startDrainedSource(options ...func(*routing.Config)) {
 // reportPull responds with the request's connector options, and with a hit if they name a source.
 func reportPull(w http.ResponseWriter, r *http.Request) {
 	body := checked(io.ReadAll(r.Body))
+	if gjson.GetBytes(body, "logprobs").Exists() {
+		fmt.Fprint(w, `{"choices":[{"logprobs":{"top_logprobs":[{"a":-1}]}}]}`)
+		return
+	}
 	cached := 0
 	if gjson.GetBytes(body, namedSource).Exists() {
 		cached = 2048
@@ -133,6 +137,27 @@ func TestRequestsThatNameNoSource(t *testing.T) {
 		own := `"kv_transfer_params":{"remote_kv_source":{"kv_request_id":"a","remote_host":"host2","remote_port":5710}},`
 		if res := s.complete(promptWith(4, own)); res.StatusCode != http.StatusForbidden {
 			s.Errorf("a client that names a peer gets status %d", res.StatusCode)
+		}
+	})
+}
+
+// The source holds the prompt under one salt. vLLM's block hashes include the salt too, so even a wrong source would
+// supply nothing.
+func TestSourceIsNamedOnlyUnderItsSalt(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		s.startDrainedSource()
+		s.index.Handle("/query", func(w http.ResponseWriter, r *http.Request) {
+			scores := api.Scores{Instances: map[string]api.Score{}}
+			if gjson.GetBytes(checked(io.ReadAll(r.Body)), "cache_salt").Str == "a" {
+				scores.Instances["e2"] = api.Score{CPU: 2048, Disk: 2048, DP: map[string]uint64{"0": 0}, Prefixes: map[string]api.Prefixes{"0": {CPU: 2048}}}
+			}
+			_ = json.NewEncoder(w).Encode(scores) // the router reports a broken response
+		})
+		for i, members := range []string{`"cache_salt":"a",`, `"cache_salt":"b",`, "", `"cache_salt":"a","extra_key":"b",`} {
+			_, text := s.post(request.CompletionsPath, promptWith(1, members))
+			if named := gjson.Get(text, "request."+namedSource).Exists(); named != (i == 0) {
+				s.Errorf("with %s the engine got %s", members, text)
+			}
 		}
 	})
 }

@@ -3,24 +3,35 @@
 NOMODEL_LAYERS names the model's kinds of layers: "full", "swa:128,full", "mamba,full", "local:256,full", "dflash:128,full", ...
 A suffix gives a layer its own block size, as in "swa:128@16,full@64".
 NOMODEL_PASS_SECONDS and NOMODEL_TOKEN_SECONDS make a step take time: a fixed part, and one for each computed token.
+NOMODEL_LOGPROB is the log-probability of every token, and so stands for the weights.
 """
 
 import os
 import time
 from typing import Any
 
+import numpy as np
 import torch
 from vllm.distributed.kv_events import ZmqEventPublisher
 from vllm.v1.core import single_type_kv_cache_manager as managers
 from vllm.v1.kv_cache_interface import AttentionSpec, MambaSpec
-from vllm.v1.outputs import KVConnectorOutput, ModelRunnerOutput
+from vllm.v1.outputs import KVConnectorOutput, LogprobsLists, ModelRunnerOutput
 from vllm.v1.worker.worker_base import CompilationTimes, WorkerBase
 
 PASS_SECONDS = float(os.environ.get("NOMODEL_PASS_SECONDS", "0"))
 TOKEN_SECONDS = float(os.environ.get("NOMODEL_TOKEN_SECONDS", "0"))
+LOGPROB = float(os.environ.get("NOMODEL_LOGPROB", "-5"))
+MAX_LOGPROBS = 20
 
 # vLLM binds wildcard addresses only; tests stay on the loopback.
 ZmqEventPublisher._is_bind_endpoint = staticmethod(lambda endpoint: True)
+
+
+def logprobs_of(sampled: list[list[int]]) -> LogprobsLists:
+    """Return a row for each request: its sampled token, and then the most likely ones, of which that is the first."""
+    tokens = np.array([more[0] if more else 0 for more in sampled])
+    ids = tokens[:, None] + np.array([0, *range(MAX_LOGPROBS)])
+    return LogprobsLists(ids.astype(np.int32), np.full(ids.shape, LOGPROB, np.float32), np.ones(len(sampled), np.int32))
 
 
 class Worker(WorkerBase):
@@ -69,6 +80,8 @@ class Worker(WorkerBase):
             text += more
             sampled.append(more)
         self.output = ModelRunnerOutput(req_ids=list(step.num_scheduled_tokens), sampled_token_ids=sampled)
+        if any(new.sampling_params and new.sampling_params.logprobs is not None for new in step.scheduled_new_reqs):
+            self.output.logprobs = logprobs_of(sampled)
         if step.kv_connector_metadata is not None:
             self.output.kv_connector_output = self.transfer(step)
         return None if sampled else self.output

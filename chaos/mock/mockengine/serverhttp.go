@@ -34,6 +34,7 @@ type completion struct {
 	MaxTokens           int    `json:"max_tokens"`
 	MaxCompletionTokens int    `json:"max_completion_tokens"`
 	Stream              bool   `json:"stream"`
+	Logprobs            any    `json:"logprobs"`
 	Salt                string `json:"cache_salt"`
 	Transfer            struct {
 		Source PullSource `json:"remote_kv_source"`
@@ -136,6 +137,10 @@ func Render(w http.ResponseWriter, r *http.Request) {
 func (s *Server) complete(w http.ResponseWriter, r *http.Request) error {
 	received := time.Now()
 	c, tokens, err := readCompletion(w, r)
+	if batch := []string(nil); c.Logprobs != nil && json.Unmarshal(c.Prompt, &batch) == nil {
+		respondWithLogprobs(w, len(batch))
+		return nil
+	}
 	if err != nil {
 		return err
 	}
@@ -165,6 +170,16 @@ func (s *Server) complete(w http.ResponseWriter, r *http.Request) error {
 	c.reply(r.Context(), w, j)
 	s.abort(j)
 	return nil
+}
+
+// respondWithLogprobs serves the batch by which routers compare the weights of engines. Its prompts are too short to be
+// cached, so the scheduler does not see them.
+func respondWithLogprobs(w http.ResponseWriter, prompts int) {
+	var choices []object
+	for i := range prompts {
+		choices = append(choices, object{"index": i, "text": outputWord, "logprobs": object{"top_logprobs": []object{{outputWord: 0}}}})
+	}
+	respond(w, http.StatusOK, object{"id": "mock", "object": "text_completion", "choices": choices})
 }
 
 func newJob(prompt []uint32, output int) *job {

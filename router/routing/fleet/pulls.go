@@ -13,10 +13,11 @@ import (
 // addPeer lets a rank take part in pulls, if its engine can. A rank without scores cannot, because no lead over it is
 // known. In a fleet without such engines, a request runs none of this file.
 func (f *Fleet) addPeer(t *scheduler.Target, r api.Registration) {
-	if !t.Engine.Pulls() || t.Unindexed {
+	weights := t.Engine.PullWeights()
+	if weights == nil || t.Unindexed {
 		return
 	}
-	t.Peer = &scheduler.Peer{Path: t.Engine.BaseModel().Root}
+	t.Peer = &scheduler.Peer{Path: t.Engine.BaseModel().Root, Weights: weights}
 	f.pulling[t.Model] = true
 	f.addresses.Add(r, t.Rank, t.Peer)
 }

@@ -74,6 +74,9 @@ func (p *Pair) Unconnected() bool { return p.state == unconnected }
 // Works reports whether the next pull is expected to arrive.
 func (p *Pair) Works(now time.Duration) bool { return p.share(now) == 1 }
 
+// Credited reports whether the pair has a session, and its pulls do not keep missing.
+func (p *Pair) Credited(now time.Duration) bool { return p.share(now) > 0 }
+
 func (p *Pair) hasSession(now time.Duration) bool {
 	return p.state == connected || p.state == connecting && now >= p.until
 }

@@ -25,7 +25,6 @@ type Request struct {
 	PoolCredits func(dst []Credit) []Credit
 	// Holdings is like Credits for what the ranks could pull from each other; nil = the request names no source.
 	Holdings    func(dst []policy.Holding) []policy.Holding
-	Adapter     string // the name of the request's LoRA adapter, if it has Holdings
 	Mixed       uint64 // the conversation's key if the request has scores but some targets have none; otherwise 0
 	Fingerprint uint64 // a hash of the body, which is equal for a client's retries
 	Generation  bool   // the request asks for generated tokens

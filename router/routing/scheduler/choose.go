@@ -72,7 +72,7 @@ func (l *shortlist) build(r *Request, targets []*Target, now time.Duration) {
 	}
 	if r.Holdings != nil {
 		l.holdings.Read(r.Holdings)
-		l.balancer.CreditPeers(l.candidates, func(i int) policy.Offer { return l.offer(now, r, l.targets[i]) })
+		l.balancer.CreditPeers(l.candidates, func(i int) policy.Offer { return l.offer(now, l.targets[i]) })
 	}
 	if failureRates > 0 {
 		l.limitShares(r, failureRates/float64(len(l.candidates)), now)

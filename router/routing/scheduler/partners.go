@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/routing/health"
 	"github.com/kvcluster/kvcluster/router/routing/policy"
 	"github.com/kvcluster/kvcluster/router/routing/request"
@@ -12,8 +13,9 @@ import (
 
 // The first request between two ranks pulls nothing, and vLLM keeps sessions with at most 128 peers. So each rank has
 // a bounded set of partners, and the scheduler introduces them to each other before any request needs them. A rank's
-// partners are its neighbors on a ring of the ranks with the same weights. The ring is in the order of policy.RankID, so
-// all routers choose the same partners, and ranks that are drained together are not each other's only ones.
+// partners are those of its neighbors on a ring that have its weights. The ring has the ranks of one layout in the order
+// of policy.RankID, so all routers choose the same partners, and ranks that are drained together are not each other's
+// only ones.
 
 const (
 	// PartnersPerSide is the number of a rank's partners in each direction of the ring.
@@ -27,7 +29,8 @@ type Peer struct {
 	// Source is the rank's own address. It is zero if the address is unknown, and the rank is then no source.
 	Source request.Source
 	// Path is where the engine has loaded its weights from.
-	Path string
+	Path    string
+	Weights *engineapi.Weights
 
 	// The rank's sources have the same positions in both lists.
 	partners []policy.Partner
@@ -38,37 +41,44 @@ type Peer struct {
 func (t *Target) detached() Target {
 	c := *t
 	if t.Peer != nil {
-		c.Peer = &Peer{Source: t.Peer.Source, Path: t.Peer.Path}
+		c.Peer = &Peer{Source: t.Peer.Source, Path: t.Peer.Path, Weights: t.Peer.Weights}
 	}
 	return c
 }
 
-// weights identifies the ranks whose cache blocks are interchangeable.
-type weights struct {
+// layout identifies the ranks that could exchange cache blocks. Their weights may still differ.
+type layout struct {
 	model, path string
 	blockSize   int
 }
 
-func (t *Target) weights() weights { return weights{t.Model, t.Peer.Path, t.BlockSize} }
+func (t *Target) layout() layout { return layout{t.Model, t.Peer.Path, t.BlockSize} }
 
 // pairKey has everything whose change ends the session between two ranks.
 type pairKey struct {
-	target, source             *rank
-	targetServer, sourceServer *server
-	targetAddress, address     request.Source
-	weights                    weights
+	target, source               *rank
+	targetServer, sourceServer   *server
+	targetWeights, sourceWeights *engineapi.Weights
+	targetAddress, address       request.Source
+	layout                       layout
 }
 
 func keyOfPair(target, source *Target) pairKey {
-	return pairKey{target.state, source.state, target.server, source.server, target.Peer.Source, source.Peer.Source, target.weights()}
+	return pairKey{
+		target.state, source.state,
+		target.server, source.server,
+		target.Peer.Weights, source.Peer.Weights,
+		target.Peer.Source, source.Peer.Source,
+		target.layout(),
+	}
 }
 
 // link gives each of the fleet's ranks its partners. It keeps what is known about the pairs that remain.
 func (s *Scheduler) link(targets []*Target) {
-	rings := map[weights][]*Target{}
+	rings := map[layout][]*Target{}
 	for _, t := range targets {
 		if t.Peer != nil {
-			rings[t.weights()] = append(rings[t.weights()], t)
+			rings[t.layout()] = append(rings[t.layout()], t)
 		}
 	}
 	old := s.pairs
@@ -97,11 +107,25 @@ func (s *Scheduler) addPartner(t, source *Target, old map[pairKey]*policy.Pair) 
 	}
 	pair := old[key]
 	if pair == nil {
+		if !t.Peer.Weights.Matches(source.Peer.Weights) {
+			s.cfg.Warn("two engines of one model differ in their weights, version or settings, so they do not pull from each other",
+				"engine", t.Engine.URL.String(), "other", source.Engine.URL.String())
+			return
+		}
 		pair = policy.NewPair(s.cfg.ProbeInterval)
 	}
 	s.pairs[key] = pair
 	t.Peer.partners = append(t.Peer.partners, policy.Partner{Index: source.Index, Load: &source.state.load, Pair: pair})
 	t.Peer.sources = append(t.Peer.sources, source)
+}
+
+// followStream takes a break in a rank's event stream as a sign of a restart, which may bring other weights. The probes
+// of an idle engine in a large fleet are too rare to see every restart.
+func followStream(was, t *Target) {
+	if was.StreamErr != "" && t.StreamErr == "" { // during the break, the rank has no Peer
+		t.Engine.DoubtPulls()
+		t.Engine.Relist()
+	}
 }
 
 // forgetSessions forgets the pulls from and to an engine that has been down.
@@ -189,6 +213,6 @@ func (s *Scheduler) suppliesPeers(now time.Duration, t *Target) bool {
 	}
 	return slices.ContainsFunc(t.Peer.sources, func(other *Target) bool {
 		pair := s.pairs[keyOfPair(other, t)]
-		return pair != nil && pair.Works(now) && other.answers() && !other.Draining
+		return pair != nil && pair.Credited(now) && other.answers() && !other.Draining
 	})
 }

@@ -33,30 +33,18 @@ func (t *Target) pullsFail() bool {
 }
 
 // offer returns what a listed target could pull for the request. The holdings must have been read.
-func (l *shortlist) offer(now time.Duration, r *Request, t *Target) policy.Offer {
+func (l *shortlist) offer(now time.Duration, t *Target) policy.Offer {
 	if t.Peer == nil || t.Index == unscored {
 		return policy.Offer{}
 	}
-	return l.holdings.BestOffer(now, t.Index, t.Peer.partners, func(j int) bool {
-		source := t.Peer.sources[j]
-		return source.answers() && r.sameAdapter(t, source)
-	})
-}
-
-// sameAdapter reports whether two ranks have loaded the request's adapter from the same path, if it has one.
-func (r *Request) sameAdapter(a, b *Target) bool {
-	if r.Adapter == "" {
-		return true
-	}
-	path := a.Engine.PathOf(r.Adapter)
-	return path != "" && path == b.Engine.PathOf(r.Adapter)
+	return l.holdings.BestOffer(now, t.Index, t.Peer.partners, func(j int) bool { return t.Peer.sources[j].answers() })
 }
 
 // chooseSource gives a booking on a rank of s.list its source, if it should have one.
 func (s *Scheduler) chooseSource(now time.Duration, b *Booking) {
 	r := b.request
 	t := s.list.targets[b.Index]
-	s.balancer.TakeOffer(now, r.Prompt, &s.list.candidates[b.Index], &b.Booking, s.list.offer(now, r, t))
+	s.balancer.TakeOffer(now, r.Prompt, &s.list.candidates[b.Index], &b.Booking, s.list.offer(now, t))
 	if b.Pull != nil {
 		b.Source = new(t.Peer.sources[b.Pull.Partner].detached())
 	}
@@ -94,7 +82,7 @@ func (b *Booking) MayReceive(t *Target) bool {
 	if b.Source == nil {
 		return true
 	}
-	return t.Peer != nil && t.state != b.Source.state && t.weights() == b.Source.weights() && b.request.sameAdapter(t, b.Source)
+	return t.Peer != nil && t.state != b.Source.state && t.layout() == b.Source.layout() && t.Peer.Weights.Matches(b.Source.Peer.Weights)
 }
 
 // endedPull is a pull whose request has ended.

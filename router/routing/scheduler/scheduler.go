@@ -249,6 +249,7 @@ func (s *Scheduler) attach(t *Target, now time.Duration) {
 	if was.Engine != t.Engine || was.Peer == nil || t.Peer == nil || was.Peer.Source != t.Peer.Source {
 		k.pulls = rankPulls{}
 	}
+	followStream(was, t)
 	s.noteClears(t)
 	s.logListing(was, t)
 }

@@ -69,9 +69,6 @@ func (s *Scorer) scoreParts(ctx context.Context, in Input, q *scheduler.Request,
 	q.Credits = merged(passes, func(p *pass) credits { return p.q.Credits }, scaleCredit)
 	q.PoolCredits = merged(passes, func(p *pass) credits { return p.q.PoolCredits }, scaleCredit)
 	q.Holdings = merged(passes, func(p *pass) holdings { return p.q.Holdings }, scaleHolding)
-	for _, p := range passes {
-		q.Adapter = cmp.Or(q.Adapter, p.q.Adapter)
-	}
 	return lead
 }
 

@@ -5,9 +5,10 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/scheduler"
 )
 
-// mayPull reports whether the request may name a source to any rank of its model.
+// mayPull reports whether the request may name a source to any rank of its model. One for an adapter may not: two
+// engines may have read the adapter's path before and after an update, and only their base weights are compared.
 func (p *pass) mayPull() bool {
-	return !p.FixedBody && p.Fleet.Pulls(p.Model.Base) && p.Fields.MayPull(p.Path, p.Work)
+	return !p.FixedBody && p.Model.Lora == "" && p.Fleet.Pulls(p.Model.Base) && p.Fields.MayPull(p.Path, p.Work)
 }
 
 // hostEstimate is what a conversation's home is assumed to hold in host memory, after scoring by a remembered prefix.

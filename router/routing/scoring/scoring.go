@@ -24,7 +24,6 @@ import (
 	"context"
 	"errors"
 	"hash/maphash"
-	"strings"
 	"sync/atomic"
 
 	"golang.org/x/time/rate"
@@ -263,7 +262,6 @@ func (p *pass) setCredits() {
 	}
 	if p.mayPull() && p.out.Scores.Pullable() {
 		p.q.Holdings = p.out.holdings
-		p.q.Adapter = strings.Clone(p.Model.Lora)
 	}
 }
 

@@ -27,7 +27,7 @@ func (e *Engine) Probe(thorough bool) error {
 	} else {
 		e.DoubtRole() // the engine may be restarting
 		e.doubtOwnName()
-		e.pulls.nextRead.Store(0)
+		e.DoubtPulls()
 	}
 	if errors.Is(err, syscall.ECONNREFUSED) { // the next process begins with an empty cache
 		e.adapters.paths.Store(nil)

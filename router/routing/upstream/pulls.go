@@ -13,12 +13,25 @@ import (
 
 // pullFacts is what an engine has shown about its p2p tier.
 type pullFacts struct {
-	able     atomic.Bool
-	nextRead atomic.Int64 // in Unix nanoseconds; math.MaxInt64 once the answer holds until the engine restarts
+	weights  atomic.Pointer[engineapi.Weights] // nil unless the engine can pull
+	nextRead atomic.Int64                      // in Unix nanoseconds; math.MaxInt64 once the answer holds until the engine restarts
 }
 
-// Pulls reports whether the engine can pull prefixes from its peers, and serve theirs.
-func (e *Engine) Pulls() bool { return e.pulls.able.Load() }
+// PullWeights returns the evidence of the engine's weights if it can pull prefixes from its peers, and serve theirs.
+// Otherwise it returns nil. Each process of the engine has its own pointer.
+func (e *Engine) PullWeights() *engineapi.Weights { return e.pulls.weights.Load() }
+
+// DoubtPulls ends the pulls from and to an engine that may be restarting, until Relist has sampled its weights again.
+func (e *Engine) DoubtPulls() {
+	e.pulls.nextRead.Store(0)
+	e.setWeights(nil)
+}
+
+func (e *Engine) setWeights(w *engineapi.Weights) {
+	if e.pulls.weights.Swap(w) != w {
+		e.cfg.Relisted(e, true)
+	}
+}
 
 // readPulls finds out whether the engine can pull, unless that is known. A new engine that has yet to list its tiers is
 // made to run a step, because it needs its pulls most before its first requests.
@@ -34,16 +47,27 @@ func (e *Engine) readPulls() {
 		e.runStep()
 		ability, err = e.pullAbility()
 	}
-	if err != nil {
+	if err != nil || ability != engineapi.CanPull && ability != engineapi.CannotPull {
 		return
 	}
-	able := ability == engineapi.CanPull
-	if able || ability == engineapi.CannotPull {
-		e.pulls.nextRead.CompareAndSwap(retry, math.MaxInt64)
+	var weights *engineapi.Weights
+	if ability == engineapi.CanPull {
+		weights, err = e.sampleWeights()
+		if err != nil {
+			e.cfg.Warn("cannot sample an engine's log-probabilities to compare its weights, so it gets no pulls; check its --max-logprobs",
+				"engine", e.URL.String(), "error", err)
+			return
+		}
 	}
-	if e.pulls.able.Swap(able) != able {
-		e.cfg.Relisted(e, able)
+	if e.pulls.nextRead.CompareAndSwap(retry, math.MaxInt64) { // otherwise the answer may come from an earlier process
+		e.setWeights(weights)
 	}
+}
+
+func (e *Engine) sampleWeights() (*engineapi.Weights, error) {
+	ctx, cancel := context.WithTimeout(e.Context, generateTimeouts*e.cfg.ProbeTimeout)
+	defer cancel()
+	return e.ownAPI().SampleWeights(ctx, e.BaseModel().ID)
 }
 
 func (e *Engine) pullAbility() (engineapi.PullAbility, error) {
@@ -63,14 +87,4 @@ func (e *Engine) PulledTokens() (tokens float64, counted bool) {
 	ctx, cancel := context.WithTimeout(e.Context, e.cfg.ProbeTimeout)
 	defer cancel()
 	return e.ownAPI().PulledTokens(ctx)
-}
-
-// PathOf returns where the engine has loaded a listed model or adapter from, or "".
-func (e *Engine) PathOf(name string) string {
-	for _, m := range e.Models() {
-		if m.ID == name {
-			return m.Root
-		}
-	}
-	return ""
 }
