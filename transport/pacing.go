@@ -64,7 +64,7 @@ type LoopUsage struct {
 
 	paused   time.Duration // the period that Pace has chosen since last; such a pause is no stall
 	cpuStart time.Time     // start of the current window of Pace
-	cpuBase  time.Duration // the CPU time per core at cpuStart
+	cpuBase  time.Duration // the CPU time at cpuStart
 	cpuShare float64       // of the whole process, averaged like share
 }
 
@@ -96,15 +96,18 @@ func neededPart(longest time.Duration, share float64) time.Duration {
 	return time.Duration(float64(longest) * need * need)
 }
 
+// CPUMeter returns the CPU time of the process so far, and the cores that it may use now.
+type CPUMeter func() (used time.Duration, cores float64)
+
 // Pace follows Shorten in a loop that feeds other nodes. It doubles their shortest period, up to LongestPeriod, as far
 // as the loop or the process lacks spare CPU. Every result divides the next, so busy and idle nodes stay in step.
 //
-// The process counts too, because each turn also wakes lanes and links, which compete with the queries. cpuPerCore
-// returns its CPU time so far, over the cores that it may use.
-func (u *LoopUsage) Pace(now time.Time, period time.Duration, cpuPerCore func() time.Duration) time.Duration {
-	if elapsed := now.Sub(u.cpuStart); elapsed >= loadWindow {
-		cpu := cpuPerCore()
-		u.cpuShare = (u.cpuShare + float64(cpu-u.cpuBase)/float64(elapsed)) / 2
+// The process counts too, because each turn also wakes lanes and links, which compete with the queries.
+// Without a meter, only the loop counts.
+func (u *LoopUsage) Pace(now time.Time, period time.Duration, process CPUMeter) time.Duration {
+	if elapsed := now.Sub(u.cpuStart); elapsed >= loadWindow && process != nil {
+		cpu, cores := process()
+		u.cpuShare = (u.cpuShare + float64(cpu-u.cpuBase)/float64(elapsed)/cores) / 2
 		u.cpuStart = now
 		u.cpuBase = cpu
 	}

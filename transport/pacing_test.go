@@ -125,10 +125,34 @@ func TestPaceFollowsTheSpareCPU(t *testing.T) {
 			busy += time.Duration(step.loop * float64(period))
 			cpu += time.Duration(step.process * float64(period))
 			usage.Shorten(now, busy, time.Millisecond)
-			period = usage.Pace(now, shortest, func() time.Duration { return cpu })
+			period = usage.Pace(now, shortest, func() (time.Duration, float64) { return cpu, 1 })
 		}
 		if period != step.want {
 			t.Errorf("%+v: the period is %v", step, period)
+		}
+	}
+}
+
+// A node changes its threads while it runs, and a quota may be a part of a core.
+func TestPaceCountsTheCoresOfEachMoment(t *testing.T) {
+	const shortest = LongestPeriod / 8
+	for _, c := range []struct {
+		used, coresBefore, coresAfter float64
+		want                          time.Duration
+	}{{1.5, 1.5, 2, LongestPeriod}, {0.1, 4, 2, shortest}, {0.3, 0.5, 0.5, LongestPeriod}} {
+		var usage LoopUsage
+		began := time.Unix(1, 0)
+		for step := range 1000 {
+			age := time.Duration(step) * loadWindow
+			cores := c.coresBefore
+			if step >= 900 {
+				cores = c.coresAfter
+			}
+			meter := func() (time.Duration, float64) { return time.Duration(c.used * float64(age)), cores }
+			if period := usage.Pace(began.Add(age), shortest, meter); step >= 10 && period != c.want {
+				t.Errorf("%+v: after %v, the period is %v", c, age, period)
+				break
+			}
 		}
 	}
 }

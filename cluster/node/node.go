@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/cluster/local"
+	"github.com/kvcluster/kvcluster/cluster/node/resources"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/cluster/stream"
 	"github.com/kvcluster/kvcluster/indexer/metric"
@@ -39,6 +40,7 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	}
 	applyBudget(&cfg, logger)
 	cfg.ZMQ.Logger = limitFloods(logger)
+	cfg.ZMQ.ProcessCPU = resources.CPUMeter(resources.Cores())
 	sockets, err := zmq.New(cfg.ZMQ)
 	if err != nil {
 		return err

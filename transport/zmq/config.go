@@ -9,6 +9,8 @@ import (
 	"net/netip"
 	"runtime"
 	"time"
+
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // Fixed socket options. The first five match Dynamo's listener (reference: ai-dynamo/dynamo lib/llm, 2026).
@@ -59,6 +61,8 @@ type Config struct {
 	// Resolve returns the addresses of a host; nil = Go's DNS resolver. Each call runs on its own
 	// goroutine and must return when ctx is done.
 	Resolve func(ctx context.Context, host string) ([]netip.Addr, error)
+	// ProcessCPU lets paced loops read less often while the whole process is busy; nil = only their own work counts.
+	ProcessCPU transport.CPUMeter
 	// Logger receives the network's log; nil = slog.Default().
 	Logger *slog.Logger
 }

@@ -3,7 +3,6 @@ package zmq
 import (
 	"fmt"
 	"os"
-	"runtime"
 	"syscall"
 	"time"
 	"unsafe"
@@ -99,13 +98,6 @@ func (w *waiter) arm(on bool) {
 // SetPace implements transport.Loop.
 func (l *loop) SetPace(period func() time.Duration) { l.pace = period }
 
-// cpuPerCore returns the CPU time of the process so far, divided by the cores that it may use.
-func cpuPerCore() time.Duration {
-	var used unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_PROCESS_CPUTIME_ID, &used) // this clock always exists
-	return time.Duration(used.Nano()) / time.Duration(runtime.GOMAXPROCS(0))
-}
-
 // batchDelay sleeps to let messages accumulate for the next turn, if they arrive so fast that waking up for
 // each would cost more than handling it, and the loop has little time to spare. It also sleeps when many new replays are open, such as the probes
 // of one tick, whose handshakes and replies arrive in many small pieces. It never sleeps while a socket is
@@ -125,7 +117,7 @@ func (l *loop) batchDelay(onlyReplays bool) {
 	delay = l.usage.Shorten(l.lastPoll, time.Duration(l.count.busy.Load()), delay)
 	if paced {
 		if period := l.pace(); period > 0 {
-			period = l.usage.Pace(l.lastPoll, period, cpuPerCore)
+			period = l.usage.Pace(l.lastPoll, period, l.net.cfg.ProcessCPU)
 			delay, posted = transport.UntilTogether(time.Now(), period), l.posted
 		}
 	}

@@ -24,6 +24,12 @@ func Cores() float64 {
 	return min(float64(min(ConfiguredThreads(), runtime.NumCPU())), cpuQuota(os.DirFS("/")))
 }
 
+// CPUMeter returns a transport.CPUMeter that reads no file. It takes the result of Cores, and reports fewer while
+// AdaptThreads has found that the process does not get them.
+func CPUMeter(cores float64) func() (time.Duration, float64) {
+	return func() (time.Duration, float64) { return CPUTime(), min(cores, float64(runtime.GOMAXPROCS(0))) }
+}
+
 // cpuQuota returns the lowest quota of this process's cgroup and its ancestors in cores, or infinity.
 func cpuQuota(root fs.FS) float64 {
 	cores := math.Inf(1)

@@ -2,6 +2,7 @@ package resources
 
 import (
 	"math"
+	"runtime"
 	"testing"
 	"testing/fstest"
 )
@@ -19,6 +20,14 @@ func TestCPUQuota(t *testing.T) {
 		}
 		if got := cpuQuota(root); got != want {
 			t.Errorf("%v: got %v, want %v", files, got, want)
+		}
+	}
+}
+
+func TestCPUMeterReportsTheLowerOfQuotaAndThreads(t *testing.T) {
+	for allowed, want := range map[float64]float64{0.5: 0.5, 1 << 20: float64(runtime.GOMAXPROCS(0))} {
+		if used, cores := CPUMeter(allowed)(); used <= 0 || cores != want {
+			t.Errorf("with %v cores allowed: %v used of %v cores, want %v", allowed, used, cores, want)
 		}
 	}
 }
