@@ -54,7 +54,13 @@ func TestIdleLinks(t *testing.T) {
 	})
 }
 
-// A frame after a pause is transmitted immediately. Frames that follow within FlushDelay are batched.
+func (n *testNode) queueAndFlush(s Session, payload []byte) (uint64, error) {
+	defer n.Flush()
+	return n.Queue(s, payload)
+}
+
+// A frame after a pause is transmitted immediately. Frames that follow are batched: those of Send for FlushDelay, and
+// those of Queue for CoalescePeriod.
 func TestFlushDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, 1, "a", "b")
@@ -79,22 +85,28 @@ func TestFlushDelay(t *testing.T) {
 		}
 		time.Sleep(a.cfg.FlushDelay)
 		synctest.Wait()
-		before = a.PeerStats()["b"].MessagesOut
-		const each, many = 50 * time.Microsecond, 1000
-		for range many {
-			if err := a.send(s, 10); err != nil {
-				t.Fatal(err)
+		for _, c := range []struct {
+			name  string
+			send  func(Session, []byte) (uint64, error)
+			every time.Duration
+		}{{"Send", a.Send, a.cfg.FlushDelay}, {"Queue", a.queueAndFlush, a.cfg.CoalesceDelay / 8}} {
+			before = a.PeerStats()["b"].MessagesOut
+			const each, many = 50 * time.Microsecond, 1000
+			for range many {
+				if _, err := c.send(s, []byte("x")); err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(each)
 			}
-			time.Sleep(each)
-		}
-		time.Sleep(a.cfg.FlushDelay)
-		synctest.Wait()
-		st := a.PeerStats()["b"]
-		if most := uint64(many*each/min(a.cfg.FlushDelay, a.CoalescePeriod())) + 3; st.MessagesOut-before > most {
-			t.Errorf("%d frames in %v made %d messages, want at most %d", many, many*each, st.MessagesOut-before, most)
-		}
-		if st.Sent != st.Last {
-			t.Errorf("%d of %d frames have been sent", st.Sent, st.Last)
+			time.Sleep(a.cfg.FlushDelay)
+			synctest.Wait()
+			st := a.PeerStats()["b"]
+			if most := uint64(many*each/c.every) + 3; st.MessagesOut-before > most {
+				t.Errorf("%s: %d frames in %v made %d messages, want at most %d", c.name, many, many*each, st.MessagesOut-before, most)
+			}
+			if st.Sent != st.Last {
+				t.Errorf("%s: %d of %d frames have been sent", c.name, st.Sent, st.Last)
+			}
 		}
 	})
 }
