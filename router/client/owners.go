@@ -12,7 +12,8 @@ import (
 const maxHintedPartitions = 1 << 16
 
 // ownerHints is what api.OwnersHeader has shown of the shard map. An outdated hint costs one RPC, because the node that
-// no longer owns the partition responds with a new one. The zero value is ready, and safe for concurrent use.
+// no longer owns the partition responds with a new one. A partition that gets striped keeps its last hint, which only
+// changes the order of the nodes' turns. The zero value is ready, and safe for concurrent use.
 type ownerHints struct {
 	mu     sync.Mutex
 	groups map[indexGroup]api.OwnerHint // the latest, for its group's number and block size
