@@ -196,6 +196,48 @@ func TestRequestSurvivesTwoEnginesThatDieInTurn(t *testing.T) {
 	}
 }
 
+// Engines that are killed seconds apart take some innocent requests with them three times in a row.
+func TestRetryIsServedAfterThreeDeathsWhileHalfOfTheEnginesLive(t *testing.T) {
+	for deaths, statuses := range map[int][]int{
+		3: {http.StatusBadGateway, http.StatusOK},
+		4: {http.StatusBadGateway, http.StatusBadGateway, http.StatusBadRequest},
+	} {
+		t.Run(fmt.Sprint(deaths, " deaths"), func(t *testing.T) {
+			t.Parallel()
+			r, engines := newLargeRig(t, 8)
+			var attempts atomic.Int32
+			for _, e := range engines {
+				e.Handle(chatPath, func(w http.ResponseWriter, req *http.Request) {
+					if int(attempts.Add(1)) <= deaths {
+						dying(e, nothing)(w, req)
+					}
+					events(tokenEvent)(w, req)
+				})
+			}
+			for _, want := range statuses {
+				if res, text := r.request("POST "+chatPath, hello); res.StatusCode != want {
+					t.Fatalf("after %d attempts: status %d, want %d: %s", attempts.Load(), res.StatusCode, want, text)
+				}
+			}
+		})
+	}
+}
+
+func newLargeRig(t *testing.T, size int) (*rig, []*routingtest.Fake) {
+	r := &rig{T: t, index: routingtest.NewFake(t)}
+	var engines []*routingtest.Fake
+	var workers []api.Worker
+	for i := range size {
+		engines = append(engines, routingtest.NewEngine(t))
+		workers = append(workers, worker(fmt.Sprint("e", i), "default", engines[i].URL))
+	}
+	r.index.Reply("/query", `{"instances":{}}`)
+	r.index.List(workers...)
+	r.start()
+	r.await("/v1/models", "max_model_len")
+	return r, engines
+}
+
 func survivor(engines []*routingtest.Fake) int {
 	for i, e := range engines {
 		if e.Count(chatPath) == 0 {
@@ -209,23 +251,14 @@ func survivor(engines []*routingtest.Fake) int {
 func TestAllRequestsSurviveTheDeathOfHalfOfTheEngines(t *testing.T) {
 	t.Parallel()
 	const size, requests = 10, 100
-	r := &rig{T: t, index: routingtest.NewFake(t)}
-	var engines []*routingtest.Fake
-	var workers []api.Worker
+	r, engines := newLargeRig(t, size)
 	killed := make(chan struct{})
-	for i := range size {
-		e := routingtest.NewEngine(t)
+	for _, e := range engines {
 		e.Handle(completionsPath, func(w http.ResponseWriter, req *http.Request) {
 			<-killed
 			events(tokenEvent)(w, req)
 		})
-		engines = append(engines, e)
-		workers = append(workers, worker(fmt.Sprint("e", i), "default", e.URL))
 	}
-	r.index.Reply("/query", `{"instances":{}}`)
-	r.index.List(workers...)
-	r.start()
-	r.await("/v1/models", "max_model_len")
 	var clients sync.WaitGroup
 	for i := range requests {
 		clients.Go(func() {

@@ -191,7 +191,8 @@ func (c *Call) hasKey(ctx context.Context) bool {
 func (c *Call) Next(ctx context.Context, route *Route) (*Attempt, *request.Error) {
 	route.request.Arrived = c.began
 	route.request.Bytes = c.body.Size()
-	if route.earlierDeaths() >= maxDeaths {
+	route.deaths = max(route.deaths, route.earlierDeaths())
+	if route.killsEngines() {
 		return nil, errKillsEngines
 	}
 	for {

@@ -19,7 +19,8 @@ import (
 //
 // The request itself may have killed the engine, and would then kill the next one. Nothing tells such a request from
 // the others that the engine held, so every request is resent once, and a second time only if the fleet can spare an
-// engine. After a third death the request counts as the cause, and the client's own retries are refused.
+// engine. Engines that are killed seconds apart also take innocent requests with them three times, so the client's
+// own retry gets a fourth engine if the fleet can spare that too. Any further retry is refused.
 //
 // Those chances must not be spent on an engine that dies of the same cause as the first, such as the loss of a rack. A
 // resent request therefore waits until engines have stopped dying, and goes only to an engine that has just passed a
@@ -31,7 +32,7 @@ const (
 	maxCalmWait = 5 * time.Second
 	// maxLost bounds the attempts on dead engines that do not count against maxAttempts.
 	maxLost = 8
-	// maxDeaths is the number of engines that may die with one request.
+	// A request is given up once maxDeaths engines have died with it, as many as OpenAI's clients try by themselves.
 	maxDeaths = 3
 	// A request that was given up after several deaths is a suspect for suspectFor, and is not resent.
 	suspectFor  = 10 * time.Minute
@@ -40,7 +41,7 @@ const (
 
 // errKillsEngines has a status that clients do not retry.
 var errKillsEngines = request.NewError(http.StatusBadRequest, "request_kills_engines",
-	"%d engines in a row have died with this request; change it, or send it again in %.0f minutes", maxDeaths, suspectFor.Minutes())
+	"several engines in a row have died with this request; change it, or send it again in %.0f minutes", suspectFor.Minutes())
 
 // suspect is a request that was given up.
 type suspect struct {
@@ -64,6 +65,11 @@ func (r *Route) earlierDeaths() int {
 		return 0
 	}
 	return s.deaths
+}
+
+// killsEngines reports whether the request must get no further engine.
+func (r *Route) killsEngines() bool {
+	return r.deaths > maxDeaths || r.deaths == maxDeaths && !r.halfAlive()
 }
 
 // halfAlive reports whether at least half of the request's engines are up. After two deaths, those are at least two.

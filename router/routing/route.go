@@ -84,7 +84,7 @@ type Route struct {
 	tried    []*upstream.Engine
 
 	lost       int       // the tried engines that turned out to be dead, and do not count against maxAttempts
-	deaths     int       // the engines that have died with the request
+	deaths     int       // the engines that have died with the request, or with a suspect that had the same body
 	background bool      // see Background
 	span       *callSpan // nil without a tracer
 
