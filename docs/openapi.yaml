@@ -978,7 +978,7 @@ components:
         external: {type: integer, description: In external storage}
     Source:
       type: object
-      description: A rank from which a vLLM can pull a prefix, if both have a p2p tier and the same weights. Ranks without an address of their own are omitted.
+      description: A rank from which a vLLM can pull a prefix, if both have a p2p tier and the same weights and adapter files. The index checks none of that, nor health, and equal model paths do not prove equal weights. Ranks without an address of their own are omitted.
       required: [instance_id, rank, remote_host, remote_port, cpu, disk]
       properties:
         instance_id: {type: string}

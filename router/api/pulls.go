@@ -102,7 +102,9 @@ func (c *PullClaims[T]) Undisputed(yield func(HostPort, T) bool) {
 	}
 }
 
-// Source is a rank from which a vLLM can pull a prefix, if both have a p2p tier and the same weights.
+// Source is a rank from which a vLLM can pull a prefix, if both have a p2p tier and the same weights and adapter files.
+// The index checks none of that, nor the rank's health. Two revisions can have one ModelPath, and a pull between them
+// gives wrong output without an error.
 type Source struct {
 	Instance string `json:"instance_id"`
 	Rank     uint32 `json:"rank"`

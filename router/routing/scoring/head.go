@@ -31,6 +31,9 @@ import (
 // The whole prompt is tokenized later, while the engine computes it (deferredPrompt). That yields the block hashes
 // for the conversation's next turn, the exact length, the query that counts, and a check of the head. A chat
 // template may depend on the omitted text, so a template's heads are used only after one has passed that check.
+//
+// A head also does not decide while the scores are partial or stale, or while the prompts that wait for a tokenizer in
+// the background take half of refreshMemory. The manual lists the lasting exceptions.
 
 const (
 	// minStep is the least margin, in tokens. It covers the tokens after a block that the block's hash may depend
