@@ -181,29 +181,47 @@ func (f exitFilter) add(hash uint64) {
 type tops struct {
 	sources  sync.Map // topKey to *topSource
 	followed sync.Map // topKey to *followedTops
-	// from is the earliest reading that counts, by lease.now. See noteHandovers.
-	from atomic.Int64
+	// from has, for each stripe, the earliest reading that counts, by lease.now. See noteHandovers.
+	from [shard.Stripes]atomic.Int64
 }
 
-// duringHandover is the value of tops.from while a handover may have stopped a stream.
+// duringHandover is the value in tops.from while a handover may have stopped a stream.
 const duringHandover = math.MaxInt64
 
-// noteHandovers ends all tops from the start of a handover until the stream's buffered batches are applied. A
-// handover may pause a stream for maxPause without a mark, which leaves no time for a top's age.
+// noteHandovers ends the tops of a stream's stripe from the start of its handover until the buffered batches are
+// applied. A handover may pause a stream for maxPause without a mark, which leaves no time for a top's age. All slots
+// of a stream are in one stripe, which never changes, so the other stripes' scores are as current as ever.
 func (t *tops) noteHandovers(v *state.View, now time.Duration) {
-	pausing := func(source uint64) bool { return v.Assignment(source).Handover.Step != state.HandoverOffer }
-	switch {
-	case slices.ContainsFunc(v.Handovers(), pausing):
-		t.from.Store(duringHandover)
-	case t.from.Load() == duringHandover:
-		t.from.Store(int64(now + maxPause))
+	var paused shard.StripeSet
+	for _, source := range v.Handovers() {
+		if v.Assignment(source).Handover.Step != state.HandoverOffer {
+			paused |= v.SourceStripe(source).Set()
+		}
 	}
+	for stripe := range shard.AllStripes.All() {
+		switch from := &t.from[stripe]; {
+		case paused.Has(stripe):
+			from.Store(duringHandover)
+		case from.Load() == duringHandover:
+			from.Store(int64(now + maxPause))
+		}
+	}
+}
+
+// afterHandovers reports whether a reading of some stripes is later than all pauses of their streams.
+func (t *tops) afterHandovers(taken time.Duration, stripes shard.StripeSet) bool {
+	for stripe := range stripes.All() {
+		if int64(taken) < t.from[stripe].Load() {
+			return false
+		}
+	}
+	return true
 }
 
 // earliestTop returns the earliest reading that may stand for its owner now. A top from the time of a backlog must not
 // outlast the backlog's mark.
 func (s *Search) earliestTop(now time.Duration) time.Duration {
-	return max(now-topLifetime, time.Duration(s.tops.from.Load()), s.deps.CaughtUp().Sub(s.lease.start))
+	return max(now-topLifetime, s.deps.CaughtUp().Sub(s.lease.start))
 }
 
 // dropIdle frees the tops that no query has used for topIdle.

@@ -241,10 +241,39 @@ func TestTopsGiveTheScoresOfTheTrees(t *testing.T) {
 	}
 }
 
+// Worker 1 is at the pair c and d, whose tops its handover ends. Those of e and f stay in use.
+func TestHandoverEndsOnlyTheTopsOfItsStripe(t *testing.T) {
+	inBubble(t, func(t *testing.T) *rig {
+		r := followingRig(t)
+		expect := func(when string, tops int) {
+			r.renew()
+			x := r.nodes["a"].s.NewSearcher()
+			defer x.Close()
+			x.Begin(t.Context())
+			x.rows(readOf(prompt(0, 99)))
+			if x.topsUsed != tops {
+				t.Errorf("%s: %d tops are used, want %d", when, x.topsUsed, tops)
+			}
+		}
+		r.handOver("1", state.HandoverOffer, state.HandoverSubscribed)
+		expect("during the handover", 1)
+		r.handOver("1", state.HandoverCancel)
+		expect("just after it", 1)
+		r.traffic(2*maxPause, newConversations())
+		expect("later", 2)
+		return r.rig
+	})
+}
+
 func TestTopsEnd(t *testing.T) {
 	others := []string{"c", "d", "e", "f"}
 	// keepAsking lets time pass without the gap after which a coordinator stops following.
 	keepAsking := func(r *wideRig, d time.Duration) { r.traffic(d, newConversations()) }
+	// Workers 1 and 2 are at the two other pairs.
+	handOver := func(r *wideRig, steps ...state.HandoverStep) {
+		r.handOver("1", steps...)
+		r.handOver("2", steps...)
+	}
 	for _, c := range []struct {
 		name  string
 		event func(r *wideRig)
@@ -253,17 +282,17 @@ func TestTopsEnd(t *testing.T) {
 		{"nothing happens", func(*wideRig) {}, false},
 		{"the catalog changes", func(r *wideRig) { r.register("new") }, true},
 		{"the shard map changes", func(r *wideRig) { r.move(1, "c", "b") }, true},
-		{"a handover is offered", func(r *wideRig) { r.handOver("0", state.HandoverOffer) }, false},
+		{"a handover is offered", func(r *wideRig) { handOver(r, state.HandoverOffer) }, false},
 		{"a handover pauses a stream", func(r *wideRig) {
-			r.handOver("0", state.HandoverOffer, state.HandoverSubscribed)
+			handOver(r, state.HandoverOffer, state.HandoverSubscribed)
 			r.renew()
 		}, true},
 		{"a handover has just ended", func(r *wideRig) {
-			r.handOver("0", state.HandoverOffer, state.HandoverSubscribed, state.HandoverCancel)
+			handOver(r, state.HandoverOffer, state.HandoverSubscribed, state.HandoverCancel)
 			r.renew()
 		}, true},
 		{"it has ended earlier", func(r *wideRig) {
-			r.handOver("0", state.HandoverOffer, state.HandoverSubscribed, state.HandoverRelease, state.HandoverFinish)
+			handOver(r, state.HandoverOffer, state.HandoverSubscribed, state.HandoverRelease, state.HandoverFinish)
 			keepAsking(r, 2*maxPause)
 			r.renew()
 		}, false},

@@ -100,7 +100,8 @@ func (x *Searcher) readTops() {
 		x.hints.head = max(x.hints.head, prefix.depth+1)
 		current := t.taken >= earliest && s.deps.Alive(o.name)
 		sameMap := t.index >= lowestIndex && t.needs <= p.view.Index
-		if current && sameMap && x.mergeTop(o.name, t, prefix, p.view.Index) {
+		unpaused := s.tops.afterHandovers(t.taken, ^t.except)
+		if current && sameMap && unpaused && x.mergeTop(o.name, t, prefix, p.view.Index) {
 			used++
 		}
 	}

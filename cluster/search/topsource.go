@@ -239,6 +239,9 @@ func (s *Search) readTop(t *topSource) {
 	if taken < s.earliestTop(taken) || s.deps.Lag() >= maxTopLag {
 		return
 	}
+	if !s.tops.afterHandovers(taken, s.plan().segment(t.key.partition).here) {
+		return
+	}
 	x := s.server()
 	defer s.release(x)
 	t.choosePrefixes(taken)
