@@ -21,6 +21,7 @@ type server struct {
 	req     readRequest
 	resp    readResponse
 	paths   []uint64 // scratch space of knownPath
+	update  []byte   // scratch space for the changes of a top, whose size is unknown beforehand
 }
 
 // serve handles a read RPC (rule Q2). If this node is behind the requester's map index, it waits until
@@ -90,11 +91,12 @@ func (s *Search) respond(x *server, base *topPosition) []byte {
 		x.resp.index = s.horizonAt(x.resp.index).slots
 	}
 	estimate := 128 + 8*len(x.resp.path) + len(x.resp.states) + 8*len(x.resp.scores.Scores)
-	response := make([]byte, 0, estimate)
+	x.update = x.update[:0]
 	if base != nil {
 		t := s.offerTop(x)
-		response = appendTopUpdate(response, t, *base, s.lease.now())
+		x.update = appendTopUpdate(x.update, t, *base, s.lease.now())
 	}
+	response := append(make([]byte, 0, len(x.update)+estimate), x.update...)
 	return appendResponse(response, x.req.kind, &x.resp)
 }
 
