@@ -33,6 +33,8 @@ const (
 	acceptedAfter = 25 * time.Second
 	settleTimeout = 10 * time.Minute
 	joinsAtOnce   = 8
+	// maxRepeats limits the windows of one arm and row that are played again because the shard map has changed.
+	maxRepeats = 20
 	// maxInFlight bounds the connections to an index that is behind.
 	maxInFlight = 256
 	// queryTimeout is long, because a slowed node's batching delays are long in real time.
@@ -67,6 +69,10 @@ type arm struct {
 	router  *client.Client
 	prompts prompts
 	latest  []pacedfleet.Request
+	// mapIndex is the highest one after the latest load, and calmFor the number of loads in a row that have not
+	// changed it.
+	mapIndex uint64
+	calmFor  int
 }
 
 // startArm starts a cluster, and subscribes its fleet.
@@ -118,9 +124,9 @@ func (a *arm) fill(w traffic) {
 	}
 }
 
-// settle waits until the leader has spread the blocks, and moves nothing more.
+// settle waits until the leader has spread the blocks, and moves nothing more without load.
 func (a *arm) settle() {
-	if a.nodes == 1 || a.cfg.Quick {
+	if a.cfg.Quick {
 		return
 	}
 	c := a.Cluster
@@ -210,6 +216,34 @@ func (a *arm) shorten(d time.Duration) time.Duration {
 		return d / 4
 	}
 	return d
+}
+
+// noteMap follows the shard map after each load.
+func (a *arm) noteMap() {
+	before := a.mapIndex
+	a.mapIndex = a.Cluster.MapIndex()
+	a.calmFor++
+	if a.mapIndex != before || a.Cluster.Balanced() != nil {
+		a.calmFor = 0
+	}
+}
+
+// measureAtRest adds a window to r during which the shard map stood still, as it did during the load before: tops
+// return only some time after a handover.
+//
+// An idle cluster cannot settle for good. The leader balances streams by their number until it has measured their
+// rates, which it does in the first seconds of load.
+func (a *arm) measureAtRest(r *result) {
+	for {
+		w := a.measure()
+		a.noteMap()
+		if atRest := a.calmFor >= 2; atRest || r.repeats == maxRepeats {
+			r.windows = append(r.windows, w)
+			r.mapChanged = r.mapChanged || !atRest
+			return
+		}
+		r.repeats++
+	}
 }
 
 // measure plays one window.

@@ -4,6 +4,7 @@
 // Each size has one cluster with a key and one thread per node, and a fleet in NVIDIA's mix of events and queries.
 // The routers' client sends the queries. A cluster starts and settles, by default in real time. Its clocks then run slowly during its
 // own windows, and stand still during those of the others. To a cluster, its windows are therefore one steady load.
+// A window during or just after a change of the shard map is played again, and the report counts those.
 //
 // The workloads below a system prompt follow each other in the same clusters, because they stripe the same partition.
 // After each, all scores of the latest prompts must be exact.
@@ -110,7 +111,11 @@ func (c *Config) play(b *compare.Bench, shapes []shape, selected []traffic, addR
 			eachRunning(func(a *arm) { a.fill(w) })
 		}
 		b.Stage("%s: warm up", w.name)
-		eachRunning(func(a *arm) { a.play(a.shorten(c.Warm)) })
+		eachRunning(func(a *arm) {
+			a.noteMap()
+			a.play(a.shorten(c.Warm))
+			a.noteMap()
+		})
 
 		b.Stage("%s: measure", w.name)
 		results := c.interleave(arms)
@@ -132,17 +137,14 @@ func (c *Config) play(b *compare.Bench, shapes []shape, selected []traffic, addR
 
 // interleave measures the windows of one workload.
 func (c *Config) interleave(arms []*arm) []result {
-	mapIndexes := bench.Map(arms, func(a *arm) uint64 { return a.Cluster.MapIndex() })
 	results := make([]result, len(arms))
 	for _, a := range bench.Interleave(c.Repeat, arms) {
-		r := &results[slices.Index(arms, a)]
-		r.windows = append(r.windows, a.measure())
+		a.measureAtRest(&results[slices.Index(arms, a)])
 	}
 	for i, a := range arms {
 		results[i].shape = a.shape
 		results[i].memory = a.Cluster.Memory("RssAnon")
 		results[i].imbalance = report.MostOverMean(a.Cluster.Held())
-		results[i].mapChanged = a.Cluster.MapIndex() != mapIndexes[i] || a.Cluster.Balanced() != nil
 	}
 	return results
 }
