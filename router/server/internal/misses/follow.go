@@ -17,6 +17,9 @@ type Probe func(context.Context, *Query) uint32
 const (
 	// A node's models share these numbers of prompts to follow: per batch, and at once.
 	followsPerNode, followBurst = 4, 64
+	// A larger cluster shares the prompts of fullFollowers nodes. A read may ask every owner, so the work for all of
+	// them would otherwise grow with the square of the nodes.
+	fullFollowers = 8
 	// The first read follows the query by about the time that the model's prompts take to be stored, within these
 	// bounds. A small cache may lose a prompt within a second.
 	minFollowDelay, maxFollowDelay = 2 * time.Millisecond, time.Second
@@ -122,12 +125,14 @@ func (f *follower) read(ctx context.Context, p *followedPrompt) (again bool) {
 // following is an observer's part in following prompts. The zero value follows none.
 type following struct {
 	follower *follower
+	members  int           // the nodes that follow prompts
 	credit   float64       // the prompts that it may follow now
 	delay    time.Duration // before a prompt's first read
 }
 
 func (f *following) earn(prompts float64, models int) {
-	f.credit = min(f.credit+prompts/float64(models), max(followBurst/float64(models), 1))
+	share := fullFollowers / float64(max(f.members, fullFollowers)*models)
+	f.credit = min(f.credit+prompts*share, max(followBurst*share, 1))
 }
 
 // seek follows a prompt with a missed sample if the credit allows it, and then marks the samples.

@@ -138,6 +138,29 @@ func TestFollowingIsBoundedAndEnds(t *testing.T) {
 	}
 }
 
+// A followed prompt is read at all owners, so a fixed number of prompts per node would cost the square of the nodes.
+func TestLargeClusterFollowsNoMorePrompts(t *testing.T) {
+	followed := func(nodes int) (prompts int64) {
+		synctest.Test(t, func(t *testing.T) {
+			s := newSite(t, nodes)
+			s.add("m", newFleet(1, 20))
+			text := chats{}.begin(1)
+			play(10*time.Second, func() {
+				for range 2 * nodes {
+					s.ask("m", text.blocks(nil, 4))
+				}
+			})
+			for _, m := range s.meters {
+				prompts += m.follower.cost.Load() / minFollowCost // none is stored, so all are still followed
+			}
+		})
+		return prompts
+	}
+	if small, large := followed(8), followed(32); large > small*11/10 || large < small*9/10 {
+		t.Errorf("8 nodes follow %d prompts, and 32 nodes %d", small, large)
+	}
+}
+
 func TestModelWithoutAnyScoreIsListed(t *testing.T) {
 	for name, c := range map[string]struct {
 		routed          reports.ModelTokens

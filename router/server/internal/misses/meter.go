@@ -101,8 +101,8 @@ func (m *Meter) addObserver(g *catalog.Group) *observer {
 	all := maps.Clone(*m.observers.Load())
 	if all[g.ID] == nil {
 		o := newObserver(g, m.reports[g.Key].Level, len(all)+1)
-		o.limitSamples(len(all)+1, len(members))
 		o.following = following{follower: m.follower, delay: minFollowDelay}
+		o.limitSamples(len(all)+1, len(members))
 		o.following.earn(math.Inf(1), len(all)+1)
 		all[g.ID] = o
 		m.observers.Store(&all)

@@ -192,11 +192,12 @@ func newObserver(g *catalog.Group, level uint8, models int) *observer {
 	return o
 }
 
-// limitSamples applies sampleLimit from now on.
+// limitSamples applies sampleLimit from now on, and this node's share of the followed prompts.
 func (o *observer) limitSamples(models, members int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.maxSamples = sampleLimit(models, members)
+	o.following.members = members
 }
 
 // mix spreads a client's hashes, which may be small numbers, over all bits.
