@@ -30,7 +30,7 @@ func (s *site) keptReport(model string) report {
 // Each model of a node would otherwise add its own CPU and memory.
 func TestModelsShareOneBudgetOfSketches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		meter := New(nil, nil, nil, nil)
+		meter := New(siteNode{site: new(site)}, nil, nil, nil)
 		tokens := newAgents(1).write(8000).tokens
 		for id := range uint32(1000) {
 			meter.Observe(tokenQuery(&catalog.Group{ID: id, BlockSize: blockSize}, tokens))
