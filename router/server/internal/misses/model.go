@@ -155,7 +155,8 @@ func (m *model) classify(limit int, now time.Time) {
 		h.fit(limit, now)
 	}
 	m.waiting = slices.Delete(m.waiting, 0, done)
-	if len(m.waiting) < cap(m.waiting)/4 { // a burst has passed
+	// Spare capacity saves allocations only for a busy model. That of many others, or of a past burst, would add up.
+	if len(m.waiting) < max(samplesPerNode/4, cap(m.waiting)/4) {
 		m.waiting = slices.Clone(m.waiting)
 	}
 }
