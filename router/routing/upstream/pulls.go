@@ -3,6 +3,7 @@ package upstream
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"math"
 	"sync/atomic"
 	"time"
@@ -53,13 +54,12 @@ func (e *Engine) readPulls() {
 	var weights *engineapi.Weights
 	if ability == engineapi.CanPull {
 		weights, err = e.sampleWeights()
-		if err != nil {
-			e.cfg.Warn("cannot sample an engine's log-probabilities to compare its weights, so it gets no pulls; check its --max-logprobs",
-				"engine", e.URL.String(), "error", err)
-			return
-		}
 	}
-	if e.pulls.nextRead.CompareAndSwap(retry, math.MaxInt64) { // otherwise the answer may come from an earlier process
+	if err != nil && !errors.Is(err, engineapi.ErrNoResponse) { // the health probe reports an engine that does not respond
+		e.cfg.Warn("cannot sample an engine's log-probabilities to compare its weights, so it gets no pulls; check its --max-logprobs",
+			"engine", e.URL.String(), "error", err)
+	}
+	if err == nil && e.pulls.nextRead.CompareAndSwap(retry, math.MaxInt64) { // otherwise the answer may come from an earlier process
 		e.setWeights(weights)
 	}
 }
