@@ -167,6 +167,7 @@ func (l *LoadBalancer) FirstToken(now time.Duration, b *Booking) {
 	token, _ := l.seconds(k)
 	k.add(Work{Queued: -b.share.Queued})
 	b.share.Queued = 0
+	k.streamMark = max(k.streamMark, b.workMark)
 	defer l.expectFirstToken(now, k)
 	if b.Buffered {
 		b.become(unobserved)

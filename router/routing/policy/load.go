@@ -79,9 +79,9 @@ type Load struct {
 	own, peers Work
 	// arrivals and work are totals of all routers since the start. Their growth since a booking tells how much has
 	// arrived after that request.
-	arrivals       int
-	work           float64 // see prefillWork
-	peerStreamMark float64 // work just after the last stream of another router
+	arrivals   int
+	work       float64 // see prefillWork
+	streamMark float64 // work just after the last stream that another router has sent, or that has had its first token here
 
 	lastFinish time.Duration
 	speed      speed // relative to the fleet's
@@ -139,7 +139,7 @@ func (l *LoadBalancer) SetPeers(now time.Duration, k *Load, peers Work) {
 		l.enqueue(now, k, prefillWork(end-tokens, end))
 	}
 	if change.Queued > 0 {
-		k.peerStreamMark = k.work
+		k.streamMark = k.work
 	}
 	arrived := max(change.Requests, 0)
 	if change.Requests == 0 && change.Context != 0 { // a peer has replaced a request that ended
@@ -153,9 +153,10 @@ func (l *LoadBalancer) SetPeers(now time.Duration, k *Load, peers Work) {
 	k.add(Work{})
 	switch {
 	case k.queued > 0:
-	case change.Queued < 0: // only the prefills that arrived after the peers' last stream can be left
+	case change.Queued < 0: // as in FirstToken, the prefills that arrived after the last stream are left
 		token, _ := l.seconds(k)
-		k.prefillEnd = min(k.prefillEnd, now.Seconds()+token*max(k.work-k.peerStreamMark, 0))
+		later := min(max(k.work-k.streamMark, 0), prefillWork(0, k.Total().Context))
+		k.prefillEnd = now.Seconds() + token*later
 	case change.Requests < 0: // without first tokens, only this bound corrects a speed estimate that is too low
 		token, _ := l.seconds(k)
 		k.prefillEnd = min(k.prefillEnd, now.Seconds()+token*prefillWork(0, k.Total().Context))

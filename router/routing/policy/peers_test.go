@@ -33,3 +33,29 @@ func TestGaugeCorrectsTheBacklogOfPeersWithoutStreams(t *testing.T) {
 		t.Errorf("the backlog is %.1f s, although no request waits", backlog)
 	}
 }
+
+// The router that overrates an engine most sends it most prefills, so nothing else would correct that router.
+func TestPeersLateFirstTokenPostponesTheLaterPrefills(t *testing.T) {
+	var l LoadBalancer
+	var k Load
+	l.SetPeers(0, &k, Work{Requests: 1, Tokens: 500, Queued: 500, Context: 500})
+	l.Book(0, &Prompt{Tokens: 8000}, []Candidate{{Load: &k}})
+	now := 10 * time.Second
+	l.SetPeers(now, &k, Work{Requests: 1, Tokens: 500, Context: 500})
+	want := initialToken * prefillWork(0, 8000)
+	if backlog := k.prefillEnd - now.Seconds(); backlog < 0.99*want || backlog > 1.01*want {
+		t.Errorf("the backlog is %.2f s, want the %.2f s of the prefill behind the peer's stream", backlog, want)
+	}
+}
+
+func TestPeersFirstTokenLeavesNoBacklogOfOwnStreams(t *testing.T) {
+	var l LoadBalancer
+	var k Load
+	l.SetPeers(0, &k, Work{Requests: 1, Tokens: 500, Queued: 500, Context: 500})
+	b := l.Book(0, &Prompt{Tokens: 8000, Streamed: true}, []Candidate{{Load: &k}})
+	l.FirstToken(time.Second, &b)
+	l.SetPeers(time.Second, &k, Work{Requests: 1, Tokens: 500, Context: 500})
+	if backlog := k.prefillEnd - 1; backlog > 0 {
+		t.Errorf("the backlog is %.2f s, although both streams have begun", backlog)
+	}
+}

@@ -11,6 +11,7 @@ import (
 const (
 	// pollInterval is the mean time between two calls of Dispatch while requests wait. Room also appears without
 	// an event at this router: a prefill advances, another router's request ends, or a rank returns to service.
+	// The interval is about one pass of a fast engine, which admits requests only between passes.
 	pollInterval = 10 * time.Millisecond
 	// reviewInterval is how often a lane's first request is decided again, although its rank is still full. Each
 	// decision is a pass over the ranks, so the interval grows in proportion to the lanes beyond reviewedLanes.
@@ -22,7 +23,9 @@ const (
 	// A router is deprived if it has fewer requests in flight than deprivedShare of the other routers' mean.
 	deprivedShare = 0.25
 	// Passes may take minSlowdown times an idle rank's while at least overloadShare of the last refusalMemory requests
-	// were refused. With fewer refusals, they may take longer in proportion.
+	// were refused. With fewer refusals, they may take longer in proportion. No measurement yields minSlowdown. It
+	// stands in for a pace that the client has not stated, and equals the goodput model's default target. A client that
+	// needs a quicker pace must state it, and one that accepts a slower pace loses about a tenth of its timely requests.
 	minSlowdown   = 4
 	overloadShare = 0.125
 	refusalMemory = 128
