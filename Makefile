@@ -159,7 +159,7 @@ demo-model: build ## compare round robin with the proxy on the engines at URLS, 
 		for kind in $$kinds; do $(MAKE) --no-print-directory demo-model-$$kind || exit; done
 
 demo-model-urls:
-	@deploy/setup.sh python && python3 -B chaos/engines/compare.py --binary $(BIN) $(URLS)
+	@deploy/setup.sh python && python3 -B chaos/engines/routing_gain.py --binary $(BIN) $(URLS)
 
 demo-model-gpu:
 	@deploy/setup.sh namespaces && chaos/engines/install-gpu.sh bin/.vllm-gpu

@@ -16,7 +16,7 @@ from typing import Any
 
 import demo_sglang
 import demo_vllm
-from compare import (
+from routing_gain import (
     PROXY,
     Workload,
     compare,

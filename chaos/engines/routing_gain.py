@@ -195,7 +195,7 @@ def main() -> None:
             proxy = start_proxy(stack, args.binary, engines, Path(directory), flags)
             print(table(compare(proxy, engines, workload), len(engines), workload))
     except (OSError, RuntimeError, ValueError) as error:
-        sys.exit(f"compare: {error}")
+        sys.exit(f"demo-model: {error}")
 
 
 if __name__ == "__main__":
