@@ -16,6 +16,8 @@ type Config struct {
 	Copies   int // D, disjoint copies of the trace
 	Workers  int // W
 	Capacity int // CAP, blocks in the cache of one worker
+	// Sticky sends all turns of a session to one worker, as a router that knows the caches does.
+	Sticky bool
 }
 
 // String is the form used in tables: "D=4 W=128 CAP=8192".
@@ -76,7 +78,13 @@ func Build(t *trace.Trace, cfg Config) (*List, error) {
 	}
 	for l := range t.Requests {
 		for s := range cfg.Copies {
-			b.request(t.Requests[l].IDs, uint32(l*cfg.Copies+s), uint32(s+l)%uint32(cfg.Copies))
+			i := uint32(l*cfg.Copies + s)
+			dup := uint32((s + l) % cfg.Copies)
+			worker := i
+			if cfg.Sticky {
+				worker = t.Requests[l].Session*uint32(cfg.Copies) + dup
+			}
+			b.request(t.Requests[l].IDs, i, dup, worker%uint32(cfg.Workers))
 		}
 	}
 	b.finish()
@@ -89,7 +97,7 @@ type builder struct {
 	raw    []uint32 // block numbers of the current request
 }
 
-func (b *builder) request(ids []uint32, i, dup uint32) {
+func (b *builder) request(ids []uint32, i, dup, worker uint32) {
 	b.raw = b.raw[:0]
 	for _, id := range ids {
 		for j := range uint32(blocksPerID) {
@@ -97,7 +105,6 @@ func (b *builder) request(ids []uint32, i, dup uint32) {
 		}
 	}
 	l := b.list
-	worker := i % uint32(l.cfg.Workers)
 	cache := &b.caches[worker]
 	from, n := uint32(len(l.contents)), uint32(len(b.raw))
 	for _, r := range b.raw {

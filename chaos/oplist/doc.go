@@ -3,7 +3,8 @@
 // checked for identical results.
 //
 // Request l of the trace is repeated for Copies (D) disjoint copies of the trace. Request index i = l*D + s
-// goes to worker i mod W. Each trace ID stands for four blocks. For every request, the list has a query for
+// goes to worker i mod W, or with Sticky to the worker of its session and copy.
+// Each trace ID stands for four blocks. For every request, the list has a query for
 // all its blocks, a store of those that are not in the worker's cache, and a removal of those that the cache
 // of Capacity (CAP) blocks evicts. A content hash is splitmix64 of the block number, and an engine hash is
 // splitmix64 of the content hash, so the list needs no tokens.

@@ -47,7 +47,7 @@ func TestUnmix(t *testing.T) {
 
 // The recorded values keep benchmark results on the generated trace comparable between versions.
 func TestRecordedAnswers(t *testing.T) {
-	l := build(t, generated(t, 600), Config{2, 12, 500})
+	l := build(t, generated(t, 600), Config{Copies: 2, Workers: 12, Capacity: 500})
 	if got := l.Totals().Checksum; got != 0x62f0f68d74bd2fad {
 		t.Errorf("checksum %#x", got)
 	}
@@ -64,6 +64,9 @@ func plain(tr *trace.Trace, c Config) (ops []Op, a Answers) {
 			dup := uint64((s + l) % c.Copies)
 			i := l*c.Copies + s
 			w := i % c.Workers
+			if c.Sticky {
+				w = (int(tr.Requests[l].Session)*c.Copies + int(dup)) % c.Workers
+			}
 			var raw []uint64
 			for _, id := range tr.Requests[l].IDs {
 				for j := range uint64(4) {
@@ -116,7 +119,7 @@ func plain(tr *trace.Trace, c Config) (ops []Op, a Answers) {
 
 func TestAgainstPlainRestatement(t *testing.T) {
 	tr := generated(t, 150)
-	for _, c := range []Config{{1, 1, 300}, {2, 3, 150}, {3, 70, 700}, {1, 4, 5}} {
+	for _, c := range []Config{{1, 1, 300, false}, {2, 3, 150, false}, {3, 70, 700, false}, {1, 4, 5, false}, {2, 5, 400, true}} {
 		want, answers := plain(tr, c)
 		l := build(t, tr, c)
 		if l.Len() != len(want) {
@@ -136,7 +139,7 @@ func TestAgainstPlainRestatement(t *testing.T) {
 }
 
 func TestChecksumSeesEverything(t *testing.T) {
-	l := build(t, generated(t, 60), Config{2, 3, 50})
+	l := build(t, generated(t, 60), Config{Copies: 2, Workers: 3, Capacity: 50})
 	was := l.checksum()
 	if was != l.Totals().Checksum {
 		t.Fatalf("checksum %#x, totals say %#x", was, l.Totals().Checksum)
@@ -151,7 +154,7 @@ func TestChecksumSeesEverything(t *testing.T) {
 }
 
 func TestIterationAllocatesNothing(t *testing.T) {
-	l := build(t, generated(t, 200), Config{2, 4, 100})
+	l := build(t, generated(t, 200), Config{Copies: 2, Workers: 4, Capacity: 100})
 	var a Answers
 	n := testing.AllocsPerRun(5, func() {
 		for o := range l.All {
@@ -181,19 +184,19 @@ func TestAnswersMergeInAnyOrder(t *testing.T) {
 
 func TestValidate(t *testing.T) {
 	tr := generated(t, 5)
-	for _, c := range []Config{{0, 1, 1}, {1, 0, 1}, {1, 1, 0}, {108, 1, 1}, {1, 1 << 17, 1}} {
+	for _, c := range []Config{{0, 1, 1, false}, {1, 0, 1, false}, {1, 1, 0, false}, {108, 1, 1, false}, {1, 1 << 17, 1, false}} {
 		if _, err := Build(tr, c); !errors.Is(err, ErrConfig) {
 			t.Errorf("%s: error %v, want ErrConfig", c, err)
 		}
 	}
 	far := &trace.Trace{TokensPerID: 512, Requests: []trace.Request{{IDs: []uint32{idsPerCopy}}}}
-	if _, err := Build(far, Config{1, 1, 1}); !errors.Is(err, trace.ErrRange) {
+	if _, err := Build(far, Config{Copies: 1, Workers: 1, Capacity: 1}); !errors.Is(err, trace.ErrRange) {
 		t.Errorf("an id that reaches into the next copy: error %v", err)
 	}
 }
 
 func BenchmarkIterate(b *testing.B) {
-	l := build(b, generated(b, 2000), Config{1, 16, 2048})
+	l := build(b, generated(b, 2000), Config{Copies: 1, Workers: 16, Capacity: 2048})
 	blocks := 0
 	for b.Loop() {
 		for o := range l.All {

@@ -4,6 +4,7 @@
 KVBENCH       := bin/kvbench --binary $(BIN)
 WITH_BASELINE  = $(addprefix --baseline ,$(BASELINE))
 WITH_TRACE     = $(addprefix --trace ,$(wildcard $(TRACES)/conversation_trace.jsonl))
+WITH_SESSIONS  = $(addprefix --sessions ,$(wildcard $(TRACES)/coding_sessions.jsonl))
 WITH_DYNAMO   := --python bin/.dynamo/bin/python
 WITH_CHAIN    := --chain bin/.chain/release/chain-oplist
 
@@ -43,8 +44,8 @@ bench.scale: kvbench # CPU of one node over that of the busiest of 8 and 32, wit
 bench.scale-out: overload-runner # the highest real-time load of 1 to 8 nodes with limited bandwidth
 	@bin/overload scale -binary '$(BINARY)' $(ARGS)
 
-bench.chain: kvbench chain-index # the index beside smg's chain index on two op lists (installs Rust; 2 minutes)
-	$(KVBENCH) peer $(WITH_CHAIN) $(WITH_TRACE) --out bench-out --repeat 15 $(ARGS)
+bench.chain: kvbench chain-index # the index beside smg's chain index on three op lists (installs Rust; 2 minutes)
+	$(KVBENCH) peer $(WITH_CHAIN) $(WITH_TRACE) $(WITH_SESSIONS) --out bench-out --repeat 15 $(ARGS)
 
 bench.peer: kvbench dynamo-stack # kvcluster beside Dynamo's standalone and served indexers (installs Dynamo)
 	$(IN_NAMESPACE) $(KVBENCH) peer $(WITH_DYNAMO) $(WITH_TRACE) --out bench-out $(WITH_BASELINE) $(ARGS)

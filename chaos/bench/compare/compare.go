@@ -26,6 +26,7 @@ type Config struct {
 	Python   string   // an interpreter that has Dynamo's indexer
 	Chain    string   // the program built from chaos/oplist/chain
 	Trace    string   // empty = generated
+	Sessions string   // a file of coding sessions; empty = generated
 	Only     []string // names of rows; empty = all that can run
 	Arms     []string // names of arms in the served rows; empty = all that can run
 	Repeat   int

@@ -1,13 +1,11 @@
 package goodput
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"math"
 	"math/rand/v2"
-	"os"
 	"path/filepath"
 	"slices"
 	"time"
@@ -294,16 +292,10 @@ func (l library) draw(random *rand.Rand) (requests []request) {
 	return requests
 }
 
-// codingSession is a line of coding_sessions.jsonl.
-type codingSession struct {
-	Shared int          // tokens of the tool definitions, which all sessions begin with
-	Turns  [][4]float64 // input tokens, output tokens, tokens in common with the previous turn, and seconds of thought
-}
-
 func (w *Workload) readCoding(file string, sessions int) error {
-	recorded, err := readCodingSessions(file)
+	recorded, err := trace.ReadCodingSessions(file)
 	if w.Generated = errors.Is(err, fs.ErrNotExist); w.Generated {
-		recorded, err = generateCodingSessions(sessions), nil
+		recorded, err = trace.GenerateCodingSessions(sessions, codingTurns), nil
 	}
 	w.draw = func(random *rand.Rand) (requests []request) {
 		for i := range sessions {
@@ -326,37 +318,4 @@ func (w *Workload) readCoding(file string, sessions int) error {
 		return requests
 	}
 	return err
-}
-
-func readCodingSessions(file string) (sessions []codingSession, err error) {
-	f, err := os.Open(file)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	invalid := func(t [4]float64) bool { return t[0] < 1 || slices.Min(t[:]) < 0 || slices.Max(t[:]) > maxTokens }
-	for lines := json.NewDecoder(f); len(sessions) == 0 || lines.More(); {
-		var s codingSession
-		if err := lines.Decode(&s); err != nil {
-			return nil, fmt.Errorf("%s, session %d: %w", file, len(sessions)+1, err)
-		}
-		if s.Shared < 0 || s.Shared > maxTokens || len(s.Turns) == 0 || slices.ContainsFunc(s.Turns, invalid) {
-			return nil, fmt.Errorf("%s, session %d: expected at least one turn, prompts that are not empty, and numbers from 0 to %d", file, len(sessions)+1, maxTokens)
-		}
-		sessions = append(sessions, s)
-	}
-	return sessions, nil
-}
-
-func generateCodingSessions(n int) (sessions []codingSession) {
-	random := rand.New(rand.NewPCG(1, 1))
-	for range n {
-		s, previous, input := codingSession{Shared: 13000}, 0.0, 20000+50000*random.Float64()
-		for range codingTurns {
-			s.Turns = append(s.Turns, [4]float64{input, 500 * random.ExpFloat64(), previous, min(20*random.ExpFloat64(), 60)})
-			previous, input = input, input+2000*random.ExpFloat64()
-		}
-		sessions = append(sessions, s)
-	}
-	return sessions
 }

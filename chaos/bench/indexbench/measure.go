@@ -13,6 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/bench"
 	"github.com/kvcluster/kvcluster/chaos/bench/report"
 	"github.com/kvcluster/kvcluster/chaos/bench/workload"
+	"github.com/kvcluster/kvcluster/chaos/mock/trace"
 	"github.com/kvcluster/kvcluster/chaos/oplist"
 )
 
@@ -124,17 +125,34 @@ const publicRequests = 12031
 // WriteTape builds the op list of a trace file, or of a generated trace if file is empty, from its first requests; 0 = all.
 // It returns the tape's path, and the expected results. The list is garbage on return, before any measurement.
 func WriteTape(s *bench.Scenario, file string, requests int, cfg oplist.Config) (path string, want Answers) {
-	s.Stage("building the op list %s", cfg)
 	all := math.MaxInt
 	if file == "" {
 		all = publicRequests
 	}
 	t := workload.LoadTrace(file, cmp.Or(requests, all))
-	l := bench.Must(oplist.Build(t, cfg))
 	var known oplist.Known
 	if filepath.Base(file) == oplist.Conversation && len(t.Requests) == publicRequests {
 		known, _ = oplist.ConversationKnown(cfg)
 	}
+	return writeTape(s, t, cfg, known)
+}
+
+// WriteCodingTape is WriteTape for a file of coding sessions. Its blocks have 64 tokens, as recorded.
+func WriteCodingTape(s *bench.Scenario, file string, sessions int, cfg oplist.Config) (path string, want Answers) {
+	const publicSessions, publicTurns, tokensPerID = 185, 40, 4 * 64
+	all := trace.GenerateCodingSessions(publicSessions, publicTurns)
+	if file != "" {
+		all = bench.Must(trace.ReadCodingSessions(file))
+	}
+	if sessions > 0 {
+		all = all[:min(sessions, len(all))]
+	}
+	return writeTape(s, trace.FromCoding(all, tokensPerID), cfg, oplist.Known{})
+}
+
+func writeTape(s *bench.Scenario, t *trace.Trace, cfg oplist.Config, known oplist.Known) (path string, want Answers) {
+	s.Stage("building the op list %s", cfg)
+	l := bench.Must(oplist.Build(t, cfg))
 	path = filepath.Join(s.TempDir(), "oplist")
 	bench.Check(NewTape(l, t).WriteFile(path))
 	return path, bench.Must(ExpectedAnswers(l, known))

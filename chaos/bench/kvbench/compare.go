@@ -92,7 +92,8 @@ type peerCmd struct {
 	Python   string   `help:"Python interpreter that has the ai-dynamo package." placeholder:"FILE"`
 	Chain    string   `help:"Program that runs smg's chain index, built from chaos/oplist/chain." placeholder:"FILE"`
 	Trace    string   `help:"Trace of requests (Mooncake JSON lines); without it one is generated." type:"existingfile" short:"t"`
-	Only     []string `help:"Rows to measure: realtime, served16, served1, block16, page1, decode, hashes, lag, chain, chain-small. Default: all whose peer is given."`
+	Sessions string   `help:"Coding sessions for the row chain-coding; without it they are generated." type:"existingfile"`
+	Only     []string `help:"Rows to measure: realtime, served16, served1, block16, page1, decode, hashes, lag, chain, chain-small, chain-coding. Default: all whose peer is given."`
 	Baseline string   `help:"Another kvcluster binary, for further arms in the served rows." type:"existingfile" placeholder:"FILE"`
 	Arms     []string `help:"Arms of the served rows: ${enum}. Default: all." enum:"kvcluster,kvcluster3,baseline,baseline3,floor,dynamo"`
 	Repeat   int      `help:"Repetitions, with fresh processes." default:"5" short:"n"`
@@ -116,7 +117,8 @@ Examples:
 // Run measures and prints.
 func (c *peerCmd) Run(a *app) error {
 	config := compare.Config{
-		Python: c.Python, Chain: c.Chain, Trace: c.Trace, Only: c.Only, Arms: c.Arms, Repeat: c.Repeat, Quick: c.Quick, FleetLoad: compare.FleetLoad(c.fleetLoadFlags),
+		Python: c.Python, Chain: c.Chain, Trace: c.Trace, Sessions: c.Sessions,
+		Only: c.Only, Arms: c.Arms, Repeat: c.Repeat, Quick: c.Quick, FleetLoad: compare.FleetLoad(c.fleetLoadFlags),
 	}
 	if c.Baseline != "" {
 		config.Baseline = []string{c.Baseline}

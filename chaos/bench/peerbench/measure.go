@@ -32,8 +32,9 @@ func Rows() []compare.Row {
 		row("decode", "decode batches, 2,000 per second", compare.ArmDynamo, prepareDecode, rate(2, 4)),
 		row("hashes", "a 128k-token query by hashes", compare.ArmDynamo, prepareHashes, measures("cpu", "CPU", "us", false, 0.5, 0.25)),
 		lag,
-		chainRow("chain", oplist.Config{Copies: 4, Workers: 128, Capacity: 8192}),
-		chainRow("chain-small", oplist.Config{Copies: 1, Workers: 16, Capacity: 2048}),
+		chainRow("chain", conversationTape, oplist.Config{Copies: 4, Workers: 128, Capacity: 8192}),
+		chainRow("chain-small", conversationTape, oplist.Config{Copies: 1, Workers: 16, Capacity: 2048}),
+		chainRow("chain-coding", codingTape, oplist.Config{Copies: 2, Workers: 64, Capacity: 8192, Sticky: true}),
 	)
 }
 
@@ -74,19 +75,30 @@ func selectRows(c *compare.Config) (rows []compare.Row, err error) {
 	return rows, nil
 }
 
+// tapeWriter builds an op list, and returns its file and its results.
+type tapeWriter func(*compare.Bench, oplist.Config) (string, indexbench.Answers)
+
+func conversationTape(b *compare.Bench, list oplist.Config) (string, indexbench.Answers) {
+	return indexbench.WriteTape(b.Scenario, b.Trace, b.Size(0, 200), list)
+}
+
+func codingTape(b *compare.Bench, list oplist.Config) (string, indexbench.Answers) {
+	return indexbench.WriteCodingTape(b.Scenario, b.Sessions, b.Size(0, 4), list)
+}
+
 // chainRow runs an op list on our translators and tree, and on smg's chain index
 // (chaos/oplist/chain), both without sockets.
-func chainRow(name string, list oplist.Config) compare.Row {
-	return row(name, "op list beside smg's chain index", compare.ArmChain, func(b *compare.Bench) compare.Repetition { return prepareChain(b, list) },
-		compare.Measures(compare.ArmOne, compare.ArmChain, "rate", "block operations", "M/CPU-s", true, 1.4, 2),
-		compare.Measures(compare.ArmOne, compare.ArmChain, "p50", "query p50", "ns", false, 0.9, 0.5),
+func chainRow(name string, write tapeWriter, list oplist.Config) compare.Row {
+	return row(name, "op list beside smg's chain index", compare.ArmChain, func(b *compare.Bench) compare.Repetition { return prepareChain(b, write, list) },
+		compare.Measures(compare.ArmOne, compare.ArmChain, "rate", "block operations", "M/CPU-s", true, 1.5, 2),
+		compare.Measures(compare.ArmOne, compare.ArmChain, "p50", "query p50", "ns", false, 0.8, 0.5),
 		compare.Measures(compare.ArmOne, compare.ArmChain, "p99", "query p99", "ns", false, 1, 0),
 		compare.Measures(compare.ArmOne, compare.ArmChain, "live", "live bytes per held block", "B", false, 1, 0),
 	)
 }
 
-func prepareChain(b *compare.Bench, list oplist.Config) compare.Repetition {
-	tape, want := indexbench.WriteTape(b.Scenario, b.Trace, b.Size(0, 200), list)
+func prepareChain(b *compare.Bench, write tapeWriter, list oplist.Config) compare.Repetition {
+	tape, want := write(b, list)
 	b.Inputs = fmt.Sprintf("%s, %d held blocks", list, want.Held)
 	spawners := map[string]indexbench.Spawner{
 		compare.ArmOne:   indexbench.Command(b.Harness, "child"),

@@ -14,7 +14,7 @@ func TestRowsFollowTheGivenPeers(t *testing.T) {
 		rows   int // 0 = a usage error
 	}{
 		{compare.Config{Python: "p"}, 8},
-		{compare.Config{Chain: "c"}, 2},
+		{compare.Config{Chain: "c"}, 3},
 		{compare.Config{Python: "p", Chain: "c", Only: []string{"chain"}}, 1},
 		{compare.Config{Python: "p", Only: []string{"chain"}}, 0},
 		{compare.Config{Python: "p", Only: []string{"lag", "lagg"}}, 0},
