@@ -73,7 +73,7 @@ type Progress struct {
 type Use struct {
 	Group  GroupID
 	Slot   Slot
-	Engine uint64 // the slot's engine hash of that block
+	Engine uint64 // the slot's engine hash of that block, or its Name if the index omits those hashes
 }
 
 // ReplicaSize is the number of blocks that a slot holds in a partition, over all tiers.

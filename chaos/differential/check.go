@@ -173,10 +173,18 @@ func (j *checker) checkClaimsOf(p *pipeline, r *rank, h int) error {
 	ctx, cancel := context.WithTimeout(context.Background(), indexTimeout)
 	defer cancel()
 	var got []model.Claim
+	var parents []model.Claim
 	var errs []error
+	names := r.tr.Names()
 	for part := range indexer.PartitionID(p.setup.partitions()) {
 		errs = append(errs, p.x.Dump(ctx, group, part, r.slot, func(s indexer.Extent) error {
+			if p.setup.OmitsEngines {
+				names.Resolve(&s)
+			}
 			path := s.Path.All()
+			if !s.Parent.Root {
+				parents = append(parents, model.Claim{Engine: s.Parent.Engine, Path: slices.Clone(path)})
+			}
 			for i, l := range s.Locals {
 				path = append(path, l)
 				got = append(got, model.Claim{Engine: s.Engines[i], Path: slices.Clone(path), Tiers: uint8(s.Tiers)})
@@ -197,6 +205,21 @@ func (j *checker) checkClaimsOf(p *pipeline, r *rank, h int) error {
 			return fmt.Errorf("dumped %d names for %d claims; %+v is too many", len(got), len(want), got[i])
 		case got[i].Engine != want[i].Engine || got[i].Tiers != want[i].Tiers || !slices.Equal(got[i].Path, want[i].Path):
 			return fmt.Errorf("dumped %+v, want %+v", got[i], want[i])
+		}
+	}
+	return checkParents(parents, want)
+}
+
+// checkParents requires that an extent's parent has the hash of a claim on that block, if there is such a claim.
+func checkParents(parents, claims []model.Claim) error {
+	hashesOf := map[uint64][]uint64{}
+	for _, c := range claims {
+		block := engineHash(c.Path, 0)
+		hashesOf[block] = append(hashesOf[block], c.Engine)
+	}
+	for _, parent := range parents {
+		if hashes := hashesOf[engineHash(parent.Path, 0)]; len(hashes) > 0 && !slices.Contains(hashes, parent.Engine) {
+			return fmt.Errorf("dumped the parent %+v, want one of the hashes %d", parent, hashes)
 		}
 	}
 	return nil

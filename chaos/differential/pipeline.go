@@ -20,6 +20,7 @@ type Translator interface {
 	End(emit func(indexer.Frame) error) error
 	Lookup(engine uint64) translate.HashState
 	Stats() translate.Stats
+	Names() *translate.Names
 }
 
 // Setup describes the translator and the index under test.
@@ -34,6 +35,8 @@ type Setup struct {
 	Writers int
 	// FirstSlot is the lowest slot ID in use. IDs above 256 detect per-slot tables that are too small.
 	FirstSlot indexer.Slot
+	// OmitsEngines is set if the index dumps names, which the translators resolve.
+	OmitsEngines bool
 }
 
 const (

@@ -13,17 +13,20 @@ import (
 var frameSeeds = testtier.Long.SizeFlag("differential.frames", 1, 4, "seeds of random frame streams in each mix")
 
 // trees returns the setup with the real translator and a tree index with the given number of lanes.
-func trees(t *testing.T, lanes int) Setup {
+func trees(t *testing.T, lanes int) Setup { return treesOf(t, tree.Config{Lanes: lanes}) }
+
+func treesOf(t *testing.T, cfg tree.Config) Setup {
 	return Setup{
 		Open: func() indexer.Index {
-			x, err := tree.Open(tree.Config{Lanes: lanes})
+			x, err := tree.Open(cfg)
 			if err != nil {
 				t.Fatal(err)
 			}
 			return x
 		},
-		Translate:  func(c translate.Config) Translator { return translate.New(c) },
-		Partitions: uint32(3 * lanes),
+		Translate:    func(c translate.Config) Translator { return translate.New(c) },
+		Partitions:   uint32(3 * cfg.Lanes),
+		OmitsEngines: cfg.OmitEngines,
 	}
 }
 
@@ -31,6 +34,9 @@ func trees(t *testing.T, lanes int) Setup {
 func TestTreeOneLane(t *testing.T) { compareSeeds(t, trees(t, 1), *firstSeed, (seeds()+1)/2) }
 func TestTreeFourLanes(t *testing.T) {
 	compareSeeds(t, trees(t, 4), *firstSeed+int64(seeds()+1)/2, (seeds()+1)/2)
+}
+func TestTreeWithoutEngineHashes(t *testing.T) {
+	compareSeeds(t, treesOf(t, tree.Config{Lanes: 2, OmitEngines: true}), *firstSeed, (seeds()+1)/2)
 }
 func TestSoakTree(t *testing.T) {
 	testtier.System.Require(t)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/local"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/cluster/stream"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/server"
@@ -80,33 +81,11 @@ func (b *backend) ResumeStream(ctx context.Context, worker string, rank uint32) 
 }
 
 func (b *backend) DumpSlot(ctx context.Context, g indexer.GroupID, s indexer.Slot, incarnation uint64, visit func(indexer.Extent) error) error {
-	// The index copies an extent before the callback runs. If the incarnation still holds the slot at that
-	// point, the extent belongs to it and not to a later user of the slot ID.
-	own := func(x indexer.Extent) error {
-		if group, ok := b.View().GroupByID(uint32(g)); ok {
-			if h, _ := group.Holder(uint32(s)); h.Incarnation == incarnation {
-				return visit(x)
-			}
-		}
-		return nil
-	}
 	partitions := make([]indexer.PartitionID, b.node.Layout().Partitions)
 	for p := range partitions {
 		partitions[p] = indexer.PartitionID(p)
 	}
-	occupied, err := b.node.Index().Occupied(ctx, g, s, partitions)
-	if err != nil {
-		return err
-	}
-	for _, p := range partitions {
-		if !occupied[p] {
-			continue
-		}
-		if err := b.node.Index().Dump(ctx, g, p, s, own); err != nil {
-			return err
-		}
-	}
-	return nil
+	return b.node.Ingest().DumpSlot(ctx, b.node.Index(), stream.SlotIncarnation{Group: g, Slot: s, Incarnation: incarnation}, partitions, visit)
 }
 
 // Leave implements server.Cluster.

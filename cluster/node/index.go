@@ -15,7 +15,7 @@ import (
 // openIndex opens the index. onRejected, if not nil, is called for every frame that the
 // index rejects.
 func openIndex(c Config, logger *slog.Logger, onRejected indexer.FaultHandler) (indexer.Index, error) {
-	idx, err := newIndex(c.Index, func(h indexer.Header, err error) {
+	idx, err := newIndex(c, func(h indexer.Header, err error) {
 		logger.Error("frame rejected; the replica is out of sync until it is resynced", "group", h.Group, "partition", h.Partition, "slot", h.Slot, "batch", indexer.LastBatch(h.Sequence), "error", err)
 		if onRejected != nil {
 			onRejected(h, err)
@@ -27,7 +27,8 @@ func openIndex(c Config, logger *slog.Logger, onRejected indexer.FaultHandler) (
 	return idx, err
 }
 
-func newIndex(cfg IndexConfig, onFault indexer.FaultHandler) (indexer.Index, error) {
+func newIndex(c Config, onFault indexer.FaultHandler) (indexer.Index, error) {
+	cfg := c.Index
 	cpus, err := parseCPUs(cfg.CPUs)
 	if err != nil {
 		return nil, err
@@ -35,6 +36,7 @@ func newIndex(cfg IndexConfig, onFault indexer.FaultHandler) (indexer.Index, err
 	return tree.Open(tree.Config{
 		Lanes: cfg.Lanes, CPUs: cpus, Pin: cfg.NUMANode >= 0 || cfg.CPUs == autoCPUs, NUMANode: cfg.NUMANode,
 		MemoryLimit: cfg.MemoryLimit, ExpectedBytes: cmp.Or(cfg.MemoryLimit, resources.Budget()), OnFault: onFault,
+		OmitEngines: c.Cluster == nil, // a standalone node has no failover, resync or snapshot
 	})
 }
 

@@ -11,7 +11,7 @@ import (
 func TestLanesArePinnedOnlyWhenConfigured(t *testing.T) {
 	lane := func(cfg IndexConfig) indexer.LaneStats {
 		cfg.Lanes = 1
-		x, err := newIndex(cfg, nil)
+		x, err := newIndex(Config{Index: cfg}, nil)
 		if err != nil {
 			t.Fatalf("%+v: %v", cfg, err)
 		}

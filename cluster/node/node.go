@@ -112,7 +112,7 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	go func() { ended <- n.Run(nodeCtx) }()
 	defer background(nodeCtx,
 		func(ctx context.Context) { n.Ingest().KeepBudget(ctx, idx, nil) },
-		func(ctx context.Context) { n.Ingest().SampleUses(ctx, idx, n.Ingest().NoteUse) },
+		func(ctx context.Context) { n.Ingest().SampleUses(ctx, idx, n.Ingest().NoteNamedUse) },
 	)()
 
 	routerCtx, stopRouter := context.WithCancel(ctx)

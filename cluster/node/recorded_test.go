@@ -53,7 +53,7 @@ func runEngineRigAs(t *testing.T, first recorded.Step, test func(*engineRig)) {
 			}
 		}
 		net, logger := transporttest.NewNetwork(transporttest.NetworkConfig{}), slog.New(slog.DiscardHandler)
-		index, err := tree.Open(tree.Config{Lanes: 1, OnFault: func(_ indexer.Header, err error) { t.Error(err) }})
+		index, err := tree.Open(tree.Config{Lanes: 1, OmitEngines: true, OnFault: func(_ indexer.Header, err error) { t.Error(err) }})
 		must(err)
 		defer index.Close()
 		log, err := local.NewSoloLog(state.Member{Name: "n", ServerID: "n", Boot: 1}, 8)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/internal/recency"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
 // A full node drops the least recently used blocks. Events show only when a block was stored, so this file gives the
@@ -47,27 +48,24 @@ func (m *Manager) SampleUses(ctx context.Context, index indexer.Index, note func
 
 // NoteUse makes a block count as just used, if this node ingests its slot. It does not wait.
 func (m *Manager) NoteUse(use indexer.Use) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.mu.view == nil {
-		return
-	}
-	spec, _ := m.mu.view.SlotSource(uint32(use.Group), uint32(use.Slot))
-	if e := m.mu.entries[spec.ID]; e != nil {
-		e.loop.tl.Post(func() { e.loop.noteUse(spec.ID, use) })
-	}
+	m.postToTranslator(use, func(t *translate.Translator) { t.NoteUse(use.Engine) })
 }
 
-func (l *loop) noteUse(source uint64, use indexer.Use) {
-	s := l.sources[source]
-	if s == nil {
+// NoteNamedUse is NoteUse for an index that omits engine hashes.
+func (m *Manager) NoteNamedUse(use indexer.Use) {
+	m.postToTranslator(use, func(t *translate.Translator) { t.NoteNamedUse(indexer.Name(use.Engine)) })
+}
+
+func (m *Manager) postToTranslator(use indexer.Use, note func(*translate.Translator)) {
+	l, source := m.loopOfSlot(use.Group, use.Slot)
+	if l == nil {
 		return
 	}
-	for _, sl := range s.slots {
-		if sl.Tr != nil && sl.Reg.Slot == uint32(use.Slot) {
-			sl.Tr.NoteUse(use.Engine)
+	l.tl.Post(func() {
+		if sl := l.translatingSlot(source, use.Slot); sl != nil {
+			note(sl.Tr)
 		}
-	}
+	})
 }
 
 // ordersOfUse returns, for each slot that has one, the order in which its runs were last used.

@@ -19,6 +19,15 @@ func (t *Translator) NoteUse(engine uint64) {
 	}
 }
 
+// NoteNamedUse is NoteUse for an index that omits engine hashes.
+func (t *Translator) NoteNamedUse(name indexer.Name) {
+	t.runs.each(func(_ uint32, rec *runRecord) {
+		if t.firstName(rec) == name.First() {
+			t.runs.touch(rec)
+		}
+	})
+}
+
 // OrderOfUse lists the most recently used runs, the oldest first. Dumps do not record use, so a handover passes this
 // list to the heir, which would otherwise shed blocks in arbitrary order.
 func (t *Translator) OrderOfUse() []uint64 {

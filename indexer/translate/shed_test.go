@@ -155,3 +155,21 @@ func TestSharedPrefixesGoLast(t *testing.T) {
 		t.Errorf("%d blocks cannot be dropped", n)
 	}
 }
+
+func TestNamedUseKeepsItsRun(t *testing.T) {
+	tr := New(Config{Partition: func(first uint64) indexer.PartitionID { return indexer.PartitionID(first % 2) }})
+	defer tr.Close()
+	tr.Begin(1)
+	for h := uint64(1); h <= 4; h++ { // runs 0 and 1 of two partitions
+		s := Store{Engines: []uint64{h, h + 10}}
+		s.Content.Locals = s.Engines
+		tr.Store(s)
+	}
+	tr.NoteNamedUse(indexer.NameOf(0, 0, 1))
+	tr.Shed(0.75, nil)
+	for h := uint64(1); h <= 4; h++ {
+		if held := tr.Lookup(h) == HashHeld; held != (h == 2) {
+			t.Errorf("block %d is held: %t", h, held)
+		}
+	}
+}

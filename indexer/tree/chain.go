@@ -11,7 +11,8 @@ import "unsafe"
 //	3  coverage ref (32)    | child filter (32)
 //	4-7  cut (32) | slot (32); 0 = unused
 //
-// The content is locals[capacity] followed by engines[capacity]. A block never changes its position in a chain.
+// The content is locals[capacity] followed by engines[capacity], unless the lane omits engine hashes. A block never
+// changes its position in a chain.
 // The fork is the number of the parent's blocks that precede the chain.
 //
 // The version identifies the content among all that the lane has ever stored, and changes when the tail is

@@ -34,10 +34,11 @@ type Config struct {
 	// MemoryLimit is the memory target of the index in bytes; 0 means no limit. The index never drops blocks
 	// itself. Above the limit, Stats.WantShed reports how many blocks the translators should drop (rule N8).
 	MemoryLimit uint64
-	// Reserve, LimboLimit and EvictionLog apply to each lane; see LaneConfig.
+	// Reserve, LimboLimit, EvictionLog and OmitEngines apply to each lane; see LaneConfig.
 	Reserve     uint64
 	LimboLimit  uint64
 	EvictionLog int
+	OmitEngines bool
 	// OnFault, if set, is called on the lane's goroutine when a frame puts its replica out of sync.
 	OnFault indexer.FaultHandler
 	// System is the root file system in which Pin reads the CPU topology from sys and proc. The default (nil)

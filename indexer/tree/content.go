@@ -2,14 +2,36 @@ package tree
 
 import "unsafe"
 
+// capacityFor returns the capacity of the smallest content for n blocks.
+func (l *Lane) capacityFor(n uint32) uint32 {
+	if l.cfg.OmitEngines {
+		return 2 * roundUp((n+1)/2)
+	}
+	return roundUp(n)
+}
+
+// contentUnits returns the size of a content. A unit has two words.
+func (l *Lane) contentUnits(capacity uint32) uint32 {
+	if l.cfg.OmitEngines {
+		return capacity / 2
+	}
+	return capacity
+}
+
+// columns returns the local and the engine hashes of a content, without copying.
+func (l *Lane) columns(content ref, capacity uint32) (locals, engines []uint64) {
+	w := l.arena.words(content, 2*int(l.contentUnits(capacity)))
+	return w[:capacity], w[capacity:]
+}
+
 // newChain creates a chain of the given blocks at a place, and publishes it without coverage.
 func (l *Lane) newChain(at place, hash uint32, locals, engines []uint64) ref {
 	n := uint32(len(locals))
-	capacity := roundUp(n)
-	content := l.arena.alloc(capacity, forContent)
-	w := l.arena.words(content, int(capacity)*2)
-	copy(w, locals)
-	copy(w[capacity:], engines)
+	capacity := l.capacityFor(n)
+	content := l.arena.alloc(l.contentUnits(capacity), forContent)
+	ownLocals, ownEngines := l.columns(content, capacity)
+	copy(ownLocals, locals)
+	copy(ownEngines, engines)
 
 	c := l.arena.allocChain()
 	h, side := l.arena.header(c), l.arena.side(c)
@@ -165,13 +187,15 @@ func (l *Lane) appendContent(c ref, locals, engines []uint64) {
 	n := length + uint32(len(locals))
 	if n > capacity {
 		old := h.content()
-		l.moveContent(c, min(roundUp(n+n/8), maxChain), length)
-		l.retire(old, capacity, forContent)
+		l.moveContent(c, min(l.capacityFor(n+n/8), maxChain), length)
+		l.retire(old, l.contentUnits(capacity), forContent)
 		capacity = h.capacity()
 	}
-	w := l.arena.words(h.content(), int(capacity)*2)
-	copy(w[length:], locals)
-	copy(w[capacity+length:], engines)
+	ownLocals, ownEngines := l.columns(h.content(), capacity)
+	copy(ownLocals[length:], locals)
+	if !l.cfg.OmitEngines {
+		copy(ownEngines[length:], engines)
+	}
 	store(&h[hLength], packLength(n, capacity, hi(h[hLength])))
 	l.stored += uint64(len(locals))
 }
@@ -182,10 +206,13 @@ func (l *Lane) moveContent(c ref, capacity, n uint32) {
 	h := l.arena.header(c)
 	l.moveTally(l.arena.side(c), h.capacity(), capacity)
 	old, length, oldCapacity := h.content(), h.length(), h.capacity()
-	next := l.arena.alloc(capacity, forContent)
-	from, to := l.arena.words(old, int(oldCapacity)*2), l.arena.words(next, int(capacity)*2)
-	copy(to, from[:n])
-	copy(to[capacity:], from[oldCapacity:oldCapacity+n])
+	next := l.arena.alloc(l.contentUnits(capacity), forContent)
+	oldLocals, oldEngines := l.columns(old, oldCapacity)
+	locals, engines := l.columns(next, capacity)
+	copy(locals, oldLocals[:n])
+	if !l.cfg.OmitEngines {
+		copy(engines, oldEngines[:n])
+	}
 	l.steps += uint64(n)
 	version := hi(h[hLength])
 	if n < length {

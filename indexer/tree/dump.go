@@ -173,10 +173,10 @@ func (l *Lane) dumpRun(d *dump, run uint32, mark indexer.Mark, pieces []piece) {
 	for i := 0; i < len(pieces); {
 		p := pieces[i]
 		from, to := p.pos(), p.end()
-		engines := slices.Clone(l.engineHashes(p))
+		engines := l.appendEngines(nil, d.tree.key, run, p)
 		j := i + 1
 		for j < len(pieces) && pieces[j].pos() == to && pieces[j].tiers() == p.tiers() {
-			engines = append(engines, l.engineHashes(pieces[j])...)
+			engines = l.appendEngines(engines, d.tree.key, run, pieces[j])
 			to = pieces[j].end()
 			j++
 		}
@@ -192,7 +192,7 @@ func (l *Lane) dumpRun(d *dump, run uint32, mark indexer.Mark, pieces []piece) {
 		case st.Path == nil:
 			st.Parent.Root = true
 		case i > 0 && before.end() == p.pos():
-			e := l.engineHashes(before)
+			e := d.extents[len(d.extents)-1].Engines
 			st.Parent.Engine = e[len(e)-1]
 		default:
 			st.Parent.Engine = l.engineAbove(d, place{p.chain(), p.off()})
@@ -249,7 +249,11 @@ func (l *Lane) engineAbove(d *dump, at place) uint64 {
 		h = l.arena.header(at.chain)
 	}
 	d.parents = append(d.parents, dumpedParent{place{at.chain, at.off - 1}, len(d.extents)})
-	return *l.arena.word(h.content(), int(h.capacity()+at.off-1))
+	if l.cfg.OmitEngines {
+		return uint64(indexer.NoName)
+	}
+	_, engines := l.columns(h.content(), h.capacity())
+	return engines[at.off-1]
 }
 
 // Stats returns the lane's counters. Only the goroutine that applies frames may call it.

@@ -1,5 +1,11 @@
 package tree
 
+import (
+	"slices"
+
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
 // A chain stores one engine hash per block, which serves all holders that agree with it. Names with different
 // hashes get their own column. Pieces that are split from one piece share its column, which is reference counted
 // and private to the lane:
@@ -72,13 +78,22 @@ func (l *Lane) useEngines(p piece, more bool) {
 	}
 }
 
-// engineHashes returns the engine hashes of a piece, without copying.
-func (l *Lane) engineHashes(p piece) []uint64 {
+// appendEngines appends the engine hashes of a run's piece, or its names if the lane omits those hashes.
+func (l *Lane) appendEngines(dst []uint64, t treeKey, run uint32, p piece) []uint64 {
+	if l.cfg.OmitEngines {
+		dst = slices.Grow(dst, int(p.n()))
+		first := indexer.NameOf(indexer.PartitionID(t.partition), indexer.Run(run), p.pos())
+		for i := range uint64(p.n()) {
+			dst = append(dst, uint64(first)+i)
+		}
+		return dst
+	}
 	if r := p.engines(); r != 0 {
 		w := l.engineColumn(r)
 		at := 1 + p.pos() - uint32(uint16(w[0]))
-		return w[at : at+p.n()]
+		return append(dst, w[at:at+p.n()]...)
 	}
 	h := l.arena.header(p.chain())
-	return l.arena.words(h.content()+0, int(h.capacity())*2)[h.capacity()+p.off():][:p.n()]
+	_, engines := l.columns(h.content(), h.capacity())
+	return append(dst, engines[p.off():][:p.n()]...)
 }

@@ -68,7 +68,7 @@ func (x *Index) Start() error {
 	}
 	lc := LaneConfig{
 		Reserve: x.cfg.Reserve, LimboLimit: x.cfg.LimboLimit,
-		EvictionLog: x.cfg.EvictionLog, OnFault: x.cfg.OnFault,
+		EvictionLog: x.cfg.EvictionLog, OmitEngines: x.cfg.OmitEngines, OnFault: x.cfg.OnFault,
 	}
 	for i := range n {
 		l, err := openLane(lc, i, x.pins)

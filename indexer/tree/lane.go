@@ -20,6 +20,8 @@ type LaneConfig struct {
 	// EvictionLog is the number of dropped ranges kept for Explain. The default (0) is 4,096, and a negative
 	// value disables the log. Each entry also allows up to 256 bytes of history of freed chains.
 	EvictionLog int
+	// OmitEngines halves the content. Dumps and uses then have an indexer.Name in place of each engine hash.
+	OmitEngines bool
 	// OnFault, if set, is called by Apply when a frame puts its replica out of sync.
 	OnFault indexer.FaultHandler
 }

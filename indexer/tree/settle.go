@@ -129,7 +129,7 @@ func (l *Lane) trim(c ref, h *header, tip uint32) {
 	if dead := length - tip; dead < 4 || dead < capacity/8 {
 		return
 	}
-	next := roundUp(tip)
+	next := l.capacityFor(tip)
 	if next >= capacity {
 		return
 	}
@@ -141,7 +141,7 @@ func (l *Lane) trim(c ref, h *header, tip uint32) {
 	old, version := h.content(), hi(h[hLength])
 	l.moveContent(c, next, tip)
 	l.archiveTail(c, h, version, l.arena.words(old, int(length))[tip:])
-	l.retire(old, capacity, forContent)
+	l.retire(old, l.contentUnits(capacity), forContent)
 	l.arena.side(c).addTrim()
 	l.retire(c, 0, forTrim)
 	l.convertWholeCuts(c, h)
@@ -203,7 +203,7 @@ func (l *Lane) freeChain(c ref) {
 		l.arena.release(r, tallyUnits(h.capacity()), forCoverage)
 	}
 	l.archiveChain(c, h)
-	l.retire(h.content(), h.capacity(), forContent)
+	l.retire(h.content(), l.contentUnits(h.capacity()), forContent)
 	store(&h[hLength], packLength(0, 0, hi(h[hLength])+1))
 	l.retire(c, 0, forChains)
 }

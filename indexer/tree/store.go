@@ -96,12 +96,13 @@ func (l *Lane) storeExtent(c *replicaRecord, at place, tier indexer.Tier, locals
 	h := l.arena.header(at.chain)
 	length := h.length()
 	if at.off < length {
-		content := l.arena.words(h.content(), int(h.capacity())*2)
-		prefetchWords(content[at.off:length], len(locals))
-		prefetchWords(content[h.capacity()+at.off:], len(locals))
-		if n = commonPrefix(content[at.off:length], locals); n > 0 {
-			own := content[h.capacity()+at.off:]
-			agree = slices.Equal(own[:n], engines[:n])
+		ownLocals, ownEngines := l.columns(h.content(), h.capacity())
+		prefetchWords(ownLocals[at.off:length], len(locals))
+		if !l.cfg.OmitEngines {
+			prefetchWords(ownEngines[at.off:], len(locals))
+		}
+		if n = commonPrefix(ownLocals[at.off:length], locals); n > 0 {
+			agree = l.cfg.OmitEngines || slices.Equal(ownEngines[at.off:][:n], engines[:n])
 			l.coverRange(c, at.chain, tier, at.off, uint32(n), length)
 			return at, n, agree
 		}

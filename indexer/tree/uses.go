@@ -102,7 +102,7 @@ func (l *Lane) engineHashAt(end matchEnd) (engine uint64, held bool) {
 		}
 		for _, p := range l.pieces(run) {
 			if p.chain() == end.chain && p.off() <= end.offset && end.offset < p.off()+p.n() {
-				return l.engineHashes(p)[end.offset-p.off()], true
+				return l.appendEngines(nil, end.tree, number, p)[end.offset-p.off()], true
 			}
 		}
 	}
