@@ -124,6 +124,15 @@ func (all Outcomes) LatencyMs(percentile float64) float64 {
 	return meter.PercentileMs(bench.Map(all, func(o Outcome) time.Duration { return o.Latency }), percentile)
 }
 
+// MeanLatencyMs returns the mean of the latencies.
+func (all Outcomes) MeanLatencyMs() float64 {
+	var sum time.Duration
+	for _, o := range all {
+		sum += o.Latency
+	}
+	return sum.Seconds() * 1e3 / float64(max(1, len(all)))
+}
+
 // QueryLog collects outcomes. It is safe for concurrent use.
 type QueryLog struct {
 	mu       sync.Mutex

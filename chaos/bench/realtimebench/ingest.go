@@ -138,6 +138,7 @@ func (r *Run) prepareQuery(turn, worker int) func() bool {
 
 func (r *Run) setQueryFigures(p played) {
 	r.Figures["failed"] = 100 * float64(p.sent-p.queries.Complete()) / float64(p.sent)
+	r.Figures["roundtrip"] = p.queries.MeanLatencyMs()
 	r.Figures["query50"] = p.queries.LatencyMs(50)
 	r.Figures["query99"] = p.queries.LatencyMs(99)
 }
@@ -153,11 +154,11 @@ func (r *Run) Measure(balance bool) {
 		f["generator"] = events.generator
 		f["late99"] = meter.PercentileMs(events.late, 99)
 		f["backlog"] = milliseconds(events.backlog)
-		f["rss"] = r.Cluster.Memory("VmRSS") / (1 << 20)
 		f["block"] = (r.Cluster.Memory("RssAnon") - r.EmptyRSS) / float64(r.Held())
 
 		mixed := r.play(load{length: r.window, events: 1, queries: 1})
 		f["mixed"] = mixed.Cores()
+		f["rss"] = r.Cluster.Memory("VmRSS") / (1 << 20)
 		f["query"] = 1e3 * (mixed.Cores() - events.cores) / r.queryRate
 		r.setQueryFigures(mixed)
 		if r.Arm != compare.ArmFloor {

@@ -4,9 +4,9 @@
 // The loop is open: the generator sends what is due every millisecond, and reports its own CPU and lateness.
 // Every run has fresh nodes and full caches, and eight nodes are measured once they are balanced.
 //
-//  1. The first window has only events. It gives the memory, and the ingest CPU until the nodes have caught up.
+//  1. The first window has only events. It gives the RSS per block, and the ingest CPU until the nodes have caught up.
 //     RSS per held block is the growth of anonymous resident memory, so it includes both replicas.
-//  2. The second window adds whole-prompt queries with top_k 8. The CPU that they add is the CPU per query.
+//  2. The second window adds whole-prompt queries with top_k 8. The CPU that they add is the CPU per query. The whole RSS follows it.
 //  3. The third adds 23 one-block markers per second. A marker's lag ends with the first response that shows it.
 //  4. The number of held blocks, and all scores of 60 cached, partly evicted and evicted prompts, must be exact.
 //

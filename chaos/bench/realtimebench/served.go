@@ -20,7 +20,8 @@ const (
 )
 
 // servedFigures are measured for each arm.
-var servedFigures = append(ingestFigures(0, 0, 0), figure{key: "query", title: "CPU per query", unit: "ms"})
+var servedFigures = append(ingestFigures(0, 0, 0),
+	figure{key: "roundtrip", title: "mean round trip", unit: "ms"}, figure{key: "query", title: "CPU per query", unit: "ms"})
 
 // pairing names a ratio of two arms.
 type pairing struct{ arm, over string }
@@ -39,8 +40,9 @@ var servedPairings = []pairing{
 
 // servedTargets has the limit and the aim of some ratios.
 var servedTargets = map[string][2]float64{
-	"kvcluster.mixed.ratio": {0.33, 0.1}, "kvcluster.rss.ratio": {0.6, 0.4}, "kvcluster.query50.ratio": {1.1, 0.5}, "kvcluster.lag50.ratio": {1.1, 0.8},
-	"kvcluster3.query50.ratio": {1.2, 0.8},
+	"kvcluster.mixed.ratio": {0.45, 0.3}, "kvcluster.rss.ratio": {0.55, 0.4}, "kvcluster.roundtrip.ratio": {0.55, 0.35},
+	"kvcluster3.mixed.ratio": {0.85, 0.5}, "kvcluster3.rss.ratio": {1.05, 0.8}, "kvcluster3.roundtrip.ratio": {1.3, 0.8},
+	"kvcluster.query50.ratio": {1.1, 0.5}, "kvcluster3.query50.ratio": {1.2, 0.8}, "kvcluster.lag50.ratio": {1.1, 0.8},
 }
 
 // servedRow compares one process and a cluster with Dynamo's served indexer and the floor.

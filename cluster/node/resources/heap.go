@@ -54,29 +54,45 @@ func LimitHeap(ctx context.Context) {
 	}
 }
 
-// ampleGarbage makes collections rare at any rate of allocation. A heap may always double.
-const ampleGarbage = 128 << 20
+const (
+	// ampleGarbage makes collections rare at any rate of allocation. A heap may always double.
+	ampleGarbage = 128 << 20
+	// roundsPerCollection is rare enough. Marking the heap of 1,000 workers then takes half a percent of a core.
+	roundsPerCollection = 10
+)
 
-// garbageLimit lowers the process's GC percentage while the live heap is large. That percentage suits a small heap, but
-// thousands of workers would then take five times their memory. GOGC takes precedence.
-type garbageLimit struct{ configured, current int }
+// garbageLimit lowers the process's GC percentage while the live heap is large, or the process allocates little. That
+// percentage suits a small, busy heap, but thousands of workers would take five times their memory. GOGC takes precedence.
+type garbageLimit struct {
+	configured, current int
+	allocated           uint64 // bytes since the process started
+	wanted              uint64 // see note
+}
 
 func (g *garbageLimit) adjust() {
-	samples := []metrics.Sample{{Name: "/gc/gogc:percent"}, {Name: "/gc/heap/live:bytes"}}
+	samples := []metrics.Sample{{Name: "/gc/gogc:percent"}, {Name: "/gc/heap/live:bytes"}, {Name: "/gc/heap/allocs:bytes"}}
 	metrics.Read(samples)
 	if percent := int(samples[0].Value.Uint64()); percent != g.current {
 		g.configured = percent
 		g.current = percent
 	}
-	if want := gcPercentFor(g.configured, samples[1].Value.Uint64()); want != g.current && os.Getenv("GOGC") == "" {
+	g.note(samples[2].Value.Uint64())
+	if want := gcPercentFor(g.configured, samples[1].Value.Uint64(), g.wanted); want != g.current && os.Getenv("GOGC") == "" {
 		g.current = want
 		debug.SetGCPercent(want)
 	}
 }
 
+// note sets the garbage that the heap may collect, from the bytes allocated so far. It rises at once and falls by a
+// quarter each round, so that a short pause changes nothing.
+func (g *garbageLimit) note(allocated uint64) {
+	g.wanted = min(ampleGarbage, max(minHeadroom, g.wanted-g.wanted/4, roundsPerCollection*(allocated-g.allocated)))
+	g.allocated = allocated
+}
+
 // gcPercentFor changes in whole hundreds, because each change stops the world.
-func gcPercentFor(configured int, live uint64) int {
-	return min(configured, 100*int(max(1, ampleGarbage/max(1, live))))
+func gcPercentFor(configured int, live, garbage uint64) int {
+	return min(configured, 100*int(max(1, garbage/max(1, live))))
 }
 
 // pastBurst notices the pooled buffers of requests that have ended. Only collections free those, but they count as

@@ -58,13 +58,30 @@ func TestMemoryOfABurstReturns(t *testing.T) {
 	})
 }
 
+func TestGarbageFollowsTheRateOfAllocation(t *testing.T) {
+	const live = 30 << 20
+	var g garbageLimit
+	for _, phase := range []struct {
+		rounds       int
+		mibEachRound uint64
+		want         int
+	}{{1, 100, 400}, {1, 0, 300}, {10, 3, 100}, {1, 7, 200}, {1, 13, 400}} {
+		for range phase.rounds {
+			g.note(g.allocated + phase.mibEachRound<<20)
+		}
+		if got := gcPercentFor(400, live, g.wanted); got != phase.want {
+			t.Errorf("after %+v: %d %%", phase, got)
+		}
+	}
+}
+
 func TestLargeHeapGetsLessGarbage(t *testing.T) {
 	for _, c := range []struct {
 		configured int
 		liveMiB    uint64
 		want       int
 	}{{400, 0, 400}, {400, 32, 400}, {400, 50, 200}, {400, 1000, 100}, {100, 1, 100}, {-1, 1000, -1}} {
-		if got := gcPercentFor(c.configured, c.liveMiB<<20); got != c.want {
+		if got := gcPercentFor(c.configured, c.liveMiB<<20, ampleGarbage); got != c.want {
 			t.Errorf("%d %% with %d MiB: %d %%, want %d", c.configured, c.liveMiB, got, c.want)
 		}
 	}
