@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+	"unsafe"
 
 	zmq4 "github.com/pebbe/zmq4"
 	"golang.org/x/sys/unix"
@@ -136,7 +137,13 @@ func (l *loop) wakeLocked() {
 	var one [8]byte
 	binary.NativeEndian.PutUint64(one[:], 1)
 	// The write can fail only if the counter is near 2^64, and then a wake-up is already pending.
-	_, _ = unix.Write(l.wakeFD, one[:])
+	l.useWakeFD(unix.SYS_WRITE, &one)
+}
+
+// useWakeFD reads or writes the eventfd, which never blocks. A call through the runtime would wake its monitor thread,
+// which then polls dozens of times.
+func (l *loop) useWakeFD(call uintptr, counter *[8]byte) {
+	_, _, _ = unix.RawSyscall(call, uintptr(l.wakeFD), uintptr(unsafe.Pointer(counter)), uintptr(len(counter)))
 }
 
 // Run implements transport.Loop.

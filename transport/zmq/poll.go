@@ -105,7 +105,7 @@ func (l *loop) pollNow() int {
 func (l *loop) signalled(ev unix.EpollEvent) {
 	if ev.Fd == wakeSlot {
 		var b [8]byte
-		_, _ = unix.Read(l.wakeFD, b[:]) // resets the eventfd; the value is irrelevant
+		l.useWakeFD(unix.SYS_READ, &b) // resets the eventfd; the value is irrelevant
 		return
 	}
 	sl := l.slots[ev.Fd]
