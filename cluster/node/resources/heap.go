@@ -55,7 +55,7 @@ func LimitHeap(ctx context.Context) {
 }
 
 const (
-	// ampleGarbage makes collections rare at any rate of allocation. A heap may always double.
+	// ampleGarbage makes collections rare at any rate of allocation. A larger heap may double.
 	ampleGarbage = 128 << 20
 	// roundsPerCollection is rare enough. Marking the heap of 1,000 workers then takes half a percent of a core.
 	roundsPerCollection = 10
@@ -76,7 +76,7 @@ func (g *garbageLimit) adjust() {
 		g.configured = percent
 		g.current = percent
 	}
-	g.note(samples[2].Value.Uint64())
+	g.note(samples[2].Value.Uint64(), samples[1].Value.Uint64())
 	if want := gcPercentFor(g.configured, samples[1].Value.Uint64(), g.wanted); want != g.current && os.Getenv("GOGC") == "" {
 		g.current = want
 		debug.SetGCPercent(want)
@@ -85,14 +85,20 @@ func (g *garbageLimit) adjust() {
 
 // note sets the garbage that the heap may collect, from the bytes allocated so far. It rises at once and falls by a
 // quarter each round, so that a short pause changes nothing.
-func (g *garbageLimit) note(allocated uint64) {
-	g.wanted = min(ampleGarbage, max(minHeadroom, g.wanted-g.wanted/4, roundsPerCollection*(allocated-g.allocated)))
+func (g *garbageLimit) note(allocated, live uint64) {
+	g.wanted = max(minHeadroom, g.wanted-g.wanted/4, roundsPerCollection*(allocated-g.allocated))
+	g.wanted = min(g.wanted, max(ampleGarbage, live))
 	g.allocated = allocated
 }
 
-// gcPercentFor changes in whole hundreds, because each change stops the world.
+// gcPercentFor changes in large steps, because each change stops the world.
 func gcPercentFor(configured int, live, garbage uint64) int {
-	return min(configured, 100*int(max(1, garbage/max(1, live))))
+	percent := int(100 * garbage / max(1, live))
+	step := 100
+	if percent < step {
+		step = 25
+	}
+	return min(configured, max(step, percent-percent%step))
 }
 
 // pastBurst notices the pooled buffers of requests that have ended. Only collections free those, but they count as

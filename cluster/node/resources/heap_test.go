@@ -65,9 +65,9 @@ func TestGarbageFollowsTheRateOfAllocation(t *testing.T) {
 		rounds       int
 		mibEachRound uint64
 		want         int
-	}{{1, 100, 400}, {1, 0, 300}, {10, 3, 100}, {1, 7, 200}, {1, 13, 400}} {
+	}{{1, 100, 400}, {1, 0, 300}, {10, 3, 100}, {10, 0, 50}, {1, 7, 200}, {1, 13, 400}} {
 		for range phase.rounds {
-			g.note(g.allocated + phase.mibEachRound<<20)
+			g.note(g.allocated+phase.mibEachRound<<20, live)
 		}
 		if got := gcPercentFor(400, live, g.wanted); got != phase.want {
 			t.Errorf("after %+v: %d %%", phase, got)
@@ -81,7 +81,9 @@ func TestLargeHeapGetsLessGarbage(t *testing.T) {
 		liveMiB    uint64
 		want       int
 	}{{400, 0, 400}, {400, 32, 400}, {400, 50, 200}, {400, 1000, 100}, {100, 1, 100}, {-1, 1000, -1}} {
-		if got := gcPercentFor(c.configured, c.liveMiB<<20, ampleGarbage); got != c.want {
+		var g garbageLimit
+		g.note(1<<40, c.liveMiB<<20)
+		if got := gcPercentFor(c.configured, c.liveMiB<<20, g.wanted); got != c.want {
 			t.Errorf("%d %% with %d MiB: %d %%, want %d", c.configured, c.liveMiB, got, c.want)
 		}
 	}
