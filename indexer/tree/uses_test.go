@@ -12,7 +12,17 @@ import (
 )
 
 func TestUsesNameEachBestSlotsOwnHash(t *testing.T) {
-	x, err := Open(Config{Lanes: 2})
+	checkUses(t, Config{Lanes: 2}, 104, 204, 304)
+}
+
+func TestUsesHaveNamesInPlaceOfOmittedHashes(t *testing.T) {
+	name := uint64(indexer.NameOf(0, 20, 3))
+	checkUses(t, Config{Lanes: 2, OmitEngines: true}, name, name, name)
+}
+
+// checkUses samples a query whose best slots are 1 to 3. It ends at position 3 of their runs 20.
+func checkUses(t *testing.T, cfg Config, engines ...uint64) {
+	x, err := Open(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -44,7 +54,7 @@ func TestUsesNameEachBestSlotsOwnHash(t *testing.T) {
 	defer cancel()
 	got, err := x.NextUses(ctx)
 	slices.SortFunc(got, func(a, b indexer.Use) int { return cmp.Compare(a.Slot, b.Slot) })
-	want := []indexer.Use{{Slot: 1, Engine: 104}, {Slot: 2, Engine: 204}, {Slot: 3, Engine: 304}}
+	want := []indexer.Use{{Slot: 1, Engine: engines[0]}, {Slot: 2, Engine: engines[1]}, {Slot: 3, Engine: engines[2]}}
 	if err != nil || !slices.Equal(got, want) {
 		t.Errorf("got %v, %v; want %v", got, err, want)
 	}
