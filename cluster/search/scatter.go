@@ -86,9 +86,9 @@ func (f *remoteRead) launch(c *call) {
 	}
 	method := Method
 	f.x.encoded = f.x.encoded[:0]
-	if followed := f.x.hints.followed; followed != nil {
+	if f.x.hints.followed != nil {
 		method = methodWithTop
-		c.base = followed.of(p)
+		c.base = f.x.hints.baseFor(p, c.stripes)
 		c.sent = s.lease.now()
 		f.x.encoded = appendTopPosition(f.x.encoded, c.base)
 	}

@@ -25,6 +25,8 @@ import (
 const (
 	// topLifetime is how long after its reading a top stands for its owner. It is half of the lowest staleness bound.
 	topLifetime = 125 * time.Millisecond
+	// topRenewal is the age from which a coordinator asks for a top's changes. Those can cost more than their RPC.
+	topRenewal = topLifetime / 2
 	// topIdle is how long a node keeps a top, or a prefix in its own top, that no query has used.
 	topIdle = 5 * time.Second
 )

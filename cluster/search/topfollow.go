@@ -44,6 +44,7 @@ func (f *followedTops) dropIdle(now time.Duration) (idle bool) {
 type topHints struct {
 	followed *followedTops   // nil if the read's RPCs ask for no tops
 	deep     shard.StripeSet // stripes whose owner has an exit of the query, and so needs the whole prompt
+	young    shard.StripeSet // stripes with a usable top that needs no renewal yet
 	head     uint32          // the hashes that the other owners need
 }
 
@@ -92,16 +93,19 @@ func (x *Searcher) readTops() {
 		if t == nil {
 			continue
 		}
+		current := t.taken >= earliest && s.deps.Alive(o.name)
+		sameMap := t.index >= lowestIndex && t.needs <= p.view.Index
+		usable := current && sameMap && s.tops.afterHandovers(t.taken, ^t.except)
+		if usable && now-t.taken < topRenewal {
+			x.hints.young |= ^t.except
+		}
 		prefix := t.covering(&x.hashes)
 		if prefix == nil {
 			x.hints.deep |= o.stripes
 			continue
 		}
 		x.hints.head = max(x.hints.head, prefix.depth+1)
-		current := t.taken >= earliest && s.deps.Alive(o.name)
-		sameMap := t.index >= lowestIndex && t.needs <= p.view.Index
-		unpaused := s.tops.afterHandovers(t.taken, ^t.except)
-		if current && sameMap && unpaused && x.mergeTop(o.name, t, prefix, p.view.Index) {
+		if usable && x.mergeTop(o.name, t, prefix, p.view.Index) {
 			used++
 		}
 	}
@@ -110,6 +114,14 @@ func (x *Searcher) readTops() {
 		x.counters().topsUsed.Add(uint64(used))
 		x.checkLease(x.pin)
 	}
+}
+
+// baseFor returns the top whose changes a request to an owner asks for. It is nil if there is none yet.
+func (h *topHints) baseFor(owner *peer, stripes shard.StripeSet) *top {
+	if stripes&^h.young == 0 {
+		return &noChanges
+	}
+	return h.followed.of(owner)
 }
 
 // mergeTop merges the scores of a prefix as the owner's response at a map index. It fails if they are malformed.

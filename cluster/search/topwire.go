@@ -3,6 +3,7 @@ package search
 import (
 	"bytes"
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/kvcluster/kvcluster/shard"
@@ -11,7 +12,7 @@ import (
 // An RPC of methodWithTop is one of Method with a preamble in each direction. It needs state.Protocol16.
 //
 //	request    | series | version | logged exits |       the coordinator's top of this owner, the base; zeros = none
-//	           the read's request
+//	           the read's request                        the highest version = no changes are wanted
 //
 //	response   | series |                                0 = no later top; the read's response follows at once
 //	           | version | logged exits | age in ns | map index | map index needed | stripes not covered |
@@ -22,6 +23,9 @@ import (
 //	           the read's response
 
 const samePrefixes = ^uint64(0)
+
+// noChanges is the base of a request that only counts for the popularity of its prefix.
+var noChanges = top{topPosition: topPosition{version: math.MaxUint64}}
 
 // appendTopPosition appends the preamble of a request. base may be nil.
 func appendTopPosition(b []byte, base *top) []byte {
@@ -42,7 +46,10 @@ func decodeTopPosition(b []byte) (base topPosition, request []byte) {
 
 // appendTopUpdate appends the preamble of a response: what a coordinator that has base lacks of t, which may be nil.
 func appendTopUpdate(b []byte, t *top, base topPosition, now time.Duration) []byte {
-	if t == nil || now-t.taken > topLifetime || base.series == t.series && base.version >= t.version {
+	if t == nil || base == noChanges.topPosition {
+		return appendWords(b, 0)
+	}
+	if now-t.taken > topLifetime || base.series == t.series && base.version >= t.version {
 		return appendWords(b, 0)
 	}
 	if base.series != t.series {
