@@ -17,9 +17,9 @@ type Probe func(context.Context, *Query) uint32
 const (
 	// A node's models share these numbers of prompts to follow: per batch, and at once.
 	followsPerNode, followBurst = 4, 64
-	// A larger cluster shares the prompts of fullFollowers nodes. A read may ask every owner, so the work for all of
-	// them would otherwise grow with the square of the nodes.
-	fullFollowers = 8
+	// A larger cluster shares the prompts of fullFollowers nodes, as it does their samples. A read may ask every owner,
+	// so the work for all of them would otherwise grow with the square of the nodes.
+	fullFollowers = samplesPerKeeper / samplesPerNode
 	// The first read follows the query by about the time that the model's prompts take to be stored, within these
 	// bounds. A small cache may lose a prompt within a second.
 	minFollowDelay, maxFollowDelay = 2 * time.Millisecond, time.Second

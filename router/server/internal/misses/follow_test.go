@@ -156,8 +156,8 @@ func TestLargeClusterFollowsNoMorePrompts(t *testing.T) {
 		})
 		return prompts
 	}
-	if small, large := followed(8), followed(32); large > small*11/10 || large < small*9/10 {
-		t.Errorf("8 nodes follow %d prompts, and 32 nodes %d", small, large)
+	if small, large := followed(4), followed(32); large > small*11/10 || large < small*9/10 {
+		t.Errorf("4 nodes follow %d prompts, and 32 nodes %d", small, large)
 	}
 }
 
