@@ -22,7 +22,7 @@ type scaleCmd struct {
 	Workers   int           `help:"Workers of each fleet. Default: 1000."`
 	Window    time.Duration `help:"Real duration of a window. All windows of a size should add up to whole seconds of the nodes' time." default:"6.4s"`
 	Warm      time.Duration `help:"Real duration of the load before a row's first window." default:"32s"`
-	Profiles  string        `help:"After each row, write a CPU profile of each node of the last size into this directory." type:"path" placeholder:"DIR"`
+	Profiles  string        `help:"After each row, write a CPU profile of each node into this directory." type:"path" placeholder:"DIR"`
 	Quick     bool          `help:"Small inputs, to check that it runs."`
 	Out       string        `help:"Write scale.json and the chart scale.svg into this directory." type:"path" placeholder:"DIR"`
 }

@@ -33,7 +33,7 @@ const (
 	acceptedAfter = 25 * time.Second
 	settleTimeout = 10 * time.Minute
 	joinsAtOnce   = 8
-	// maxRepeats limits the windows of one arm and row that are played again because the shard map has changed.
+	// maxRepeats limits the windows of one arm and row that are played again.
 	maxRepeats = 20
 	// maxInFlight bounds the connections to an index that is behind.
 	maxInFlight = 256
@@ -218,6 +218,16 @@ func (a *arm) shorten(d time.Duration) time.Duration {
 	return d
 }
 
+// warmUp plays the load before a row's first window.
+func (a *arm) warmUp() {
+	a.noteMap()
+	a.play(a.shorten(a.cfg.Warm))
+	if a.clock == nil { // all arms warm up together, which can leave real nodes behind
+		a.CatchUp()
+	}
+	a.noteMap()
+}
+
 // noteMap follows the shard map after each load.
 func (a *arm) noteMap() {
 	before := a.mapIndex
@@ -229,7 +239,7 @@ func (a *arm) noteMap() {
 }
 
 // measureAtRest adds a window to r during which the shard map stood still, as it did during the load before: tops
-// return only some time after a handover.
+// return only some time after a handover. It also repeats a window in which a stall has kept the fleet from its load.
 //
 // An idle cluster cannot settle for good. The leader balances streams by their number until it has measured their
 // rates, which it does in the first seconds of load.
@@ -237,7 +247,8 @@ func (a *arm) measureAtRest(r *result) {
 	for {
 		w := a.measure()
 		a.noteMap()
-		if atRest := a.calmFor >= 2; atRest || r.repeats == maxRepeats {
+		atRest := a.calmFor >= 2
+		if atRest && w.late <= maxLate || r.repeats == maxRepeats {
 			r.windows = append(r.windows, w)
 			r.mapChanged = r.mapChanged || !atRest
 			return
@@ -279,6 +290,7 @@ func (a *arm) verify() {
 // profile writes a CPU profile of each node into dir. It plays for one second of the nodes' time, which is the
 // shortest that they offer.
 func (a *arm) profile(dir string) {
+	bench.Check(os.MkdirAll(dir, 0o755))
 	ctx, cancel := context.WithTimeout(a.Cluster, driver.DrainTimeout)
 	defer cancel()
 	nodes := a.Cluster.Nodes()

@@ -4,7 +4,7 @@
 // Each size has one cluster with a key and one thread per node, and a fleet in NVIDIA's mix of events and queries.
 // The routers' client sends the queries. A cluster starts and settles, by default in real time. Its clocks then run slowly during its
 // own windows, and stand still during those of the others. To a cluster, its windows are therefore one steady load.
-// A window during or just after a change of the shard map is played again, and the report counts those.
+// A window is played again if the fleet was late, or the shard map changed in it or just before. The report counts those.
 //
 // The workloads below a system prompt follow each other in the same clusters, because they stripe the same partition.
 // After each, all scores of the latest prompts must be exact.
@@ -20,9 +20,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/bench"
@@ -48,7 +48,7 @@ type Config struct {
 	Nodes     []int  // the first size is the one that the others are compared with
 	Seed      uint64
 	Warm      time.Duration // real time of load before the first window of a workload
-	Profiles  string        // a directory for CPU profiles of the last size; "" = none
+	Profiles  string        // a directory for CPU profiles; "" = none
 }
 
 func (c *Config) workers() int { return cmp.Or(c.Workers, c.Size(1000, 24)) }
@@ -111,11 +111,7 @@ func (c *Config) play(b *compare.Bench, shapes []shape, selected []traffic, addR
 			eachRunning(func(a *arm) { a.fill(w) })
 		}
 		b.Stage("%s: warm up", w.name)
-		eachRunning(func(a *arm) {
-			a.noteMap()
-			a.play(a.shorten(c.Warm))
-			a.noteMap()
-		})
+		eachRunning((*arm).warmUp)
 
 		b.Stage("%s: measure", w.name)
 		results := c.interleave(arms)
@@ -125,9 +121,7 @@ func (c *Config) play(b *compare.Bench, shapes []shape, selected []traffic, addR
 			r.addTo(&series)
 		}
 		if c.Profiles != "" {
-			last, dir := arms[len(arms)-1], filepath.Join(c.Profiles, w.name)
-			bench.Check(os.MkdirAll(dir, 0o755))
-			last.running(func() { last.profile(dir) })
+			eachRunning(func(a *arm) { a.profile(filepath.Join(c.Profiles, w.name, strconv.Itoa(a.nodes))) })
 		}
 		b.Stage("%s: verify", w.name)
 		eachRunning((*arm).verify)

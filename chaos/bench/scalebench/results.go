@@ -18,8 +18,8 @@ type result struct {
 	windows    []window
 	memory     float64 // anonymous bytes of all nodes, after the last window
 	imbalance  float64 // the most blocks of one node, over the mean
-	repeats    int     // the windows that were left out, because the shard map changed
-	mapChanged bool    // it did so in a window that was not left out
+	repeats    int     // the windows that were left out
+	mapChanged bool    // the shard map changed in a window that was not left out
 }
 
 func (r result) each(figure func(window) float64) []float64 { return bench.Map(r.windows, figure) }
@@ -57,7 +57,7 @@ func (r result) addTo(s *report.Series) {
 		add("topMemory", "memory of all tops", "MiB", r.each(func(w window) float64 { return w.topBytes / (1 << 20) })...)
 	}
 	add("incomplete", "marked or failed queries, all windows", "", report.Sum(r.each(func(w window) float64 { return w.incomplete })))
-	add("repeats", "windows left out for a changing shard map", "", float64(r.repeats))
+	add("repeats", "windows left out for moves or a late fleet", "", float64(r.repeats))
 	add("memory", "anonymous memory of all nodes", "MiB", r.memory/(1<<20))
 	if r.mapChanged {
 		s.Invalid = append(s.Invalid, fmt.Sprintf("the shard map of %v nodes was changing during the windows", r.shape))
