@@ -234,10 +234,11 @@ func (e Engine) exchange(ctx context.Context, path string, parts []string, read 
 	return nil
 }
 
+// concatenate returns a reader without a WriteTo method, because that of MultiReader allocates 32 KiB in each call.
 func concatenate(parts []string) io.Reader {
 	readers := make([]io.Reader, len(parts))
 	for i, part := range parts {
 		readers[i] = strings.NewReader(part)
 	}
-	return io.MultiReader(readers...)
+	return struct{ io.Reader }{io.MultiReader(readers...)}
 }

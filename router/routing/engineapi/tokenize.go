@@ -79,7 +79,7 @@ func readTokens(response io.Reader, key string, reserve func(int) bool) (Tokens,
 		if err != nil {
 			return Tokens{}, err
 		}
-		open := bytes.LastIndexByte(segment, '[')
+		open := lastOpening(segment)
 		name, isMember := bytes.CutSuffix(bytes.TrimSpace(segment[:max(open, 0)]), []byte(":"))
 		if !isMember || !bytes.HasSuffix(bytes.TrimSpace(name), []byte(key)) {
 			continue
@@ -90,6 +90,18 @@ func readTokens(response io.Reader, key string, reserve func(int) bool) (Tokens,
 		}
 		rest, _ := io.ReadAll(io.LimitReader(r, 64<<10)) // reaching the end keeps the connection reusable
 		return Tokens{tokens, readMedia(rest, len(tokens))}, nil
+	}
+}
+
+// lastOpening returns the index of the last opening bracket, or -1. It searches forwards, because bytes.LastIndexByte
+// would pass over the token IDs one byte at a time.
+func lastOpening(text []byte) int {
+	for last := -1; ; {
+		next := bytes.IndexByte(text[last+1:], '[')
+		if next < 0 {
+			return last
+		}
+		last += 1 + next
 	}
 }
 

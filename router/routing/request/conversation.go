@@ -28,13 +28,13 @@ func (f Fields) Conversation(path, session string) uint64 {
 	case session != "":
 		return xxh3.HashString(session+f.Salt()) | 1
 	case path == MessagesPath:
-		d.content(f["system"])
-		d.messages(f["messages"])
+		d.content(f["system"].Raw)
+		d.messages(f["messages"].Raw)
 	case path == ResponsesPath:
-		d.content(f["instructions"])
-		d.messages(f["input"])
+		d.content(f["instructions"].Raw)
+		d.messages(f["input"].Raw)
 	case path == ChatPath && !f.HasAny("input_ids"):
-		d.messages(f["messages"])
+		d.messages(f["messages"].Raw)
 	default:
 		prompt := f.plainPrompt(path)
 		if prompt.Type == gjson.String {
@@ -65,45 +65,50 @@ func (d *digest) text(s string) {
 
 // messages adds the messages before the model's first reply. These make up the first turn, and every later turn
 // begins with them.
-func (d *digest) messages(list gjson.Result) {
-	if !list.IsArray() {
+func (d *digest) messages(list string) {
+	if !strings.HasPrefix(list, "[") {
 		d.content(list)
 		return
 	}
 	count := 0
 	sawUser := false
-	list.ForEach(func(_, message gjson.Result) bool {
-		role := message.Get("role").Str
+	for _, message := range items(list) {
+		role := textOf(memberOf(message, "role"))
 		isInput := role == "user" || role == "system" || role == "developer"
-		if sawUser && !isInput {
-			return false
+		if sawUser && !isInput || count == maxLeadingMessages {
+			return
 		}
 		sawUser = sawUser || role == "user"
-		d.content(message.Get("content"))
+		d.content(memberOf(message, "content"))
 		count++
-		return count < maxLeadingMessages
-	})
+	}
 }
 
-func (d *digest) content(content gjson.Result) {
-	if !content.IsArray() {
-		d.text(content.Str)
+func (d *digest) content(content string) {
+	if !strings.HasPrefix(content, "[") {
+		d.text(textOf(content))
 		return
 	}
-	content.ForEach(func(_, part gjson.Result) bool {
-		if strings.HasPrefix(part.Get("text").Str, billingPrefix) {
-			return true
+	for _, part := range items(content) {
+		d.part(part)
+	}
+}
+
+func (d *digest) part(part string) {
+	if part[0] != '{' && part[0] != '[' {
+		d.text(textOf(part))
+		return
+	}
+	if strings.HasPrefix(memberOf(part, "text"), `"`+billingPrefix) {
+		return
+	}
+	for name, value := range items(part) {
+		switch {
+		case name == "type" || name == "cache_control":
+		case value[0] == '{': // an image or a document
+			d.text(value)
+		default:
+			d.text(textOf(value))
 		}
-		part.ForEach(func(key, value gjson.Result) bool {
-			switch {
-			case key.Str == "type" || key.Str == "cache_control":
-			case value.Type == gjson.String:
-				d.text(value.Str)
-			case value.IsObject(): // an image or a document
-				d.text(value.Raw)
-			}
-			return true
-		})
-		return true
-	})
+	}
 }

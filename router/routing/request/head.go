@@ -74,7 +74,7 @@ func withEscapes(text string, bytes int) (end int) {
 // user's text happens to look like a marker, the result is only shorter.
 func BeforeMarker(tokens []uint32) []uint32 {
 	for i := 0; i+len(markerOrder) <= len(tokens); i++ {
-		if beginsWithMarker(tokens[i:]) {
+		if tokens[i] == tokens[i+1] && beginsWithMarker(tokens[i:]) { // a marker's first word is repeated
 			return tokens[:i]
 		}
 	}

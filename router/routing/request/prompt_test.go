@@ -100,6 +100,14 @@ func TestTurnsOfAConversationShareAKey(t *testing.T) {
 	if key := chat.Conversation(ChatPath, ""); key != 0xb358a6b258cab353 {
 		t.Errorf("the key changed to %#x", key)
 	}
+	var sum uint64
+	for key := range seen {
+		sum += key
+	}
+	odd := mustParse(t, `{"messages":[7, {"content":["a\n", ["b"], {"typ\u0065":"c", "n":1, "text":"\ud83d\ude00\"" } ], "role":"us\u0065r"}]}`)
+	if sum += odd.Conversation(ChatPath, ""); sum != 0x195446c42e91f2bf {
+		t.Errorf("the sum of the keys changed to %#x", sum)
+	}
 }
 
 func FuzzConversation(f *testing.F) {

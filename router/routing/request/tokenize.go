@@ -168,7 +168,8 @@ const maxRewrittenMessages = 4096
 // withReasoning copies each message's reasoning_content into a field named reasoning. vLLM's chat route renames
 // the field in the same way, but its /tokenize would drop it.
 func withReasoning(messages gjson.Result) []string {
-	if !messages.IsArray() || !strings.Contains(messages.Raw, `"reasoning_content"`) {
+	// A search for the whole quoted name is many times slower, because its first byte is so frequent.
+	if !messages.IsArray() || !strings.Contains(messages.Raw, `_content"`) {
 		return []string{messages.Raw}
 	}
 	var parts []string

@@ -1,6 +1,11 @@
 package request
 
-import "strings"
+import (
+	"iter"
+	"strings"
+
+	"github.com/tidwall/gjson"
+)
 
 // These functions walk valid JSON in one pass, without decoding its strings. gjson would pass over
 // a prompt once for each level of nesting, and copy it twice.
@@ -67,4 +72,41 @@ func eachItem(s string, read func(key, from string) (rest string)) (rest string)
 		s = skipSeparators(read(key, skipSeparators(s)))
 	}
 	return s[1:]
+}
+
+// items yields the name and value of each member of the JSON object s, or each item of the array s without a name.
+func items(s string) iter.Seq2[string, string] {
+	return func(yield func(name, value string) bool) {
+		eachItem(s, func(key, from string) string {
+			value, rest := cutValue(from)
+			if !yield(textOf(key), value) {
+				return s[len(s)-1:] // the closing bracket
+			}
+			return rest
+		})
+	}
+}
+
+// memberOf returns the first value with a name in a JSON value, or "".
+func memberOf(s, name string) string {
+	if s[0] != '{' {
+		return ""
+	}
+	for key, value := range items(s) {
+		if key == name {
+			return value
+		}
+	}
+	return ""
+}
+
+// textOf returns the text of a JSON string, and "" for anything else. It copies only a text that has escapes.
+func textOf(value string) string {
+	switch {
+	case !strings.HasPrefix(value, `"`):
+		return ""
+	case !strings.Contains(value, `\`):
+		return value[1 : len(value)-1]
+	}
+	return gjson.Parse(value).Str
 }

@@ -215,51 +215,92 @@ func (p *Tokenizers) askInBackground(ctx context.Context, job Job) (engineapi.To
 
 // askTokenizers asks one server, and another if the first fails or is slow. Asking twice is safe, because
 // tokenizing has no side effects.
+//
+// The first server is asked in the caller's goroutine, because starting and waking another costs as much as the
+// exchange. If that server is late, a timer's goroutine supervises the attempts, and interrupts the caller at the end.
 func (p *Tokenizers) askTokenizers(ctx context.Context, job Job) (engineapi.Tokens, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, p.timeout, errNoTokenizer)
 	defer cancel()
-	type result struct {
-		engine *tokenizerState
-		tokens engineapi.Tokens
-		err    error
+	a := &attempts{Tokenizers: p, job: job, results: make(chan attemptResult, maxTokenizerAttempts), hedge: time.NewTimer(time.Hour)}
+	defer a.hedge.Stop()
+	first := a.choose(slow, true)
+	if first == nil {
+		return engineapi.Tokens{}, errNoTokenizer
 	}
-	results := make(chan result, maxTokenizerAttempts)
-	var asked []*tokenizerState
-	running := 0
-	hedge := time.NewTimer(time.Hour)
-	defer hedge.Stop()
-	ask := func(worst fitness, dedicated bool) {
-		// The last attempt goes to an engine, in case all dedicated tokenizers fail.
-		e := p.nextTokenizer(job, asked, worst, dedicated && len(asked) < maxTokenizerAttempts-1)
-		if e == nil {
-			return
-		}
-		asked = append(asked, e)
-		running++
-		if !job.Media {
-			hedge.Reset(tokenizingTime(job.Bytes))
-		}
-		go func() {
-			tokens, err := e.tokenize(ctx, job)
-			e.running.Add(-1)
-			results <- result{e, tokens, err}
-		}()
+	outcome := make(chan attemptResult, 1)
+	supervise := func() {
+		tokens, err := a.supervise(ctx)
+		cancel()
+		outcome <- attemptResult{tokens: tokens, err: err}
 	}
+	late := time.AfterFunc(tokenizingTime(job.Bytes), supervise)
+	a.run(ctx, first)
+	if late.Stop() {
+		supervise()
+	}
+	r := <-outcome
+	return r.tokens, r.err
+}
+
+// attempts are the requests to tokenize one prompt. Only run is safe for concurrent use.
+type attempts struct {
+	*Tokenizers
+	job     Job
+	results chan attemptResult
+	hedge   *time.Timer // fires when the latest attempt is late
+	asked   []*tokenizerState
+	running int
+}
+
+type attemptResult struct {
+	engine *tokenizerState
+	tokens engineapi.Tokens
+	err    error
+}
+
+// choose returns the server for one more attempt, which the caller must run, or nil.
+func (a *attempts) choose(worst fitness, dedicated bool) *tokenizerState {
+	// The last attempt goes to an engine, in case all dedicated tokenizers fail.
+	e := a.nextTokenizer(a.job, a.asked, worst, dedicated && len(a.asked) < maxTokenizerAttempts-1)
+	if e == nil {
+		return nil
+	}
+	a.asked = append(a.asked, e)
+	a.running++
+	if !a.job.Media {
+		a.hedge.Reset(tokenizingTime(a.job.Bytes))
+	}
+	return e
+}
+
+func (a *attempts) run(ctx context.Context, e *tokenizerState) {
+	tokens, err := e.tokenize(ctx, a.job)
+	e.running.Add(-1)
+	a.results <- attemptResult{e, tokens, err}
+}
+
+func (a *attempts) ask(ctx context.Context, worst fitness, dedicated bool) {
+	if e := a.choose(worst, dedicated); e != nil {
+		go a.run(ctx, e)
+	}
+}
+
+// supervise waits for the running attempts, and starts further ones, until one has tokens or none is left.
+func (a *attempts) supervise(ctx context.Context) (engineapi.Tokens, error) {
 	err := errNoTokenizer
-	ask(slow, true)
-	for running > 0 {
+	for a.running > 0 {
 		select {
-		case <-hedge.C:
-			late := asked[len(asked)-1]
-			p.markSlow(late)
+		case <-a.hedge.C:
+			late := a.asked[len(a.asked)-1]
+			a.markSlow(late)
 			// Only an idle server is asked in addition. If every engine is slow or busy, a second request would
 			// only add to their load.
-			ask(idle, true)
-			if late.dedicated && late == asked[len(asked)-1] {
-				ask(slow, false)
+			a.ask(ctx, idle, true)
+			if late.dedicated && late == a.asked[len(a.asked)-1] {
+				a.ask(ctx, slow, false)
 			}
-		case r := <-results:
-			running--
+		case r := <-a.results:
+			a.running--
 			err = r.err
 			switch t := r.engine; {
 			case err == nil:
@@ -269,17 +310,17 @@ func (p *Tokenizers) askTokenizers(ctx context.Context, job Job) (engineapi.Toke
 			case ctx.Err() != nil:
 				// A render route downloads the prompt's media, so a timeout with media may not be the server's
 				// fault.
-				if context.Cause(ctx) == errNoTokenizer && !job.Media {
-					p.markSlow(t)
+				if context.Cause(ctx) == errNoTokenizer && !a.job.Media {
+					a.markSlow(t)
 					t.timeouts.Add(1)
 				}
 			case errors.Is(err, engineapi.ErrTooManyTokens):
 				return engineapi.Tokens{}, request.ErrNoPrompt
 			case !errors.Is(err, request.ErrNoPrompt) && upstream.Unhealthy(err):
-				p.markSlow(t)
-				ask(slow, true)
+				a.markSlow(t)
+				a.ask(ctx, slow, true)
 			case t.dedicated: // a dedicated tokenizer may lack a route, a key or a model that the engines have
-				ask(slow, false)
+				a.ask(ctx, slow, false)
 			default:
 				return engineapi.Tokens{}, err // another engine would give the same error
 			}
