@@ -78,20 +78,27 @@ func (m *blockMap) splitGo(old []uint32, oldMask uint32) {
 	for b := 0; b < len(old); b += bucketWords {
 		from := (*[bucketWords]uint32)(old[b:])
 		if spill == 0 {
-			pair := (*[2 * bucketWords]uint32)(m.table[2*b:])
-			// The bits are random, so avoid branching on them: a free entry writes a zero, which the next entry
-			// overwrites.
-			var next [2]uint32
-			for _, e := range from[:bucketSlots] {
-				top := e >> 31
-				pair[top*bucketWords+next[top]&(bucketWords-1)] = e&oldMask<<1 | e&^oldMask
-				used := (e | -e) >> 31
-				next[top] += used
-				m.count += int(used)
-			}
+			m.count += splitBucket(from, (*[2 * bucketWords]uint32)(m.table[2*b:]), oldMask)
 		}
 		spill = from[bucketSlots] & spillMask
 	}
+}
+
+// splitBucket divides a bucket's entries between two empty buckets by their top bit, and returns their number. The
+// bits are random, so it does not branch on them: the bucket that does not get an entry gets a zero, which its next
+// entry overwrites.
+func splitBucket(from *[bucketWords]uint32, pair *[2 * bucketWords]uint32, oldMask uint32) int {
+	var low, high uint32
+	for _, e := range from[:bucketSlots] {
+		top := uint32(int32(e) >> 31)
+		used := (e | -e) >> 31
+		moved := e&oldMask<<1 | e&^oldMask
+		pair[low%bucketWords] = moved &^ top
+		pair[bucketWords+high%bucketWords] = moved & top
+		low += used &^ top
+		high += used & top
+	}
+	return int(low + high)
 }
 
 // deferAll is the portable kernel of enter and take: it defers all n keys to the caller's scalar loop.

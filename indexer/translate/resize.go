@@ -153,16 +153,21 @@ func (m *blockMap) reinsert(each func(add func(id uint32))) {
 	var keys [128]uint64
 	blocks := m.scratch.probes(len(keys))
 	n := 0
+	flush := func() {
+		for i := range n { // a loop of its own lets the cache misses overlap
+			keys[i] = m.key(blocks[i].id)
+		}
+		m.enter(keys[:n], blocks[:n])
+		n = 0
+	}
 	each(func(id uint32) {
-		keys[n] = m.key(id)
 		blocks[n].id = id
 		n++
 		if n == len(keys) {
-			m.enter(keys[:], blocks)
-			n = 0
+			flush()
 		}
 	})
-	m.enter(keys[:n], blocks[:n])
+	flush()
 }
 
 // reserveUnits ensures that n units are free. It rebuilds the table with wider IDs if they no longer fit.

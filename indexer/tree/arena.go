@@ -287,9 +287,9 @@ func mix(z uint64) uint64 {
 }
 
 // prefetchWords prefetches the start of w[:n], at most 8 cache lines. The hardware prefetcher detects a
-// sequential scan only after several misses.
+// sequential scan only after several misses. The caller is about to read the first line anyway.
 func prefetchWords(w []uint64, n int) {
-	if n = min(n, len(w)); n > 0 {
+	if n = min(n, len(w)); n > 8 {
 		prefetch(unsafe.Pointer(&w[0]), min(n/8+1, 8))
 	}
 }

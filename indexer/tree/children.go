@@ -42,9 +42,32 @@ const (
 	tableParts    = 1 << partBits
 )
 
+// childHash returns the hash of the child that begins with a block. Only a root has children at fork 0. Their hashes
+// depend on the root's key and not on its ref, so that a walk finds its first chain without looking up the root.
 func (l *Lane) childHash(parent ref, fork uint32, local uint64) uint32 {
-	return uint32(mix(local+(l.seed+(uint64(parent)<<13|uint64(fork))*0x9e3779b97f4a7c15)) >> 32)
+	if fork == 0 {
+		return l.firstHash(l.arena.header(parent).rootKey(), local)
+	}
+	return l.forkHash(parent, fork, local)
 }
+
+func (l *Lane) firstHash(k rootKey, local uint64) uint32 { return l.hashBelow(k.tree+k.anchor, local) }
+
+func (l *Lane) forkHash(parent ref, fork uint32, local uint64) uint32 {
+	return l.hashBelow(uint64(parent)<<13|uint64(fork), local)
+}
+
+func (l *Lane) hashBelow(place, local uint64) uint32 {
+	return uint32(mix(local+(l.seed+place*0x9e3779b97f4a7c15)) >> 32)
+}
+
+// rootKey identifies a root.
+type rootKey struct {
+	tree   uint64 // group (32) | partition (32)
+	anchor uint64
+}
+
+func (h *header) rootKey() rootKey { return rootKey{load(&h[hCuts]), load(&h[hCuts+1])} }
 
 func (l *Lane) rootHash(group, partition uint32, anchor uint64) uint32 {
 	return uint32(mix(anchor^mix(pack(group, partition)+l.seed)) >> 32)

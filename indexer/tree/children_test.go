@@ -30,9 +30,8 @@ func TestChildrenSpread(t *testing.T) {
 	farthest := func(l *Lane, seed uint64) (most uint32) {
 		s := sender{l: l}
 		s.store(0, 0, indexer.Parent{}, []uint64{1})
-		root := l.findRoot(treeKey{}, 0, l.rootHash(0, 0, 0))
 		for i := range uint64(chains) {
-			local := unmix(0x123456<<40|i) - seed - uint64(root)<<13*0x9e3779b97f4a7c15
+			local := unmix(0x123456<<40|i) - seed // the key of the root is 0
 			s.store(indexer.Run(i+1), 0, indexer.Parent{}, []uint64{local})
 		}
 		for _, word := range l.children.words {

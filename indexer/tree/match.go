@@ -15,9 +15,9 @@ const maxAttempts = 8
 // MatchSets implements indexer.Reader.
 func (r *Reader) MatchSets(q indexer.Query, want indexer.Details, out *indexer.Sets) {
 	plan := walkPlan{checkpoints: q.Anchor == indexer.HybridAnchor, details: want}
-	r.matchLane(r.lanes[0], q, plan, out)
+	r.matchLane(r.lanes[0], &q, plan, out)
 	for _, l := range r.lanes[1:] { // a slot's replica is in one lane, so rows are disjoint
-		r.matchLane(l, q, plan, &r.result)
+		r.matchLane(l, &q, plan, &r.result)
 		out.Append(&r.result)
 	}
 	if r.uses != nil && r.uses.wanted.Load() && !q.Unsampled {
@@ -33,7 +33,7 @@ type walkPlan struct {
 
 // matchLane replaces out by the result from one lane. A revoked pin always forces another walk, even after
 // maxAttempts.
-func (r *Reader) matchLane(l *Lane, q indexer.Query, plan walkPlan, out *indexer.Sets) {
+func (r *Reader) matchLane(l *Lane, q *indexer.Query, plan walkPlan, out *indexer.Sets) {
 	for attempt := 1; ; attempt++ {
 		out.Reset()
 		out.Details = plan.details
@@ -53,7 +53,7 @@ func (r *Reader) matchLane(l *Lane, q indexer.Query, plan walkPlan, out *indexer
 }
 
 // walk appends the result of one attempt to out. It returns false if the pin is revoked.
-func (r *Reader) walk(l *Lane, q indexer.Query, plan walkPlan, out *indexer.Sets) bool {
+func (r *Reader) walk(l *Lane, q *indexer.Query, plan walkPlan, out *indexer.Sets) bool {
 	lower, ok := r.walkDevice(l, q, &out.Scores)
 	r.crowd.found = false
 	switch {
@@ -91,15 +91,13 @@ func (r *Reader) dedupeRows(out *indexer.Table) {
 // Even without validation, the result is correct for each individual claim. The positions that matched the
 // query keep their blocks while the reader is pinned, because a trimmed chain grows only afterwards (see
 // trim). Coverage that exists throughout the walk is always found (see coverBlock).
-func (r *Reader) walkDevice(l *Lane, q indexer.Query, out *indexer.Table) (lower, ok bool) {
+func (r *Reader) walkDevice(l *Lane, q *indexer.Query, out *indexer.Table) (lower, ok bool) {
 	r.hops = r.hops[:0]
 	r.active = r.active[:0]
-	c, ok := r.root(l, q.Group, q.Partition, q.Anchor)
-	if c == 0 || !ok {
-		return false, ok
-	}
+	r.start = rootKey{pack(uint32(q.Group), uint32(q.Partition)), q.Anchor}
+	var c ref
 	locals, base, fork := q.Locals, uint32(0), uint32(0)
-	for hash := l.childHash(c, 0, locals[0]); l.arena.header(c).mayHaveChild(hash); {
+	for hash := l.firstHash(r.start, locals[0]); c == 0 || l.arena.header(c).mayHaveChild(hash); {
 		child, known, _, ok := r.child(l, c, fork, locals, hash)
 		if !ok {
 			return false, false
@@ -110,7 +108,7 @@ func (r *Reader) walkDevice(l *Lane, q indexer.Query, out *indexer.Table) (lower
 		h := l.arena.header(child)
 		if known < len(locals) {
 			// Prefetch the next bucket, so that it loads while the coverage is read.
-			if hash = l.childHash(child, uint32(known), locals[known]); h.mayHaveChild(hash) {
+			if hash = l.forkHash(child, uint32(known), locals[known]); h.mayHaveChild(hash) {
 				l.prefetchBucket(hash)
 			}
 		}
@@ -125,7 +123,7 @@ func (r *Reader) walkDevice(l *Lane, q indexer.Query, out *indexer.Table) (lower
 			break
 		}
 		if int(n) < known { // the tail was trimmed concurrently
-			hash = l.childHash(c, fork, locals[0])
+			hash = l.forkHash(c, fork, locals[0])
 		}
 	}
 	out.AddSet(r.active, base, base, base, base)
@@ -152,7 +150,9 @@ func (r *Reader) enterChain(l *Lane, h *header, base, extent uint32, out *indexe
 			ended = append(ended, e)
 		}
 	}
-	reportCuts(ended, base, out)
+	if len(ended) > 0 {
+		reportCuts(ended, base, out)
+	}
 	if len(r.short) > 0 {
 		r.short.Keep(r.active)
 		r.reportShort(r.next, base, out)
@@ -173,7 +173,6 @@ func (r *Reader) enterChain(l *Lane, h *header, base, extent uint32, out *indexe
 // enterFirstChain makes the slots in r.next active, and reports whether there are any.
 func (r *Reader) enterFirstChain(out *indexer.Table) (left bool) {
 	r.active, r.next = r.next, r.active[:0]
-	r.widen(uint32(len(r.active)))
 	active := indexer.SlotSet(r.active)
 	ended := r.part[:0]
 	for _, e := range r.part {
@@ -181,7 +180,9 @@ func (r *Reader) enterFirstChain(out *indexer.Table) (left bool) {
 			ended = append(ended, e)
 		}
 	}
-	reportCuts(ended, 0, out)
+	if len(ended) > 0 {
+		reportCuts(ended, 0, out)
+	}
 	if len(r.short) > 0 {
 		r.reportShort(active, 0, out)
 	}
@@ -225,10 +226,10 @@ func (r *Reader) reportShort(whole indexer.SlotSet, base uint32, out *indexer.Ta
 // width of the bitmap. ok is false if the pin is revoked.
 func (r *Reader) coverage(l *Lane, h *header, extent uint32, first bool) (n uint32, ok bool) {
 	for {
-		if first {
-			r.next = r.next[:0]
+		r.next = r.next[:0]
+		if !first {
+			r.widen(uint32(len(r.active)))
 		}
-		clear(r.next)
 		r.part = r.part[:0]
 		r.short.Reset()
 		c := lo(load(&h[hCoverage]))
@@ -260,12 +261,14 @@ func (r *Reader) coverBlock(l *Lane, h *header, c ref, extent uint32, first bool
 		return false
 	}
 	if first {
-		r.widen(words)
+		r.next = slices.Grow(r.next, int(words))[:words]
 	}
 	for i := range min(words, uint32(len(r.next))) {
 		r.next[i] = load(b.full(i))
 	}
-	r.cuts(h[hCuts:], extent, first)
+	if load(&h[hCuts])|load(&h[hCuts+1])|load(&h[hCuts+2])|load(&h[hCuts+3]) != 0 {
+		r.cuts(h[hCuts:], extent, first)
+	}
 	// Load the entry count after the bits: a slot whose bit was just converted to a cut may be a new last entry.
 	size := load(&b[0])
 	if !r.ok() {
@@ -275,7 +278,9 @@ func (r *Reader) coverBlock(l *Lane, h *header, c ref, extent uint32, first bool
 	if len(cuts) >= minCrowd {
 		cuts = r.takeShort(cuts, extent)
 	}
-	r.cuts(cuts, extent, first)
+	if len(cuts) > 0 {
+		r.cuts(cuts, extent, first)
+	}
 	return true
 }
 

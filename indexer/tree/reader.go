@@ -15,6 +15,7 @@ type Reader struct {
 	uses *useSampler // of the index; nil for a single lane
 
 	// State of the current walk. The buffers are reused between queries.
+	start  rootKey  // of the query
 	hops   []hop    // the chains on the path so far
 	active []uint64 // bit per slot: holds the whole path so far
 	next   []uint64 // bit per slot: holds the extent of the current chain
@@ -129,7 +130,7 @@ func (r *Reader) root(l *Lane, g indexer.GroupID, p indexer.PartitionID, anchor 
 					return 0, false
 				}
 				h := l.arena.header(ref(e))
-				if kindOf(load(&h[hParent])) == kindRoot && load(&h[hCuts]) == pack(uint32(g), uint32(p)) && load(&h[hCuts+1]) == anchor {
+				if kindOf(load(&h[hParent])) == kindRoot && h.rootKey() == (rootKey{pack(uint32(g), uint32(p)), anchor}) {
 					return ref(e), true
 				}
 			}
@@ -146,7 +147,7 @@ func (r *Reader) root(l *Lane, g indexer.GroupID, p indexer.PartitionID, anchor 
 }
 
 // child returns the child of parent at fork that begins with locals[0], or 0. n is the number of its leading
-// blocks that match locals. ok is false if the pin is revoked.
+// blocks that match locals. The parent 0 stands for the root with the key r.start. ok is false if the pin is revoked.
 func (r *Reader) child(l *Lane, parent ref, fork uint32, locals []uint64, hash uint32) (c ref, n int, version uint32, ok bool) {
 	table, size, b := l.children.home(hash)
 	if !l.mayContain(table, size, b, hash) {
@@ -162,7 +163,7 @@ func (r *Reader) child(l *Lane, parent ref, fork uint32, locals []uint64, hash u
 					return 0, 0, 0, false
 				}
 				h := l.arena.header(ref(e))
-				if load(&h[hParent]) == packParent(parent, fork, kindChain) {
+				if w := load(&h[hParent]); w == packParent(parent, fork, kindChain) || parent == 0 && r.beginsAtStart(l, w) {
 					content, v, fine := r.content(l, h)
 					if !fine {
 						return 0, 0, 0, false
@@ -187,6 +188,11 @@ func (r *Reader) child(l *Lane, parent ref, fork uint32, locals []uint64, hash u
 		}
 	}
 	return 0, 0, 0, r.ok()
+}
+
+// beginsAtStart reports whether the chain with the hParent word w is a child of the root with the key r.start.
+func (r *Reader) beginsAtStart(l *Lane, w uint64) bool {
+	return w == packParent(parentOf(w), 0, kindChain) && r.ok() && l.arena.header(parentOf(w)).rootKey() == r.start
 }
 
 // slotTable holds the state of the slots in one walk. It resets in time proportional to its entries.

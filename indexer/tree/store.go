@@ -2,7 +2,6 @@ package tree
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -102,7 +101,7 @@ func (l *Lane) storeExtent(c *replicaRecord, at place, tier indexer.Tier, locals
 			prefetchWords(ownEngines[at.off:], len(locals))
 		}
 		if n = commonPrefix(ownLocals[at.off:length], locals); n > 0 {
-			agree = l.cfg.OmitEngines || slices.Equal(ownEngines[at.off:][:n], engines[:n])
+			agree = l.cfg.OmitEngines || commonPrefix(ownEngines[at.off:], engines[:n]) == n
 			l.coverRange(c, at.chain, tier, at.off, uint32(n), length)
 			return at, n, agree
 		}
@@ -126,10 +125,16 @@ func (l *Lane) storeExtent(c *replicaRecord, at place, tier indexer.Tier, locals
 	return place{child, 0}, n, true
 }
 
+// compareWords is the size of the arrays that commonPrefix lets the runtime compare, which uses vector instructions.
+const compareWords = 64
+
 func commonPrefix(a, b []uint64) int {
 	n := min(len(a), len(b))
 	a, b = a[:n], b[:n]
 	i := 0
+	for i+compareWords <= n && *(*[compareWords]uint64)(a[i:]) == *(*[compareWords]uint64)(b[i:]) {
+		i += compareWords
+	}
 	for ; i+4 <= n; i += 4 {
 		x, y := (*[4]uint64)(a[i:]), (*[4]uint64)(b[i:])
 		if (x[0]^y[0])|(x[1]^y[1])|(x[2]^y[2])|(x[3]^y[3]) != 0 {

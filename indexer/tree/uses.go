@@ -62,7 +62,7 @@ func (r *Reader) offerSample(q indexer.Query, scores indexer.Table) {
 	var ends []matchEnd
 	for _, slot := range slots[:min(len(slots), sampledSlots)] {
 		lane := laneOf(q.Group, q.Partition, slot, len(r.lanes))
-		r.matchLane(r.lanes[lane], q, walkPlan{}, &r.result)
+		r.matchLane(r.lanes[lane], &q, walkPlan{}, &r.result)
 		if len(r.hops) > 0 {
 			last := r.hops[len(r.hops)-1]
 			tree := treeKey{uint32(q.Group), uint32(q.Partition)}

@@ -67,7 +67,7 @@ func TestWalkValidation(t *testing.T) {
 		r.enter(l)
 		out.Reset()
 		from := load(&l.drops.now)
-		r.walk(l, indexer.Query{Locals: path}, walkPlan{}, &out)
+		r.walk(l, &indexer.Query{Locals: path}, walkPlan{}, &out)
 		c.between()
 		if got := r.validate(l, from, &out); got != c.proved || out.Scores.Len() != 2 {
 			t.Errorf("%s: proved %v, want %v; %d rows", c.name, got, c.proved, out.Scores.Len())
@@ -110,7 +110,7 @@ func TestNoScoreForBlocksNeverHeldTogether(t *testing.T) {
 		r.enter(l)
 		out.Reset()
 		from := load(&l.drops.now)
-		proved := r.walk(l, indexer.Query{Locals: path}, walkPlan{}, &out) && r.validate(l, from, &out)
+		proved := r.walk(l, &indexer.Query{Locals: path}, walkPlan{}, &out) && r.validate(l, from, &out)
 		if !r.leave() || !proved {
 			continue // MatchSets would retry
 		}

@@ -26,9 +26,12 @@ type laneUnderTest struct {
 	err   error
 }
 
-func openLane() *laneUnderTest {
+func openLane() *laneUnderTest { return openLaneWith(tree.LaneConfig{}) }
+
+func openLaneWith(c tree.LaneConfig) *laneUnderTest {
 	l := &laneUnderTest{runs: map[[2]uint32]indexer.Run{}}
-	l.Lane = bench.Must(tree.OpenLane(tree.LaneConfig{OnFault: func(_ indexer.Header, err error) { l.fail(err) }}))
+	c.OnFault = func(_ indexer.Header, err error) { l.fail(err) }
+	l.Lane = bench.Must(tree.OpenLane(c))
 	return l
 }
 
@@ -148,8 +151,10 @@ type indexArm struct {
 }
 
 // newIndexArm opens an empty index for the given number of workers.
-func newIndexArm(workers int) *indexArm {
-	a := &indexArm{lane: openLane(), memory: translate.NewMemory(), workers: make([]*translate.Translator, workers), seqs: make([]uint64, workers)}
+func newIndexArm(workers int) *indexArm { return newIndexArmOn(openLane(), workers) }
+
+func newIndexArmOn(lane *laneUnderTest, workers int) *indexArm {
+	a := &indexArm{lane: lane, memory: translate.NewMemory(), workers: make([]*translate.Translator, workers), seqs: make([]uint64, workers)}
 	a.reader = a.lane.NewReader()
 	a.sendTo(a.lane.Apply)
 	scratch := translate.NewScratch()

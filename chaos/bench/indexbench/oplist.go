@@ -8,6 +8,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/bench/meter"
 	"github.com/kvcluster/kvcluster/chaos/bench/report"
 	"github.com/kvcluster/kvcluster/chaos/oplist"
+	"github.com/kvcluster/kvcluster/indexer/tree"
 	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
@@ -73,7 +74,8 @@ func newArm(name string, workers int) arm {
 	if name == ArmBaseline {
 		return newBaseline(workers)
 	}
-	return newIndexArm(workers)
+	// The other indexes are single processes, so the lane is that of a standalone node.
+	return newIndexArmOn(openLaneWith(tree.LaneConfig{OmitEngines: true}), workers)
 }
 
 // profilePasses is the number of passes in a profile, because one pass yields only a few dozen

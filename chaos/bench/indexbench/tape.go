@@ -2,6 +2,7 @@ package indexbench
 
 import (
 	"errors"
+	"io"
 	"math/rand/v2"
 	"os"
 	"unsafe"
@@ -13,7 +14,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/oplist"
 )
 
-// Tape is an op list stored as flat words. All repetitions map one file, because building the list
+// Tape is an op list stored as flat words. All repetitions read one file, because building the list
 // takes five times as long as running it. The file has little-endian words in this order:
 //
 //	header    magic | operations | contents | keys | evicted | workers | requests | 0
@@ -98,14 +99,16 @@ func (t *Tape) WriteFile(path string) error {
 	return os.WriteFile(path, raw, 0o600)
 }
 
-// OpenTape maps a tape and populates its pages, so that no page fault occurs during a measurement. The
-// mapping lasts until the process exits.
+// OpenTape reads a tape into huge pages, as the allocator of chaos/oplist/chain does. In a mapping of the file, the
+// input's TLB misses would count against only one of the indexes. The memory stays until the process exits.
 func OpenTape(path string) *Tape {
 	f := bench.Must(os.Open(path))
 	defer f.Close()
 	size := int(bench.Must(f.Stat()).Size())
 	bench.Require(size >= 8*tapeHeader && size%8 == 0, ErrTape, "%s has %d bytes", path, size)
-	raw := bench.Must(unix.Mmap(int(f.Fd()), 0, size, unix.PROT_READ, unix.MAP_SHARED|unix.MAP_POPULATE))
+	raw := bench.Must(unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON))
+	_ = unix.Madvise(raw, unix.MADV_HUGEPAGE) // a hint
+	bench.Must(io.ReadFull(f, raw))
 	return parseTape(unsafe.Slice((*uint64)(unsafe.Pointer(&raw[0])), size/8))
 }
 
