@@ -78,6 +78,7 @@ func registerBenchStreams(tb testing.TB, w indexer.Writer, n int, complete func(
 	if err != nil {
 		tb.Fatal(err)
 	}
+	m.deps.Failover = struct{ Failover }{} // never called; a member's translators also write ledger records
 	l := m.loops[0]
 	l.tl = &benchLoop{scriptLoop: scriptLoop{net: newScriptNet()}, now: time.Unix(1757500000, 0)}
 	l.w = sink.Local{Writer: w}

@@ -30,9 +30,6 @@ func (m *Manager) DumpSlot(ctx context.Context, index indexer.Index, of SlotInca
 			return err
 		}
 		for _, x := range extents {
-			if x.Anchor == indexer.LedgerAnchor {
-				continue
-			}
 			c.names.Resolve(&x)
 			if err := visit(x); err != nil {
 				return err

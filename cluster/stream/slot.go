@@ -104,7 +104,7 @@ func (sl *slot) translatorConfig() translate.Config {
 		Lora:            r.Lora,
 		Salt:            r.Salt,
 		CountCopies:     r.CountCopies,
-		PersistCounts:   true,
+		PersistCounts:   l.m.deps.Failover != nil, // only an heir reads them
 		TrustDevice:     true,
 		RetainLoose:     r.MayBeReloaded(),
 		MaxOrphanBlocks: l.cfg.MaxOrphanBlocks,

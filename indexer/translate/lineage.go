@@ -84,6 +84,18 @@ func (y *hybrid) isBareEnd(u, dead, live uint32) bool {
 	return isEnd && a.cells == [4]cellList{} && !y.pathOnly && y.placed == 0
 }
 
+// unlinkBareUnit is unlink for a whole unit that is about to leave the device, if the unit ends its run, does not begin
+// it, and has no state or checkpoint. Otherwise it changes nothing and returns false.
+func (y *hybrid) unlinkBareUnit(u uint32) bool {
+	m := y.blocks
+	prev := m.annex(u).prev
+	if prev == 0 || m.lowerOf(u) != 0 || !y.isBareEnd(u, wholeUnit, 0) {
+		return false
+	}
+	m.separate(prev<<2|3, u<<2)
+	return true
+}
+
 // forgetLeaf frees the cells of an evicted block that ends its run, and reports whether nothing remains of the block.
 // That is so if no group holds the block and no fork depends on it. This usual case saves an entry in hybrid.unplaced.
 func (y *hybrid) forgetLeaf(n node) bool {

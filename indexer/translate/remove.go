@@ -74,10 +74,9 @@ func (t *Translator) remove(tier indexer.Tier, engines []uint64, out *Outcome) {
 	probes := t.scratch.probes(len(engines))
 	m.take(engines, probes)
 	if t.hybrid != nil {
-		t.dropTakenHybrid(engines, probes, out)
-	} else {
-		t.dropTaken(engines, probes, out)
+		m.prefetchAnnexes(probes)
 	}
+	t.dropTaken(engines, probes, out)
 }
 
 // dropTaken ends the claims of the blocks whose table entries take has erased. It queues their positions for the frame,
@@ -103,6 +102,11 @@ func (t *Translator) dropTaken(engines []uint64, blocks []probe, out *Outcome) {
 		dead := uint32(0)
 		for ; i < len(blocks) && blocks[i].id>>2 == u; i++ {
 			dead |= 1 << (blocks[i].id & 3)
+		}
+		if t.hybrid != nil { // the blocks also lose their checkpoints and links
+			t.dropRemoved(u, dead, indexer.Device)
+			out.Dropped += bits.OnesCount32(dead)
+			continue
 		}
 		unit := m.unit(u)
 		word := unit[0]
@@ -139,6 +143,9 @@ func (t *Translator) dropWholeUnits(blocks []probe) (n int) {
 		if n == 0 {
 			low, high = at, at
 		} else if at+step != low && at != high+step {
+			break
+		}
+		if t.hybrid != nil && !t.hybrid.unlinkBareUnit(id>>2) {
 			break
 		}
 		low, high = min(low, at), max(high, at)
@@ -237,28 +244,6 @@ func (t *Translator) removeFromTier(tier indexer.Tier, engines []uint64, out *Ou
 		}
 	}
 	t.dropRemoved(cur, dead, tier)
-}
-
-// dropTakenHybrid is dropTaken for a hybrid slot, where a removed block also loses its checkpoint and its links to its
-// parent and children.
-func (t *Translator) dropTakenHybrid(engines []uint64, blocks []probe, out *Outcome) {
-	t.blocks.prefetchAnnexes(blocks)
-	var cur, dead uint32 // the current unit, and its positions to drop
-	for i := range blocks {
-		id := blocks[i].id
-		if id == 0 {
-			t.removeUnmapped(engines[i], indexer.Device, out)
-			continue
-		}
-		if id>>2 != cur {
-			t.dropRemoved(cur, dead, indexer.Device)
-			cur = id >> 2
-			dead = 0
-		}
-		dead |= 1 << (id & 3)
-		out.Dropped++
-	}
-	t.dropRemoved(cur, dead, indexer.Device)
 }
 
 // dropRemoved drops the positions in the bit set dead of unit u from a tier. In a hybrid slot, their checkpoints in
