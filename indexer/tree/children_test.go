@@ -54,3 +54,35 @@ func TestChildrenSpread(t *testing.T) {
 		t.Errorf("the attack is none: %d buckets", most)
 	}
 }
+
+// A walk finds its first chain without the root, so it must check the root of a chain with the right hash.
+func TestFirstChainBelongsToItsRoot(t *testing.T) {
+	l := openTest(t, LaneConfig{})
+	path := []uint64{7, 8}
+	if l.firstHash(rootKey{anchor: 1}, path[0]) != l.firstHash(rootKey{tree: 1}, path[0]) {
+		t.Fatal("the two roots' children no longer collide; choose other roots")
+	}
+	(&sender{l: l}).store(0, 0, indexer.Parent{Anchor: 1}, path)
+	r := l.NewReader()
+	defer r.Close()
+	var out indexer.Sets
+	r.MatchSets(indexer.Query{Anchor: 1, Locals: path}, 0, &out)
+	if out.Scores.Len() != 1 {
+		t.Errorf("the anchor has the scores %v", out.Scores)
+	}
+	r.MatchSets(indexer.Query{Group: 1, Locals: path}, 0, &out)
+	if out.Scores.Len() != 0 {
+		t.Errorf("another group has the scores %v", out.Scores)
+	}
+}
+
+func TestCommonPrefixEndsAtTheFirstDifference(t *testing.T) {
+	const length = 2*compareWords + 7
+	for want := range length + 1 {
+		other := make([]uint64, length+1)
+		other[want] = 1
+		if got := commonPrefix(make([]uint64, length), other); got != want {
+			t.Fatalf("%d blocks, want %d", got, want)
+		}
+	}
+}

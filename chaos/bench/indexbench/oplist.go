@@ -8,8 +8,8 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/bench/meter"
 	"github.com/kvcluster/kvcluster/chaos/bench/report"
 	"github.com/kvcluster/kvcluster/chaos/oplist"
-	"github.com/kvcluster/kvcluster/indexer/tree"
 	"github.com/kvcluster/kvcluster/indexer/reference"
+	"github.com/kvcluster/kvcluster/indexer/tree"
 )
 
 // RowOplist is the name of the row that applies the op list.
