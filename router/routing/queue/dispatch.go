@@ -34,7 +34,7 @@ const (
 // laneKey says what the requests of a lane wait for. If the first one cannot be sent, the others cannot either.
 type laneKey struct {
 	home       *policy.Load // the rank that caches their prompts; nil = any
-	candidates uint64       // a sum over the IDs of the ranks that may take them
+	candidates uint64       // a sum over the IDs of the ranks that may take them, and Queue.changes
 	cold       bool
 	paced      bool
 }
@@ -139,6 +139,10 @@ func (q *Queue) Dispatch(now time.Duration) {
 		}
 	}
 	f := fleet{ranks: q.cfg.Ranks(), peers: q.cfg.Peers()}
+	if !slices.Equal(q.ranks, f.ranks) {
+		q.ranks = slices.Clone(f.ranks)
+		q.changes++
+	}
 	if f.peers > 0 {
 		f.Usage = policy.UsageOf(f.ranks, now) // for the courtesy
 	}
@@ -317,7 +321,7 @@ func (q *Queue) spill(now time.Duration, r *Request) {
 
 // park moves a request to the lane for candidate i, or for any of its candidates unless it is bound to that one.
 func (q *Queue) park(now time.Duration, r *Request, candidates []policy.Candidate, i int, bound bool) {
-	key := laneKey{cold: r.warmth != warm, paced: r.Pace > 0 || q.slowdown(r) > 0}
+	key := laneKey{candidates: q.changes, cold: r.warmth != warm, paced: r.Pace > 0 || q.slowdown(r) > 0}
 	if bound {
 		key.home = candidates[i].Load
 	}

@@ -112,6 +112,11 @@ type Queue struct {
 	refused      float64       // the share of the recent requests; see slowdown
 	thrash       thrash
 
+	// The ranks in service, and how often they have changed. A rank that returns may suit only some requests of a lane,
+	// so each change makes all requests move to new lanes, one by one.
+	ranks   []*policy.Load
+	changes uint64
+
 	round    uint64 // counts the calls of Dispatch
 	nextPoll time.Duration
 	roomy    []policy.Candidate // scratch space of cheapestWithRoom
