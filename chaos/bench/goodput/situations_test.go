@@ -136,7 +136,6 @@ func TestDeadlinesKeepAnOverloadedFleetTimely(t *testing.T) {
 // A pass of these engines takes 25 times what a new router expects, and no response shows a first token.
 func TestTenantsShareSlowEnginesWithoutStreams(t *testing.T) {
 	cfg := SituationConfig{Situations: []Situation{Tenants}, Batches: []string{"slow"}, Config: situationConfig([]Policy{Kvcluster})}
-	cfg.Replicas = []int{1}
 	cfg.Seeds = []uint64{1, 2, 3, 4, 5, 6, 7, 8, 9}
 	figures, err := RunSituations(t.Context(), cfg)
 	if err != nil {
@@ -156,6 +155,43 @@ func TestTenantsShareEnginesThatPrefillsLimitBehindThreeRouters(t *testing.T) {
 	figures, err := RunSituations(t.Context(), cfg)
 	if err != nil {
 		t.Fatal(err)
+	}
+	if err := figures.Check(); err != nil {
+		t.Error(err)
+	}
+}
+
+// Each router has its own estimate of how many requests fit into the memory, and often lacks a request of the tenant
+// with the least demand.
+func TestTenantsShareDrawnFleetsBehindThreeRouters(t *testing.T) {
+	testtier.System.Require(t)
+	for _, seed := range []uint64{2, 5} {
+		cfg := SituationConfig{Situations: []Situation{Tenants}, Batches: []string{"drawn"}, Config: situationConfig([]Policy{Kvcluster})}
+		cfg.Replicas = []int{3}
+		cfg.Seeds = []uint64{seed}
+		figures, err := RunSituations(t.Context(), cfg)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := figures.Check(); err != nil {
+			t.Errorf("seed %d: %v", seed, err)
+		}
+	}
+}
+
+// An engine cannot interrupt a pass, so a chat waits for the long prefill that is under way. It must not wait for a
+// second one, which would take the figure to 7 behind one router and to 10 behind three.
+func TestLongPromptsOfABatchDoNotQueueBeforeAChat(t *testing.T) {
+	testtier.System.Require(t)
+	cfg := SituationConfig{Situations: []Situation{BesideBatch}, Batches: []string{"prefill"}, Config: situationConfig([]Policy{Kvcluster})}
+	figures, err := RunSituations(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i := range figures {
+		if figures[i].Name == ChatDelay.Name {
+			figures[i].AtMost = 6.5
+		}
 	}
 	if err := figures.Check(); err != nil {
 		t.Error(err)

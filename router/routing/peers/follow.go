@@ -28,6 +28,7 @@ const (
 	maxLine  = 4 << 10
 	maxRanks = 1 << 16
 	maxWork  = 1 << 24
+	maxClaim = 1 << 10 * policy.ClaimUnit // a whole rank at the least weight
 )
 
 // errKnown means that an address leads to this router itself, or to a router that is already followed.
@@ -174,7 +175,7 @@ func (s *Set) read(stream io.Reader, alive func()) error {
 			s.OnAdapter(*u.Adapter)
 			continue
 		}
-		if min(u.Requests, u.Tokens, u.Queued, u.Context, u.Further) < 0 || len(counted) > maxRanks {
+		if min(u.Requests, u.Tokens, u.Queued, u.Context, u.Further, u.Sent) < 0 || u.Claim < 0 || len(counted) > maxRanks {
 			return fmt.Errorf("negative work, or more than %d busy ranks", maxRanks)
 		}
 		s.mu.Lock()
@@ -184,6 +185,8 @@ func (s *Set) read(stream io.Reader, alive func()) error {
 			Queued:   min(u.Queued, maxWork),
 			Context:  min(u.Context, maxWork),
 			Further:  min(u.Further, u.Requests, maxWork),
+			Claim:    min(u.Claim, maxClaim),
+			Sent:     min(u.Sent, maxWork),
 		})
 		s.mu.Unlock()
 	}

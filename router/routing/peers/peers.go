@@ -6,7 +6,7 @@
 // of the others (follow.go):
 //
 //	{"replica":"ID","group":"default","queues":true}
-//	{"worker":"a","rank":0,"requests":2,"tokens":9000,"queued":8000,"context":12000}   a rank's new totals
+//	{"worker":"a","rank":0,"requests":2,"tokens":9000,"queued":8000,"context":12000,…} a rank's new totals
 //	{"turn":{"key":7,"rank":9,"tokens":4000}}                                          a conversation's rank
 //	{"adapter":{"worker":"a","rank":0,"key":5}}                                        a rank's use of an adapter
 //	{}                                                                                 heartbeat

@@ -71,6 +71,7 @@ func (l *LoadBalancer) Assign(now time.Duration, p *Prompt, candidates []Candida
 		b.Credited = int(c.indexed + c.Awaited)
 	}
 	b.share.Further = b.share.Requests - 1
+	b.share.Claim = p.Claim
 	b.proof = c.proof(p)
 	b.noteRemote(p, c)
 	b.SilentTier = k.SilentTier()
@@ -85,7 +86,7 @@ func (l *LoadBalancer) Assign(now time.Duration, p *Prompt, candidates []Candida
 	k.unstreamed += b.unstreamed
 	l.batch += (float64(k.requests) - l.batch) / fleetMemory
 	l.samples.add(float64(b.share.Requests), fleetMemory)
-	k.add(b.share)
+	k.add(b.share.Plus(Work{Sent: b.share.Tokens}))
 	l.enqueue(now, k, b.work)
 	if p.Urgent {
 		k.urgentEnd = k.prefillEnd
@@ -256,7 +257,7 @@ func (l *LoadBalancer) Finish(now time.Duration, b Booking) {
 		token, _ := l.seconds(k)
 		k.prefillEnd = min(k.prefillEnd, now.Seconds()+token*b.later())
 	}
-	k.lastFinish = now
+	k.finished(now, b.share.Requests)
 	b.finishRemoteTest()
 	b.release()
 	l.credits.revokeAt(now+eventDelay, k, b.credited)

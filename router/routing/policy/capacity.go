@@ -133,6 +133,7 @@ func (k *Load) GaugeFailed() {
 		g.interval = gaugeInterval
 	} else {
 		g.outcome = unreadable
+		g.excuses = false
 	}
 }
 

@@ -12,6 +12,8 @@ const (
 	// When another router's count on a rank jumps from 0 to more than maxBurst requests, that router has probably
 	// just connected and sent its totals. Most of those prefills are then over already.
 	maxBurst = 4
+	// maxSent keeps Work.Sent within what a peer accepts.
+	maxSent = 1 << 23
 	// prefillWindow is the decay constant of Load.prefills, in seconds.
 	prefillWindow = 4
 )
@@ -24,16 +26,21 @@ type Work struct {
 	Context  int `json:"context"`  // all prompt tokens of the requests, cached or not
 	// Further is the part of Requests that are not the first sample of their request.
 	Further int `json:"further,omitempty"`
+	// Claim is the sum of the requests' Prompt.Claim.
+	Claim int64 `json:"claim,omitempty"`
+	// Sent is Tokens without the ends of requests. It shows a new prefill even if a request has ended at the same time.
+	// It begins again when the router has no request on the rank, and after maxSent.
+	Sent int `json:"sent,omitempty"`
 }
 
 // Plus returns w + x.
 func (w Work) Plus(x Work) Work {
-	return Work{w.Requests + x.Requests, w.Tokens + x.Tokens, w.Queued + x.Queued, w.Context + x.Context, w.Further + x.Further}
+	return Work{w.Requests + x.Requests, w.Tokens + x.Tokens, w.Queued + x.Queued, w.Context + x.Context, w.Further + x.Further, w.Claim + x.Claim, w.Sent + x.Sent}
 }
 
 // Minus returns w - x.
 func (w Work) Minus(x Work) Work {
-	return w.Plus(Work{-x.Requests, -x.Tokens, -x.Queued, -x.Context, -x.Further})
+	return w.Plus(Work{-x.Requests, -x.Tokens, -x.Queued, -x.Context, -x.Further, -x.Claim, -x.Sent})
 }
 
 // Load holds the work in flight on one rank, and what the rank's responses have shown about its speed and its
@@ -84,8 +91,11 @@ type Load struct {
 	streamMark float64 // work just after the last stream that another router has sent, or that has had its first token here
 
 	lastFinish time.Duration
-	speed      speed // relative to the fleet's
-	unsampled  int   // calls of age since the last speed sample
+	// freed is the slots that have become free from freedAt on, for at most MaxCourtesy.
+	freed     float32
+	freedAt   time.Duration
+	speed     speed // relative to the fleet's
+	unsampled int   // calls of age since the last speed sample
 }
 
 // Work returns this router's work in flight.
@@ -97,6 +107,9 @@ func (k *Load) Total() Work { return k.own.Plus(k.peers) }
 // add changes this router's work on the rank, and recomputes the totals that decisions read.
 func (k *Load) add(w Work) {
 	k.own = k.own.Plus(w)
+	if k.own.Requests == 0 || k.own.Sent > maxSent {
+		k.own.Sent = 0
+	}
 	t := k.Total()
 	k.requests = float32(t.Requests)
 	k.responses = float32(t.Requests - t.Further)
@@ -130,7 +143,7 @@ func fade(x, keep float64) float64 {
 func (l *LoadBalancer) SetPeers(now time.Duration, k *Load, peers Work) {
 	peers.Context = max(peers.Context, peers.Tokens)
 	change := peers.Minus(k.peers)
-	tokens := max(change.Tokens, change.Queued)
+	tokens := max(change.Tokens, change.Queued, min(change.Sent, peers.Tokens))
 	if k.peers.Requests == 0 && change.Requests > maxBurst {
 		tokens = change.Queued
 	}
@@ -142,11 +155,11 @@ func (l *LoadBalancer) SetPeers(now time.Duration, k *Load, peers Work) {
 		k.streamMark = k.work
 	}
 	arrived := max(change.Requests, 0)
-	if change.Requests == 0 && change.Context != 0 { // a peer has replaced a request that ended
-		arrived = 1
+	if change.Requests == 0 && change.Context != 0 || change.Sent > max(change.Tokens, 0) { // a peer has replaced a request that ended
+		arrived++
 	}
 	if arrived > change.Requests {
-		k.lastFinish = now
+		k.finished(now, arrived-change.Requests)
 	}
 	k.peers = peers
 	k.arrivals += arrived
@@ -161,6 +174,16 @@ func (l *LoadBalancer) SetPeers(now time.Duration, k *Load, peers Work) {
 		token, _ := l.seconds(k)
 		k.prefillEnd = min(k.prefillEnd, now.Seconds()+token*prefillWork(0, k.Total().Context))
 	}
+}
+
+// finished notes that requests have left their slots. A long pass ends many at once.
+func (k *Load) finished(now time.Duration, requests int) {
+	k.lastFinish = now
+	if now-k.freedAt >= MaxCourtesy {
+		k.freed = 0
+		k.freedAt = now
+	}
+	k.freed += float32(requests)
 }
 
 // enqueue adds a prefill behind the rank's other prefills, and postpones their expected end.

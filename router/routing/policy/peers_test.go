@@ -59,3 +59,22 @@ func TestPeersFirstTokenLeavesNoBacklogOfOwnStreams(t *testing.T) {
 		t.Errorf("the backlog is %.2f s, although both streams have begun", backlog)
 	}
 }
+
+func TestPeersPrefillCountsAlthoughAnotherRequestEndsWithIt(t *testing.T) {
+	var l, peer LoadBalancer
+	var k, atPeer Load
+	book := func(now time.Duration) Booking {
+		return peer.Book(now, &Prompt{Tokens: 8000}, []Candidate{{Load: &atPeer}})
+	}
+	first := book(0)
+	book(0)
+	l.SetPeers(0, &k, atPeer.Work())
+	now := 10 * time.Second
+	peer.Finish(now, first)
+	book(now)
+	l.SetPeers(now, &k, atPeer.Work())
+	want := initialToken * prefillWork(0, 8000)
+	if backlog := k.prefillEnd - now.Seconds(); backlog < 0.99*want || backlog > 1.01*want {
+		t.Errorf("the backlog is %.2f s, want the %.2f s of the peer's new prefill", backlog, want)
+	}
+}

@@ -25,6 +25,9 @@ type Prompt struct {
 	Streamed bool
 	// Urgent says that requests which yield must not lengthen the pass that computes this prompt.
 	Urgent bool
+	// Claim is the part of a rank that the request is expected to use while it runs, divided by the weight of the
+	// tenants that wait at this router. The unit is 1/ClaimUnit.
+	Claim int64
 	// Conversation is the affinity key of a request without scores; 0 = none.
 	Conversation uint64
 	// Home is the Candidate.ID that is known to have served the conversation; 0 = none.
@@ -117,3 +120,6 @@ func (p *Prompt) hashBeyond(cached int) uint64 {
 	}
 	return 0
 }
+
+// ClaimUnit is the Prompt.Claim of a whole rank and the weight 1.
+const ClaimUnit = 1 << 36

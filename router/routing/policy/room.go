@@ -36,8 +36,12 @@ const (
 	// A slot stays empty for about a pass if its next request is sent only after the last one's end. That matters for
 	// short responses, so the requests that would start within handoverPasses wait inside the engine.
 	handoverPasses = 0.4
-	// reservedShare of a fleet's slots stays free for urgent requests, while there are any.
+	// Slots stay free for urgent requests, while there are any. They cost at most reservedShare of the throughput. A
+	// pass over a long context takes less time with fewer requests, so such a rank keeps more slots free.
 	reservedShare = 0.04
+	// Routers' estimates of a capacity differ, and the one with the highest would get every slot. So a router that has
+	// got nothing may exceed its estimate by lagShare.
+	lagShare = 0.1
 	// A rank is well used while it runs at least busyShare of the most requests that it has run at once.
 	busyShare = 0.15
 	// paceShare of a request's Need.Pace may be used up when the request is sent. Later prefills take the rest.
@@ -48,6 +52,9 @@ const (
 	// leave each rank a single request, and gain that request next to nothing.
 	minPaceRoom = 1.25
 )
+
+// MaxCourtesy bounds Need.Courtesy.
+const MaxCourtesy = 40 * time.Millisecond
 
 // Stance says how much may wait inside an engine ahead of a request.
 type Stance uint8
@@ -67,6 +74,11 @@ type Need struct {
 	Stance Stance
 	// Courtesy is how long a slot that has become free is left to the other routers.
 	Courtesy time.Duration
+	// Lag is how far this router's part of the engines is below the other routers' mean, from 0 to 1.
+	Lag float64
+	// Obstacle is the time by which the request would delay an urgent one if it waited inside the engine. If that
+	// exceeds the allowed backlog, the request is sent only when the prefills before it have ended.
+	Obstacle time.Duration
 	// Reserved says that the fleet's free slots are kept for urgent requests.
 	Reserved bool
 	// Deferred says that the request's prefill would evict running conversations, so only an underused rank has room.
@@ -119,7 +131,15 @@ func (r *Room) On(k *Load) bool {
 	case r.need.Stance == Yielding && r.speedKnown && r.now+k.overlap < min(k.urgentEnd, k.prefillEnd):
 		return false
 	}
-	return r.hasSlot(k) && r.backlog(k) < r.allowedBacklog(k) && r.keepsPace(k)
+	return r.hasSlot(k) && r.backlog(k) < r.allowedBacklog(k) && r.keepsPace(k) && !r.obstructs(k)
+}
+
+// obstructs applies Need.Obstacle. Load.prefillEnd omits the fixed cost of the prefills' passes.
+func (r *Room) obstructs(k *Load) bool {
+	if r.need.Obstacle.Seconds() <= r.allowedBacklog(k) || k.gauge.excuses {
+		return false
+	}
+	return r.backlog(k) > k.overlap || r.now+k.overlap < k.prefillEnd+firstTokenPasses*r.pass
 }
 
 func (r *Room) hasSlot(k *Load) bool {
@@ -140,14 +160,15 @@ func (r *Room) hasSlot(k *Load) bool {
 	// A fraction of a request waits for the handover in that fraction of the cases.
 	chance := float32(uint32(k.arrivals)*0x9e3779b9) / (1 << 32)
 	allowed := c.trial() + float32(int(c.requests*float32(handoverPasses/r.output)+chance))
+	allowed += float32(lagShare*r.need.Lag) * c.requests
 	switch r.need.Stance {
 	case Alone:
 		allowed += max(ampleSlots*c.requests, 1)
 	case Urgent: // the request gets the rank's next slot either way, and a pass sooner from inside the engine
 		allowed++
 	}
-	if k.lastFinish.Seconds() > r.now-r.need.Courtesy.Seconds() {
-		allowed--
+	if k.freedAt.Seconds() > r.now-r.need.Courtesy.Seconds() {
+		allowed -= k.freed
 	}
 	return k.requests+1 <= allowed
 }
@@ -230,24 +251,25 @@ func (r *Room) Prefill(p *Prompt, cached int) time.Duration {
 type Usage struct {
 	Idle       bool // a rank has no request
 	Scarce     bool // no more slots are free than urgent requests should find
-	Own, Peers int  // the requests in flight of this router, and of the others
+	Own, Peers Work // of this router, and of the others
 	Usual      Limits
 }
 
 // UsageOf returns the usage of the ranks. A slot that has become free after the time settled does not count as free.
 func UsageOf(ranks []*Load, settled time.Duration) (u Usage) {
-	var slots, free, limited float32
+	var slots, reserved, free, limited float32
 	var quickest, timed float64
 	for _, k := range ranks {
 		u.Idle = u.Idle || k.Idle()
-		u.Own += k.own.Requests
-		u.Peers += k.peers.Requests
+		u.Own = u.Own.Plus(k.own)
+		u.Peers = u.Peers.Plus(k.peers)
 		if k.capacity.confidence > 0 {
 			limited++
 			slots += k.capacity.full()
+			reserved += reservedShare * k.capacity.full() * (1 + k.context/contextPerPass)
 			taken := k.requests
-			if k.lastFinish > settled {
-				taken++
+			if k.freedAt > settled {
+				taken += k.freed
 			}
 			free += max(k.capacity.full()-taken, 0)
 		}
@@ -257,7 +279,7 @@ func UsageOf(ranks []*Load, settled time.Duration) (u Usage) {
 		}
 	}
 	u.Usual = Limits{slots / max(limited, 1), quickest / max(timed, 1)}
-	u.Scarce = free <= reservedShare*slots
+	u.Scarce = free <= reserved
 	return u
 }
 

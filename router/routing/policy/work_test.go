@@ -18,6 +18,7 @@ func TestEachSampleIsBookedAsARequest(t *testing.T) {
 		{Prompt{Tokens: 100, Samples: 1 << 60}, Work{Requests: maxSamples, Tokens: 100, Context: 100 * maxSamples, Further: maxSamples - 1}},
 		{Prompt{Tokens: 100, Samples: -1, Batch: -1}, Work{Requests: 1, Tokens: 100, Context: 100}},
 	} {
+		c.want.Sent = c.want.Tokens
 		f := newFleet(1)
 		b := f.Book(0, &c.prompt, f.candidates(nil))
 		if got := f.loads[0].Work(); got != c.want {

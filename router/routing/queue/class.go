@@ -45,6 +45,9 @@ type class struct {
 	waiting    list.List // of *Request, oldest first
 	warm, cold list.List // the waiting requests that are not parked
 	bytes      int       // of the waiting requests
+	demand     float64   // the weight while requests wait; otherwise 0
+	// Fading sums over the ended requests: their engine time, and their seconds in flight.
+	spent, lasted float64
 
 	// While requests wait, one is sent every interval seconds. The last was sent at advanced, or the wait began then.
 	interval float64
@@ -56,6 +59,7 @@ type class struct {
 // level is the classes of one priority.
 type level struct {
 	classes int
+	demand  float64 // the sum of class.demand
 	clock   float64 // the highest class.used at which a request was sent
 }
 
@@ -204,4 +208,15 @@ func front(l *list.List) *Request {
 		return nil
 	}
 	return l.Front().Value.(*Request)
+}
+
+// claim returns the policy.Prompt.Claim of a request that is sent now. A router where few tenants wait thus leaves room
+// to the routers where the others do. Counts of requests would not do, because tenants' requests differ in cost.
+func (c *class) claim() int64 {
+	part := 1.0 / memory // until a request has ended
+	if c.lasted > 0 {
+		part = min(c.spent/c.lasted, 1)
+	}
+	waiting := max(c.level.demand-c.demand, 0) + c.weight
+	return max(int64(policy.ClaimUnit*part/waiting), 1)
 }

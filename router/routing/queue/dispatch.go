@@ -60,7 +60,16 @@ type fleet struct {
 // deprived reports whether the other routers keep the engines to themselves, as routers without a queue would. The
 // engines might then never have room, so this router holds nothing either.
 func (f *fleet) deprived() bool {
-	return f.peers > 0 && float64(f.Own*f.peers) < deprivedShare*float64(f.Peers)
+	return f.peers > 0 && float64(f.Own.Requests*f.peers) < deprivedShare*float64(f.Peers.Requests) && f.lag() > 0
+}
+
+// lag returns how far this router's claim on the engines is below the other routers' mean, from 0 to 1. If the claims
+// are equal, a tenant's weight gets the same engine time at each router where the tenant waits; see class.claim.
+func (f *fleet) lag() float64 {
+	if f.peers == 0 || f.Peers.Claim == 0 {
+		return 0
+	}
+	return max(1-float64(f.Own.Claim)*float64(f.peers)/float64(f.Peers.Claim), 0)
 }
 
 // open reports whether requests are sent without regard to room. If no rank is in service, each request gets its
@@ -69,15 +78,15 @@ func (f *fleet) open() bool { return len(f.ranks) == 0 || f.deprived() }
 
 // courtesy returns how long the router leaves a free slot to the others, unless its request is urgent. A router sees
 // its own requests end first, so it would otherwise keep its slots for good. Urgent requests of any router thus go
-// first, and then the routers with the fewest requests in flight.
+// first, and then the routers that lag.
 func (f *fleet) courtesy() time.Duration {
 	switch {
 	case f.peers == 0:
 		return 0
-	case f.Own*f.peers < f.Peers:
-		return 2 * pollInterval
+	case f.lag() > 0:
+		return policy.MaxCourtesy / 2
 	}
-	return 4 * pollInterval
+	return policy.MaxCourtesy
 }
 
 // need returns what a request asks of a rank.
@@ -93,14 +102,20 @@ func (q *Queue) need(now time.Duration, r *Request, f *fleet) policy.Need {
 	}
 	if need.Stance != policy.Urgent {
 		need.Courtesy = f.courtesy()
+		need.Lag = f.lag()
 		need.Deferred = q.thrash.defers(now, r)
 		need.Slowdown = q.slowdown(r)
 	}
-	if r.warmth != warm && (need.Pace > 0 || need.Slowdown > 0) {
+	contested := need.Stance == policy.Yielding && now < q.urgentUntil
+	if r.warmth != warm && (need.Pace > 0 || need.Slowdown > 0 || contested) {
 		room := q.balancer.Room(now, need)
 		need.Prefill = room.Prefill(r.Prompt, 0)
 	}
-	need.Reserved = need.Stance == policy.Yielding && f.Scarce && now < q.urgentUntil
+	// A stream's first token restarts the rank's backlog a round trip late, so the engine would idle before the next.
+	if contested && !r.Prompt.Streamed {
+		need.Obstacle = need.Prefill
+	}
+	need.Reserved = contested && f.Scarce
 	return need
 }
 

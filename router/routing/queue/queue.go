@@ -66,6 +66,8 @@ type Request struct {
 	warmth  warmth
 	time    float64 // the expected engine time, once the request is parked or sent
 
+	sentAt time.Duration
+
 	// While the request waits.
 	added, expires  time.Duration
 	inClass, inList *list.Element // in class.waiting, and in class.warm or class.cold
@@ -195,6 +197,8 @@ func (q *Queue) hold(now time.Duration, r *Request, cached int) {
 	q.expiries.add(r)
 	if c.waiting.Len() == 0 {
 		c.advanced = now
+		c.demand = c.weight
+		c.level.demand += c.demand
 		q.sizes.add(c)
 	}
 	if c.inLine() == 0 {
@@ -244,6 +248,8 @@ func (q *Queue) release(r *Request) {
 	q.addBytes(c, -r.Bytes)
 	c.waiting.Remove(r.inClass)
 	if c.waiting.Len() == 0 {
+		c.level.demand -= c.demand
+		c.demand = 0
 		q.sizes.remove(c)
 	}
 }
@@ -263,6 +269,8 @@ func (q *Queue) send(now time.Duration, r *Request, candidates []policy.Candidat
 		q.refused = 0
 	}
 	r.Prompt.Urgent = q.stance(now, c) == policy.Urgent
+	r.Prompt.Claim = c.claim()
+	r.sentAt = now
 	q.thrash.count(r.Prompt, candidates[i].Cached)
 	r.state = sent
 	r.retried = true
@@ -287,8 +295,11 @@ func (q *Queue) Remove(r *Request) {
 }
 
 // Done ends a request that was sent, and that has used the given seconds of engine time. Dispatch must follow.
-func (q *Queue) Done(r *Request, engineTime float64) {
-	q.charge(r.class, engineTime-r.time)
+func (q *Queue) Done(now time.Duration, r *Request, engineTime float64) {
+	c := r.class
+	c.spent += (engineTime - c.spent) / memory
+	c.lasted += ((now - r.sentAt).Seconds() - c.lasted) / memory
+	q.charge(c, engineTime-r.time)
 	q.leave(r)
 }
 

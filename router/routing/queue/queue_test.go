@@ -375,8 +375,8 @@ func TestHistoriesLeaveNoRankIdleAndNothingBehind(t *testing.T) {
 			for _, r := range h.routers {
 				r.forgetIdle(h.now + contestFor)
 				left := r.idle.Len() + r.Len() + r.Bytes() + len(r.classes) + len(r.levels) + len(r.lanes) + r.turns.Len() + r.sizes.Len()
-				if usage := policy.UsageOf(r.ranks(), h.now); left != 0 || usage.Own != 0 || r.Next() != Never {
-					t.Errorf("%d bookings are left, and the queue is %+v", usage.Own, r.Queue)
+				if usage := policy.UsageOf(r.ranks(), h.now); left != 0 || usage.Own != (policy.Work{}) || r.Next() != Never {
+					t.Errorf("%+v is left booked, and the queue is %+v", usage.Own, r.Queue)
 				}
 			}
 		})

@@ -157,7 +157,7 @@ func (j *job) abort() {
 	e.running = slices.DeleteFunc(e.running, is)
 	j.started = false
 	j.router.balancer.Refund(j.booking)
-	j.router.Done(&j.Request, 0)
+	j.router.Done(j.router.rig.now, &j.Request, 0)
 }
 
 func (g *rig) run(duration time.Duration) {
@@ -241,7 +241,7 @@ func (g *rig) advance(e *engine) {
 			j.ended = true
 			used := r.balancer.EngineTime(&j.booking, j.output)
 			r.balancer.Complete(g.now, j.booking, j.output)
-			r.Done(&j.Request, used)
+			r.Done(g.now, &j.Request, used)
 			r.Dispatch(g.now)
 			j.then()
 		}
