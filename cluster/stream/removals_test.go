@@ -12,6 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
+	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
 // claimWriter follows what frames claim, without regard to names. It counts their ranges.
@@ -195,5 +196,23 @@ func TestWorkOfEvictionsDoesNotGrowWithTheirEvents(t *testing.T) {
 				t.Errorf("%d removals and %d ranges for %d batches", removals, w.ranges, batches)
 			}
 		})
+	}
+}
+
+// Only an heir reads the ledger, and a standalone node has none.
+func TestLedgerRecordsNeedAFailover(t *testing.T) {
+	for _, c := range []struct {
+		failover Failover
+		held     int
+	}{{nil, 2}, {struct{ Failover }{}, 4}} {
+		w := newClaimWriter()
+		st := benchStream(t, w, testBlock)
+		st.src.loop.m.deps.Failover = c.failover
+		sl := st.src.slots[0]
+		sl.SetTranslator(translate.New(sl.translatorConfig()))
+		st.receive(0, batch(of(0, "full_attention", store("", "ab")), of(1, "mamba", store("", "ab"))))
+		if len(w.names) != c.held {
+			t.Errorf("with the failover %v, the index has %d blocks and records, want %d", c.failover, len(w.names), c.held)
+		}
 	}
 }
