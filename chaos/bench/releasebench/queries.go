@@ -17,6 +17,8 @@ const (
 	// maxBaselineWorkers keeps the sockets of three fleets within a limit of 20,000 files.
 	maxBaselineWorkers = 4000
 	maxQueriesWorkers  = 9000
+	// rebalanceWait lets the leader react to the sampled workers' events. In an idle fleet, those make it move streams.
+	rebalanceWait = 5 * time.Second
 )
 
 // queriesKinds are the kinds of modelsRow, and two states of a plain fleet.
@@ -58,7 +60,12 @@ func (m *Models) measureKind(b *compare.Bench, k kind, nodes int) {
 			return
 		}
 		for _, tokens := range promptTokens {
-			m.prepareQueries(b.Scenario, present(s.ours, smallest, s.baseline), tokens)
+			clusters := present(s.ours, smallest, s.baseline)
+			m.prepareQueries(b.Scenario, clusters, tokens)
+			if nodes > 1 && !b.Quick {
+				b.Each(len(clusters), len(clusters), func(i int) { clusters[i].Cluster.AwaitRest(rebalanceWait) })
+				measureIdle(b.Scenario, m.Window, clusters)
+			}
 			for _, name := range append(dialectNames(), routerClient) {
 				if slices.Contains(m.Dialects, name) {
 					b.Part(fmt.Sprintf("%d workers, %s, %d tokens", workers, name, tokens), func(*bench.Scenario) { m.measureLine(b, s, smallest, name, tokens) })
