@@ -224,6 +224,8 @@ func (s *Set) leave(peer hello, counted map[Rank]policy.Work) {
 // all peers.
 func (s *Set) replaceLocked(counted map[Rank]policy.Work, rank Rank, work policy.Work) {
 	store(s.others, rank, s.others[rank].Minus(counted[rank]).Plus(work))
+	s.busy -= min(len(counted), 1)
 	store(counted, rank, work)
+	s.busy += min(len(counted), 1)
 	s.changed[rank] = struct{}{}
 }

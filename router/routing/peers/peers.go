@@ -99,6 +99,7 @@ type Set struct {
 	subscribers map[*subscriber]struct{}
 	followed    map[string]bool          // by replica ID
 	queueless   int                      // the followed peers without hello.Queues
+	busy        int                      // the followed peers with work in flight
 	others      map[Rank]policy.Work     // the sum over the followed peers, without idle ranks
 	changed     map[Rank]struct{}        // the ranks whose entry in others has changed since the last call of Changes
 	resolved    map[Address][]netip.Addr // the latest addresses of each peer; only they may read the stream
@@ -201,7 +202,14 @@ func (s *Set) Count() int {
 	return len(s.followed)
 }
 
-// AllQueue reports whether each of those peers holds its requests while the engines are full. A peer that does not
+// Busy returns the number of peers that have work in flight.
+func (s *Set) Busy() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.busy
+}
+
+// AllQueue reports whether each peer holds its requests while the engines are full. A peer that does not
 // would take every place that this router leaves in the engines' queues.
 func (s *Set) AllQueue() bool {
 	s.mu.Lock()

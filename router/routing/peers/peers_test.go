@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -56,7 +57,7 @@ func TestEachOtherReplicaCountsOnceWhileItLives(t *testing.T) {
 		addresses = append(addresses, Address{"127.0.0.1", port})
 	}
 	early := Rank{"early", 1}
-	work := policy.Work{Requests: 4, Tokens: 20, Queued: 10, Further: 3}
+	work := policy.Work{Requests: 4, Tokens: 20, Queued: 10, Further: 3, Claim: policy.ClaimUnit, Sent: 30}
 	for _, s := range sets {
 		s.Publish(early, work)
 	}
@@ -117,6 +118,23 @@ func TestPeerWithoutAQueueCountsWhileItLives(t *testing.T) {
 		if during != want || !s.AllQueue() {
 			t.Errorf("%s: all have a queue: %v, and %v after %v", first, during, s.AllQueue(), err)
 		}
+	}
+}
+
+func TestPeerIsBusyWhileItHasWork(t *testing.T) {
+	s := newSet()
+	stream := greeting + `{"worker":"a","requests":1}
+{"worker":"b","requests":1}
+{"worker":"a"}
+{"worker":"b"}
+{"worker":"a","requests":1}
+{}
+`
+	var busy []int // before each line, and after the end
+	_ = s.read(strings.NewReader(stream), func() { busy = append(busy, s.Busy()) })
+	busy = append(busy, s.Busy())
+	if want := []int{0, 0, 1, 1, 1, 0, 1, 0}; !slices.Equal(busy, want) {
+		t.Errorf("busy peers: %v, want %v", busy, want)
 	}
 }
 
@@ -197,18 +215,22 @@ func TestParseAddresses(t *testing.T) {
 
 func FuzzRead(f *testing.F) {
 	f.Add(`{"worker":"a","rank":1,"requests":1,"tokens":99999999999,"queued":2}` + "\n{}\n" + `{"worker":"a","rank":1}`)
+	f.Add(`{"requests":1,"further":99999999999,"context":99999999999,"sent":99999999999,"claim":9223372036854775807}` + "\n{}\n")
+	f.Add(`{"requests":1,"claim":-1}` + "\n{}\n")
+	f.Add(`{"requests":1,"sent":-1}` + "\n{}\n")
 	f.Fuzz(func(t *testing.T, stream string) {
 		s := newSet()
 		defer delete(mirrors, s)
 		_ = s.read(strings.NewReader(greeting+stream), func() {
 			for _, w := range counted(s) {
-				if min(w.Requests, w.Tokens, w.Queued) < 0 || max(w.Requests, w.Tokens, w.Queued) > maxWork {
+				counts := []int{w.Requests, w.Tokens, w.Queued, w.Context, w.Further, w.Sent}
+				if slices.Min(counts) < 0 || slices.Max(counts) > maxWork || w.Claim < 0 || w.Claim > maxClaim {
 					t.Errorf("counted %+v", w)
 				}
 			}
 		})
-		if s.Count() != 0 || len(counted(s)) != 0 {
-			t.Errorf("%d peers and %v after the end", s.Count(), counted(s))
+		if s.Count() != 0 || s.Busy() != 0 || len(counted(s)) != 0 {
+			t.Errorf("%d peers, %d busy ones and %v after the end", s.Count(), s.Busy(), counted(s))
 		}
 	})
 }

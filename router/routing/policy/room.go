@@ -37,8 +37,10 @@ const (
 	// short responses, so the requests that would start within handoverPasses wait inside the engine.
 	handoverPasses = 0.4
 	// Slots stay free for urgent requests, while there are any. They cost at most reservedShare of the throughput. A
-	// pass over a long context takes less time with fewer requests, so such a rank keeps more slots free.
-	reservedShare = 0.04
+	// pass over a long context takes less time with fewer requests, so such a rank keeps more slots free. That gain is
+	// assumed, and some models lack it, so maxReservedShare bounds the loss.
+	reservedShare    = 0.04
+	maxReservedShare = 0.12
 	// Routers' estimates of a capacity differ, and the one with the highest would get every slot. So a router that has
 	// got nothing may exceed its estimate by lagShare.
 	lagShare = 0.1
@@ -266,7 +268,7 @@ func UsageOf(ranks []*Load, settled time.Duration) (u Usage) {
 		if k.capacity.confidence > 0 {
 			limited++
 			slots += k.capacity.full()
-			reserved += reservedShare * k.capacity.full() * (1 + k.context/contextPerPass)
+			reserved += k.capacity.full() * min(reservedShare*(1+k.context/contextPerPass), maxReservedShare)
 			taken := k.requests
 			if k.freedAt > settled {
 				taken += k.freed

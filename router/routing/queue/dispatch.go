@@ -58,9 +58,10 @@ type fleet struct {
 }
 
 // deprived reports whether the other routers keep the engines to themselves, as routers without a queue would. The
-// engines might then never have room, so this router holds nothing either.
+// engines might then never have room, so this router holds nothing either. Requests that skip a queue have no claim.
 func (f *fleet) deprived() bool {
-	return f.peers > 0 && float64(f.Own.Requests*f.peers) < deprivedShare*float64(f.Peers.Requests) && f.lag() > 0
+	outnumbered := f.peers > 0 && float64(f.Own.Requests*f.peers) < deprivedShare*float64(f.Peers.Requests)
+	return outnumbered && (f.Peers.Claim == 0 || f.lag() > 0)
 }
 
 // lag returns how far this router's claim on the engines is below the other routers' mean, from 0 to 1. If the claims

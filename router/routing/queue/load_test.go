@@ -47,6 +47,62 @@ func TestTenantsShareEngineTimeByWeight(t *testing.T) {
 	}
 }
 
+func TestTenantsAtDifferentRoutersShareByWeightBesideIdleRouters(t *testing.T) {
+	g := newRig(5, 2, engine{slots: 16, token: 10 * time.Microsecond, pass: 20 * time.Millisecond})
+	g.routers[0].clients(100, Terms{Tenant: "heavy", Weight: 3}, 500, 100)
+	g.run(5 * time.Second)
+	g.routers[1].clients(100, batch, 500, 100)
+	g.run(2 * time.Minute)
+	if ratio := slotTime(g.finished("heavy", time.Minute)) / slotTime(g.finished("batch", time.Minute)); math.Abs(ratio/3-1) > 0.15 {
+		t.Errorf("the weight 3 gets %.2f times as much as the weight 1", ratio)
+	}
+}
+
+func TestNoSlotIsLeftToAnIdleRouter(t *testing.T) {
+	completed := func(routers int) int {
+		g := newRig(routers, 1, engine{slots: 32, token: time.Microsecond, pass: 10 * time.Millisecond})
+		g.unstreamed = "batch"
+		g.routers[0].clients(100, Terms{Tenant: "batch", Priority: Low}, 100, 6)
+		g.run(20 * time.Second)
+		return len(g.finished("batch", 15*time.Second))
+	}
+	if alone, paired := completed(1), completed(2); paired < alone*99/100 {
+		t.Errorf("%d short requests beside an idle router, and %d without it", paired, alone)
+	}
+}
+
+// A picker cannot hold requests in some of Envoy's modes. They then count at its peers, but have no claim.
+func TestRouterKeepsAShareBesideRequestsThatSkipAPeersQueue(t *testing.T) {
+	g := newRig(2, 2, fewSlots)
+	g.routers[0].clients(40, chat, 200, 60)
+	g.run(time.Minute)
+	g.eachStep = func() {
+		for i, e := range g.engines {
+			for len(e.waiting) < 20 {
+				j := g.newJob(batch, 200, 60)
+				j.router = g.routers[1]
+				j.router.join(g.now, &j.Request)
+				j.Send(g.now, j.Candidates(g.now), i)
+			}
+		}
+	}
+	g.run(3 * time.Minute)
+	if own, others := len(g.finished("chat", 2*time.Minute)), len(g.finished("batch", 2*time.Minute)); own < others/5 {
+		t.Errorf("%d requests beside the peer's %d", own, others)
+	}
+}
+
+// The passes of this engine do not grow with the context, as with a model whose layers mostly have a short window.
+func TestReserveForChatsIsBoundedWithLongContexts(t *testing.T) {
+	g := newRig(1, 2, engine{slots: 32, token: time.Microsecond, pass: 20 * time.Millisecond})
+	g.clients(200, Terms{Tenant: "batch", Priority: Low}, 100_000, 400)
+	g.clients(1, chat, 100, 100)
+	g.run(100 * time.Second)
+	if used := slotTime(g.finished("batch", 40*time.Second)) / (60 * 64); used < 0.8 {
+		t.Errorf("the batch uses %.2f of the slots", used)
+	}
+}
+
 // Such a delay looks like a slow prefill for as long as requests come one at a time.
 func TestDelayThatIsNoWaitCostsNoThroughput(t *testing.T) {
 	for _, streamed := range []bool{true, false} {

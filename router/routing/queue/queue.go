@@ -87,7 +87,7 @@ func (r *Request) deadline() time.Duration { return r.Arrival + min(r.Deadline, 
 type Config struct {
 	// Ranks returns the ranks that are in service. The result need only last until the next call.
 	Ranks func() []*policy.Load
-	// Peers returns the number of other routers whose load counts.
+	// Peers returns the number of other routers that have requests in flight. An idle one has no share to keep.
 	Peers func() int
 }
 

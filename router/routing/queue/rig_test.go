@@ -70,17 +70,22 @@ func newRig(routers, engines int, model engine) *rig {
 	}
 	for range routers {
 		r := &router{rig: g, loads: make([]policy.Load, engines)}
-		r.Queue = New(&r.balancer, Config{Ranks: r.ranks, Peers: g.peers})
+		r.Queue = New(&r.balancer, Config{Ranks: r.ranks, Peers: r.busyPeers})
 		g.routers = append(g.routers, r)
 	}
 	return g
 }
 
-func (g *rig) peers() int {
-	if g.apart {
-		return 0
+func (r *router) busyPeers() (n int) {
+	for _, peer := range r.rig.routers {
+		for i := 0; peer != r && !r.rig.apart && i < len(peer.loads); i++ {
+			if peer.loads[i].Work().Requests > 0 {
+				n++
+				break
+			}
+		}
 	}
-	return len(g.routers) - 1
+	return n
 }
 
 func (r *router) ranks() (loads []*policy.Load) {
@@ -111,6 +116,16 @@ func (g *rig) clients(n int, terms Terms, input, output int) {
 	for range n {
 		j := g.newJob(terms, input, output/2+g.random.IntN(output+1))
 		j.then = func() { g.clients(1, terms, input, output) }
+		j.add()
+	}
+}
+
+// clients is rig.clients for clients that know only this router.
+func (r *router) clients(n int, terms Terms, input, output int) {
+	for range n {
+		j := r.rig.newJob(terms, input, output/2+r.rig.random.IntN(output+1))
+		j.router = r
+		j.then = func() { r.clients(1, terms, input, output) }
 		j.add()
 	}
 }
@@ -204,7 +219,7 @@ func (e *engine) shown(jobs []*job, now time.Duration) (n int) {
 
 func (g *rig) share() {
 	for _, to := range g.routers {
-		for i := 0; g.peers() > 0 && i < len(g.engines); i++ {
+		for i := 0; !g.apart && i < len(g.engines); i++ {
 			var peers policy.Work
 			for _, from := range g.routers {
 				if from != to {

@@ -34,7 +34,7 @@ func (s *Scheduler) lineFor(r *Request) *line {
 		return l
 	}
 	l := &line{lineKey: key}
-	l.Queue = queue.New(&s.balancer, queue.Config{Ranks: func() []*policy.Load { return s.inService(l) }, Peers: s.cfg.Peers.Count})
+	l.Queue = queue.New(&s.balancer, queue.Config{Ranks: func() []*policy.Load { return s.inService(l) }, Peers: s.cfg.Peers.Busy})
 	s.lines[key] = l
 	return l
 }
