@@ -128,17 +128,17 @@ func (q *queuedReplicas) finish(now time.Duration, id, engine, cached int) {
 	t, r := &q.tickets[id], &q.requests[id]
 	used := t.replica.EngineTime(&t.booking, r.output*r.sequences())
 	q.replicas.finish(now, id, engine, cached)
-	q.waiters[id].done(now, used)
+	q.waiters[id].done(used)
 	q.waiters[id] = nil
 }
 
 func (q *queuedReplicas) abandon(now time.Duration, id, engine int) {
 	q.replicas.abandon(now, id, engine)
-	q.waiters[id].done(now, 0)
+	q.waiters[id].done(policy.Spent{})
 }
 
-func (w *waiter) done(now time.Duration, engineTime float64) {
-	w.queue.Done(now, &w.Request, engineTime)
+func (w *waiter) done(engineTime policy.Spent) {
+	w.queue.Done(&w.Request, engineTime)
 	w.queue.changed = true
 }
 

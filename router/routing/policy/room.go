@@ -343,15 +343,28 @@ func (l *LoadBalancer) ExpectedTime(p *Prompt, c *Candidate) float64 {
 	return l.engineTime(c.Load, prefillWork(c.Cached, p.Tokens), passes, share, float64(c.Load.requests)+float64(share.Requests))
 }
 
-// EngineTime returns the seconds of its rank that a request has used: its prefill, and its part of each pass. The
-// argument outputTokens is as in Complete. Call EngineTime before the booking ends.
-func (l *LoadBalancer) EngineTime(b *Booking, outputTokens int) float64 {
+// Spent is the seconds of a rank that a request has used, by the learned speeds. It is zero if nothing was computed.
+type Spent struct {
+	Own float64 // the request's prefill, and its part of each pass
+	// All is the time for all requests' work meanwhile. It is not measured, so wrong speeds cancel out of Own / All.
+	All float64
+}
+
+// EngineTime returns what a request has used. The argument outputTokens is as in Complete. Call EngineTime before the
+// booking ends.
+func (l *LoadBalancer) EngineTime(b *Booking, outputTokens int) Spent {
 	passes := l.meanOutput()
 	if outputTokens > 0 {
 		passes = float64(outputTokens) / float64(b.share.Requests)
 	}
 	batch := (b.requests + float64(b.load.requests)) / 2
-	return l.engineTime(b.load, prefillWork(b.prompt-b.share.Tokens, b.prompt), passes, b.share, batch)
+	context := (b.context + float64(b.load.context)) / 2
+	work := prefillWork(b.prompt-b.share.Tokens, b.prompt)
+	token, pass := l.seconds(b.load)
+	return Spent{
+		Own: l.engineTime(b.load, work, passes, b.share, batch),
+		All: token*(work+b.later()) + passes*(batch*token+pass*(1+context/contextPerPass)),
+	}
 }
 
 func (l *LoadBalancer) engineTime(k *Load, work, passes float64, share Work, batch float64) float64 {

@@ -46,8 +46,8 @@ type class struct {
 	warm, cold list.List // the waiting requests that are not parked
 	bytes      int       // of the waiting requests
 	demand     float64   // the weight while requests wait; otherwise 0
-	// Fading sums over the ended requests: their engine time, and their seconds in flight.
-	spent, lasted float64
+
+	spent policy.Spent // fading sums over the ended requests
 
 	// While requests wait, one is sent every interval seconds. The last was sent at advanced, or the wait began then.
 	interval float64
@@ -214,8 +214,8 @@ func front(l *list.List) *Request {
 // to the routers where the others do. Counts of requests would not do, because tenants' requests differ in cost.
 func (c *class) claim() int64 {
 	part := 1.0 / memory // until a request has ended
-	if c.lasted > 0 {
-		part = min(c.spent/c.lasted, 1)
+	if c.spent.All > 0 {
+		part = min(c.spent.Own/c.spent.All, 1)
 	}
 	waiting := max(c.level.demand-c.demand, 0) + c.weight
 	return max(int64(policy.ClaimUnit*part/waiting), 1)

@@ -58,6 +58,25 @@ func TestTenantsAtDifferentRoutersShareByWeightBesideIdleRouters(t *testing.T) {
 	}
 }
 
+// A router that joins a full fleet learns no speed from responses that are not streamed.
+func TestRouterWithWrongSpeedsGetsOnlyItsShare(t *testing.T) {
+	for _, weight := range []float64{1, 3} {
+		g := newRig(2, 2, engine{slots: 32, token: 50 * time.Microsecond, pass: 50 * time.Millisecond})
+		g.unstreamed = "batch"
+		g.routers[0].clients(200, Terms{Tenant: "batch", Weight: weight}, 50, 20)
+		g.run(5 * time.Second)
+		g.routers[1].clients(200, batch, 50, 20)
+		g.run(time.Minute)
+		done := map[*router]float64{}
+		for _, j := range g.finished("batch", 25*time.Second) {
+			done[j.router]++
+		}
+		if ratio := done[g.routers[0]] / done[g.routers[1]]; math.Abs(ratio/weight-1) > 0.15 {
+			t.Errorf("the weight %v gets %.2f times as much as the new router's weight 1", weight, ratio)
+		}
+	}
+}
+
 func TestNoSlotIsLeftToAnIdleRouter(t *testing.T) {
 	completed := func(routers int) int {
 		g := newRig(routers, 1, engine{slots: 32, token: time.Microsecond, pass: 10 * time.Millisecond})

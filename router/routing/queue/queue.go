@@ -66,8 +66,6 @@ type Request struct {
 	warmth  warmth
 	time    float64 // the expected engine time, once the request is parked or sent
 
-	sentAt time.Duration
-
 	// While the request waits.
 	added, expires  time.Duration
 	inClass, inList *list.Element // in class.waiting, and in class.warm or class.cold
@@ -270,7 +268,6 @@ func (q *Queue) send(now time.Duration, r *Request, candidates []policy.Candidat
 	}
 	r.Prompt.Urgent = q.stance(now, c) == policy.Urgent
 	r.Prompt.Claim = c.claim()
-	r.sentAt = now
 	q.thrash.count(r.Prompt, candidates[i].Cached)
 	r.state = sent
 	r.retried = true
@@ -294,12 +291,12 @@ func (q *Queue) Remove(r *Request) {
 	q.leave(r)
 }
 
-// Done ends a request that was sent, and that has used the given seconds of engine time. Dispatch must follow.
-func (q *Queue) Done(now time.Duration, r *Request, engineTime float64) {
+// Done ends a request that was sent, and that has used the given engine time. Dispatch must follow.
+func (q *Queue) Done(r *Request, spent policy.Spent) {
 	c := r.class
-	c.spent += (engineTime - c.spent) / memory
-	c.lasted += ((now - r.sentAt).Seconds() - c.lasted) / memory
-	q.charge(c, engineTime-r.time)
+	c.spent.Own += (spent.Own - c.spent.Own) / memory
+	c.spent.All += (spent.All - c.spent.All) / memory
+	q.charge(c, spent.Own-r.time)
 	q.leave(r)
 }
 

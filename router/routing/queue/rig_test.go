@@ -172,7 +172,7 @@ func (j *job) abort() {
 	e.running = slices.DeleteFunc(e.running, is)
 	j.started = false
 	j.router.balancer.Refund(j.booking)
-	j.router.Done(j.router.rig.now, &j.Request, 0)
+	j.router.Done(&j.Request, policy.Spent{})
 }
 
 func (g *rig) run(duration time.Duration) {
@@ -256,7 +256,7 @@ func (g *rig) advance(e *engine) {
 			j.ended = true
 			used := r.balancer.EngineTime(&j.booking, j.output)
 			r.balancer.Complete(g.now, j.booking, j.output)
-			r.Done(g.now, &j.Request, used)
+			r.Done(&j.Request, used)
 			r.Dispatch(g.now)
 			j.then()
 		}

@@ -177,7 +177,7 @@ func (s *Scheduler) withdraw(b *Booking) {
 	s.endAdapter(b, false)
 	s.balancer.Refund(b.Booking)
 	s.count(b, -1)
-	s.endTurn(b, 0)
+	s.endTurn(b, policy.Spent{})
 }
 
 // syncPeers passes the changes in the other routers' work to the policy, and returns the current time.
@@ -258,7 +258,7 @@ func (s *Scheduler) End(b *Booking, o *Outcome) {
 	if o.Compared {
 		k.hidden.add(o)
 	}
-	engineTime := 0.0
+	var engineTime policy.Spent
 	if o.Computed {
 		engineTime = s.balancer.EngineTime(&b.Booking, o.OutputTokens)
 		s.balancer.Complete(s.syncPeers(), b.Booking, o.OutputTokens)

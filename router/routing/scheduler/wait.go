@@ -242,9 +242,9 @@ func (s *Scheduler) dispatch(now time.Duration, model string) {
 }
 
 // endTurn charges a request's tenant with the engine time that the request has used, and fills the request's room.
-func (s *Scheduler) endTurn(b *Booking, engineTime float64) {
+func (s *Scheduler) endTurn(b *Booking, engineTime policy.Spent) {
 	if b.line != nil {
-		b.line.Done(s.now(), &b.request.waiter.Request, engineTime)
+		b.line.Done(&b.request.waiter.Request, engineTime)
 	}
 	if len(s.waiting) > 0 {
 		s.dispatch(s.syncPeers(), b.Target.Model)
