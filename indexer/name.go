@@ -12,5 +12,8 @@ const NoName = ^Name(0)
 // NameOf returns the name of a run's position. The names of consecutive positions are consecutive.
 func NameOf(p PartitionID, r Run, pos uint32) Name { return Name(p)<<48 | Name(r)<<16 | Name(pos) }
 
-// First returns the name of position 0 in the same run.
-func (n Name) First() Name { return n &^ (MaxRunLength - 1) }
+// Partition returns the partition of the block.
+func (n Name) Partition() PartitionID { return PartitionID(n >> 48) }
+
+// Run returns the run of the block.
+func (n Name) Run() Run { return Run(n >> 16) }

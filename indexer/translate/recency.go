@@ -19,13 +19,13 @@ func (t *Translator) NoteUse(engine uint64) {
 	}
 }
 
-// NoteNamedUse is NoteUse for an index that omits engine hashes.
+// NoteNamedUse is NoteUse for an index that omits engine hashes. The translator must not have inherited its runs.
 func (t *Translator) NoteNamedUse(name indexer.Name) {
-	t.runs.each(func(_ uint32, rec *runRecord) {
-		if t.firstName(rec) == name.First() {
+	if part, ok := t.parts.byID[name.Partition()]; ok {
+		if rec := t.runs.find(uint16(part), name.Run()); rec != nil && rec.extent != 0 {
 			t.runs.touch(rec)
 		}
-	})
+	}
 }
 
 // OrderOfUse lists the most recently used runs, the oldest first. Dumps do not record use, so a handover passes this

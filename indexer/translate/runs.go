@@ -49,6 +49,27 @@ func (r *runTable) init(mem *Memory) { *r = runTable{made: 1, mem: mem} }
 
 func (r *runTable) at(run uint32) *runRecord { return &r.chunks[run/runChunk][run%runChunk] }
 
+// find returns the record with a run number of a partition, or nil. A pool has a million runs, so find bisects the
+// table: open appends the records of each partition in the order of their numbers, and they keep those numbers.
+func (r *runTable) find(part uint16, name indexer.Run) *runRecord {
+	for low, high := uint32(1), r.made; low < high; {
+		middle := low + (high-low)/2
+		next := middle
+		for next < high && r.at(next).part != part {
+			next++
+		}
+		switch {
+		case next == high || r.at(next).name() > name:
+			high = middle
+		case r.at(next).name() < name:
+			low = next + 1
+		default:
+			return r.at(next)
+		}
+	}
+	return nil
+}
+
 // touch makes a run the most recently used one.
 func (r *runTable) touch(rec *runRecord) {
 	r.uses++

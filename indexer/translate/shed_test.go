@@ -2,6 +2,7 @@ package translate
 
 import (
 	"math"
+	"math/bits"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -170,6 +171,40 @@ func TestNamedUseKeepsItsRun(t *testing.T) {
 	for h := uint64(1); h <= 4; h++ {
 		if held := tr.Lookup(h) == HashHeld; held != (h == 2) {
 			t.Errorf("block %d is held: %t", h, held)
+		}
+	}
+}
+
+func TestNamedUseFindsEveryLiveRun(t *testing.T) {
+	const partitions, hashes = 8, 600
+	// The high partitions are rare, and the last is never used.
+	tr := New(Config{Partition: func(first uint64) indexer.PartitionID {
+		return indexer.PartitionID(bits.TrailingZeros64(first) % (partitions - 1))
+	}})
+	defer tr.Close()
+	random := rand.New(rand.NewPCG(1, 2))
+	for seq := range uint64(2000) { // removals make later stores reuse run numbers
+		tr.Begin(seq + 1)
+		if h := []uint64{1 + random.Uint64N(hashes)}; tr.Lookup(h[0]) == HashHeld {
+			tr.Remove(indexer.Device, h)
+		} else {
+			s := Store{Engines: h}
+			s.Content.Locals = h
+			tr.Store(s)
+		}
+		if err := tr.End(func(indexer.Frame) error { return nil }); err != nil {
+			t.Fatal(err)
+		}
+	}
+	live := map[indexer.Name]*runRecord{}
+	tr.runs.each(func(_ uint32, rec *runRecord) { live[tr.firstName(rec)] = rec })
+	for p := range indexer.PartitionID(partitions) {
+		for run := range indexer.Run(hashes) {
+			name, before := indexer.NameOf(p, run, 0), tr.runs.uses
+			tr.NoteNamedUse(name)
+			if rec := live[name]; rec != nil && rec.used != before+1 || rec == nil && tr.runs.uses != before {
+				t.Errorf("run %d of partition %d is %+v after %d uses", run, p, rec, tr.runs.uses)
+			}
 		}
 	}
 }
