@@ -194,6 +194,37 @@ func TestOnlyADoubtThatItsScoreIsTooLowKeepsAnEvictedConversation(t *testing.T) 
 	})
 }
 
+func TestOnlyAHitThatTheIndexLacksShowsASilentTier(t *testing.T) {
+	t.Parallel()
+	for scores, want := range map[string]string{
+		`"gpu":0,"cpu":3984,"disk":3984`: "",
+		`"gpu":0,"cpu":0,"disk":3984`:    "",
+		`"gpu":0,"cpu":1024,"disk":1024`: "too_low",
+	} {
+		play := func(s *scenario) {
+			s.start(1)
+			s.credit("e0", 3984)
+			for i := range 2 {
+				s.wantWorker(s.complete(tokenPrompt(i, 4000)), "e0/0")
+			}
+			time.Sleep(creditPause)
+			s.index.Reply("/query", `{"instances":{"e0":{`+scores+`,"dp":{"0":0}}}}`)
+			s.engines[0].Reply(request.CompletionsPath, `{"usage":{"prompt_tokens":4050,"prompt_tokens_details":{"cached_tokens":3984}}}`)
+			s.wantWorker(s.complete(tokenPrompt(0, 4050)), "e0/0")
+			s.await("requests_in_flight 0\n")
+			res := s.complete(tokenPrompt(1, 4050))
+			s.wantWorker(res, "e0/0")
+			if got := res.Header.Get("X-Kvcluster-Doubt"); got != want {
+				s.Errorf("after a hit with the scores %s, the doubt is %q", scores, got)
+			}
+		}
+		t.Run(scores, func(t *testing.T) {
+			t.Parallel()
+			runScenario(t, play)
+		})
+	}
+}
+
 func TestConversationStaysWhileItsEventStreamIsDead(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.start(1)

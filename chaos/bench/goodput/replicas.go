@@ -203,6 +203,7 @@ func (s score) value(pooled int32) int {
 func (r *replicas) book(now time.Duration, t *ticket, candidates []policy.Candidate, engine int) {
 	p := t.prompt
 	r.change(now, t.replica, engine, func() { t.booking = t.replica.Assign(now, p, candidates, engine) })
+	t.booking.Scored(int(max(t.scores[engine].reusable, t.scores[engine].host)))
 	if r.pulls {
 		r.nameSource(now, t, &candidates[engine], engine)
 	}
