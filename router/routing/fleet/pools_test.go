@@ -106,6 +106,9 @@ func TestEnginesContinueInTheirPools(t *testing.T) {
 			if got := max(credits[i].Cached, together[i].Cached); got != tenths/10 {
 				t.Fatalf("%+v and the pool's %+v are worth %d, want %d", own, pooled, got, tenths/10)
 			}
+			if got := credits[i].Held; got != int32(own.Disk) {
+				t.Fatalf("%+v has %d tokens in any tier", own, got)
+			}
 			best = max(best, int(own.Disk), int(pooled.Disk))
 			if own.Disk >= 20 {
 				holders++

@@ -120,6 +120,7 @@ func (s Scores) Credits(dst []scheduler.Credit) []scheduler.Credit {
 	for n, run := range s.runs {
 		var credit scheduler.Credit
 		credit.Cached = Value(run.Tiers)
+		credit.Held = int32(min(run.Disk, math.MaxInt32))
 		if s.prefixes != nil && s.prefixes[n].FullAttention > run.Disk {
 			credit.Junction = int32(min(s.prefixes[n].FullAttention, math.MaxInt32))
 		}

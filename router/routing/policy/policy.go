@@ -88,6 +88,7 @@ type Candidate struct {
 	// Junction is the length of a hybrid model's cached full-attention prefix, if that is longer than the prefix
 	// that the rank can reuse; otherwise 0. See junctionShare.
 	Junction int32
+	Held     int32        // the tokens that the index reports in any tier; Cached counts a lower tier only in part
 	Adapter  AdapterState // of the request's adapter
 
 	remoteKind remoteKind // the source of the best remote prefix

@@ -157,7 +157,7 @@ func (q *Queue) Add(now time.Duration, r *Request) {
 	start := q.balancer.Discount(now, r.Prompt, candidates)
 	if q.Len() == 0 && !q.thrash.overloaded(now) {
 		i, _ := q.balancer.Choose(now, r.Prompt, candidates, start)
-		r.warmth = warmthOf(r.Prompt, candidates[i].Cached)
+		r.warmth = warmthOf(r.Prompt, inAnyTier(candidates[i].Cached, candidates[i:i+1]))
 		room := q.balancer.Room(now, q.need(now, r, &fleet{Usage: policy.Usage{Scarce: true}}))
 		if room.On(candidates[i].Load) {
 			q.send(now, r, candidates, i)
@@ -166,7 +166,7 @@ func (q *Queue) Add(now time.Duration, r *Request) {
 	}
 	cached := policy.Known(r.Prompt, candidates)
 	r.credits = q.balancer.KeepCredits(r.Prompt, candidates)
-	q.hold(now, r, cached)
+	q.hold(now, r, inAnyTier(cached, candidates))
 	q.Dispatch(now)
 	if r.Deadline > 0 && (r.state == inLine || r.state == parked) {
 		q.limitWait(now, r, cached)
@@ -268,7 +268,7 @@ func (q *Queue) send(now time.Duration, r *Request, candidates []policy.Candidat
 	}
 	r.Prompt.Urgent = q.stance(now, c) == policy.Urgent
 	r.Prompt.Claim = c.claim()
-	q.thrash.count(r.Prompt, candidates[i].Cached)
+	q.thrash.count(r.Prompt, inAnyTier(candidates[i].Cached, candidates[i:i+1]))
 	r.state = sent
 	r.retried = true
 	r.time = q.balancer.ExpectedTime(r.Prompt, &candidates[i])

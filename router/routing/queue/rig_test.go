@@ -31,6 +31,7 @@ type job struct {
 	router  *router
 	output  int
 	cached  map[int]int // by engine
+	held    int32       // on every engine, in any tier
 	allowed []int       // the engines that may take the request; nil = all
 	then    func()      // runs when the request has ended
 
@@ -137,7 +138,7 @@ func (j *job) Candidates(time.Duration) (candidates []policy.Candidate) {
 		for i, e := range j.router.rig.engines {
 			if e.down == down && (j.allowed == nil || slices.Contains(j.allowed, i)) {
 				j.engines = append(j.engines, i)
-				candidates = append(candidates, policy.Candidate{Load: &j.router.loads[i], ID: policy.RankID("e", uint32(i)), Cached: j.cached[i]})
+				candidates = append(candidates, policy.Candidate{Load: &j.router.loads[i], ID: policy.RankID("e", uint32(i)), Cached: j.cached[i], Held: j.held})
 			}
 		}
 		if candidates != nil {

@@ -48,6 +48,15 @@ func servedBefore(p *policy.Prompt) int {
 	return p.Previous.Tokens
 }
 
+// inAnyTier raises cached to the longest prefix that a candidate holds. A prefix in host memory or on disk saves only a
+// part of its prefill, but it has not been evicted.
+func inAnyTier(cached int, candidates []policy.Candidate) int {
+	for i := range candidates {
+		cached = max(cached, int(candidates[i].Held))
+	}
+	return cached
+}
+
 func warmthOf(p *policy.Prompt, cached int) warmth {
 	switch {
 	case 2*cached >= p.Tokens || p.Home != 0:

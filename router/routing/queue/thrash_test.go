@@ -6,6 +6,34 @@ import (
 	"github.com/kvcluster/kvcluster/router/routing/policy"
 )
 
+func TestAConversationInALowerTierIsNotEvicted(t *testing.T) {
+	for name, c := range map[string]struct {
+		value int
+		held  int32
+		want  warmth
+		lost  float64
+	}{
+		"in host memory": {value: 800, held: 1000, want: warm},
+		"on disk":        {value: 300, held: 1000, want: warm},
+		"partly on disk": {value: 120, held: 400, want: evicted, lost: 600},
+	} {
+		for state, g := range map[string]*rig{"idle": newRig(1, 1, fewSlots), "full": fullRig(t, 1)} {
+			j := g.newJob(chat, 1100, 60)
+			j.Prompt.Previous = policy.Turn{Rank: policy.RankID("e", 0), Tokens: 1000}
+			j.cached = map[int]int{0: c.value}
+			j.held = c.held
+			j.add()
+			for i := 0; i < 1000 && j.waits(); i++ {
+				g.run(step)
+			}
+			lost := j.router.thrash.lost // which later requests may have faded
+			if j.waits() || j.warmth != c.want || lost > c.lost || lost < 0.9*c.lost {
+				t.Errorf("%s, engine %s: warmth %d with %g tokens lost, want %d with %g", name, state, j.warmth, lost, c.want, c.lost)
+			}
+		}
+	}
+}
+
 // Package scoring describes a first turn with a Previous that has the prompt's length and no rank.
 func TestAFirstTurnIsNoEvidenceOfEviction(t *testing.T) {
 	first := &policy.Prompt{Tokens: 1000, Previous: policy.Turn{Tokens: 1000}}

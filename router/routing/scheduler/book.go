@@ -46,7 +46,7 @@ type Request struct {
 }
 
 // Credit is what the index reports for a request on one rank. The fields mean the same as in policy.Candidate.
-type Credit struct{ Cached, Junction int32 }
+type Credit struct{ Cached, Junction, Held int32 }
 
 // Booking is a request in flight on one rank. Pass it to Scheduler.End exactly once.
 type Booking struct {

@@ -138,6 +138,7 @@ func (l *shortlist) listHealthiest(r *Request, targets []*Target, now time.Durat
 			credit := l.credit[t.Index]
 			c.Cached = int(credit.Cached)
 			c.Junction = credit.Junction
+			c.Held = credit.Held
 		}
 		n++
 	}

@@ -145,7 +145,7 @@ type (
 )
 
 func scaleCredit(c scheduler.Credit, scale func(int32) int32) scheduler.Credit {
-	return scheduler.Credit{Cached: scale(c.Cached), Junction: scale(c.Junction)}
+	return scheduler.Credit{Cached: scale(c.Cached), Junction: scale(c.Junction), Held: scale(c.Held)}
 }
 
 func scaleHolding(h policy.Holding, scale func(int32) int32) policy.Holding {
