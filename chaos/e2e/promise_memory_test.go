@@ -171,7 +171,7 @@ func churn(tb testing.TB, edit func(*node.Config)) {
 	}
 	tb.Logf("%d blocks live, %d stored in all: %d bytes live, %d reserved", want, next*blocks, after.live(), after.Index.Reserved)
 	// Store a peak of blocks, then remove everything.
-	for range 25 * prompts {
+	for range 50 * prompts {
 		if grow(); len(alive)%100 == 0 {
 			e.send()
 		}
@@ -221,7 +221,7 @@ func limited(tb testing.TB, edit func(*node.Config)) {
 		}
 	})
 	// The limit applies per node, so scale the load by the number of nodes per replica.
-	prompts := 1200 * len(nodesOf(url)) / replicasOf(url)
+	prompts := 2400 * len(nodesOf(url)) / replicasOf(url)
 	e := newManualEngine(tb, newSockets(tb), url, "limited", 61, nil)
 	highest := uint64(0)
 	prompt := func(i int) []uint32 { return makePrompt(100+i/100, i%100, blocks, 0) }
