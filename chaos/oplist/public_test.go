@@ -17,7 +17,11 @@ func TestPublicTraceAnswers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, c := range []Config{{1, 16, 2048}, {4, 128, 8192}, {4, 32, 8192}} {
+	for _, c := range []Config{
+		{Copies: 1, Workers: 16, Capacity: 2048},
+		{Copies: 4, Workers: 128, Capacity: 8192},
+		{Copies: 4, Workers: 32, Capacity: 8192},
+	} {
 		known, ok := ConversationKnown(c)
 		if !ok {
 			t.Fatalf("%s is not known", c)

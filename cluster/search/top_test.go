@@ -269,6 +269,8 @@ func TestTopsEnd(t *testing.T) {
 	others := []string{"c", "d", "e", "f"}
 	// keepAsking lets time pass without the gap after which a coordinator stops following.
 	keepAsking := func(r *wideRig, d time.Duration) { r.traffic(d, newConversations()) }
+	// An owner may have read a top at the instant of the event, and that top is valid for all of its lifetime.
+	const expired = topLifetime + queryGap
 	// Workers 1 and 2 are at the two other pairs.
 	handOver := func(r *wideRig, steps ...state.HandoverStep) {
 		r.handOver("1", steps...)
@@ -312,13 +314,13 @@ func TestTopsEnd(t *testing.T) {
 			for _, name := range others {
 				r.kill(name)
 			}
-			keepAsking(r, topLifetime)
+			keepAsking(r, expired)
 		}, true},
 		{"the owners' replicas lag", func(r *wideRig) {
 			for _, name := range others {
 				r.nodes[name].frameLag.Store(int64(maxTopLag))
 			}
-			keepAsking(r, topLifetime)
+			keepAsking(r, expired)
 		}, true},
 		{"the owners lose their leases", func(r *wideRig) {
 			r.isolate(true, others...)
