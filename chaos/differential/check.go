@@ -207,6 +207,14 @@ func (j *checker) checkClaimsOf(p *pipeline, r *rank, h int) error {
 			return fmt.Errorf("dumped %+v, want %+v", got[i], want[i])
 		}
 	}
+	if p.setup.OmitsEngines { // the slot's own translator supplies the hashes, also those of removed parents
+		hash := p.mode.hasher(h)
+		for _, parent := range parents {
+			if parent.Engine != hash(parent.Path) {
+				return fmt.Errorf("dumped the parent %+v, want the hash %d", parent, hash(parent.Path))
+			}
+		}
+	}
 	return checkParents(parents, want)
 }
 

@@ -110,7 +110,7 @@ func (p *pipeline) begin(r *rank, s indexer.Slot) {
 	r.tr = p.setup.Translate(translate.Config{
 		Group: group, Slot: s, Incarnation: r.incarnation, AssignmentEpoch: 1, BlockSize: 16,
 		Partition: p.setup.partition, CountCopies: p.mode.Copies,
-		MaxOrphanBlocks: 1 << 20, MaxTainted: 1 << 20, AwaitAck: s%2 == 0,
+		MaxOrphanBlocks: 1 << 20, MaxTainted: 1 << 20, AwaitAck: s%2 == 0, KeepParents: p.setup.OmitsEngines,
 	})
 }
 

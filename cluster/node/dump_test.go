@@ -67,8 +67,8 @@ func TestStandaloneDumpNamesTheParentsBehindHoles(t *testing.T) {
 		r.send(evict("GPU", 2, 2), evict("GPU", 9, 12))
 		var got [][2]uint64
 		r.dump(func(x indexer.Extent) { got = append(got, [2]uint64{x.Parent.Engine, x.Engines[0]}) })
-		// The translator frees four hashes at a time, and 9 to 12 were such a unit.
-		if want := [][2]uint64{{0, 1}, {2, 3}, {0, 13}}; !slices.Equal(got, want) {
+		// The translator frees four hashes at a time, and 9 to 12 are such a unit.
+		if want := [][2]uint64{{0, 1}, {2, 3}, {12, 13}}; !slices.Equal(got, want) {
 			r.t.Errorf("parents and first blocks %d, want %d", got, want)
 		}
 	})

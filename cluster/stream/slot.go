@@ -105,6 +105,7 @@ func (sl *slot) translatorConfig() translate.Config {
 		Salt:            r.Salt,
 		CountCopies:     r.CountCopies,
 		PersistCounts:   l.m.deps.Failover != nil, // only an heir reads them
+		KeepParents:     l.m.deps.Failover == nil, // a standalone node's index has no engine hashes
 		TrustDevice:     true,
 		RetainLoose:     r.MayBeReloaded(),
 		MaxOrphanBlocks: l.cfg.MaxOrphanBlocks,

@@ -29,7 +29,7 @@
 //	adapters.go                    reloaded LoRA adapters
 //	restore.go, retain.go          healing, and the comparison with an engine's or pool's whole cache
 //	inherit.go, replay.go          failover
-//	names.go                       the engine hashes for the dumps of an index that omits them
+//	names.go, holes.go             the engine hashes for the dumps of an index that omits them
 //	clear.go, shed.go, expire.go   clears, memory limits, and tiers that announce no removals
 //
 // All of them work on the map (table.go, resize.go, units.go, kernels*.go) and on the tables in runs.go, partitions.go,

@@ -12,7 +12,7 @@ import (
 type Names struct {
 	units   []namedUnit
 	sorted  bool
-	parents map[indexer.Name]uint64 // of the runs, by their first name
+	parents map[indexer.Name]uint64 // by the name of their child: those of the runs, and those in holes
 }
 
 type namedUnit struct {
@@ -29,6 +29,14 @@ func (t *Translator) Names() *Names {
 		n.units = append(n.units, namedUnit{first, [4]uint64(unit[1:])})
 	})
 	t.runs.each(func(_ uint32, rec *runRecord) { n.parents[t.firstName(rec)] = rec.parent })
+	for run, holes := range t.holes {
+		rec := t.runs.at(run)
+		for _, h := range holes {
+			if int(h.to) < rec.length() {
+				n.parents[t.firstName(rec)+indexer.Name(h.to)] = h.last
+			}
+		}
+	}
 	return n
 }
 
@@ -37,7 +45,7 @@ func (t *Translator) firstName(rec *runRecord) indexer.Name {
 }
 
 // Resolve replaces the names in an extent of blocks by their engine hashes. The extent must be from the same
-// moment as the copy. The hash of a removed parent may be gone, and is then 0.
+// moment as the copy, and the translator must have had Config.KeepParents.
 func (n *Names) Resolve(x *indexer.Extent) {
 	if !n.sorted {
 		slices.SortFunc(n.units, func(a, b namedUnit) int { return cmp.Compare(a.first, b.first) })
@@ -48,10 +56,11 @@ func (n *Names) Resolve(x *indexer.Extent) {
 	case x.Parent.Root:
 	case parent != indexer.NoName:
 		x.Parent.Engine = n.keysFrom(parent)[0]
-	case x.Start == 0:
-		x.Parent.Engine = n.parents[first]
 	default:
-		x.Parent.Engine = n.keysFrom(first - 1)[0]
+		var ok bool
+		if x.Parent.Engine, ok = n.parents[first]; !ok {
+			x.Parent.Engine = n.keysFrom(first - 1)[0]
+		}
 	}
 	for i := 0; i < len(x.Engines); {
 		i += copy(x.Engines[i:], n.keysFrom(first+indexer.Name(i)))

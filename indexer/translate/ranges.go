@@ -29,7 +29,7 @@ func (t *Translator) dropUnit(u, dead uint32, tier indexer.Tier, send bool) {
 	}
 	if live == 0 {
 		m.freeUnit(u)
-		t.releaseUnit(run, t.runs.at(run))
+		t.releaseUnits(run, t.runs.at(run), m.unit(u), 1)
 	}
 }
 

@@ -120,7 +120,7 @@ func (t *Translator) dropTaken(engines []uint64, blocks []probe, out *Outcome) {
 		unit[0] = word
 		if word&maskBits == 0 {
 			m.freeUnit(u)
-			t.releaseUnit(run, rec)
+			t.releaseUnits(run, rec, unit, 1)
 		}
 	}
 	t.stats.Held[indexer.Device] -= uint64(gone)
@@ -133,6 +133,7 @@ func (t *Translator) dropWholeUnits(blocks []probe) (n int) {
 	const step = 1 << baseShift
 	m := &t.blocks
 	var low, high uint64 // the run and position of the first and the last unit
+	var last *[unitWords]uint64
 	for ; len(blocks) >= 4; blocks = blocks[4:] {
 		id := blocks[0].id
 		if id == 0 || (id^blocks[1].id)|(id^blocks[2].id)|(id^blocks[3].id) > 3 {
@@ -148,7 +149,10 @@ func (t *Translator) dropWholeUnits(blocks []probe) (n int) {
 		if t.hybrid != nil && !t.hybrid.unlinkBareUnit(id>>2) {
 			break
 		}
-		low, high = min(low, at), max(high, at)
+		low = min(low, at)
+		if at >= high {
+			high, last = at, unit
+		}
 		unit[0] &^= maskBits
 		m.freeUnit(id >> 2)
 		n += 4
@@ -157,8 +161,7 @@ func (t *Translator) dropWholeUnits(blocks []probe) (n int) {
 		run := uint32(low & runMask)
 		rec := t.runs.at(run)
 		t.addRange(indexer.OpDrop, indexer.Device, run, rec, unitPos(low), n)
-		rec.extent -= uint32(n/4-1) * oneUnit
-		t.releaseUnit(run, rec)
+		t.releaseUnits(run, rec, last, n/4)
 	}
 	return n
 }

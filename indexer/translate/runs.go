@@ -129,9 +129,14 @@ func (r *runTable) retire(parts *partTable, run uint32) {
 	r.retired = append(r.retired, retiredRun{run: run})
 }
 
-// releaseUnit decrements a run's unit count after a unit was freed, and retires the run if it is empty.
-func (t *Translator) releaseUnit(run uint32, rec *runRecord) {
-	rec.extent -= oneUnit
+// releaseUnits takes n adjacent units, which end with last, from a run's count after they were freed. It retires the run
+// if it is empty.
+func (t *Translator) releaseUnits(run uint32, rec *runRecord, last *[unitWords]uint64, n int) {
+	if t.holes != nil {
+		to := int32(unitPos(last[0]) + 4)
+		t.holes.add(run, rec, hole{from: to - int32(4*n), to: to, last: last[4]})
+	}
+	rec.extent -= uint32(n) * oneUnit
 	if rec.units() == 0 {
 		t.namespaces.release(rec.ns)
 		t.runs.retire(&t.parts, run)

@@ -36,6 +36,7 @@ type Translator struct {
 	parts      partTable      // partitions and their open frames
 	namespaces namespaceTable // interned namespaces
 	orphans    orphanTable    // blocks whose parent is not mapped
+	holes      runHoles       // nil without Config.KeepParents
 
 	cfg   Config              // immutable, with defaults applied
 	heir  *heir               // set from Inherit until the replay ends
@@ -68,6 +69,9 @@ func New(cfg Config) *Translator {
 	t.runs.init(cfg.Memory)
 	t.namespaces.init(cfg.Lora, cfg.Salt)
 	t.orphans = newOrphanTable(cfg.MaxOrphanBlocks, cfg.OrphanHeadroom)
+	if cfg.KeepParents {
+		t.holes = runHoles{}
+	}
 	if cfg.PersistCounts {
 		t.persisted = newPersistedCounts()
 		t.copies.persisted = t.persisted
@@ -173,6 +177,7 @@ func (t *Translator) Stats() Stats {
 		s.Held[indexer.HostCheckpoint] = 0
 	}
 	s.HeapBytes = 16*uint64(len(t.taint)+t.copies.len()+len(t.keyed.blocks)+len(t.doubts.parts)+len(t.adapterRoots)) + t.persisted.bytes()
+	s.HeapBytes += t.holes.bytes()
 	t.repeats.addTo(&s)
 	s.Bytes = uint64(unsafe.Sizeof(*t)) + t.blocks.bytes() + t.runs.bytes() + t.parts.bytes() + s.OrphanBytes + s.HeapBytes + t.hybrid.bytes()
 	s.HeapBytes += t.hybrid.heapBytes()

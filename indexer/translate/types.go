@@ -24,6 +24,8 @@ type Config struct {
 	// PersistCounts stores the counts of duplicate copies and cache groups in the index, below
 	// indexer.LedgerAnchor, so that they survive a failover.
 	PersistCounts bool
+	// KeepParents keeps the hashes of removed parents for Names. It must not be set for an heir.
+	KeepParents bool
 	// TrustDevice lets device stores determine the position of a hash when lower-tier stores disagree.
 	// Otherwise any disagreement taints the hashes (rule N2).
 	TrustDevice bool

@@ -161,7 +161,7 @@ func newIndexArmOn(lane *laneUnderTest, workers int) *indexArm {
 	for w := range a.workers {
 		a.workers[w] = translate.New(translate.Config{
 			Slot: indexer.Slot(w), Incarnation: 1, AssignmentEpoch: 1, BlockSize: 16, Memory: a.memory, Scratch: scratch,
-			Partition: partitionOf,
+			Partition: partitionOf, KeepParents: true,
 		})
 	}
 	return a
