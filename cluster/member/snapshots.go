@@ -260,10 +260,13 @@ func (s *snapshotStore) dump(ctx context.Context, dst []byte, slot wire.SlotInca
 	if err := ctx.Err(); err != nil { // the index may be closed by now
 		return receive.Saved{}, err
 	}
-	affordable := s.deps.Memory.FreeForSnapshot() / buffers.Encoding * buffers.Dumped
-	limit := min(max(affordable, buffers.Piece), snapshot.MaxSlotBytes)
 	owned := func(p indexer.PartitionID) bool { return s.owns(s.deps.Peers.View(), p, stripe) }
-	return s.deps.Owner.Save(ctx, dst, slot, int(limit), owned)
+	// A piece always fits, and measuring the memory would cost half as much as saving a small slot.
+	if saved, err := s.deps.Owner.Save(ctx, dst, slot, buffers.Piece, owned); !errors.Is(err, receive.ErrLarge) {
+		return saved, err
+	}
+	affordable := s.deps.Memory.FreeForSnapshot() / buffers.Encoding * buffers.Dumped
+	return s.deps.Owner.Save(ctx, dst, slot, int(min(affordable, snapshot.MaxSlotBytes)), owned)
 }
 
 // ordersFile has the orders of use that belong to the snapshot. Ingest leaves them when it stops, so periodic

@@ -22,6 +22,9 @@ const rebuildFrameWords = 1 << 16
 // loadFactor is the memory that loading a dump takes, over its size: itself, its paths and its blocks in the index.
 const loadFactor = 3
 
+// unmeasuredBytes of memory are filled between two measurements, because one costs as much as loading a small slot.
+const unmeasuredBytes = 1 << 20
+
 // Loaded describes a snapshot whose content is in the index but not yet registered with the owner. The zero
 // value stands for a node without a snapshot. A Loaded is not safe for concurrent use.
 type Loaded struct {
@@ -106,8 +109,15 @@ func (l *Loaded) read(ctx context.Context, file io.ReadSeeker, want Header, free
 	l.writer = l.index.NewWriter()
 	seen := map[wire.SlotIncarnation]bool{}
 	fits := true
+	var allowance int64
 	admit := func(bytes int) bool {
-		fits = loadFactor*int64(bytes) <= free()
+		need := loadFactor * int64(bytes)
+		if need > allowance {
+			allowance = min(free(), need+unmeasuredBytes)
+		}
+		if fits = need <= allowance; fits {
+			allowance -= need
+		}
 		return fits
 	}
 	if err := scan(file, head, admit, func(s Slot) error {

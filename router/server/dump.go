@@ -14,8 +14,14 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// dumpChunk is the number of bytes that a dump buffers before it writes to the client.
-const dumpChunk = 64 << 10
+const (
+	// dumpChunk is the number of bytes that a dump buffers before it writes to the client.
+	dumpChunk = 64 << 10
+	// Reading a small rank mostly waits for other nodes and for the index's lanes. So a dump reads up to maxDumpedRanks at
+	// once, as far as the further ones fit into dumpReadAhead bytes.
+	maxDumpedRanks = 8
+	dumpReadAhead  = 4 << 20
+)
 
 // dump serves GET /dump. It streams the whole index as Dynamo's router events: as one JSON object by default,
 // or as one event per line with ?format=ndjson or Accept: application/x-ndjson. model_name and routing_group
@@ -27,7 +33,8 @@ func (c *call) dump() error {
 	if err != nil {
 		return err
 	}
-	if refusal := c.admitDump(); refusal != nil {
+	ranks, refusal := c.admitDump()
+	if refusal != nil {
 		return refusal
 	}
 	var groups []*catalog.Group
@@ -37,7 +44,7 @@ func (c *call) dump() error {
 			groups = append(groups, g)
 		}
 	}
-	d := dumper{c: c, view: view, keys: dumpKeys(view.Groups()), buf: c.out[:0], flow: http.NewResponseController(c.w)}
+	d := dumper{c: c, ranks: ranks, view: view, keys: dumpKeys(view.Groups()), buf: c.out[:0], flow: http.NewResponseController(c.w)}
 	if params.Get("format") == "ndjson" || strings.Contains(c.r.Header.Get("Accept"), "application/x-ndjson") {
 		c.w.Header().Set("Content-Type", "application/x-ndjson")
 		d.lines = true
@@ -78,6 +85,7 @@ var errClient = errors.New("client is gone")
 // dumper writes one dump. It belongs to the request's goroutine.
 type dumper struct {
 	c     *call
+	ranks int                      // that are read at once
 	view  *catalog.View            // the catalog when the dump began
 	keys  map[uint32]string        // by group ID; see dumpKeys
 	lines bool                     // NDJSON
@@ -145,36 +153,61 @@ func (d *dumper) passes() error {
 
 // pass writes one tier of every slot and returns which tiers it saw.
 func (d *dumper) pass(t indexer.Tier) (seen indexer.TierMask, err error) {
-	ctx := d.c.r.Context()
-	for _, w := range d.view.Workers() {
-		if w.Group.ID != d.group.ID {
-			continue
+	var reading []*dumpedRank
+	defer func() {
+		for _, r := range reading {
+			<-r.done
 		}
-		for _, r := range w.Ranks {
-			mask, err := d.slot(ctx, t, w.Name, r)
-			seen |= mask
-			if err != nil {
-				return seen, err
-			}
+	}()
+	ctx, cancel := context.WithCancel(d.c.r.Context())
+	defer cancel()
+	writeUntil := func(remaining int) {
+		for len(reading) > remaining && err == nil {
+			r := reading[0]
+			reading = slices.Delete(reading, 0, 1)
+			<-r.done
+			seen |= r.seen
+			d.event = 0
+			err = errors.Join(r.err, parentsFirst(r.extents, func(s indexer.Extent) error { return d.stored(t, r.instance, r.rank, s) }))
 		}
 	}
-	return seen, nil
+	for _, w := range d.view.Workers() {
+		for i := 0; w.Group.ID == d.group.ID && i < len(w.Ranks) && err == nil; i++ {
+			reading = append(reading, d.read(ctx, t, w.Name, w.Ranks[i]))
+			writeUntil(d.ranks - 1)
+		}
+	}
+	writeUntil(0)
+	return seen, err
 }
 
-func (d *dumper) slot(ctx context.Context, t indexer.Tier, instance string, r catalog.Rank) (seen indexer.TierMask, err error) {
-	d.event = 0
-	var extents []indexer.Extent
-	err = d.c.router.cluster.DumpSlot(ctx, indexer.GroupID(d.group.ID), indexer.Slot(r.Slot), r.Incarnation, func(s indexer.Extent) error {
-		seen |= s.BlockTiers()
-		if s.BlockTiers().Has(t) {
-			s.Path = nil
-			s.Locals = slices.Clone(s.Locals)
-			s.Engines = slices.Clone(s.Engines)
-			extents = append(extents, s)
-		}
-		return nil
-	})
-	return seen, errors.Join(err, parentsFirst(extents, func(s indexer.Extent) error { return d.stored(t, instance, r.Rank, s) }))
+// dumpedRank is one tier of a rank. The fields after done may be read once that is closed.
+type dumpedRank struct {
+	instance string
+	rank     uint32
+	done     chan struct{}
+	extents  []indexer.Extent
+	seen     indexer.TierMask // all tiers of the rank
+	err      error
+}
+
+// read begins to read one tier of a rank.
+func (d *dumper) read(ctx context.Context, t indexer.Tier, instance string, r catalog.Rank) *dumpedRank {
+	out := &dumpedRank{instance: instance, rank: r.Rank, done: make(chan struct{})}
+	go func() {
+		defer close(out.done)
+		out.err = d.c.router.cluster.DumpSlot(ctx, indexer.GroupID(d.group.ID), indexer.Slot(r.Slot), r.Incarnation, func(s indexer.Extent) error {
+			out.seen |= s.BlockTiers()
+			if s.BlockTiers().Has(t) {
+				s.Path = nil
+				s.Locals = slices.Clone(s.Locals)
+				s.Engines = slices.Clone(s.Engines)
+				out.extents = append(out.extents, s)
+			}
+			return nil
+		})
+	}()
+	return out
 }
 
 // stored writes an extent as one stored event.

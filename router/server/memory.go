@@ -186,15 +186,18 @@ func (c *call) admitResponse(bytes int) *apiError {
 	return c.admit(&c.output, responses, int64(bytes), 0)
 }
 
-// admitDump waits for the memory of the largest rank, because a dump holds one at a time.
-func (c *call) admitDump() *apiError {
+// admitDump waits for the memory of the ranks that a dump holds at a time, and returns their number. That is one, unless
+// all ranks are small.
+func (c *call) admitDump() (ranks int, refusal *apiError) {
 	var largest uint64
 	for _, s := range c.router.cluster.Streams() {
 		for _, blocks := range s.Held {
 			largest = max(largest, blocks)
 		}
 	}
-	return c.admit(&c.output, dumps, 2*dumpChunk+int64(largest)*dumpedBlockBytes, c.router.cfg.QueueTimeout)
+	bytes := int64(largest) * dumpedBlockBytes
+	ranks = int(min(1+dumpReadAhead/max(bytes, 1), maxDumpedRanks))
+	return ranks, c.admit(&c.output, dumps, 2*dumpChunk+int64(ranks)*bytes, c.router.cfg.QueueTimeout)
 }
 
 // newRequest sets c.req to an empty request.
