@@ -120,6 +120,12 @@ func (h *Holdings) Read(read func(dst []Holding) []Holding) {
 	}
 }
 
+// Host returns what the rank with an index holds in host memory.
+func (h *Holdings) Host(index int32) int32 { return h.byRank[index].Host }
+
+// Leads reports whether a source with host tokens would be worth a pull to the rank with an index.
+func (h *Holdings) Leads(host, index int32) bool { return host-h.byRank[index].Longest > minLead }
+
 // Partner is a rank that may be another's source.
 type Partner struct {
 	Index int32 // in Holdings
@@ -139,12 +145,12 @@ type Offer struct {
 // and then that of the least busy source. The function usable says whether partner j can serve a pull now.
 func (h *Holdings) BestOffer(now time.Duration, index int32, partners []Partner, usable func(j int) bool) (best Offer) {
 	own := h.byRank[index].Longest
-	if h.host-own <= minLead {
+	if !h.Leads(h.host, index) {
 		return best
 	}
 	for j, partner := range partners {
 		to := h.byRank[partner.Index].Host
-		if to-own <= minLead || !partner.Pair.mayBeNamed(now) {
+		if !h.Leads(to, index) || !partner.Pair.mayBeNamed(now) {
 			continue
 		}
 		o := Offer{Partner: j, From: int(own), To: int(to), share: partner.Pair.share(now), pair: partner.Pair}

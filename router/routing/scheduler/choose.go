@@ -17,6 +17,7 @@ type shortlist struct {
 	candidates []policy.Candidate // one for each of targets
 	credit     []Credit           // by Target.Index
 	holdings   policy.Holdings    // likewise
+	readings   uint64             // counts the changes of holdings
 	failing    []*health.Share    // the ranks of the best condition that have recent failures, even if they were dropped from targets
 	cleared    []*Target          // the ranks that are suspect only for a clear, even if they were dropped from targets
 }
@@ -72,6 +73,7 @@ func (l *shortlist) build(r *Request, targets []*Target, now time.Duration) {
 	}
 	if r.Holdings != nil {
 		l.holdings.Read(r.Holdings)
+		l.readings++
 		l.balancer.CreditPeers(l.candidates, func(i int) policy.Offer { return l.offer(now, l.targets[i]) })
 	}
 	if failureRates > 0 {

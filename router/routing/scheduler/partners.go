@@ -1,7 +1,6 @@
 package scheduler
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -32,16 +31,22 @@ type Peer struct {
 	Path    string
 	Weights *engineapi.Weights
 
-	// The rank's sources have the same positions in both lists.
-	partners []policy.Partner
-	sources  []*Target
+	// generation is unique to the rank and its sessionEnd.
+	generation uint64
+	ring       *ring
+	position   int // in the ring
+
+	// The rank's sources have the same positions in these lists.
+	partners    []policy.Partner
+	sources     []*Target
+	generations []uint64
 }
 
 // detached returns a copy of t that keeps no fleet alive.
 func (t *Target) detached() Target {
 	c := *t
 	if t.Peer != nil {
-		c.Peer = &Peer{Source: t.Peer.Source, Path: t.Peer.Path, Weights: t.Peer.Weights}
+		c.Peer = &Peer{Source: t.Peer.Source, Path: t.Peer.Path, Weights: t.Peer.Weights, generation: t.Peer.generation}
 	}
 	return c
 }
@@ -54,69 +59,92 @@ type layout struct {
 
 func (t *Target) layout() layout { return layout{t.Model, t.Peer.Path, t.BlockSize} }
 
-// pairKey has everything whose change ends the session between two ranks.
-type pairKey struct {
-	target, source               *rank
-	targetServer, sourceServer   *server
-	targetWeights, sourceWeights *engineapi.Weights
-	targetAddress, address       request.Source
-	layout                       layout
+// sessionEnd has everything about a rank whose change ends the rank's sessions.
+type sessionEnd struct {
+	server  *server
+	weights *engineapi.Weights
+	address request.Source
+	layout  layout
 }
 
-func keyOfPair(target, source *Target) pairKey {
-	return pairKey{
-		target.state, source.state,
-		target.server, source.server,
-		target.Peer.Weights, source.Peer.Weights,
-		target.Peer.Source, source.Peer.Source,
-		target.layout(),
+func (t *Target) sessionEnd() sessionEnd {
+	return sessionEnd{t.server, t.Peer.Weights, t.Peer.Source, t.layout()}
+}
+
+// pairOf returns what is known about the pulls of t from a source, or nil if the two are no partners in the current
+// fleet. They may be from an earlier one.
+func pairOf(t, source *Target) *policy.Pair {
+	linked := t.state.linked
+	if linked == nil || linked.Peer.generation != t.Peer.generation {
+		return nil
 	}
+	if j := slices.Index(linked.Peer.generations, source.Peer.generation); j >= 0 {
+		return linked.Peer.partners[j].Pair
+	}
+	return nil
 }
 
 // link gives each of the fleet's ranks its partners. It keeps what is known about the pairs that remain.
 func (s *Scheduler) link(targets []*Target) {
-	rings := map[layout][]*Target{}
+	layouts := map[layout][]*Target{}
 	for _, t := range targets {
-		if t.Peer != nil {
-			rings[t.layout()] = append(rings[t.layout()], t)
+		if t.Peer == nil {
+			continue
+		}
+		layouts[t.layout()] = append(layouts[t.layout()], t)
+		if was := t.state.linked; was != nil && was.sessionEnd() == t.sessionEnd() {
+			t.Peer.generation = was.Peer.generation
+		} else {
+			s.generations++
+			t.Peer.generation = s.generations
 		}
 	}
-	old := s.pairs
-	s.pairs = make(map[pairKey]*policy.Pair, len(old))
-	for _, ring := range rings {
-		slices.SortFunc(ring, func(a, b *Target) int { return cmp.Compare(a.ID, b.ID) })
-		for i, t := range ring {
-			for distance := 1; distance <= min(PartnersPerSide, len(ring)/2); distance++ {
-				other := ring[(i+distance)%len(ring)]
-				s.addPartner(t, other, old)
-				s.addPartner(other, t, old)
+	for _, members := range layouts {
+		joinRing(members)
+		for _, t := range members {
+			s.addPartners(t)
+		}
+	}
+	for _, old := range s.targets {
+		old.state.linked = nil
+	}
+	for _, members := range layouts {
+		for _, t := range members {
+			t.state.linked = t
+		}
+	}
+	for _, old := range s.targets {
+		for j := 0; old.Peer != nil && j < len(old.Peer.sources); j++ {
+			if pair := old.Peer.partners[j].Pair; pairOf(old, old.Peer.sources[j]) != pair {
+				pair.Dissolve()
 			}
-		}
-	}
-	for key, pair := range old {
-		if s.pairs[key] == nil {
-			pair.Dissolve()
 		}
 	}
 }
 
-func (s *Scheduler) addPartner(t, source *Target, old map[pairKey]*policy.Pair) {
-	key := keyOfPair(t, source)
-	if source.Peer.Source == (request.Source{}) || s.pairs[key] != nil {
-		return
-	}
-	pair := old[key]
-	if pair == nil {
-		if !t.Peer.Weights.Matches(source.Peer.Weights) {
-			s.cfg.Warn("two engines of one model differ in their weights, version or settings, so they do not pull from each other",
-				"engine", t.Engine.URL.String(), "other", source.Engine.URL.String())
-			return
+func (s *Scheduler) addPartners(t *Target) {
+	p := t.Peer
+	most := min(2*PartnersPerSide, len(p.ring.members)-1)
+	p.partners = make([]policy.Partner, 0, most)
+	p.sources = make([]*Target, 0, most)
+	p.generations = make([]uint64, 0, most)
+	for source := range p.neighbors {
+		if source.Peer.Source == (request.Source{}) {
+			continue
 		}
-		pair = policy.NewPair(s.cfg.ProbeInterval)
+		pair := pairOf(t, source)
+		if pair == nil {
+			if !p.Weights.Matches(source.Peer.Weights) {
+				s.cfg.Warn("two engines of one model differ in their weights, version or settings, so they do not pull from each other",
+					"engine", t.Engine.URL.String(), "other", source.Engine.URL.String())
+				continue
+			}
+			pair = policy.NewPair(s.cfg.ProbeInterval)
+		}
+		p.partners = append(p.partners, policy.Partner{Index: source.Index, Load: &source.state.load, Pair: pair})
+		p.sources = append(p.sources, source)
+		p.generations = append(p.generations, source.Peer.generation)
 	}
-	s.pairs[key] = pair
-	t.Peer.partners = append(t.Peer.partners, policy.Partner{Index: source.Index, Load: &source.state.load, Pair: pair})
-	t.Peer.sources = append(t.Peer.sources, source)
 }
 
 // followStream takes a break in a rank's event stream as a sign of a restart, which may bring other weights. The probes
@@ -129,13 +157,22 @@ func followStream(was, t *Target) {
 }
 
 // forgetSessions forgets the pulls from and to an engine that has been down.
-func (s *Scheduler) forgetSessions(e *server) {
-	for key, pair := range s.pairs {
-		if key.targetServer == e || key.sourceServer == e {
+func (e *server) forgetSessions() {
+	forget := func(t, source *Target) {
+		if pair := pairOf(t, source); pair != nil {
 			pair.Reset()
-			key.target.pulls.introduceFrom = 0
-			key.target.pulls.missedAsTarget = 0
-			key.source.pulls.missedAsSource = 0
+			t.state.pulls.introduceFrom = 0
+			t.state.pulls.missedAsTarget = 0
+			source.state.pulls.missedAsSource = 0
+		}
+	}
+	for _, t := range e.targets {
+		if t.Peer == nil {
+			continue
+		}
+		for other := range t.Peer.neighbors {
+			forget(t, other)
+			forget(other, t)
 		}
 	}
 	e.pulled = pulledCounter{reading: e.pulled.reading}
@@ -167,7 +204,7 @@ func (s *Scheduler) introduce(e *server) {
 				t.state.pulls.introduceFrom = s.now() + responseSilence*s.cfg.ProbeInterval
 				continue
 			}
-			s.connect(s.now(), t, source)
+			connect(s.now(), t, source)
 		}
 		e.introducing = false
 		s.introducing--
@@ -198,21 +235,21 @@ func (t *Target) takesIntroductions(now time.Duration) bool {
 }
 
 // connect records that a request has named a source to a rank.
-func (s *Scheduler) connect(now time.Duration, t, source *Target) {
-	for _, key := range [...]pairKey{keyOfPair(t, source), keyOfPair(source, t)} {
-		if pair := s.pairs[key]; pair != nil {
+func connect(now time.Duration, t, source *Target) {
+	for _, pair := range [...]*policy.Pair{pairOf(t, source), pairOf(source, t)} {
+		if pair != nil {
 			pair.Connect(now)
 		}
 	}
 }
 
 // suppliesPeers reports whether a rank in service can pull from t now.
-func (s *Scheduler) suppliesPeers(now time.Duration, t *Target) bool {
+func (t *Target) suppliesPeers(now time.Duration) bool {
 	if t.Peer == nil || !t.answers() {
 		return false
 	}
 	return slices.ContainsFunc(t.Peer.sources, func(other *Target) bool {
-		pair := s.pairs[keyOfPair(other, t)]
+		pair := pairOf(other, t)
 		return pair != nil && pair.Credited(now) && other.answers() && !other.Draining
 	})
 }

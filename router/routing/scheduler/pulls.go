@@ -34,7 +34,7 @@ func (t *Target) pullsFail() bool {
 
 // offer returns what a listed target could pull for the request. The holdings must have been read.
 func (l *shortlist) offer(now time.Duration, t *Target) policy.Offer {
-	if t.Peer == nil || t.Index == unscored {
+	if t.Peer == nil || t.Index == unscored || !l.holdings.Leads(t.Peer.longestNear(l), t.Index) {
 		return policy.Offer{}
 	}
 	return l.holdings.BestOffer(now, t.Index, t.Peer.partners, func(j int) bool { return t.Peer.sources[j].answers() })
@@ -68,7 +68,7 @@ func (s *Scheduler) confirmSource(ctx context.Context, b *Booking) {
 	now := s.now()
 	b.Pull.Send(now)
 	b.pulledBefore = b.Target.server.pulled.tokens
-	s.connect(now, &b.Target, b.Source)
+	connect(now, &b.Target, b.Source)
 }
 
 // DropSource records that the request names no source after all.

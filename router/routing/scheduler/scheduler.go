@@ -2,7 +2,8 @@
 //
 //   - choose.go lists the ranks that may take a request, and book.go books the request on the one that the policy
 //     chooses. wait.go holds the request in a queue until a rank has room.
-//   - partners.go pairs the ranks that can pull prefixes from each other, and pulls.go gives a booking its source.
+//   - ring.go and partners.go pair the ranks that can pull prefixes from each other, and pulls.go gives a booking its
+//     source.
 //   - supervise.go runs the probes and tests that package health needs.
 //   - drain.go says how long a rank that is drained gradually keeps a conversation.
 //   - identify.go keeps requests from an engine that may have restarted with another model.
@@ -97,6 +98,7 @@ type rank struct {
 	health health.Rank // beside load, because every decision reads both
 	load   policy.Load
 	target *Target       // the rank's target in the current fleet; nil = the rank is not listed
+	linked *Target       // the same, if it has a Peer; during link, that of the previous fleet
 	used   time.Duration // when the rank left the fleet; see keepUnlisted
 	joined int           // the Scheduler.fleets since which the rank's engine has been listed, and not draining
 
@@ -157,8 +159,8 @@ type Scheduler struct {
 	traffic   api.Counts      // of all ranks
 	list      shortlist
 
-	pairs       map[pairKey]*policy.Pair
-	introducing int // the servers whose ranks are being introduced
+	generations uint64 // the latest Peer.generation
+	introducing int    // the servers whose ranks are being introduced
 
 	fleets  int // counts the calls of Attach
 	lines   map[lineKey]*line

@@ -43,7 +43,7 @@ func (s *Scheduler) Snapshot(take bool) (total api.Counts, ranks int, rows []api
 				OutDetail:  detail,
 				Unindexed:  t.Unindexed,
 				Doubt:      doubt,
-				PullSource: t.Draining && s.suppliesPeers(now, t),
+				PullSource: t.Draining && t.suppliesPeers(now),
 				Gradual:    t.inPeriod(time.Now()),
 			})
 		}

@@ -169,7 +169,7 @@ func (s *Scheduler) probe(e *server, thenList bool) {
 		returned := s.applyToEngine(e, health.ProbePassed, nil)
 		if returned {
 			s.cfg.Returned(e.Engine)
-			s.forgetSessions(e)
+			e.forgetSessions()
 			for _, t := range e.targets {
 				t.state.hidden = hiddenHits{} // the engine may have restarted with other tiers
 			}
