@@ -99,6 +99,14 @@ func TestGradualDrainTakesNoNewConversation(t *testing.T) {
 	})
 }
 
+func TestGradualDrainKeepsAConversationThatIsOnlyOnDisk(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		s.restartDraining(time.Now(), 0)
+		s.index.Reply("/query", `{"instances":{"e2":{"gpu":0,"cpu":0,"disk":3984,"dp":{"0":0}}}}`)
+		s.wantWorker(s.complete(tokenPrompt(0, 4000)), "e2/0")
+	})
+}
+
 // Without scores, a conversation's hash says where it began.
 func TestGradualDrainKeepsConversationsWithoutScores(t *testing.T) {
 	testtier.System.Require(t)

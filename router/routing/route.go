@@ -329,7 +329,6 @@ func (r *Route) newAttempt(b *scheduler.Booking) *Attempt {
 		scanner:   scan.Response{Dialect: t.Engine.Dialect(), WantID: r.path == request.ResponsesPath},
 	}
 	b.Unscored = !a.predicted.Counted
-	b.Scored(a.predicted.Own)
 	a.expectPool()
 	r.core.activity.attempts.Store(a, nil)
 	r.last = a

@@ -170,7 +170,7 @@ func (r *replicas) list(now time.Duration, t *ticket) []policy.Candidate {
 	r.candidates = r.candidates[:engines]
 	for i, s := range scores {
 		c := &r.candidates[i]
-		*c = policy.Candidate{Load: &at.loads[i], Cached: int(s.reusable), ID: rankID(i)}
+		*c = policy.Candidate{Load: &at.loads[i], Cached: int(s.reusable), Held: max(s.reusable, s.host), ID: rankID(i)}
 		if s.host > s.reusable {
 			c.Cached = s.value(0)
 		}
@@ -203,7 +203,6 @@ func (s score) value(pooled int32) int {
 func (r *replicas) book(now time.Duration, t *ticket, candidates []policy.Candidate, engine int) {
 	p := t.prompt
 	r.change(now, t.replica, engine, func() { t.booking = t.replica.Assign(now, p, candidates, engine) })
-	t.booking.Scored(int(max(t.scores[engine].reusable, t.scores[engine].host)))
 	if r.pulls {
 		r.nameSource(now, t, &candidates[engine], engine)
 	}

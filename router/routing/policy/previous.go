@@ -117,14 +117,6 @@ func (k *Load) assumedShare(outscored bool) float64 {
 // tokens have confirmed most of its recent assumed hits.
 func (k *Load) SilentTier() bool { return k.held.value >= 0.5 }
 
-// Scored takes the tokens that the index reports for the chosen rank in any tier. Candidate.Cached gives a lower tier
-// only a part of its tokens, so a hit there would otherwise pass for one in a silent tier.
-func (b *Booking) Scored(tokens int) {
-	if tokens >= b.proof {
-		b.proof = 0
-	}
-}
-
 // Reported takes the engine's count of the request's cached tokens, and learns whether an assumed hit or a remote
 // prefix was real. A request with several samples teaches nothing, because some engines count the samples' reuse
 // of their own prompt as cached.
@@ -178,5 +170,9 @@ func (c *Candidate) proof(p *Prompt) int {
 	if !assumesTurn || p.covers(known, tokens) || tokens <= max(Stride, p.BlockSize) {
 		return 0
 	}
-	return (known + tokens) / 2
+	proof := (known + tokens) / 2
+	if int(c.Held) >= proof { // a hit in a lower tier that publishes events is no evidence of a silent one
+		return 0
+	}
+	return proof
 }

@@ -29,15 +29,15 @@ func (p *pass) dropOthersKeepers(q *scheduler.Request) {
 }
 
 // soleHolder finds a conversation that this router has not seen, as after a restart. It returns the rank with the
-// highest credit if that covers half of the previous turn, or nil. A serving rank wins a tie, so a prefix that both hold
-// is no evidence. A prompt without messages shows no turns, and counts as a whole.
+// longest prefix in any tier if that covers half of the previous turn, or nil. A serving rank wins a tie, so a prefix
+// that both hold is no evidence. A prompt without messages shows no turns, and counts as a whole.
 func (p *pass) soleHolder(q *scheduler.Request) (holder *scheduler.Target) {
 	credits := q.Credits(nil)
 	best := 0
 	for _, t := range q.Targets {
-		if credit := int(credits[t.Index].Cached); credit > best || credit == best && !t.Draining {
+		if held := int(credits[t.Index].Held); held > best || held == best && !t.Draining {
 			holder = t
-			best = credit
+			best = held
 		}
 	}
 	if 2*best < cmp.Or(p.previousTokens(), q.Prompt.Tokens) {
