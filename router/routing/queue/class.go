@@ -173,6 +173,16 @@ func (q *Queue) charge(c *class, seconds float64) {
 	}
 }
 
+// nextTurn returns the Request.turn of a request that is parked now. A tenant that is alone is not charged, so its turns
+// would never advance, and a request that was parked behind many others would stay behind all later ones. Its requests
+// therefore have equal turns, and leave a lane in order of arrival.
+func (c *class) nextTurn() float64 {
+	if c.level.classes == 1 {
+		return c.level.clock
+	}
+	return c.used + c.promised/c.weight
+}
+
 // expectedWait returns how long a request would wait behind the class's other requests, by the class's recent
 // progress.
 func (c *class) expectedWait(now time.Duration, r *Request) time.Duration {

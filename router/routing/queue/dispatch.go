@@ -42,7 +42,7 @@ type laneKey struct {
 // lane holds parked requests.
 type lane struct {
 	laneKey
-	requests sorted[*Request] // by priority and turn
+	requests sorted[*Request] // by priority, turn and arrival
 	time     float64          // the requests' expected engine time
 	review   time.Duration
 	round    uint64 // the last Queue.round in which the first request stayed parked
@@ -281,12 +281,12 @@ func (q *Queue) choose(now time.Duration, r *Request, candidates []policy.Candid
 	return i, atHome
 }
 
-// passes reports whether r would go clearly before a parked request, and so before the others of its lane.
+// passes reports whether r would go clearly before another class's parked request, and so before the others of its lane.
 func (q *Queue) passes(r, parked *Request) bool {
 	if r.Priority != parked.Priority {
 		return r.Priority > parked.Priority
 	}
-	return r.class.used < parked.turn-q.headStart(r.class)/2
+	return r.class != parked.class && r.class.used < parked.turn-q.headStart(r.class)/2
 }
 
 func (q *Queue) cheapestWithRoom(now time.Duration, r *Request, candidates []policy.Candidate, start uint64, room *policy.Room) (i int, found bool) {
@@ -359,7 +359,7 @@ func (q *Queue) park(now time.Duration, r *Request, candidates []policy.Candidat
 	r.time = q.balancer.ExpectedTime(r.Prompt, &candidates[i])
 	if r.state == inLine {
 		r.state = parked
-		r.turn = c.used + c.promised/c.weight
+		r.turn = c.nextTurn()
 		r.parkedAt = now
 	}
 	c.promised += r.time
@@ -381,7 +381,7 @@ func (q *Queue) laneFor(now time.Duration, key laneKey) *lane {
 	q.reviewed(now, l)
 	l.requests.position = func(r *Request) *int { return &r.lanePosition }
 	l.requests.less = func(a, b *Request) bool {
-		return cmp.Or(cmp.Compare(b.Priority, a.Priority), cmp.Compare(a.turn, b.turn)) < 0
+		return cmp.Or(cmp.Compare(b.Priority, a.Priority), cmp.Compare(a.turn, b.turn), cmp.Compare(a.Arrival, b.Arrival)) < 0
 	}
 	q.lanes = append(q.lanes, l)
 	return l

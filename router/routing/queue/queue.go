@@ -74,7 +74,7 @@ type Request struct {
 
 	// While the request is parked.
 	lane         *lane
-	turn         float64 // its class.used when it is expected to be sent
+	turn         float64 // its class.used when it is expected to be sent; see class.nextTurn
 	parkedAt     time.Duration
 	lanePosition int
 }

@@ -2,6 +2,7 @@ package queue
 
 import (
 	"testing"
+	"time"
 
 	"github.com/kvcluster/kvcluster/router/routing/policy"
 )
@@ -31,6 +32,28 @@ func TestAConversationInALowerTierIsNotEvicted(t *testing.T) {
 				t.Errorf("%s, engine %s: warmth %d with %g tokens lost, want %d with %g", name, state, j.warmth, lost, c.want, c.lost)
 			}
 		}
+	}
+}
+
+// Only a lane's first request is decided, so a later one at the front would keep an older one beyond its deferral.
+func TestDeferredRequestsLeaveInOrderOfArrival(t *testing.T) {
+	g := newRig(1, 1, engine{slots: 100, token: 10 * time.Microsecond, pass: 20 * time.Millisecond})
+	g.add(chat, 200, 100_000) // keeps the rank from being idle
+	g.run(time.Second)
+	g.routers[0].thrash = thrash{overloadedUntil: time.Hour, deferredUntil: time.Hour}
+	var jobs []*job
+	for range 10 {
+		jobs = append(jobs, g.add(chat, 1000, 60))
+	}
+	g.run(time.Minute)
+	for _, j := range jobs[:9] {
+		g.routers[0].Remove(&j.Request)
+	}
+	oldest := jobs[9]
+	later := g.add(chat, 1000, 60)
+	g.run(maxDeferral - time.Minute + time.Second)
+	if oldest.waits() || !later.waits() {
+		t.Errorf("after %v, the oldest request waits: %v, and the later one: %v", maxDeferral, oldest.waits(), later.waits())
 	}
 }
 
