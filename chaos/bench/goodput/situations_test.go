@@ -118,12 +118,14 @@ func TestQueueMeetsItsTargetsOnEnginesWithFewSlots(t *testing.T) {
 
 // Prefills of long documents could fill every pass, so that no stream keeps its pace.
 func TestDeadlinesKeepAnOverloadedFleetTimely(t *testing.T) {
-	w, err := LoadWorkload("documents", "", 1000)
-	if err != nil {
-		t.Fatal(err)
-	}
 	cfg := SituationConfig{Situations: []Situation{Deadlines}, Config: situationConfig([]Policy{Kvcluster})}
-	cfg.Workloads = []Workload{w}
+	for name, requests := range map[string]int{"documents": 1000, "hot-documents": 4000} {
+		w, err := LoadWorkload(name, "", requests)
+		if err != nil {
+			t.Fatal(err)
+		}
+		cfg.Workloads = append(cfg.Workloads, w)
+	}
 	figures, err := RunSituations(t.Context(), cfg)
 	if err != nil {
 		t.Fatal(err)

@@ -14,8 +14,10 @@ const (
 	maxBurst = 4
 	// maxSent keeps Work.Sent within what a peer accepts.
 	maxSent = 1 << 23
-	// prefillWindow is the decay constant of Load.prefills, in seconds.
-	prefillWindow = 4
+	// prefillWindow is the decay constant of Load.prefills, in seconds. A pace is a mean over a whole response, so the
+	// window is about as long as one. In a shorter window, one long prefill would make the rank seem full just when the
+	// other requests for that prefix could use it.
+	prefillWindow = 16
 )
 
 // Work is the part of a Load that routers exchange with each other.

@@ -49,7 +49,8 @@ const (
 	// paceShare of a request's Need.Pace may be used up when the request is sent. Later prefills take the rest.
 	paceShare = 0.65
 	// A request's own prefill counts as at most maxOwnShare of the time, or a long prompt would fit only an idle rank.
-	maxOwnShare = 0.25
+	// A lower bound would admit prefills that stall the running streams beyond their pace.
+	maxOwnShare = 0.5
 	// A pace counts only if its share exceeds the pass of an idle rank by the factor minPaceRoom. A tighter one would
 	// leave each rank a single request, and gain that request next to nothing.
 	minPaceRoom = 1.25
