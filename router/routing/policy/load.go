@@ -17,7 +17,7 @@ const (
 	// prefillWindow is the decay constant of Load.prefills, in seconds. A pace is a mean over a whole response, so the
 	// window is about as long as one. In a shorter window, one long prefill would make the rank seem full just when the
 	// other requests for that prefix could use it.
-	prefillWindow = 16
+	prefillWindow = 12
 )
 
 // Work is the part of a Load that routers exchange with each other.

@@ -26,8 +26,10 @@ const (
 	// were refused. With fewer refusals, they may take longer in proportion. No measurement yields minSlowdown. It
 	// stands in for a pace that the client has not stated, and equals the goodput model's default target. A client that
 	// needs a quicker pace must state it, and one that accepts a slower pace loses about a tenth of its timely requests.
-	minSlowdown   = 4
-	overloadShare = 0.125
+	minSlowdown = 4
+	// Each router counts its own refusals. One with a looser limit takes the others' room, and so keeps refusing less.
+	// overloadShare is small so that all routers reach the same limit soon.
+	overloadShare = 1.0 / 32
 	refusalMemory = 128
 )
 

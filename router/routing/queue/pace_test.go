@@ -69,11 +69,11 @@ func TestCachedPromptFindsRoomBeforeAnUncachedOne(t *testing.T) {
 	g.add(chat, 20_000, 5000)
 	g.run(time.Second)
 	paced := Terms{Tenant: "chat", Pace: 45 * time.Millisecond}
-	if !g.add(paced, 250_000, 60).waits() {
+	if !g.add(paced, 100_000, 60).waits() {
 		t.Error("a prefill was sent that leaves too little time for the passes")
 	}
-	warm := g.newJob(paced, 250_000, 60)
-	warm.cached = map[int]int{0: 249_900}
+	warm := g.newJob(paced, 100_000, 60)
+	warm.cached = map[int]int{0: 99_900}
 	if warm.add().waits() {
 		t.Error("a cached prompt waits")
 	}
