@@ -20,6 +20,10 @@ const (
 	// idleSearch bounds the ranks that one Dispatch passes over in vain to find a parked request for an idle rank. That
 	// rank may suit no request, as when it lacks their adapter.
 	idleSearch = 1024
+	// A search for room passes over all ranks, and a larger fleet also ends more requests. So for every batchRanks ranks,
+	// Dispatch pauses for batchPause, at most until the next poll, and one more request is placed by the same usage.
+	batchRanks = 256
+	batchPause = 250 * time.Microsecond
 	// A router is deprived if it has fewer requests in flight than deprivedShare of the other routers' mean.
 	deprivedShare = 0.25
 	// Passes may take minSlowdown times an idle rank's while at least overloadShare of the last refusalMemory requests
@@ -141,7 +145,7 @@ func (q *Queue) hasRoom(now time.Duration, need policy.Need, f *fleet) bool {
 // Dispatch sends the waiting requests for which there is room, and ends the waits that have run out. Call it after
 // each first token and each end of a request, and at the time that Next returns.
 func (q *Queue) Dispatch(now time.Duration) {
-	if q.Len() == 0 {
+	if q.Len() == 0 || now < min(q.pausedUntil, q.nextPoll) {
 		return
 	}
 	q.round++
@@ -164,8 +168,12 @@ func (q *Queue) Dispatch(now time.Duration) {
 	if f.peers > 0 {
 		f.Usage = policy.UsageOf(f.ranks, now) // for the courtesy
 	}
-	for q.Len() > 0 {
-		f.Usage = policy.UsageOf(f.ranks, now-f.courtesy())
+	batch := len(f.ranks) / batchRanks
+	q.pausedUntil = now + time.Duration(batch)*batchPause
+	for placed := 0; q.Len() > 0; placed++ {
+		if placed%(batch+1) == 0 {
+			f.Usage = policy.UsageOf(f.ranks, now-f.courtesy())
+		}
 		r := q.next(now, &f)
 		if r == nil {
 			return

@@ -117,9 +117,10 @@ type Queue struct {
 	ranks   []*policy.Load
 	changes uint64
 
-	round    uint64 // counts the calls of Dispatch
-	nextPoll time.Duration
-	roomy    []policy.Candidate // scratch space of cheapestWithRoom
+	round       uint64 // counts the calls of Dispatch
+	nextPoll    time.Duration
+	pausedUntil time.Duration      // see batchPause
+	roomy       []policy.Candidate // scratch space of cheapestWithRoom
 }
 
 // New returns an empty queue.

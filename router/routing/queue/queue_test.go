@@ -385,3 +385,38 @@ func TestHistoriesLeaveNoRankIdleAndNothingBehind(t *testing.T) {
 		t.Errorf("only %d requests were held", held)
 	}
 }
+
+// Each search for room is a pass over the ranks, and a large fleet ends thousands of requests a second.
+func TestLargeFleetSearchesForRoomOnlyAtItsPolls(t *testing.T) {
+	const engines = 40 * batchRanks
+	g := newRig(1, engines, engine{slots: 1})
+	q := g.routers[0]
+	for i := range engines {
+		q.balancer.SetPeers(g.now, &q.loads[i], policy.Work{Requests: 9})
+		for range 2 {
+			q.balancer.Gauge(g.now, &q.loads[i], 1, 8)
+		}
+	}
+	var jobs []*job
+	for range 3 {
+		jobs = append(jobs, g.add(chat, 200, 10))
+	}
+	searches := 0
+	ranks := q.ranks()
+	q.cfg.Ranks = func() []*policy.Load {
+		searches++
+		return ranks
+	}
+	for ; g.now < 10*pollInterval; g.now += pollInterval / 100 {
+		q.Dispatch(g.now)
+	}
+	if searches > 20 || q.Len() != len(jobs) {
+		t.Errorf("%d searches in ten polls, and %d requests wait", searches, q.Len())
+	}
+	for i := range jobs {
+		q.balancer.SetPeers(g.now, &q.loads[i], policy.Work{})
+	}
+	if q.Dispatch(max(q.Next(), g.now)); q.Len() > 0 {
+		t.Errorf("%d requests wait beside idle ranks after a poll", q.Len())
+	}
+}
