@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -68,6 +69,9 @@ func (c *drainCmd) Run(a *app) error {
 	}
 	name := client.Printable(c.Instance)
 	state, err := c.change(a, cl)
+	if errors.Is(err, client.ErrNotFound) {
+		err = fmt.Errorf("%w; kvcluster workers lists the IDs", err)
+	}
 	if err != nil && c.Undo {
 		return fmt.Errorf("undrain %s: %w", name, err)
 	}
@@ -113,12 +117,19 @@ func (c *drainCmd) describe(state api.Drain) string {
 	return fmt.Sprintf("is %s; it keeps its blocks and gets no new requests", remark)
 }
 
+func (c *drainCmd) describeProgress(p drainProgress) string {
+	if p.stage == drainUnconfirmed && c.Wait == 0 {
+		return p.String() + "; repeat the command, or add --wait 10m"
+	}
+	return p.String()
+}
+
 // follow prints the progress of the drain, and with --wait each change of it.
 func (c *drainCmd) follow(a *app, cl *client.Client, out io.Writer) error {
 	deadline := time.Now().Add(c.Wait)
 	for printed := ""; ; {
 		p, err := c.progress(a, cl)
-		text := p.String()
+		text := c.describeProgress(p)
 		if err != nil { // the drain itself has succeeded, and a node may return
 			text = "cannot tell what remains: " + client.Printable(err.Error())
 		}

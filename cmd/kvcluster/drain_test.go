@@ -54,7 +54,7 @@ func TestDrain(t *testing.T) {
 	ok(t, "import", file, "-s", other)
 	awaitDrains(t, other, "7:operator 8:")
 
-	if code, _, errs := kvcluster(t, "drain", "9", "-s", node); code != exitNotFound || !strings.Contains(errs, "instance 9 not found") {
+	if code, _, errs := kvcluster(t, "drain", "9", "-s", node); code != exitNotFound || !strings.Contains(errs, "instance 9 not found (HTTP 404); kvcluster workers lists the IDs") {
 		t.Errorf("an unknown worker: exit code %d: %s", code, errs)
 	}
 	old := httptest.NewServer(http.NotFoundHandler())

@@ -84,7 +84,7 @@ func (p drainProgress) String() string {
 	case drainUnreported:
 		return "no proxy or picker reports for its routing group, so only your gateway knows what remains"
 	case drainUnconfirmed:
-		return "not safe to stop yet: not every router has reported the drain; repeat the command, or add --wait 10m"
+		return "not safe to stop yet: not every router has reported the drain"
 	case drainGradual:
 		remains = append(remains, fmt.Sprintf("conversations yet to move: %d", p.conversations))
 	case drainFinishing:

@@ -57,6 +57,15 @@ func TestDrainIsSafeOnlyWhenEveryRouterAndRankSaysSo(t *testing.T) {
 	}
 }
 
+func TestDrainSuggestsWaitOnlyWithoutIt(t *testing.T) {
+	for wait, want := range map[time.Duration]bool{0: true, time.Minute: false} {
+		c := drainCmd{Wait: wait}
+		if text := c.describeProgress(drainProgress{stage: drainUnconfirmed}); strings.Contains(text, "add --wait") != want {
+			t.Errorf("with --wait %v: %s", wait, text)
+		}
+	}
+}
+
 // drainSite is a node, a proxy and the mock engines e1 and e2.
 type drainSite struct {
 	t     *testing.T
