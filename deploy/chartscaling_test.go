@@ -1,7 +1,9 @@
 package deploy
 
 import (
+	"os/exec"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
@@ -59,6 +61,23 @@ autoscaling:
 		}},
 		{Name: "only the neighbors are scraped", Interval: "1m", Input: scrape(neighbors...), Checks: []exprCheck{{Expr: busyQuery, At: "5m"}}},
 	}}))
+}
+
+func TestChartRefusesToScaleWithoutRoutersMetrics(t *testing.T) {
+	testtier.System.Require(t)
+	provide(t, "helm")
+	const values = "image.repository=r,image.tag=t,discovery.selector=a,autoscaling.prometheus=http://prometheus," +
+		"autoscaling.engines[0].deployment=vllm,autoscaling.engines[0].model=m," +
+		"autoscaling.engines[0].requestsPerPod=24,autoscaling.engines[0].maxPods=8,"
+	for given, missing := range map[string]string{
+		"proxy.enabled=true":          "serviceMonitor.enabled=true",
+		"serviceMonitor.enabled=true": "proxy.enabled=true",
+	} {
+		out, err := exec.Command("../bin/helm", "template", "helm", "--set", values+given).CombinedOutput()
+		if err == nil || !strings.Contains(string(out), "set "+missing) {
+			t.Errorf("with only %s: %v: %s", given, err, out)
+		}
+	}
 }
 
 func TestChartGivesRoutersTheirVariables(t *testing.T) {

@@ -2,6 +2,9 @@
 {{- if not $.Values.serviceMonitor.enabled }}
 {{- fail "autoscaling.engines reads the routers' metrics; set serviceMonitor.enabled=true" }}
 {{- end }}
+{{- if not (or $.Values.proxy.enabled ($.Values.inferencePool).matchLabels) }}
+{{- fail "autoscaling.engines reads the routers' metrics; set proxy.enabled=true or inferencePool.matchLabels" }}
+{{- end }}
 {{- $release := printf "kvcluster_release=\"%s/%s\"" $.Release.Namespace $.Release.Name }}
 {{- $queues := printf "{%s, model=%q, priority!=\"low\"}" $release .model }}
 {{- $demand := printf "sum(kvcluster_proxy_queue_waiting%s + kvcluster_proxy_queue_in_flight%s)" $queues $queues }}
