@@ -53,7 +53,7 @@ func (t *Translator) clearAll() int {
 		t.stats.Held[tier] = 0
 	}
 	t.blocks.reset()
-	clear(t.holes)
+	t.holes.reset()
 	t.hybrid.reset()
 	t.runs.each(func(run uint32, rec *runRecord) {
 		t.namespaces.release(rec.ns)

@@ -14,12 +14,16 @@ type hole struct {
 
 // runHoles has the holes of each run in ascending order. Engines usually evict from a prompt's end, so it omits the runs
 // whose only hole is at their end.
-type runHoles map[uint32][]hole
+type runHoles struct {
+	byRun    map[uint32][]hole // nil without Config.KeepParents
+	capacity int               // of all lists
+}
 
 // add records freed units. rec must still count them as in use.
-func (r runHoles) add(run uint32, rec *runRecord, freed hole) {
+func (r *runHoles) add(run uint32, rec *runRecord, freed hole) {
 	end := int32(rec.length()+3) &^ 3
-	holes, ok := r[run]
+	holes, ok := r.byRun[run]
+	r.capacity -= cap(holes)
 	if !ok {
 		used := int32(rec.units()) * 4
 		if freed.to == used {
@@ -41,11 +45,21 @@ func (r runHoles) add(run uint32, rec *runRecord, freed hole) {
 	}
 	holes = slices.Replace(holes, i, j, freed)
 	if holes[0].to == end {
-		delete(r, run)
-	} else {
-		r[run] = holes
+		delete(r.byRun, run)
+		return
+	}
+	if len(holes) < cap(holes)/4 { // most holes have merged
+		holes = slices.Clone(holes)
+	}
+	r.byRun[run] = holes
+	r.capacity += cap(holes)
+}
+
+func (r *runHoles) reset() {
+	if len(r.byRun) > 0 {
+		*r = runHoles{byRun: map[uint32][]hole{}}
 	}
 }
 
-// bytes estimates the memory, for runs with two holes.
-func (r runHoles) bytes() uint64 { return 80 * uint64(len(r)) }
+// bytes estimates the memory of the map's entries and of their lists.
+func (r *runHoles) bytes() uint64 { return uint64(48*len(r.byRun) + 16*r.capacity) }

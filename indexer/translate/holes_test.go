@@ -58,9 +58,38 @@ func TestRemovedParentsKeepTheirHashes(t *testing.T) {
 				}
 			}
 		}
-		if remove(0, len(held)); len(tr.holes) > 0 {
+		if remove(0, len(held)); tr.holes.bytes() > 0 {
 			t.Fatalf("seed %d: the holes %v outlast their run", seed, tr.holes)
 		}
 		tr.Close()
+	}
+}
+
+// The longest run loses every other unit, and then all but its last one.
+func TestMemoryFollowsTheHoles(t *testing.T) {
+	tr := New(Config{KeepParents: true, Partition: func(uint64) indexer.PartitionID { return 0 }})
+	defer tr.Close()
+	hashes := make([]uint64, indexer.MaxRunLength)
+	for p := range hashes {
+		hashes[p] = uint64(p + 1)
+	}
+	removeEveryOtherUnit := func(from int) {
+		for p := from; p < len(hashes)-4; p += 8 {
+			tr.Remove(indexer.Device, hashes[p:p+4])
+		}
+	}
+	tr.Begin(1)
+	tr.Store(Store{Engines: hashes, Content: blockhash.Content{Locals: hashes}})
+	removeEveryOtherUnit(0)
+	if got, holes := tr.Stats().HeapBytes, uint64(len(hashes)/8); got < 16*holes || got > 32*holes {
+		t.Errorf("%d holes are reported as %d bytes", holes, got)
+	}
+	removeEveryOtherUnit(4)
+	if got := tr.Stats().HeapBytes; got > 200 {
+		t.Errorf("one hole takes %d bytes", got)
+	}
+	tr.Clear(indexer.AllTiers)
+	if got := tr.Stats().HeapBytes; got > 0 {
+		t.Errorf("%d bytes outlast a clear", got)
 	}
 }

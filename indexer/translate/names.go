@@ -29,7 +29,7 @@ func (t *Translator) Names() *Names {
 		n.units = append(n.units, namedUnit{first, [4]uint64(unit[1:])})
 	})
 	t.runs.each(func(_ uint32, rec *runRecord) { n.parents[t.firstName(rec)] = rec.parent })
-	for run, holes := range t.holes {
+	for run, holes := range t.holes.byRun {
 		rec := t.runs.at(run)
 		for _, h := range holes {
 			if int(h.to) < rec.length() {

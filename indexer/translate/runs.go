@@ -132,7 +132,7 @@ func (r *runTable) retire(parts *partTable, run uint32) {
 // releaseUnits takes n adjacent units, which end with last, from a run's count after they were freed. It retires the run
 // if it is empty.
 func (t *Translator) releaseUnits(run uint32, rec *runRecord, last *[unitWords]uint64, n int) {
-	if t.holes != nil {
+	if t.holes.byRun != nil {
 		to := int32(unitPos(last[0]) + 4)
 		t.holes.add(run, rec, hole{from: to - int32(4*n), to: to, last: last[4]})
 	}

@@ -36,7 +36,7 @@ type Translator struct {
 	parts      partTable      // partitions and their open frames
 	namespaces namespaceTable // interned namespaces
 	orphans    orphanTable    // blocks whose parent is not mapped
-	holes      runHoles       // nil without Config.KeepParents
+	holes      runHoles       // the hashes of removed parents
 
 	cfg   Config              // immutable, with defaults applied
 	heir  *heir               // set from Inherit until the replay ends
@@ -70,7 +70,7 @@ func New(cfg Config) *Translator {
 	t.namespaces.init(cfg.Lora, cfg.Salt)
 	t.orphans = newOrphanTable(cfg.MaxOrphanBlocks, cfg.OrphanHeadroom)
 	if cfg.KeepParents {
-		t.holes = runHoles{}
+		t.holes.byRun = map[uint32][]hole{}
 	}
 	if cfg.PersistCounts {
 		t.persisted = newPersistedCounts()
