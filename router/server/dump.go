@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"time"
@@ -14,14 +15,8 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-const (
-	// dumpChunk is the number of bytes that a dump buffers before it writes to the client.
-	dumpChunk = 64 << 10
-	// Reading a small rank mostly waits for other nodes and for the index's lanes. So a dump reads up to maxDumpedRanks at
-	// once, as far as the further ones fit into dumpReadAhead bytes.
-	maxDumpedRanks = 8
-	dumpReadAhead  = 4 << 20
-)
+// dumpChunk is the number of bytes that a dump buffers before it writes to the client.
+const dumpChunk = 64 << 10
 
 // dump serves GET /dump. It streams the whole index as Dynamo's router events: as one JSON object by default,
 // or as one event per line with ?format=ndjson or Accept: application/x-ndjson. model_name and routing_group
@@ -33,10 +28,12 @@ func (c *call) dump() error {
 	if err != nil {
 		return err
 	}
-	ranks, refusal := c.admitDump()
+	window, refusal := c.admitDump()
 	if refusal != nil {
 		return refusal
 	}
+	c.router.memory.dumping.Add(1)
+	defer c.router.memory.dumping.Add(-1)
 	var groups []*catalog.Group
 	view := c.router.cluster.View()
 	for _, g := range view.Groups() {
@@ -44,7 +41,7 @@ func (c *call) dump() error {
 			groups = append(groups, g)
 		}
 	}
-	d := dumper{c: c, ranks: ranks, view: view, keys: dumpKeys(view.Groups()), buf: c.out[:0], flow: http.NewResponseController(c.w)}
+	d := dumper{c: c, window: window, view: view, keys: dumpKeys(view.Groups()), buf: c.out[:0], flow: http.NewResponseController(c.w)}
 	if params.Get("format") == "ndjson" || strings.Contains(c.r.Header.Get("Accept"), "application/x-ndjson") {
 		c.w.Header().Set("Content-Type", "application/x-ndjson")
 		d.lines = true
@@ -84,13 +81,13 @@ var errClient = errors.New("client is gone")
 
 // dumper writes one dump. It belongs to the request's goroutine.
 type dumper struct {
-	c     *call
-	ranks int                      // that are read at once
-	view  *catalog.View            // the catalog when the dump began
-	keys  map[uint32]string        // by group ID; see dumpKeys
-	lines bool                     // NDJSON
-	buf   []byte                   // output that is not yet sent
-	flow  *http.ResponseController // renews the write deadline
+	c      *call
+	window dumpWindow
+	view   *catalog.View            // the catalog when the dump began
+	keys   map[uint32]string        // by group ID; see dumpKeys
+	lines  bool                     // NDJSON
+	buf    []byte                   // output that is not yet sent
+	flow   *http.ResponseController // renews the write deadline
 
 	// The group being dumped.
 	group  *catalog.Group
@@ -161,24 +158,37 @@ func (d *dumper) pass(t indexer.Tier) (seen indexer.TierMask, err error) {
 	}()
 	ctx, cancel := context.WithCancel(d.c.r.Context())
 	defer cancel()
-	writeUntil := func(remaining int) {
-		for len(reading) > remaining && err == nil {
+	writeWhile := func(more func() bool) error {
+		for more() {
 			r := reading[0]
 			reading = slices.Delete(reading, 0, 1)
 			<-r.done
 			seen |= r.seen
-			d.event = 0
-			err = errors.Join(r.err, parentsFirst(r.extents, func(s indexer.Extent) error { return d.stored(t, r.instance, r.rank, s) }))
+			if err := d.write(t, r); err != nil {
+				return err
+			}
 		}
+		return nil
 	}
 	for _, w := range d.view.Workers() {
-		for i := 0; w.Group.ID == d.group.ID && i < len(w.Ranks) && err == nil; i++ {
-			reading = append(reading, d.read(ctx, t, w.Name, w.Ranks[i]))
-			writeUntil(d.ranks - 1)
+		if w.Group.ID != d.group.ID {
+			continue
+		}
+		for _, r := range w.Ranks {
+			if err := writeWhile(func() bool { return len(reading) >= d.ranksAtOnce() }); err != nil {
+				return 0, err
+			}
+			reading = append(reading, d.read(ctx, t, w.Name, r))
 		}
 	}
-	writeUntil(0)
+	err = writeWhile(func() bool { return len(reading) > 0 })
 	return seen, err
+}
+
+// ranksAtOnce divides maxDumpedRanks among the running dumps, because queries wait for the same links and lanes.
+func (d *dumper) ranksAtOnce() int {
+	part := maxDumpedRanks / int(d.c.router.memory.dumping.Load())
+	return min(d.window.ranks(), max(part, 1))
 }
 
 // dumpedRank is one tier of a rank. The fields after done may be read once that is closed.
@@ -187,6 +197,7 @@ type dumpedRank struct {
 	rank     uint32
 	done     chan struct{}
 	extents  []indexer.Extent
+	blocks   uint64           // in the extents
 	seen     indexer.TierMask // all tiers of the rank
 	err      error
 }
@@ -196,6 +207,12 @@ func (d *dumper) read(ctx context.Context, t indexer.Tier, instance string, r ca
 	out := &dumpedRank{instance: instance, rank: r.Rank, done: make(chan struct{})}
 	go func() {
 		defer close(out.done)
+		defer func() { // the handler cannot recover a panic of this goroutine
+			if cause := recover(); cause != nil {
+				d.c.router.log.Error("dump panicked", "worker", instance, "rank", r.Rank, "cause", cause, "stack", string(debug.Stack()))
+				out.err = errors.New("internal error")
+			}
+		}()
 		out.err = d.c.router.cluster.DumpSlot(ctx, indexer.GroupID(d.group.ID), indexer.Slot(r.Slot), r.Incarnation, func(s indexer.Extent) error {
 			out.seen |= s.BlockTiers()
 			if s.BlockTiers().Has(t) {
@@ -203,11 +220,19 @@ func (d *dumper) read(ctx context.Context, t indexer.Tier, instance string, r ca
 				s.Locals = slices.Clone(s.Locals)
 				s.Engines = slices.Clone(s.Engines)
 				out.extents = append(out.extents, s)
+				out.blocks += uint64(len(s.Locals))
 			}
 			return nil
 		})
 	}()
 	return out
+}
+
+// write writes the extents of a rank that has been read, also those before an error.
+func (d *dumper) write(t indexer.Tier, r *dumpedRank) error {
+	d.window.include(r.blocks) // a rank may have grown since the admission
+	d.event = 0
+	return errors.Join(r.err, parentsFirst(r.extents, func(s indexer.Extent) error { return d.stored(t, r.instance, r.rank, s) }))
 }
 
 // stored writes an extent as one stored event.

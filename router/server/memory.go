@@ -4,6 +4,7 @@ import (
 	"errors"
 	"math/bits"
 	"net/http"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -36,6 +37,11 @@ const (
 	queriedBlockBytes   = 16
 	explainedBlockBytes = 256
 	dumpedBlockBytes    = 40
+	// A dump holds at most maxDumpedRanks. Those after the first take at most dumpReadAhead bytes, and
+	// 1/readAheadDivisor of the share, so that they do not crowd out other dumps.
+	maxDumpedRanks   = 8
+	dumpReadAhead    = 4 << 20
+	readAheadDivisor = 8
 	// maxPooledResponse limits the buffer that a call keeps for later requests.
 	maxPooledResponse = 1 << 20
 )
@@ -81,6 +87,7 @@ type requestMemory struct {
 	refused  [memoryKinds]atomic.Uint64
 	outgrown quota.Quota            // bodies without a length that wait for a later kind
 	large    quota.Quota            // counts large bodies instead of bytes
+	dumping  atomic.Int32           // the number of admitted dumps
 	bodies   [sizeClasses]sync.Pool // *bodyMemory
 	tokens   [sizeClasses]sync.Pool // *tokenMemory
 	requests [sizeClasses]sync.Pool // *query.Request
@@ -186,18 +193,37 @@ func (c *call) admitResponse(bytes int) *apiError {
 	return c.admit(&c.output, responses, int64(bytes), 0)
 }
 
-// admitDump waits for the memory of the ranks that a dump holds at a time, and returns their number. That is one, unless
-// all ranks are small.
-func (c *call) admitDump() (ranks int, refusal *apiError) {
-	var largest uint64
+// dumpWindow decides how many ranks a dump holds at a time. Reading a small rank mostly waits for other nodes and for
+// the index's lanes, so a dump reads several at once.
+type dumpWindow struct {
+	largest   int64 // bytes of the largest rank so far
+	readAhead int64 // bytes for the ranks after the first
+}
+
+func (w *dumpWindow) include(blocks uint64) {
+	w.largest = max(w.largest, int64(blocks)*dumpedBlockBytes)
+}
+
+func (w *dumpWindow) ranks() int { return int(min(1+w.readAhead/max(w.largest, 1), maxDumpedRanks)) }
+
+// admitDump waits for the memory of the ranks that a dump holds at a time.
+func (c *call) admitDump() (dumpWindow, *apiError) {
+	w := dumpWindow{readAhead: dumpReadAhead}
+	if budget := c.router.memory.budget; budget != nil {
+		w.readAhead = min(w.readAhead, budget.Share()/readAheadDivisor)
+	}
+	sized := 0
 	for _, s := range c.router.cluster.Streams() {
-		for _, blocks := range s.Held {
-			largest = max(largest, blocks)
+		blocks := slices.Max(s.Held[:])
+		w.include(blocks)
+		if blocks > 0 || s.State == StreamActive { // during a failover, a rank seems empty
+			sized++
 		}
 	}
-	bytes := int64(largest) * dumpedBlockBytes
-	ranks = int(min(1+dumpReadAhead/max(bytes, 1), maxDumpedRanks))
-	return ranks, c.admit(&c.output, dumps, 2*dumpChunk+int64(ranks)*bytes, c.router.cfg.QueueTimeout)
+	if sized < c.router.cluster.View().NumRanks() { // the other ranks may be large
+		w.readAhead = 0
+	}
+	return w, c.admit(&c.output, dumps, 2*dumpChunk+int64(w.ranks())*w.largest, c.router.cfg.QueueTimeout)
 }
 
 // newRequest sets c.req to an empty request.
