@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"math/rand/v2"
+	"sort"
 	"testing"
 )
 
@@ -41,5 +42,34 @@ func TestChecksumsAgreeAtEverySize(t *testing.T) {
 			}
 		}
 		raw[1000]++
+	}
+}
+
+// Only the first measurement finds free memory, so the loaded slots show how far Load relies on it.
+func TestLoadMeasuresMemoryOncePerMegabyte(t *testing.T) {
+	dir, slots := OSDir(t.TempDir()), testSlots(1, 200, 100)
+	if _, err := Save(t.Context(), dir, header, each(slots)); err != nil {
+		t.Fatal(err)
+	}
+	need := func(n int) (bytes int) {
+		for _, s := range slots[:n] {
+			bytes += loadFactor * len(s.Dump)
+		}
+		return bytes
+	}
+	withinMegabyte := sort.Search(len(slots), func(n int) bool { return need(n+1)-need(1) > 1<<20 })
+	for _, c := range []struct{ free, loaded int }{{1 << 40, withinMegabyte}, {need(10), 10}, {need(10) - 1, 9}, {-1, 0}} {
+		free := c.free
+		l, err := Load(t.Context(), dir, header, openTree(t), quiet, func() int64 {
+			defer func() { free = 0 }()
+			return int64(free)
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		l.Close()
+		if len(l.Slots) != c.loaded || l.Result.Skipped != len(slots)-c.loaded {
+			t.Errorf("%+v: %+v", c, l.Result)
+		}
 	}
 }
