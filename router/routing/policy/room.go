@@ -371,6 +371,9 @@ func (l *LoadBalancer) EngineTime(b *Booking, outputTokens int) Spent {
 func (l *LoadBalancer) engineTime(k *Load, work, passes float64, share Work, batch float64) float64 {
 	token, pass := l.seconds(k)
 	samples := float64(share.Requests)
+	if k.capacity.confidence > 0 { // the other requests wait, and share no pass
+		batch = min(batch, max(float64(k.capacity.full()), samples))
+	}
 	return token*work + passes*(samples*token+pass*(samples/batch+float64(share.Context)/contextPerPass))
 }
 

@@ -320,31 +320,6 @@ func (q *Queue) force(now time.Duration, r *Request) {
 	q.send(now, r, candidates, i)
 }
 
-// spill sends a request that cannot stay at the router, and keeps the queues of most ranks short for the other clients.
-// It takes the busiest rank that has less than an even part of all requests, so that rank finishes no later than the
-// others. A low priority is divided among one rank fewer, so one queue stays short beside a flood of any size.
-func (q *Queue) spill(now time.Duration, r *Request) {
-	candidates := r.Host.Candidates(now)
-	q.balancer.Discount(now, r.Prompt, candidates)
-	requests := q.Len() * (q.cfg.Peers() + 1)
-	for _, c := range candidates {
-		requests += c.Load.Total().Requests
-	}
-	parts := len(candidates)
-	if r.Priority < Normal {
-		parts--
-	}
-	best := 0
-	most := -1
-	for i, c := range candidates {
-		if n := c.Load.Total().Requests; n > most && n*parts < requests {
-			best = i
-			most = n
-		}
-	}
-	q.send(now, r, candidates, best)
-}
-
 // park moves a request to the lane for candidate i, or for any of its candidates unless it is bound to that one.
 func (q *Queue) park(now time.Duration, r *Request, candidates []policy.Candidate, i int, bound bool) {
 	key := laneKey{candidates: q.changes, cold: r.warmth != warm, paced: r.Pace > 0 || q.slowdown(r) > 0}

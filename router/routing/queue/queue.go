@@ -6,6 +6,7 @@
 //	class.go     priorities, and the tenants' turns
 //	dispatch.go  the choice of the next request, and of its rank
 //	thrash.go    warm and cold requests
+//	shed.go      requests beyond the router's memory
 package queue
 
 import (
@@ -299,15 +300,4 @@ func (q *Queue) Done(r *Request, spent policy.Spent) {
 	c.spent.All += (spent.All - c.spent.All) / memory
 	q.charge(c, spent.Own-r.time)
 	q.leave(r)
-}
-
-// Shed frees the memory of one waiting request. It takes the class that holds most, and sends its oldest request, even
-// to a full rank.
-func (q *Queue) Shed(now time.Duration) {
-	c := q.sizes.first()
-	if q.stance(now, c) == policy.Yielding && c.cold.Len() > 0 {
-		q.spill(now, front(&c.cold))
-	} else {
-		q.force(now, front(&c.waiting))
-	}
 }

@@ -180,23 +180,6 @@ func TestEveryWaitHasABound(t *testing.T) {
 	}
 }
 
-func TestShedSendsTheFloodAndRefusesNothing(t *testing.T) {
-	g := fullRig(t, 1)
-	q := g.routers[0]
-	other := g.add(chat, 200, 60)
-	low := g.add(Terms{Priority: Low}, 200, 60)
-	oldest := g.jobs[slices.IndexFunc(g.jobs, (*job).waits)]
-	q.Shed(g.now)
-	if oldest.state != sent || !other.waits() || !low.waits() {
-		t.Errorf("the flood's oldest request waits %v, the other tenant's %v, and the low priority %v", oldest.waits(), other.waits(), low.waits())
-	}
-	g.add(Terms{Priority: Low}, 100_000, 60)
-	q.Shed(g.now)
-	if low.state != sent {
-		t.Errorf("a flood of low priority: its oldest request waits %v with refusal %v", low.waits(), low.refusal)
-	}
-}
-
 // countingHost counts the decisions for a request.
 type countingHost struct {
 	*job

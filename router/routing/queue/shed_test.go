@@ -1,0 +1,86 @@
+package queue
+
+import (
+	"math"
+	"slices"
+	"testing"
+	"time"
+)
+
+func TestShedSendsTheFloodAndRefusesNothing(t *testing.T) {
+	g := fullRig(t, 1)
+	q := g.routers[0]
+	other := g.add(chat, 200, 60)
+	low := g.add(Terms{Priority: Low}, 200, 60)
+	oldest := g.jobs[slices.IndexFunc(g.jobs, (*job).waits)]
+	q.Shed(g.now)
+	if oldest.state != sent || !other.waits() || !low.waits() {
+		t.Errorf("the flood's oldest request waits %v, the other tenant's %v, and the low priority %v", oldest.waits(), other.waits(), low.waits())
+	}
+	g.add(Terms{Priority: Low}, 100_000, 60)
+	for _, older := range slices.DeleteFunc(slices.Clone(g.jobs), func(j *job) bool { return !j.waits() || j.added == g.now }) {
+		if q.Shed(g.now); older.state != sent {
+			t.Fatal("a flood of low priority passes an older request")
+		}
+	}
+	q.Shed(g.now)
+	if low.state != sent {
+		t.Errorf("a flood of low priority: its oldest request waits %v with refusal %v", low.waits(), low.refusal)
+	}
+}
+
+// floodedRig has memory for the bodies of 100 requests of 200 tokens.
+func floodedRig(engines int) *rig {
+	g := newRig(1, engines, fewSlots)
+	g.eachStep = func() {
+		for q := g.routers[0]; q.Bytes() > 100*4*200; {
+			q.Shed(g.now)
+		}
+	}
+	return g
+}
+
+// The flood has overfilled every rank before the first chat. In order of arrival, a chat would wait for about 75 s.
+func TestFloodBeyondTheMemoryLocksOutNoChat(t *testing.T) {
+	const chats = 100
+	for engines, median := range map[int]time.Duration{1: 90 * time.Second, 4: time.Second} {
+		for _, terms := range [][2]Terms{{batch, chat}, {batch, {Tenant: "chat", Priority: High}}, {{Tenant: "batch", Priority: Low}, chat}} {
+			g := floodedRig(engines)
+			g.clients(200*engines, terms[0], 200, 60)
+			g.run(time.Minute)
+			for range chats {
+				g.add(terms[1], 200, 20)
+				g.run(2 * time.Second)
+			}
+			g.run(2 * time.Minute)
+			if ended := g.finished("chat", 0); len(ended) < chats {
+				t.Errorf("%d engines, %+v: only %d chats have ended", engines, terms, len(ended))
+			} else if delay := medianFirstToken(ended); delay > median {
+				t.Errorf("%d engines, %+v: first token after %v", engines, terms, delay)
+			}
+		}
+	}
+}
+
+func TestFloodBeyondTheMemoryGetsOnlyItsShare(t *testing.T) {
+	for _, weight := range []float64{1, 3} {
+		g := floodedRig(4)
+		g.clients(250, batch, 200, 60)
+		g.clients(60, Terms{Tenant: "small", Weight: weight}, 20, 60)
+		g.run(6 * time.Minute)
+		if ratio := slotTime(g.finished("small", time.Minute)) / slotTime(g.finished("batch", time.Minute)); math.Abs(ratio/weight-1) > 0.15 {
+			t.Errorf("the weight %v gets %.2f times as much as the flood", weight, ratio)
+		}
+	}
+}
+
+func TestFloodBeyondTheMemoryLeavesAHigherPriorityAllRanksButOne(t *testing.T) {
+	g := floodedRig(4)
+	g.clients(40, chat, 20, 60)
+	g.run(10 * time.Second)
+	g.clients(250, Terms{Tenant: "batch", Priority: Low}, 200, 60)
+	g.run(6 * time.Minute)
+	if ratio := slotTime(g.finished("chat", time.Minute)) / slotTime(g.finished("batch", time.Minute)); ratio < 2.5 {
+		t.Errorf("the higher priority gets %.2f times as much as the flood", ratio)
+	}
+}
