@@ -104,6 +104,9 @@ type Limits struct {
 	quickest float64
 }
 
+// Capacity returns the requests that a rank runs at once.
+func (l Limits) Capacity() float64 { return float64(l.capacity) }
+
 // Room tells which ranks can take a request at one moment.
 type Room struct {
 	need        Need

@@ -35,9 +35,10 @@ type class struct {
 	weight float64
 	// used is the class's engine time, divided by its weight. The class with the least has the next turn.
 	used     float64
-	promised float64 // what the parked requests will add to used
-	requests int     // waiting or in flight
-	newcomer bool    // none of the class's requests has ended yet
+	promised float64     // what the parked requests will add to used
+	requests int         // waiting or in flight
+	recent   fadingCount // of requests
+	newcomer bool        // none of the class's requests has ended yet
 
 	inIdle    *list.Element // in Queue.idle, while the class has no request
 	idleSince time.Duration
@@ -59,8 +60,10 @@ type class struct {
 // level is the classes of one priority.
 type level struct {
 	classes int
-	demand  float64 // the sum of class.demand
-	clock   float64 // the highest class.used at which a request was sent
+	recent  fadingCount // the sum of class.requests
+	weight  float64     // of the classes with requests
+	demand  float64     // the sum of class.demand
+	clock   float64     // the highest class.used at which a request was sent
 }
 
 // compareTurns orders classes by priority, and then by the engine time that they have used.
@@ -83,8 +86,14 @@ func (q *Queue) join(now time.Duration, r *Request) {
 		c.inIdle = nil
 	}
 	c.listed = r.Listed
+	if c.requests > 0 {
+		c.level.weight -= c.weight
+	}
 	c.weight = cmp.Or(r.Weight, 1)
+	c.level.weight += c.weight
 	c.requests++
+	c.recent.add(now, 1)
+	c.level.recent.add(now, 1)
 	r.class = c
 	if c.waiting.Len() == 0 { // a tenant saves up no turns while it sends nothing
 		c.used = max(c.used, c.level.clock-q.headStart(c))
@@ -119,8 +128,11 @@ func (q *Queue) leave(r *Request) {
 	r.class = nil
 	r.state = outside
 	c.requests--
+	c.recent.add(q.sweptAt, -1)
+	c.level.recent.add(q.sweptAt, -1)
 	c.newcomer = false
 	if c.requests == 0 {
+		c.level.weight -= c.weight
 		c.idleSince = q.sweptAt
 		c.inIdle = q.idle.PushBack(c)
 	}

@@ -169,17 +169,23 @@ func (q *Queue) Add(now time.Duration, r *Request) {
 	cached := policy.Known(r.Prompt, candidates)
 	r.credits = q.balancer.KeepCredits(r.Prompt, candidates)
 	q.hold(now, r, inAnyTier(cached, candidates))
+	lastStart := Never
+	if r.Deadline > 0 {
+		room := q.balancer.Room(now, policy.Need{})
+		lastStart = r.deadline() - room.Lead(r.Prompt, cached)
+	}
+	if lastStart < now+2*pollInterval { // the request cannot wait for a poll
+		q.pausedUntil = 0
+	}
 	q.Dispatch(now)
 	if r.Deadline > 0 && (r.state == inLine || r.state == parked) {
-		q.limitWait(now, r, cached)
+		q.limitWait(now, r, lastStart)
 	}
 }
 
 // limitWait refuses a request that has just begun to wait, if it is expected to miss its deadline. Otherwise the
-// wait ends when the prefill could no longer finish in time.
-func (q *Queue) limitWait(now time.Duration, r *Request, cached int) {
-	room := q.balancer.Room(now, policy.Need{})
-	lastStart := r.deadline() - room.Lead(r.Prompt, cached)
+// wait ends at lastStart, when the prefill could no longer finish in time.
+func (q *Queue) limitWait(now time.Duration, r *Request, lastStart time.Duration) {
 	if now+r.class.expectedWait(now, r) >= lastStart {
 		q.refuse(now, r)
 		return

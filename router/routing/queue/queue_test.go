@@ -369,8 +369,8 @@ func TestHistoriesLeaveNoRankIdleAndNothingBehind(t *testing.T) {
 	}
 }
 
-// Each search for room is a pass over the ranks, and a large fleet ends thousands of requests a second.
-func TestLargeFleetSearchesForRoomOnlyAtItsPolls(t *testing.T) {
+// largeFullRig has a fleet that another router keeps full.
+func largeFullRig() *rig {
 	const engines = 40 * batchRanks
 	g := newRig(1, engines, engine{slots: 1})
 	q := g.routers[0]
@@ -380,6 +380,13 @@ func TestLargeFleetSearchesForRoomOnlyAtItsPolls(t *testing.T) {
 			q.balancer.Gauge(g.now, &q.loads[i], 1, 8)
 		}
 	}
+	return g
+}
+
+// Each search for room is a pass over the ranks, and a large fleet ends thousands of requests a second.
+func TestLargeFleetSearchesForRoomOnlyAtItsPolls(t *testing.T) {
+	g := largeFullRig()
+	q := g.routers[0]
 	var jobs []*job
 	for range 3 {
 		jobs = append(jobs, g.add(chat, 200, 10))
@@ -401,5 +408,16 @@ func TestLargeFleetSearchesForRoomOnlyAtItsPolls(t *testing.T) {
 	}
 	if q.Dispatch(max(q.Next(), g.now)); q.Len() > 0 {
 		t.Errorf("%d requests wait beside idle ranks after a poll", q.Len())
+	}
+}
+
+func TestLargeFleetRefusesNoRequestBesideAnIdleRank(t *testing.T) {
+	g := largeFullRig()
+	q := g.routers[0]
+	g.add(Terms{Priority: Low}, 200, 10)
+	g.now += time.Millisecond
+	q.balancer.SetPeers(g.now, &q.loads[0], policy.Work{})
+	if j := g.add(Terms{Deadline: time.Nanosecond}, 200, 10); j.state != sent {
+		t.Errorf("a request that cannot wait is not sent; its refusal is %v", j.refusal)
 	}
 }

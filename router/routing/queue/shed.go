@@ -1,20 +1,33 @@
 package queue
 
 import (
-	"slices"
+	"math"
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/routing/policy"
 )
 
-// Shed sends one waiting request, even to a full rank, to free memory. That is the oldest request of the class that holds
-// most. Such a flood may fill every rank that another request can use, so a request goes first if it is older and has an
-// earlier turn.
+const (
+	// A request can no longer be refused inside an engine, so its deadline must allow shedMargin times its expected wait there.
+	shedMargin = 2
+	// countWindow is the decay constant of a fadingCount. A flood commits ranks for minutes, so a moment's wait of the
+	// other tenants must not decide how many.
+	countWindow = 30 * time.Second
+)
+
+// Shed ends one request's wait, to free memory. It takes the class that holds most, and refuses its newest request if
+// that would miss its deadline. Otherwise it sends the oldest, even to a full rank. Such a flood may fill every rank that
+// another request can use, so it passes no older request that precedes it.
 func (q *Queue) Shed(now time.Duration) {
 	c := q.sizes.first()
+	if r := c.waiting.Back().Value.(*Request); r.Deadline > 0 && now+shedMargin*q.floodTime(now, c) > r.deadline() {
+		q.refuse(now, r)
+		return
+	}
+	oldest := front(&c.waiting).added
 	for _, other := range q.sizes.items {
-		if r := front(&other.waiting); r.added < front(&c.waiting).added && compareTurns(other, c) < 0 {
-			q.force(now, r)
+		if precedes(other, c) && front(&other.waiting).added < oldest {
+			q.force(now, front(&other.waiting))
 			return
 		}
 	}
@@ -27,6 +40,12 @@ func (q *Queue) Shed(now time.Duration) {
 	// The request has jumped the line, so the other tenants' accounts must not follow. The class owes them at most the
 	// time of its open requests.
 	c.level.clock = max(clock, c.used-float64(c.requests)*q.meanTime/c.weight)
+}
+
+// precedes reports whether a class goes before a flood. A newcomer has no account yet, and a flood with a new tenant for
+// each request would always have the earliest turn.
+func precedes(c, flood *class) bool {
+	return compareTurns(c, flood) < 0 || flood.newcomer && c.priority == flood.priority
 }
 
 // spill sends a request that cannot stay at the router, and keeps the queues of most ranks short for the other clients.
@@ -50,15 +69,54 @@ func (q *Queue) spill(now time.Duration, r *Request) {
 	q.send(now, r, candidates, best)
 }
 
-// floodedRanks returns how many of the ranks a class may fill. That is its share among the tenants that wait, so the
-// ranks of a lone flood all finish together. One rank stays short for later requests that would go before the class.
+// floodTime returns how long a class's open requests take on the ranks that it may fill.
+func (q *Queue) floodTime(now time.Duration, c *class) time.Duration {
+	ranks := q.floodedRanks(now, c, len(q.ranks))
+	return seconds(float64(c.requests*(q.cfg.Peers()+1)) * q.meanTime / float64(ranks))
+}
+
+// floodedRanks returns how many of the ranks a class may fill. The other tenants keep their share, but only as many
+// ranks as they have needed lately. A request cannot leave an engine's queue, so further ranks would idle until the
+// flood has ended.
 func (q *Queue) floodedRanks(now time.Duration, c *class, ranks int) int {
-	if slices.ContainsFunc(q.sizes.items, func(other *class) bool { return other.priority > c.priority }) {
-		return 1
+	capacity := policy.UsageOf(q.ranks, now).Usual.Capacity()
+	needed := func(requests float64) int {
+		switch {
+		case capacity > 0:
+			return int(math.Ceil(requests * float64(q.cfg.Peers()+1) / capacity))
+		case q.sizes.Len() > 1: // only their wait shows that they need more
+			return int(math.Ceil(requests))
+		}
+		return 0
 	}
-	share := int(float64(ranks) * c.demand / c.level.demand)
-	if c.priority < Normal || now < q.urgentUntil {
-		share = min(share, ranks-1)
+	higher := 0.0
+	for priority, l := range q.levels {
+		if priority > c.priority {
+			higher += l.recent.mean(now)
+		}
 	}
-	return max(share, 1)
+	left := ranks - needed(higher)
+	share := int(math.Round(float64(left) * c.weight / c.level.weight))
+	flooded := max(share, left-needed(c.level.recent.mean(now)-c.recent.mean(now)))
+	if c.priority < Normal || now < q.urgentUntil { // one rank stays short for later requests that would go first
+		flooded = min(flooded, ranks-1)
+	}
+	return max(flooded, 1)
+}
+
+// fadingCount is a count, with its recent mean.
+type fadingCount struct {
+	count   float64
+	lag     float64 // by which the mean was below the count at the last change
+	changed time.Duration
+}
+
+func (f *fadingCount) mean(now time.Duration) float64 {
+	return f.count - f.lag*math.Exp(float64(f.changed-now)/float64(countWindow))
+}
+
+func (f *fadingCount) add(now time.Duration, n float64) {
+	f.lag = f.count + n - f.mean(now)
+	f.count += n
+	f.changed = now
 }

@@ -3,6 +3,7 @@ package queue
 import (
 	"math"
 	"slices"
+	"strconv"
 	"testing"
 	"time"
 )
@@ -82,5 +83,77 @@ func TestFloodBeyondTheMemoryLeavesAHigherPriorityAllRanksButOne(t *testing.T) {
 	g.run(6 * time.Minute)
 	if ratio := slotTime(g.finished("chat", time.Minute)) / slotTime(g.finished("batch", time.Minute)); ratio < 2.5 {
 		t.Errorf("the higher priority gets %.2f times as much as the flood", ratio)
+	}
+}
+
+func TestFloodOfNewTenantsBeyondTheMemoryLocksOutNoChat(t *testing.T) {
+	g := floodedRig(4)
+	var send func()
+	send = func() {
+		j := g.newJob(Terms{Tenant: strconv.Itoa(len(g.jobs))}, 200, 30+g.random.IntN(60))
+		j.Bytes *= 50
+		j.then = send
+		j.add()
+	}
+	for range 400 {
+		send()
+	}
+	g.run(time.Minute)
+	g.clients(4, chat, 100, 20)
+	g.run(5 * time.Minute)
+	if ended := len(g.finished("chat", 3*time.Minute)); ended < 8 {
+		t.Errorf("only %d chats have ended in the last three minutes", ended)
+	}
+}
+
+// The fleet ends about 10 requests a second, and gets 20.
+func TestFloodBeyondTheMemoryKeepsItsDeadlines(t *testing.T) {
+	const requests = 2400
+	for deadline, minTimely := range map[time.Duration]int{10 * time.Second: 1200, time.Minute: 1200, 10 * time.Minute: requests} {
+		g := floodedRig(4)
+		for range requests {
+			j := g.newJob(Terms{Deadline: deadline}, 200, 60)
+			j.Bytes *= 10
+			j.add()
+			g.run(50 * time.Millisecond)
+		}
+		g.run(5 * time.Minute)
+		timely, late := 0, 0
+		for _, j := range g.jobs {
+			if j.started && j.firstToken <= j.deadline() {
+				timely++
+			} else if j.refusal == nil {
+				late++
+			}
+		}
+		if timely < minTimely || late > requests/100 {
+			t.Errorf("deadline %v: %d requests are timely, and %d late", deadline, timely, late)
+		}
+	}
+}
+
+// Chats take a quarter of the fleet, and some wait when the batch arrives. The other ranks need 107 s for the batch.
+func TestBatchBeyondTheMemoryUsesTheRanksThatChatsLeave(t *testing.T) {
+	const requests = 1600
+	for _, priority := range []Priority{Low, Normal} {
+		g := floodedRig(8)
+		shed := g.eachStep
+		g.eachStep = func() {
+			if g.random.IntN(12) == 0 {
+				g.add(Terms{Tenant: strconv.Itoa(g.random.IntN(50))}, 100, 20)
+			}
+			shed()
+		}
+		g.run(90 * time.Second)
+		before := len(g.jobs)
+		for range requests {
+			g.add(Terms{Tenant: "batch", Priority: priority}, 200, 30+g.random.IntN(61))
+			g.run(step)
+		}
+		g.run(135 * time.Second)
+		chats := slices.DeleteFunc(slices.Clone(g.jobs[before:]), func(j *job) bool { return j.Tenant == "batch" || !j.ended })
+		if ended, delay := len(g.finished("batch", 0)), medianFirstToken(chats); ended < requests || delay > 100*time.Millisecond {
+			t.Errorf("priority %v: %d requests of the batch have ended, and a chat's first token takes %v", priority, ended, delay)
+		}
 	}
 }
