@@ -8,7 +8,8 @@ import (
 )
 
 const (
-	// A request can no longer be refused inside an engine, so its deadline must allow shedMargin times its expected wait there.
+	// A request can no longer be refused inside an engine, so its deadline must allow shedMargin times its
+	// expected wait there.
 	shedMargin = 2
 	// countWindow is the decay constant of a fadingCount. A flood commits ranks for minutes, so a moment's wait of the
 	// other tenants must not decide how many.
@@ -69,10 +70,12 @@ func (q *Queue) spill(now time.Duration, r *Request) {
 	q.send(now, r, candidates, best)
 }
 
-// floodTime returns how long a class's open requests take on the ranks that it may fill.
+// floodTime returns how long a class's open requests take on the ranks that it may fill. Many small classes share
+// their ranks, so the time is at least that of all requests of the priority on all ranks.
 func (q *Queue) floodTime(now time.Duration, c *class) time.Duration {
-	ranks := q.floodedRanks(now, c, len(q.ranks))
-	return seconds(float64(c.requests*(q.cfg.Peers()+1)) * q.meanTime / float64(ranks))
+	ranks := max(len(q.ranks), 1)
+	perRank := max(float64(c.requests)/float64(q.floodedRanks(now, c, ranks)), c.level.recent.count/float64(ranks))
+	return seconds(perRank * float64(q.cfg.Peers()+1) * q.meanTime)
 }
 
 // floodedRanks returns how many of the ranks a class may fill. The other tenants keep their share, but only as many

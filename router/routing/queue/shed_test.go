@@ -109,10 +109,13 @@ func TestFloodOfNewTenantsBeyondTheMemoryLocksOutNoChat(t *testing.T) {
 // The fleet ends about 10 requests a second, and gets 20.
 func TestFloodBeyondTheMemoryKeepsItsDeadlines(t *testing.T) {
 	const requests = 2400
-	for deadline, minTimely := range map[time.Duration]int{10 * time.Second: 1200, time.Minute: 1200, 10 * time.Minute: requests} {
+	for _, row := range []struct {
+		deadline        time.Duration
+		tenants, timely int
+	}{{10 * time.Second, 1, 1200}, {10 * time.Second, 1000, 1200}, {time.Minute, 1, 1200}, {10 * time.Minute, 1, requests}} {
 		g := floodedRig(4)
-		for range requests {
-			j := g.newJob(Terms{Deadline: deadline}, 200, 60)
+		for i := range requests {
+			j := g.newJob(Terms{Tenant: strconv.Itoa(i % row.tenants), Deadline: row.deadline}, 200, 60)
 			j.Bytes *= 10
 			j.add()
 			g.run(50 * time.Millisecond)
@@ -126,8 +129,8 @@ func TestFloodBeyondTheMemoryKeepsItsDeadlines(t *testing.T) {
 				late++
 			}
 		}
-		if timely < minTimely || late > requests/100 {
-			t.Errorf("deadline %v: %d requests are timely, and %d late", deadline, timely, late)
+		if timely < row.timely || late > requests/100 {
+			t.Errorf("%+v: %d requests are timely, and %d late", row, timely, late)
 		}
 	}
 }
