@@ -61,6 +61,9 @@ type Config struct {
 	// OnMemberPort, if set, is called once a member's HTTP port is open. Router.OnListen follows when the
 	// member serves, which may have to wait for other nodes.
 	OnMemberPort func(net.Addr)
+	// OnStoredWorkers, if set, is called before OnMemberPort with the catalog in the member's Raft log, which no quorum
+	// has confirmed. It is not called if the log has none.
+	OnStoredWorkers func(*catalog.View)
 	// WrapIndex and WrapNetwork, if set, wrap the index and the engine network. Tests use them to inject
 	// faults and check that these are detected.
 	WrapIndex   func(indexer.Index) indexer.Index

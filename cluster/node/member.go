@@ -147,6 +147,12 @@ func (p *memberProcess) openDataDir() (err error) {
 	}
 	p.start = &startup{cfg: p.cfg, began: time.Now(), stored: storedWorkers(p.stores, p.logger)}
 	p.start.noteLabel(p.cfg.Cluster, p.dataDir.HasData(), p.logger)
+	if p.cfg.OnStoredWorkers != nil {
+		// p.start.stored must not keep this view, because the log may grow before a quorum is lost.
+		if view := storedWorkers(p.stores, p.logger)(); view != nil {
+			p.cfg.OnStoredWorkers(view)
+		}
+	}
 	return nil
 }
 

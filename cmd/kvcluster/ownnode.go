@@ -15,15 +15,18 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/alecthomas/kong"
 
 	"github.com/kvcluster/kvcluster/cluster/node"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/quota"
 	"github.com/kvcluster/kvcluster/router/routing"
 	"github.com/kvcluster/kvcluster/router/server"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // ownNodeGroup is the group of ownNodeFlags.
@@ -157,8 +160,15 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 	if stored, _ := os.ReadDir(s.Data); len(stored) > 0 || f.previous != nil { // a first start has no directory
 		startWait = restartWait
 	}
-	if f.previous != nil {
-		// A member takes seconds to stop, so the router does not wait for an address that it knows.
+	var stored atomic.Pointer[catalog.View]
+	switch {
+	case cfg.Cluster == nil:
+		core.Drains = nil // they have ended with the previous node
+	case core.Drains == nil && core.OnDrains != nil:
+		cfg.OnStoredWorkers = stored.Store
+	}
+	if f.previous != nil && cfg.OnStoredWorkers == nil {
+		// A member takes seconds to stop, so the router does not wait for an address and drains that it knows.
 		host, port, _ := net.SplitHostPort(cfg.Router.Address) // it has been validated
 		if host == "" || host == "localhost" {
 			host = "127.0.0.1"
@@ -224,6 +234,10 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 	if ctx.Err() != nil {
 		return nil, nil, cmp.Or(stop(), ctx.Err())
 	}
+	if view := stored.Load(); view != nil {
+		core.Drains = storedDrains(view, core.Group)
+		core.OnDrains(core.Drains)
+	}
 	core.Index, core.IndexToken, core.IndexTLS = "http://"+dialable(at), func() string { return token }, nil
 	core.IndexRoots = nil
 	core.ProcessMemory = quota.Temporary
@@ -232,6 +246,19 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 	}
 	a.log.Info("index node started", "dashboard", core.Index+"/ui#routing", "joinable", cfg.Cluster != nil)
 	return ctx, stop, nil
+}
+
+// storedDrains returns the drains of a routing group in a node's catalog.
+func storedDrains(view *catalog.View, group string) routing.Drains {
+	drains := routing.Drains{}
+	for _, w := range view.Workers() {
+		if w.Drainers != 0 && w.Group.Key.RoutingGroup == group {
+			for _, rank := range w.Ranks {
+				drains[rank.ServingURL] = api.DrainPeriod(w.Period)
+			}
+		}
+	}
+	return drains
 }
 
 // memberToken returns the token with which a router queries the other members of its own node's cluster. All nodes

@@ -2,12 +2,14 @@ package main
 
 import (
 	"fmt"
+	"net"
 	"net/http"
 	"net/url"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -27,6 +29,8 @@ func TestRestarts(t *testing.T) {
 	t.Run("same name", testProxiesWithOneName)
 	t.Run("other group", testProxyMovesToAnotherGroup)
 	t.Run("workers flag", testMemberFollowsItsWorkersFlag)
+	t.Run("stored drains", testDrainsOutlastARestart)
+	t.Run("passed drains", testDrainsPassToTheNextProcess)
 }
 
 // restartMember starts a proxy with a used data directory, and waits for its node, which serves later than the proxy.
@@ -256,4 +260,65 @@ func testMemberFollowsItsWorkersFlag(t *testing.T) {
 	p.stop()
 	p = restartMember(t, flags...)
 	await(t, endpoints, fmt.Sprint(map[string]string{"operator:0": a, "dropped:1": b}))
+}
+
+// wantEngines sends new conversations without waiting, and expects that exactly these engines serve them.
+func (r *runningRouter) wantEngines(when string, engines ...*engineSlot) {
+	r.t.Helper()
+	unused := slices.Clone(engines)
+	for i := range 40 {
+		got := r.chat("m", fmt.Sprint("conversation ", i, " ", when))
+		served := func(e *engineSlot) bool { return strings.Contains(got, "Worker:["+e.id()+"]") }
+		if !strings.HasPrefix(got, "200") || !slices.ContainsFunc(engines, served) {
+			r.t.Fatalf("%s, conversation %d has the wrong engine: %s", when, i, got)
+		}
+		unused = slices.DeleteFunc(unused, served)
+	}
+	if len(unused) > 0 {
+		r.t.Fatalf("%s, %s gets no conversation", when, unused[0].id())
+	}
+}
+
+// The proxy serves while its node still waits for an election.
+func testDrainsOutlastARestart(t *testing.T) {
+	t.Parallel()
+	serving := newEngineSlot(t).start("m", 4, "")
+	drained := newEngineSlot(t).start("m", 4, "")
+	gradual := newEngineSlot(t).start("m", 4, "")
+	flags := []string{anyNodePort, "--node-name=n1", "--data", t.TempDir(), serving.URL, drained.URL, gradual.URL}
+	p := startRouter(t, "proxy", slices.Concat(flags, anyMemberPorts)...)
+	await(t, func() string { return p.call("/ready", "") }, "200")
+	await(t, func() string { return p.workers() }, serving.id()+" m", drained.id()+" m", gradual.id()+" m")
+	ok(t, "drain", drained.id(), "-s", p.node)
+	ok(t, "drain", gradual.id(), "--over=1h", "-s", p.node)
+	p.stop()
+
+	p = startRouter(t, "proxy", flags...)
+	p.wantEngines("after a restart", serving)
+	p.awaitHit("m")
+	ok(t, "drain", "--undo", drained.id(), "-s", p.node)
+	p.awaitWorker(drained.id())
+	p.stop()
+
+	startRouter(t, "proxy", flags...).wantEngines("after an undrain and a restart", serving, drained)
+}
+
+// The node is down, so only the previous process knows the drain.
+func testDrainsPassToTheNextProcess(t *testing.T) {
+	t.Parallel()
+	serving := newEngineSlot(t).start("m", 4, "")
+	drained := newEngineSlot(t).start("m", 4, "")
+	host := startRouter(t, "proxy", anyNodePort, "--group=host", newEngineSlot(t).URL)
+	// The port is reserved on 127.0.0.1, so no other test picks it.
+	listen := fmt.Sprint("--listen=127.0.0.2:", serving.Listener.Addr().(*net.TCPAddr).Port)
+	flags := []string{listen, "--server", host.node, serving.URL, drained.URL}
+	p := startRouter(t, "proxy", flags...)
+	await(t, func() string { return p.workers() }, drained.id()+" m")
+	ok(t, "drain", drained.id(), "--wait=1m", "-s", p.node)
+	host.stop()
+	for i := range 2 { // the second process never reads a worker list
+		time.AfterFunc(400*time.Millisecond, p.stop) // the next process waits a second for that
+		p = startRouter(t, "proxy", flags...)
+		p.wantEngines(fmt.Sprint("after restart ", i), serving)
+	}
 }

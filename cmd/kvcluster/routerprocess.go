@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"net"
 	"slices"
@@ -52,6 +53,14 @@ func (f *engineArgs) startRouter(a *app, line *kong.Context, core *routing.Confi
 	during.ctx = turn.Context()
 	if turn.TookOver() {
 		f.previous = turn.Previous()
+	}
+	// The previous node keeps the data directory locked for seconds, so the drains pass from process to process.
+	if json.Unmarshal(turn.Note(), &core.Drains) != nil {
+		core.Drains = nil
+	}
+	core.OnDrains = func(drains routing.Drains) {
+		note, _ := json.Marshal(drains) // strings and integers cannot fail
+		turn.SetNote(note)
 	}
 	ctx, stopEngines, err := f.startEngines(&during, line, listen, core)
 	if err != nil {

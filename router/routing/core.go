@@ -74,6 +74,10 @@ type Config struct {
 	// OwnNode says that the node at Index starts with the router. OnDrain stops it, and another process may then take
 	// its address.
 	OwnNode bool
+	// Drains applies to the static engines until the index has listed its workers; nil = unknown.
+	Drains Drains
+	// OnDrains, if set, receives the drains of each new worker list, before the router applies or reports them.
+	OnDrains func(Drains)
 }
 
 // Defaults returns the default configuration for an index.

@@ -32,6 +32,22 @@ type StaticEngines interface {
 	Dropped(api.Worker) bool
 }
 
+// Drains has the drained engines of a routing group, by serving URL. A router that restarts serves its static engines
+// before the index responds, and would otherwise use an engine that an operator was told is safe to stop.
+type Drains map[string]api.DrainPeriod
+
+func drainsOf(workers []api.Worker, group string) Drains {
+	drains := Drains{}
+	for _, w := range workers {
+		if w.Draining && w.Group == group {
+			for _, l := range w.Listeners {
+				drains[l.ServingURL] = w.DrainPeriod
+			}
+		}
+	}
+	return drains
+}
+
 var errEnginesDown = request.NewError(http.StatusServiceUnavailable, "no_workers",
 	"no engine is ready: they are still loading or unreachable; retry later, or see the router's log")
 
@@ -61,8 +77,9 @@ func (c *Core) reportStatic(report *api.RouterReport) {
 	}
 }
 
-// withStatic merges the static engines into the index's workers, which it does not modify.
-func withStatic(workers []api.Worker, static []StaticEngine, group string) (merged []api.Worker) {
+// withStatic merges the static engines into the index's workers, which it does not modify. drains applies to the
+// engines that are not among the workers.
+func withStatic(workers []api.Worker, static []StaticEngine, group string, drains Drains) (merged []api.Worker) {
 	if len(static) == 0 {
 		return workers
 	}
@@ -95,11 +112,14 @@ func withStatic(workers []api.Worker, static []StaticEngine, group string) (merg
 	for _, s := range static {
 		if s.Model != "" && !listed[s.URL] {
 			rank := api.Listener{Status: fleet.StatusUnindexed, Registration: api.Registration{ServingURL: s.URL}}
+			period, draining := drains[s.URL]
 			merged = append(merged, api.Worker{
-				Instance:  s.ID,
-				Model:     s.Model,
-				Group:     group,
-				Listeners: map[string]api.Listener{"0": rank},
+				Instance:    s.ID,
+				Model:       s.Model,
+				Group:       group,
+				Listeners:   map[string]api.Listener{"0": rank},
+				Draining:    draining,
+				DrainPeriod: period,
 			})
 		}
 	}

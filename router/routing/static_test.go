@@ -27,7 +27,7 @@ func TestStaticEnginesAreMergedIntoTheWorkers(t *testing.T) {
 	}
 	static = append(static, StaticEngine{ID: "loading", URL: "http://loading"})
 	var got []string
-	for _, r := range new(fleet.Fleet).Next(withStatic(workers, static, "g"), "g", coreWithRanks(t, 0).newEngine).All {
+	for _, r := range new(fleet.Fleet).Next(withStatic(workers, static, "g", nil), "g", coreWithRanks(t, 0).newEngine).All {
 		got = append(got, fmt.Sprintf("%s %s %v %s", r.Worker, r.Model, r.Unindexed, r.StreamErr))
 	}
 	want := []string{"other m true refused", "ok m false ", "7 alias false ", "cut m true refused", "changed m true ", "unlisted m true "}

@@ -65,6 +65,7 @@ func (w *watcher) followWorkers(ctx context.Context) {
 	var last *fleet.Workers
 	var static, lastStatic []StaticEngine
 	var staticChanged <-chan struct{}
+	drains := cfg.Drains
 	settle := sync.OnceFunc(func() { close(w.settled) })
 	markListed := sync.OnceFunc(func() { close(w.listed) })
 	defer markListed()
@@ -87,8 +88,14 @@ func (w *watcher) followWorkers(ctx context.Context) {
 			if cfg.Static != nil { // drop them here, because unregistering them needs a quorum
 				workers = slices.DeleteFunc(slices.Clone(workers), cfg.Static.Dropped)
 			}
+			if list != nil {
+				drains = drainsOf(workers, cfg.Group)
+				if cfg.OnDrains != nil {
+					cfg.OnDrains(drains)
+				}
+			}
 			w.mu.Lock()
-			w.workers = withStatic(workers, static, cfg.Group)
+			w.workers = withStatic(workers, static, cfg.Group, drains)
 			w.outdated.Store(true)
 			w.mu.Unlock()
 			w.rebuild()

@@ -5,7 +5,7 @@
 //
 //	previous  sends the rendezvous, and the ports that it still has open
 //	next      confirms
-//	previous  stops, closes its copies of the ports, and says so
+//	previous  stops, closes its copies of the ports, and says so with its note
 //	next      serves; clients have waited in the ports' backlog
 //	previous  says when its node has freed its ports and its data directory
 //	next      starts its node
@@ -28,6 +28,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -48,6 +49,8 @@ const (
 	// maxMessage and maxSockets are far above what a router sends.
 	maxMessage = 4096
 	maxSockets = 16
+	// maxNote fits the default send buffer of a socket, and holds the drains of over 1,500 engines.
+	maxNote = 128 << 10
 )
 
 // Port is an address to listen on. The next process gets its socket if it has an equal Port.
@@ -76,6 +79,7 @@ type Process struct {
 	previous   chan struct{}         // closed once no earlier process holds anything
 	exited     chan struct{}         // closed once the previous process has exited
 	tookOver   bool
+	note       atomic.Value // a []byte
 	replaced   chan struct{}
 	released   chan struct{}
 	offering   sync.WaitGroup
@@ -132,6 +136,20 @@ func (p *Process) Listener(flag string) net.Listener {
 
 // TookOver reports whether a previous process was still there.
 func (p *Process) TookOver() bool { return p.tookOver }
+
+// Note returns what the next process will get: the previous one's note until SetNote is called, or nil.
+func (p *Process) Note() []byte {
+	note, _ := p.note.Load().([]byte)
+	return note
+}
+
+// SetNote sets the next process's Note. A note of more than maxNote bytes is dropped.
+func (p *Process) SetNote(note []byte) {
+	if len(note) > maxNote {
+		note = nil
+	}
+	p.note.Store(note)
+}
 
 // Previous is closed once no earlier process runs its node.
 func (p *Process) Previous() <-chan struct{} { return p.previous }
@@ -208,7 +226,14 @@ func (p *Process) takeOver(conn *net.UnixConn) error {
 	if _, err := conn.Write([]byte{0}); err != nil {
 		return err
 	}
-	return receiveByte(conn, peerWait)
+	message := make([]byte, 1+maxNote)
+	_ = conn.SetReadDeadline(time.Now().Add(peerWait)) // the read fails too
+	n, err := conn.Read(message)
+	if err != nil {
+		return err
+	}
+	p.SetNote(message[1:n])
+	return nil
 }
 
 // awaitRestart stops this process if the announced one does not come.
@@ -269,7 +294,7 @@ func (p *Process) handOver(conn *net.UnixConn) error {
 	p.stop()
 	p.ClosePorts()
 	p.rendezvous.Close()
-	_, _ = conn.Write([]byte{0}) // fails only if the next process has ended
+	_, _ = conn.Write(append([]byte{0}, p.Note()...)) // fails only if the next process has ended
 	return nil
 }
 
