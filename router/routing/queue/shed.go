@@ -18,7 +18,7 @@ const (
 
 // Shed ends one request's wait, to free memory. It takes the class that holds most, and refuses its newest request if
 // that would miss its deadline. Otherwise it sends the oldest, even to a full rank. Such a flood may fill every rank that
-// another request can use, so it passes no older request that precedes it.
+// another request can use, so it passes no older request of a class that precedes it and has long found no room.
 func (q *Queue) Shed(now time.Duration) {
 	c := q.sizes.first()
 	if r := c.waiting.Back().Value.(*Request); r.Deadline > 0 && now+shedMargin*q.floodTime(now, c) > r.deadline() {
@@ -27,8 +27,9 @@ func (q *Queue) Shed(now time.Duration) {
 	}
 	oldest := front(&c.waiting).added
 	for _, other := range q.sizes.items {
-		if precedes(other, c) && front(&other.waiting).added < oldest {
+		if since := other.advanced; now-since >= countWindow && precedes(other, c) && front(&other.waiting).added < oldest {
 			q.force(now, front(&other.waiting))
+			other.advanced = since // the class still finds no room
 			return
 		}
 	}
