@@ -101,7 +101,8 @@ func TestPoolCreditPaysAndAWrongOneDoesNoHarm(t *testing.T) {
 func TestPullsPayWhereAPrefixMustMove(t *testing.T) {
 	testtier.System.Require(t)
 	for _, workload := range []string{"hot-documents", "shrinking"} {
-		cfg := Config{Policies: []Policy{Kvcluster, NoPulls}, Replicas: []int{1}}
+		// Without pulls, one seed's goodput can double after a small change in the order of requests.
+		cfg := Config{Policies: []Policy{Kvcluster, NoPulls}, Replicas: []int{1}, Seeds: []uint64{7, 8, 9}}
 		c := run(t, workload, 2000, 1, cfg)[0]
 		if ours, without := c.find(Kvcluster, 1).goodput(), c.find(NoPulls, 1).goodput(); ours < minPullGain*without {
 			t.Errorf("%s: goodput %.3f, and %.3f without pulls", workload, ours, without)
