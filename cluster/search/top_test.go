@@ -299,6 +299,7 @@ func TestTopsEnd(t *testing.T) {
 			r.renew()
 		}, false},
 		{"a backlog ends", func(r *wideRig) {
+			time.Sleep(queryGap) // a top from the same instant would count as read after the backlog
 			r.mu.Lock()
 			defer r.mu.Unlock()
 			r.nodes["a"].caughtUp = time.Now()
