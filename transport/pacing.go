@@ -146,3 +146,21 @@ func Sleep(ctx context.Context, d time.Duration) error {
 		return nil
 	}
 }
+
+// WhileSlow runs work in another goroutine, and returns when that has ended. Until then it calls meanwhile after each
+// interval.
+func WhileSlow(interval time.Duration, work, meanwhile func()) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		work()
+	}()
+	for {
+		select {
+		case <-done:
+			return
+		case <-time.After(interval):
+			meanwhile()
+		}
+	}
+}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -29,6 +30,7 @@ func TestProxyWithEngineURLs(t *testing.T) {
 	t.Run("security", testOwnNodeWithTokensAndHTTPS)
 	t.Run("shutdown", testShutdownStopsTheNodeWhileAResponseFinishes)
 	t.Run("no index", testEnginesAreServedWithoutAnIndex)
+	t.Run("silent index", testEnginesAreServedBesideASilentIndex)
 }
 
 func testProxyWaitsForEnginesAndFollowsRestarts(t *testing.T) {
@@ -261,6 +263,23 @@ func testEnginesAreServedWithoutAnIndex(t *testing.T) {
 	p := startRouter(t, "proxy", newEngineSlot(t).start("m", 4, "").URL, "--server", fmt.Sprint("127.0.0.1:", closedPort(t)))
 	await(t, func() string { return p.chat("m", "a") }, "200 OK", "Basis:[no_events]")
 	p.awaitLog("cannot register the engines")
+}
+
+// The node accepts connections, as a paused process does. The first request must not be refused.
+func testEnginesAreServedBesideASilentIndex(t *testing.T) {
+	t.Parallel()
+	paused, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer paused.Close()
+	loading := newEngineSlot(t)
+	p := startRouter(t, "proxy", newEngineSlot(t).start("m", 4, "").URL, loading.URL, "--server", paused.Addr().String())
+	if got := p.chat("m", "a"); !strings.HasPrefix(got, "200 OK") {
+		t.Errorf("the first request got %s", got)
+	}
+	loading.start("late", 4, "")
+	await(t, func() string { return p.chat("late", "a") }, "200 OK")
 }
 
 func TestNodeSettingsDoNotReachARouterWithoutURLs(t *testing.T) {

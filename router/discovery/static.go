@@ -67,6 +67,7 @@ type staticEngine struct {
 	report   atomic.Pointer[report] // nil until it has loaded
 	failed   atomic.Bool            // a request for its settings has failed
 	unusable atomic.Value           // a string: why it has no report although it responds
+	noScores atomic.Value           // a string: why it is served without scores
 
 	registration // only Run uses it
 }
@@ -86,7 +87,7 @@ func NewStatic(cfg StaticConfig, index *client.Client, log *slog.Logger) *Static
 		s.engines, s.byURL[u.String()] = append(s.engines, e), e
 		s.listed[e.id] = true
 	}
-	s.publish(make([]*report, len(s.engines)))
+	s.publish(s.reports())
 	return s
 }
 
@@ -117,6 +118,15 @@ func (s *Static) dropped(w api.Worker) (others string, dropped bool) {
 	return catalog.WithoutMaintainer(firstRank(w).Maintainers, s.cfg.Maintainer)
 }
 
+// reports returns the latest report of each engine.
+func (s *Static) reports() []*report {
+	reports := make([]*report, len(s.engines))
+	for i, e := range s.engines {
+		reports[i] = e.report.Load()
+	}
+	return reports
+}
+
 // publish gives the router the model of each report, and what is wrong with the engine.
 func (s *Static) publish(reports []*report) {
 	list := make([]routing.StaticEngine, len(s.engines))
@@ -124,7 +134,7 @@ func (s *Static) publish(reports []*report) {
 		list[i] = routing.StaticEngine{ID: e.id, URL: e.url.String()}
 		if reports[i] != nil {
 			list[i].Model = reports[i].Model
-			list[i].Fault = e.noScores
+			list[i].Fault, _ = e.noScores.Load().(string)
 		} else {
 			list[i].Fault, _ = e.unusable.Load().(string)
 			list[i].Pending = !e.failed.Load()

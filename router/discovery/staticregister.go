@@ -21,6 +21,9 @@ import (
 // index needs a moment to reconnect after the engine's restart.
 const faultPolls = 3
 
+// registerPatience is how long an engine that has loaded waits for its registration, before it is served without one.
+const registerPatience = 2 * time.Second
+
 // registration is the state of a static engine in the index.
 type registration struct {
 	// applied is the last report that was acted on. Another process may register the same engine
@@ -31,7 +34,6 @@ type registration struct {
 	suspect    *report   // the report at faultSince
 	drained    bool      // an operator's drain must outlast a new registration
 	logged     string    // the last state in the log
-	noScores   string    // the reason in that state
 
 	maintainers string     // of its worker, which outlast a new registration too
 	lastListed  api.Worker // has the operator's settings
@@ -42,22 +44,26 @@ type registration struct {
 // keepRegistered compares the reports with the worker list until ctx ends.
 func (s *Static) keepRegistered(ctx context.Context) {
 	var list *client.WorkerList
-	reports := make([]*report, len(s.engines))
 	for released, failing := false, false; ; {
-		for i, e := range s.engines {
-			reports[i] = e.report.Load()
-		}
+		reports := s.reports()
 		var err error
-		if !released { // first, because a dropped worker may have the ID or the model of a listed one
-			err = s.releaseDropped(ctx)
-			released = err == nil
+		register := func() {
+			if !released { // first, because a dropped worker may have the ID or the model of a listed one
+				err = s.releaseDropped(ctx)
+				released = err == nil
+			}
+			if released {
+				list, err = s.index.RoutingWorkers(ctx, s.cfg.Group, list)
+			}
+			if err == nil {
+				list, err = s.reconcile(ctx, list, reports)
+			}
 		}
-		if released {
-			list, err = s.index.RoutingWorkers(ctx, s.cfg.Group, list)
-		}
-		if err == nil {
-			list, err = s.reconcile(ctx, list, reports)
-		}
+		served := reports
+		transport.WhileSlow(registerPatience, register, func() {
+			served = s.reports()
+			s.publish(served)
+		})
 		if ctx.Err() != nil {
 			return
 		}
@@ -65,7 +71,7 @@ func (s *Static) keepRegistered(ctx context.Context) {
 			s.log.Warn("cannot register the engines; serving them without cache scores, and retrying", "error", err)
 		}
 		failing = err != nil
-		s.publish(reports)
+		s.publish(served)
 		select {
 		case <-ctx.Done():
 			return
@@ -328,7 +334,7 @@ func (s *Static) logState(e *staticEngine, r *report, noEvents string) {
 		return
 	}
 	e.logged = state
-	e.noScores = noEvents
+	e.noScores.Store(noEvents)
 	if noEvents != "" {
 		s.log.Warn("engine is served without cache scores, by conversation and load", "engine", e.url.String(), "model", r.Model, "reason", noEvents)
 	} else {

@@ -22,7 +22,8 @@ type StaticEngine struct {
 
 // StaticEngines follows a fixed set of engines. It is safe for concurrent use.
 type StaticEngines interface {
-	// Engines returns an immutable list. An engine has a Model only after an attempt to register it.
+	// Engines returns an immutable list. An engine has a Model only after an attempt to register it, or while the
+	// index is silent.
 	Engines() []StaticEngine
 	// Changed receives a value after the list or its registrations have changed.
 	Changed() <-chan struct{}

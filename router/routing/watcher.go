@@ -13,6 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/routing/fleet"
 	"github.com/kvcluster/kvcluster/router/routing/upstream"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -20,6 +21,9 @@ const (
 	sweepSize = 64
 	// maxServedNames bounds the names that engines serve without listing them.
 	maxServedNames = 1 << 10
+	// listPatience is how long a change of the static engines waits for a silent index. It lets the client pass over
+	// a frozen node to one that knows the drains, and ends before the first requests are refused.
+	listPatience = maxStartWait - time.Second
 )
 
 // watcher keeps the core's fleet current. It rebuilds the fleet when the index's worker list or an engine's model
@@ -69,44 +73,61 @@ func (w *watcher) followWorkers(ctx context.Context) {
 	settle := sync.OnceFunc(func() { close(w.settled) })
 	markListed := sync.OnceFunc(func() { close(w.listed) })
 	defer markListed()
-	for running := true; running && !w.core.activity.indexStopped.Load(); running = await(ctx, staticChanged, cfg.Refresh) {
-		if cfg.Static != nil { // read first, so that the worker list includes these engines' registrations
-			static = cfg.Static.Engines()
-			staticChanged = cfg.Static.Changed()
-		}
-		list, err := fleet.ReadWorkers(ctx, w.registry, cfg.Group, last)
-		if ctx.Err() != nil {
-			return
-		}
-		if err != nil {
-			w.core.warn("cannot read the worker list; keeping the previous one", "error", err)
-		}
+	apply := func(list *fleet.Workers) {
 		if list != last || !slices.Equal(static, lastStatic) {
 			last = list
 			lastStatic = static
-			workers := cmp.Or(list, &fleet.Workers{}).List
-			if cfg.Static != nil { // drop them here, because unregistering them needs a quorum
-				workers = slices.DeleteFunc(slices.Clone(workers), cfg.Static.Dropped)
-			}
-			if list != nil {
-				drains = drainsOf(workers, cfg.Group)
-				if cfg.OnDrains != nil {
-					cfg.OnDrains(drains)
-				}
-			}
-			w.mu.Lock()
-			w.workers = withStatic(workers, static, cfg.Group, drains)
-			w.outdated.Store(true)
-			w.mu.Unlock()
-			w.rebuild()
-		}
-		if err == nil {
-			markListed()
+			drains = w.setWorkers(list, static, drains)
 		}
 		if !slices.ContainsFunc(static, func(s StaticEngine) bool { return s.Pending }) {
 			settle()
 		}
 	}
+	for running := true; running && !w.core.activity.indexStopped.Load(); running = await(ctx, staticChanged, cfg.Refresh) {
+		if cfg.Static != nil { // read first, so that the worker list includes these engines' registrations
+			static = cfg.Static.Engines()
+			staticChanged = cfg.Static.Changed()
+		}
+		list := last
+		var err error
+		read := func() { list, err = fleet.ReadWorkers(ctx, w.registry, cfg.Group, list) }
+		transport.WhileSlow(listPatience, read, func() {
+			if cfg.Static != nil {
+				static = cfg.Static.Engines()
+				apply(last)
+			}
+		})
+		if ctx.Err() != nil {
+			return
+		}
+		apply(list)
+		if err != nil {
+			w.core.warn("cannot read the worker list; keeping the previous one", "error", err)
+		} else {
+			markListed()
+		}
+	}
+}
+
+// setWorkers rebuilds the fleet, and returns the drains that it has applied. Those are the known ones if list is nil.
+func (w *watcher) setWorkers(list *fleet.Workers, static []StaticEngine, drains Drains) Drains {
+	cfg := &w.core.cfg
+	workers := cmp.Or(list, &fleet.Workers{}).List
+	if cfg.Static != nil { // drop them here, because unregistering them needs a quorum
+		workers = slices.DeleteFunc(slices.Clone(workers), cfg.Static.Dropped)
+	}
+	if list != nil {
+		drains = drainsOf(workers, cfg.Group)
+		if cfg.OnDrains != nil {
+			cfg.OnDrains(drains)
+		}
+	}
+	w.mu.Lock()
+	w.workers = withStatic(workers, static, cfg.Group, drains)
+	w.outdated.Store(true)
+	w.mu.Unlock()
+	w.rebuild()
+	return drains
 }
 
 func (w *watcher) modelsChanged(e *upstream.Engine, first bool) {
