@@ -53,6 +53,8 @@ type class struct {
 	// While requests wait, one is sent every interval seconds. The last was sent at advanced, or the wait began then.
 	interval float64
 	advanced time.Duration
+	// foundRoom is advanced, without the requests that Shed has sent ahead of a flood.
+	foundRoom time.Duration
 
 	turnPosition, sizePosition int
 }

@@ -203,6 +203,7 @@ func (q *Queue) hold(now time.Duration, r *Request, cached int) {
 	q.expiries.add(r)
 	if c.waiting.Len() == 0 {
 		c.advanced = now
+		c.foundRoom = now
 		c.demand = c.weight
 		c.level.demand += c.demand
 		q.sizes.add(c)
@@ -269,6 +270,7 @@ func (q *Queue) send(now time.Duration, r *Request, candidates []policy.Candidat
 	if now > r.added {
 		c.interval += ((now - c.advanced).Seconds() - c.interval) / memory
 		c.advanced = now
+		c.foundRoom = now
 	}
 	q.refused -= q.refused / refusalMemory
 	if r.Deadline == 0 {

@@ -27,9 +27,9 @@ func (q *Queue) Shed(now time.Duration) {
 	}
 	oldest := front(&c.waiting).added
 	for _, other := range q.sizes.items {
-		if since := other.advanced; now-since >= countWindow && precedes(other, c) && front(&other.waiting).added < oldest {
+		if since := other.foundRoom; now-since >= countWindow && precedes(other, c) && front(&other.waiting).added < oldest {
 			q.force(now, front(&other.waiting))
-			other.advanced = since // the class still finds no room
+			other.foundRoom = since // the class still finds no room
 			return
 		}
 	}

@@ -58,6 +58,22 @@ func TestFloodBeyondTheMemoryLocksOutNoChat(t *testing.T) {
 	}
 }
 
+// A chat waits for about 75 s, so its deadline is in no danger.
+func TestFloodBeyondTheMemoryRefusesNoTimelyChat(t *testing.T) {
+	const chats = 100
+	g := floodedRig(1)
+	g.clients(200, batch, 200, 60)
+	g.run(time.Minute)
+	for range chats {
+		g.add(Terms{Tenant: "chat", Deadline: 5 * time.Minute}, 200, 20)
+		g.run(2 * time.Second)
+	}
+	g.run(2 * time.Minute)
+	if ended := len(g.finished("chat", 0)); ended < chats {
+		t.Errorf("only %d of %d chats have ended", ended, chats)
+	}
+}
+
 func TestFloodBeyondTheMemoryGetsOnlyItsShare(t *testing.T) {
 	for _, weight := range []float64{1, 3} {
 		g := floodedRig(4)
