@@ -31,6 +31,7 @@ func TestProxyWithEngineURLs(t *testing.T) {
 	t.Run("shutdown", testShutdownStopsTheNodeWhileAResponseFinishes)
 	t.Run("no index", testEnginesAreServedWithoutAnIndex)
 	t.Run("silent index", testEnginesAreServedBesideASilentIndex)
+	t.Run("silent nodes", testDrainsHoldBesideSilentNodes)
 }
 
 func testProxyWaitsForEnginesAndFollowsRestarts(t *testing.T) {
@@ -265,21 +266,41 @@ func testEnginesAreServedWithoutAnIndex(t *testing.T) {
 	p.awaitLog("cannot register the engines")
 }
 
-// The node accepts connections, as a paused process does. The first request must not be refused.
-func testEnginesAreServedBesideASilentIndex(t *testing.T) {
-	t.Parallel()
+// pausedNode returns an address that accepts connections and never responds, as a paused process does.
+func pausedNode(t *testing.T) string {
 	paused, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer paused.Close()
+	t.Cleanup(func() { paused.Close() })
+	return paused.Addr().String()
+}
+
+// The first request must not be refused.
+func testEnginesAreServedBesideASilentIndex(t *testing.T) {
+	t.Parallel()
 	loading := newEngineSlot(t)
-	p := startRouter(t, "proxy", newEngineSlot(t).start("m", 4, "").URL, loading.URL, "--server", paused.Addr().String())
+	p := startRouter(t, "proxy", newEngineSlot(t).start("m", 4, "").URL, loading.URL, "--server", pausedNode(t))
 	if got := p.chat("m", "a"); !strings.HasPrefix(got, "200 OK") {
 		t.Errorf("the first request got %s", got)
 	}
 	loading.start("late", 4, "")
 	await(t, func() string { return p.chat("late", "a") }, "200 OK")
+}
+
+// The client needs longer to pass over two paused nodes than the router waits for a silent index.
+func testDrainsHoldBesideSilentNodes(t *testing.T) {
+	t.Parallel()
+	serving := newEngineSlot(t).start("m", 4, "")
+	drained := newEngineSlot(t).start("m", 4, "")
+	host := startRouter(t, "proxy", anyNodePort, serving.URL, drained.URL)
+	await(t, func() string { return host.workers() }, serving.id()+" m", drained.id()+" m")
+	ok(t, "drain", drained.id(), "-s", host.node)
+
+	nodes := strings.Join([]string{pausedNode(t), pausedNode(t), host.node}, ",")
+	p := startRouter(t, "proxy", "--server", nodes, serving.URL, drained.URL)
+	await(t, func() string { return p.call("/ready", "") }, "200")
+	p.wantEngines("beside paused nodes", serving)
 }
 
 func TestNodeSettingsDoNotReachARouterWithoutURLs(t *testing.T) {

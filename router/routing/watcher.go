@@ -21,9 +21,11 @@ const (
 	sweepSize = 64
 	// maxServedNames bounds the names that engines serve without listing them.
 	maxServedNames = 1 << 10
-	// listPatience is how long a change of the static engines waits for a silent index. It lets the client pass over
+	// listPatience is how long a change of the static engines waits for one silent node. It lets the client pass over
 	// a frozen node to one that knows the drains, and ends before the first requests are refused.
 	listPatience = maxStartWait - time.Second
+	// silencePoll is the interval at which the watcher checks that time.
+	silencePoll = 100 * time.Millisecond
 )
 
 // watcher keeps the core's fleet current. It rebuilds the fleet when the index's worker list or an engine's model
@@ -91,8 +93,14 @@ func (w *watcher) followWorkers(ctx context.Context) {
 		list := last
 		var err error
 		read := func() { list, err = fleet.ReadWorkers(ctx, w.registry, cfg.Group, list) }
-		transport.WhileSlow(listPatience, read, func() {
-			if cfg.Static != nil {
+		node := w.registry.Base()
+		asked := time.Now()
+		transport.WhileSlow(silencePoll, read, func() {
+			if next := w.registry.Base(); next != node { // the next node may know the drains
+				node = next
+				asked = time.Now()
+			}
+			if cfg.Static != nil && time.Since(asked) >= listPatience {
 				static = cfg.Static.Engines()
 				apply(last)
 			}
