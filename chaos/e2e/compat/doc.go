@@ -16,6 +16,7 @@
 // Since 5e70497 they include pools and their engines (Raft state image 6).
 // Since fdf198ef they include doubts, the fields that engines report and the members' limits of ranks (Raft state image 9).
 // That release also wrote access.json (format 1), which later ones ignore.
+// Since image-10, which release 1.3 wrote, they include pull addresses and gradual drains (Raft state image 10).
 //
 // To add a fixture, run: make fixture NAME=format-3 [FIXTURE_BIN=path].
 // Existing files are never overwritten. Writing takes up to five minutes, because Raft

@@ -106,7 +106,7 @@ func checkWarningFields(t *testing.T, c *cluster) {
 
 var stableFields = []string{
 	"instance_id", "model_name", "routing_group", "block_size", "endpoint", "replay_endpoint", "block_hash", "tokens_hash",
-	"drained_by", "no_full_reports", "dynamo_publisher_id", "dynamo_recovery_path",
+	"drained_by", "no_full_reports", "dynamo_publisher_id", "dynamo_recovery_path", "pull_address", "start_unix_ms", "end_unix_ms",
 }
 
 func (e exchange) compare(got response) error {

@@ -68,6 +68,7 @@ func (c *cluster) writeExport(path string) {
 	c.addDynamo(70)
 	c.addPool("export", 73)
 	c.addDoubted("in-export")
+	c.addPulled("in-export")
 	c.ok(0, "kvcluster export "+path)
 	must(c.t, os.Chmod(path, 0o644))
 }
@@ -90,6 +91,13 @@ func (c *cluster) addDynamo(id int) {
 func (c *cluster) addDoubted(name string) {
 	c.ok(0, fmt.Sprintf(`POST /register {"instance_id":"doubted-%s","model_name":"doubted","block_size":2,"endpoint":"ipc:///nonexistent/doubted-%[1]s",
 		"untracked_groups":true,"capacity_blocks":100,"model_path":"org/weights"}`, name))
+}
+
+// addPulled registers a worker that needs Raft state image 10: it has a pull address and a gradual drain.
+func (c *cluster) addPulled(name string) {
+	id := "pulled-" + name
+	c.ok(0, "kvcluster register "+id+" ipc:///nonexistent/"+id+" -m pulled -b 2 --pull-address engine.example:5711")
+	c.ok(0, "kvcluster drain "+id+" --over 1h")
 }
 
 // addHybrid registers a worker that has stored blocks in all groups, and has evicted the last one's full attention.
@@ -132,7 +140,7 @@ func (c *cluster) requireFormats() {
 	}
 	if c.nodes > 1 {
 		var image struct{ Format int }
-		if err := msgpack.Unmarshal(read("n1/snapshots/*/state.bin"), &image); err != nil || image.Format < 9 {
+		if err := msgpack.Unmarshal(read("n1/snapshots/*/state.bin"), &image); err != nil || image.Format < 10 {
 			c.t.Fatalf("Raft state image of format %d: %v", image.Format, err)
 		}
 	}
@@ -148,6 +156,7 @@ func (c *cluster) writeArchive(path string) {
 			c.addDynamo(71)
 			c.addPool("image", 74)
 			c.addDoubted("in-image")
+			c.addPulled("in-image")
 			c.forceRaftSnapshot() // the last worker is then only in the log
 		}
 		var device, lower []encode.Event
@@ -170,6 +179,7 @@ func (c *cluster) writeArchive(path string) {
 	c.addDynamo(72)
 	c.addPool("log", 75)
 	c.addDoubted("in-log")
+	c.addPulled("in-log")
 	c.addHybrid(hybridWorker, engines[len(workers)], last, hybridBlocks+1, 1)
 	c.addHybrid(unmappedWorker, engines[len(workers)+1], last, unmappedBlocks, 1, 2)
 	c.ok(0, `POST /routing/report {"name":"server","kind":"dynamo","routing_group":"default","boot":1,"number":1,
