@@ -5,7 +5,7 @@
 # The image has the binary, its ZeroMQ library, the public CA certificates and the files that the
 # manual's commands read. It runs without root.
 # A cluster member needs --data /var/lib/kvcluster and --key-file.
-FROM golang:1.27.3-trixie AS build
+FROM golang:1.27.5-trixie AS build
 RUN apt-get update && apt-get install -y --no-install-recommends libzmq3-dev pkg-config && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY go.mod go.sum ./

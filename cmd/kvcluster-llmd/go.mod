@@ -2,14 +2,14 @@ module github.com/kvcluster/kvcluster/cmd/kvcluster-llmd
 
 go 1.27.2
 
-toolchain go1.27.3
+toolchain go1.27.5
 
 require (
 	github.com/go-logr/logr v1.4.4
 	github.com/kvcluster/kvcluster v0.0.0
 	github.com/llm-d/llm-d-router v1.0.0
 	github.com/prometheus/client_golang v1.25.0
-	golang.org/x/text v0.43.0
+	golang.org/x/text v0.44.0
 	sigs.k8s.io/controller-runtime v0.25.2
 )
 
@@ -91,11 +91,11 @@ require (
 	go.uber.org/zap v1.28.0 // indirect
 	go.yaml.in/yaml/v2 v2.4.4 // indirect
 	go.yaml.in/yaml/v3 v3.0.6 // indirect
-	golang.org/x/crypto v0.58.0 // indirect
+	golang.org/x/crypto v0.60.0 // indirect
 	golang.org/x/exp v0.0.0-20260908205506-85c1c2202aba // indirect
-	golang.org/x/net v0.62.0 // indirect
+	golang.org/x/net v0.64.0 // indirect
 	golang.org/x/oauth2 v0.37.0 // indirect
-	golang.org/x/sync v0.24.0 // indirect
+	golang.org/x/sync v0.25.0 // indirect
 	golang.org/x/sys v0.50.0 // indirect
 	golang.org/x/term v0.48.0 // indirect
 	golang.org/x/time v0.15.0 // indirect

@@ -3,7 +3,7 @@
 #	docker build -f deploy/llmd/Dockerfile -t kvcluster-llmd .
 #
 # The user, ports and entry point are those of llm-d's own image.
-FROM golang:1.27.3-trixie AS build
+FROM golang:1.27.5-trixie AS build
 WORKDIR /src/cmd/kvcluster-llmd
 COPY go.mod go.sum /src/
 COPY cmd/kvcluster-llmd/go.mod cmd/kvcluster-llmd/go.sum ./
