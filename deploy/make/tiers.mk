@@ -12,6 +12,12 @@ RACE   := $(GO) test -race -short -timeout 1h
 # These stages allocate much and measure no memory, so they collect garbage less often.
 verify system-virtual long-virtual test-invariants: export GOGC ?= 400
 
+# These stages have tests in network namespaces.
+.PHONY: setup-namespaces
+system-e2e system-packages long-e2e long-packages: setup-namespaces
+setup-namespaces:
+	@deploy/setup.sh chaos
+
 # One more package than cores, because several mostly wait for sockets.
 .PHONY: test-quick
 test-quick: setup
