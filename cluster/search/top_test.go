@@ -364,8 +364,12 @@ func TestPoolIsReadFromTheTrees(t *testing.T) {
 		const pool = wideSlots + 1 // at c and d
 		r.addWorker(wideSlots, "vLLM")
 		r.addWorker(pool, catalog.PoolType)
-		r.traffic(time.Second, newConversations())
-		r.renew()
+		next := newConversations()
+		r.traffic(time.Second, next)
+		// A renewal may go to the replica that has no top yet, so node a lacks one at times.
+		for i := 0; i < 100 && !r.ask(t.Context(), "a", next()).usedTops; i++ {
+			time.Sleep(queryGap)
+		}
 		r.hold(pool, 0, indexer.Host, prompt(0, 99))
 		got := r.ask(t.Context(), "a", readOf(prompt(0, 99)))
 		if len(got.Tiers) != 1 || got.rpcs != 1 || !got.usedTops {
