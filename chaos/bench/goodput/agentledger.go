@@ -50,6 +50,10 @@ func (l *agentLedger) hold(now time.Duration, id int, scores []score) {
 		a = &agent{engine: -1}
 		l.byTurn[id] = a
 	}
+	if a.engine >= l.s.serving() { // its engine is drained
+		l.pause(a)
+		a.engine = -1
+	}
 	a.turn = id
 	a.tokens = l.s.requests[id].input
 	a.idle = enginemodel.Never
@@ -126,11 +130,11 @@ func (l *agentLedger) place(now time.Duration, a *agent) (engine int, fits bool)
 	switch {
 	case l.policy == DynamoAgents:
 		return engine, l.room(engine, resumeTo) >= a.tokens
-	case a.engine >= 0:
+	case a.engine >= 0 && a.engine < l.s.serving():
 		return a.engine, l.reclaim(now, a.engine, a.tokens)
 	}
-	for offset := range l.admitted {
-		if other := (engine + offset) % len(l.admitted); l.reclaim(now, other, a.tokens) {
+	for offset := range l.s.serving() {
+		if other := (engine + offset) % l.s.serving(); l.reclaim(now, other, a.tokens) {
 			return other, true
 		}
 	}
@@ -192,7 +196,7 @@ func (l *agentLedger) room(engine int, share float64) int {
 }
 
 func (l *agentLedger) emptiest() (engine int) {
-	for i := range l.admitted {
+	for i := range l.s.serving() {
 		if l.room(i, 1) > l.room(engine, 1) {
 			engine = i
 		}

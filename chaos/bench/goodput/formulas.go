@@ -95,13 +95,13 @@ func (f *formula) route(_ time.Duration, id int, scores []score) int {
 	return best
 }
 
-// keepSession returns the engine of the request's session, or the given one for a new session.
+// keepSession returns the engine of the request's session, or the given one if the session is new or its engine drained.
 func (f *formula) keepSession(id, engine int) int {
 	previous := id - f.requests[id].back
 	if id > 0 && f.requests[id-1].continued {
 		previous = id - 1
 	}
-	if home, ok := f.served[previous]; ok {
+	if home, ok := f.served[previous]; ok && home < f.serving() {
 		engine = home
 	}
 	f.served[id] = engine
@@ -138,11 +138,12 @@ func (v *rankView) activeWith(r *request) int32 {
 
 func (f *formula) cost(r *request, scores []score) func(engine int) float64 {
 	input := float64(r.input)
+	serving := f.ranks[:len(scores)]
 	prefill := func(i int) float64 { return f.ranks[i].queued + input - float64(scores[i].held) }
 	switch f.policy {
 	case SMG, SMGQueue: // the best match above 30 % of the prompt, unless requests in flight differ by over 64 and 1.5 times
 		low, high, longest := math.Inf(1), 0.0, int32(0)
-		for i, v := range f.ranks {
+		for i, v := range serving {
 			low, high = min(low, v.requests), max(high, v.requests)
 			longest = max(longest, scores[i].held)
 		}
@@ -151,7 +152,7 @@ func (f *formula) cost(r *request, scores []score) func(engine int) float64 {
 	case LLMD, LLMDQueue: // engines with 80 % of the prompt, unless their queue is 18 s longer; then the fewest uncached tokens
 		holds := func(i int) bool { return float64(scores[i].held) >= 0.8*input }
 		holders, others := math.Inf(1), math.Inf(1)
-		for i, v := range f.ranks {
+		for i, v := range serving {
 			holders, others = min(holders, unless(!holds(i), v.queued)), min(others, unless(holds(i), v.queued))
 		}
 		sticky := holders-others <= 18/f.token

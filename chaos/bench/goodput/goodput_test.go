@@ -110,6 +110,19 @@ func TestPullsPayWhereAPrefixMustMove(t *testing.T) {
 	}
 }
 
+func TestEveryRivalFollowsAResizedFleet(t *testing.T) {
+	testtier.System.Require(t)
+	policies := []Policy{LeastRequests, Affinity, SMG, LLMD, Dynamo, LMetric, SMGQueue, LLMDQueue, DynamoQueue, LLMDAgents, DynamoAgents}
+	for _, workload := range []string{"growing", "shrinking"} {
+		c := run(t, workload, 1500, 1, Config{Policies: policies, Replicas: []int{1}})[0]
+		for _, p := range policies {
+			if c.find(p, 0).goodput() <= 0 {
+				t.Errorf("%s: %s has no goodput", workload, p)
+			}
+		}
+	}
+}
+
 func TestReportIsRepeatableAndComplete(t *testing.T) {
 	testtier.System.Require(t)
 	cfg := Config{Policies: []Policy{Kvcluster, SMG, LLMD, Dynamo}, Replicas: []int{2}, Curves: true}
