@@ -209,8 +209,8 @@ func testOwnNodeWithTokensAndHTTPS(t *testing.T) {
 	}
 	p := startRouter(t, "proxy", anyNodePort, engine.URL, "--allow-engines=ipc")
 	p.awaitLog("without cache scores.*--allow-engines")
-	if text := p.workers(); text != "" {
-		t.Errorf("registered outside --allow-engines: %s", text)
+	if ranks := ranksAt(t, p.node); len(ranks) > 0 { // once the proxy has reported the engine, it is listed without ranks
+		t.Errorf("registered outside --allow-engines: %v", ranks)
 	}
 }
 
