@@ -49,6 +49,12 @@ type place struct {
 	origin  origin
 }
 
+// repeat is an anchor that the same prompt has had before, at the offset first.
+type repeat struct {
+	sketch.Anchor
+	first uint32
+}
+
 func newAnchorTable(began time.Time) *anchorTable {
 	return &anchorTable{began: began, reliable: sketch.AllRanks}
 }
@@ -59,8 +65,8 @@ func (t *anchorTable) limit() uint16 { return uint16(t.reliable) }
 // relax raises the limit by as much as two lost anchors lower it. Called each second, it lets about 1 % be lost.
 func (t *anchorTable) relax() { t.reliable = min(t.reliable*(1+1.0/512), sketch.AllRanks) }
 
-// visit records a prompt's anchors, and appends their places to dst. An anchor that the prompt repeats has one place.
-func (t *anchorTable) visit(dst []place, model uint64, s *sketch.Sketch, at time.Time) []place {
+// visit records a prompt's anchors, and appends their places to dst. An anchor has one place, and may have repeats.
+func (t *anchorTable) visit(dst []place, model uint64, s *sketch.Sketch, at time.Time) (_ []place, repeats []repeat) {
 	elapsed := uint32(at.Sub(t.began) / tick)
 	if int32(elapsed-t.now) > 0 {
 		t.now = elapsed
@@ -71,6 +77,7 @@ func (t *anchorTable) visit(dst []place, model uint64, s *sketch.Sketch, at time
 		b := &t.buckets[mix(model+uint64(a.Hash))>>(64-anchorBucketBits)]
 		i, found := b.find(a)
 		if found && b.ticks[i] == t.now {
+			repeats = append(repeats, repeat{a, b.uses[i].offset})
 			continue
 		}
 		p := place{Anchor: a}
@@ -86,7 +93,7 @@ func (t *anchorTable) visit(dst []place, model uint64, s *sketch.Sketch, at time
 		b.uses[i] = anchorUse{offset: a.Offset, length: s.Length, context: a.Context, limit: s.Limit, only: p.source == 0}
 		dst = append(dst, p)
 	}
-	return dst
+	return dst, repeats
 }
 
 func (b *anchorBucket) find(a sketch.Anchor) (i int, found bool) {

@@ -61,6 +61,12 @@ var habits = map[string]habit{
 		a.system = slices.Insert(a.system, 1, a.write(1))
 		a.rewrite = func(d *dialog) { d.system[1] = a.writeAbout(100) }
 	}},
+	"a name before a repeated text": {api.ChangeVaryingText, "such as a name", func(a *agents) {
+		a.turns = 1
+		a.system = append(a.system[:1], slices.Repeat([]*passage{a.write(300)}, 8)...)
+		a.system = slices.Insert(a.system, 1, a.write(1))
+		a.rewrite = func(d *dialog) { d.system[1] = a.write(a.between(1, 20)) }
+	}},
 	"a name": {api.ChangeVaryingText, "such as a name", func(a *agents) {
 		a.turns = a.between(1, 12)
 		longest := a.between(3, 20)

@@ -1,6 +1,7 @@
 package misses
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/kvcluster/kvcluster/router/internal/sketch"
@@ -19,6 +20,8 @@ const (
 const (
 	// slack is the bytes by which a name or a date may shift the later text, which then still counts as in its place.
 	slack = 128
+	// depthPerShift is the missed bytes before a text that allow it one more byte of shift.
+	depthPerShift = 16
 	// minPlaces is the fewest anchors from which a thinned sketch can tell a prompt's text from its boilerplate.
 	minPlaces = 4
 	// reach is the most text on each side that an anchor stands for, in mean gaps. An image has no anchors.
@@ -34,6 +37,7 @@ type comparison struct {
 	*sketched
 	sketch    *sketch.Sketch
 	places    []place
+	repeats   []repeat
 	blockSize uint32
 
 	start uint32 // of the text that may have missed
@@ -53,6 +57,8 @@ func (c *comparison) compare(tableLimit uint16) (found changes) {
 		way = summarized
 	}
 
+	isSwapped := way != reordered && c.isSwapped(ratio(float64(c.Held), c.tokensPerByte()))
+	c.placeRepeats()
 	limit := min(recorded, c.sketch.Limit)
 	c.places = slices.DeleteFunc(c.places, func(p place) bool { return p.Rank > limit })
 	missed := float64(c.Missed)
@@ -63,27 +69,57 @@ func (c *comparison) compare(tableLimit uint16) (found changes) {
 		return found
 	}
 	bytes, uncovered := c.measure(limit)
-	perByte := 1.0 / sketch.TokenBytes
-	if c.sketch.Kind != sketch.Tokens {
-		perByte = ratio(float64(c.Tokens), float64(c.sketch.Length))
-	}
+	perByte := c.tokensPerByte()
 	// A router does not know which of its text is held, so the index's exact figure bounds the parts.
 	found.fresh = min((bytes[fresh]+uncovered)*perByte, missed)
 	found.borrowed = min(bytes[borrowed]*perByte, missed-found.fresh)
 	found.byWay[way] = min(bytes[moved]*perByte, missed-found.fresh-found.borrowed)
-	if way != reordered && c.isSwapped(ratio(float64(c.Held), perByte)) {
+	if isSwapped {
 		found.swapped = found.byWay[way]
 	}
 	found.explained = max(missed-uncovered*perByte, 0)
 	return found
 }
 
-// isSwapped reports whether most of the moved text once stood where this prompt has other text, within its held bytes.
-// A retrieved document does so if it came first, and now follows another that has come first too.
+func (c *comparison) tokensPerByte() float64 {
+	if c.sketch.Kind == sketch.Tokens {
+		return 1.0 / sketch.TokenBytes
+	}
+	return ratio(float64(c.Tokens), float64(c.sketch.Length))
+}
+
+// placeRepeats gives text that the prompt repeats the origin of its first use. It comes after the marking, because
+// the table cannot tell where an earlier prompt had the repeats.
+func (c *comparison) placeRepeats() {
+	byOffset := func(p place, offset uint32) int { return cmp.Compare(p.Offset, offset) }
+	for _, r := range c.repeats {
+		if r.Offset < c.start {
+			continue
+		}
+		p := place{Anchor: r.Anchor, origin: same}
+		if first, isMissed := slices.BinarySearchFunc(c.places, r.first, byOffset); isMissed {
+			p.origin = c.places[first].origin
+		}
+		at, _ := slices.BinarySearchFunc(c.places, r.Offset, byOffset)
+		c.places = slices.Insert(c.places, at, p)
+	}
+}
+
+// isSwapped reports whether most of the moved text once stood where this prompt has other text that was sent before.
+// A retrieved document does so if it came first, and now follows another one. A text that varies is new instead.
 func (c *comparison) isSwapped(held float64) bool {
 	isMissed := func(p *place) bool { return p.origin == moved && float64(p.Offset) >= held }
+	sentUpTo := held
+	for _, p := range c.places {
+		if isMissed(&p) {
+			break
+		}
+		if p.origin == borrowed {
+			sentUpTo = max(sentUpTo, float64(p.Offset)+sketch.Gap)
+		}
+	}
 	wasEarlier := func(p *place) bool {
-		return isMissed(p) && p.source != 0 && p.shift() > slack && float64(p.earlier.offset) < held
+		return isMissed(p) && p.source != 0 && p.shift() > slack && float64(p.earlier.offset) < sentUpTo
 	}
 	return 2*c.count(wasEarlier) > c.count(isMissed)
 }
@@ -181,7 +217,7 @@ func (c *comparison) markMoved() way {
 		c.markSpan(isTogether)
 	}
 	for i := range c.places {
-		if p := &c.places[i]; isInPlace(p) {
+		if p := &c.places[i]; c.isNearItsPlace(p) {
 			p.origin = moved
 		}
 	}
@@ -194,6 +230,12 @@ func (c *comparison) markMoved() way {
 		return shiftedForward
 	}
 	return shiftedBack
+}
+
+// isNearItsPlace reports whether a borrowed place has shifted by little beside the missed text before it. After a text
+// of varying length, a system prompt and a history have different shifts, because different prompts had them last.
+func (c *comparison) isNearItsPlace(p *place) bool {
+	return p.origin == borrowed && max(p.shift(), -p.shift()) <= max(slack, int64(p.Offset-c.start)/depthPerShift)
 }
 
 // markSpan marks all as moved from the first place that fits to the last. The fresh places among them are those that

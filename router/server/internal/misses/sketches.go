@@ -120,11 +120,12 @@ func (r *sketchReader) read(w *waitingSketch, m *model) {
 	if r.sketch.Decode(w.Sketch) != nil { // as from a router of a later release
 		return
 	}
-	r.places = r.anchors.visit(r.places[:0], seedOf(w.model), &r.sketch, w.at)
+	var repeats []repeat
+	r.places, repeats = r.anchors.visit(r.places[:0], seedOf(w.model), &r.sketch, w.at)
 	if w.Missed == 0 {
 		return
 	}
-	c := comparison{sketched: w.sketched, sketch: &r.sketch, places: r.places, blockSize: m.blockSize}
+	c := comparison{sketched: w.sketched, sketch: &r.sketch, places: r.places, repeats: repeats, blockSize: m.blockSize}
 	found := c.compare(r.anchors.limit())
 	t.changes.add(&found)
 	if changed := found.changed(); changed > 0 {

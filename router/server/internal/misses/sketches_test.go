@@ -73,7 +73,8 @@ func TestBusyTableKeepsTheAnchorsUpToItsLimit(t *testing.T) {
 		table.visit(nil, 0, &s, at)
 		sketches = append(sketches, sketch.Sketch{Anchors: slices.Clone(s.Anchors[:30])})
 		if earlier := second - int(anchorRetention/time.Second)/2; earlier >= 0 {
-			for _, p := range table.visit(nil, 0, &sketches[earlier], at) {
+			places, _ := table.visit(nil, 0, &sketches[earlier], at)
+			for _, p := range places {
 				if p.Rank <= table.limit() {
 					wanted++
 					found += min(int(p.source), 1)
