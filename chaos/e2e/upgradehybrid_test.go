@@ -221,15 +221,18 @@ func (u *hybridUpgrade) awaitExact() {
 	})
 }
 
-// awaitFailover waits until every running node has a complete response for each case of one half.
+// awaitFailover waits until every running node has given a complete response for each case of one half. They need not
+// come in a row, because a node that waits for a busy core rightly marks some responses as behind.
 func (u *hybridUpgrade) awaitFailover(half int) {
 	u.Helper()
+	completed := map[string]int{} // cases, by node
 	await(u.T, time.Minute, func() string {
 		for name, index := range *u.clients.Load() {
-			for _, c := range u.cases[half] {
+			for _, c := range u.cases[half][completed[name]:] {
 				if scores, err := index.Query(u.Context(), c.Query); err != nil || !scores.Complete() {
 					return fmt.Sprintf("%s: %+v, %v", name, scores, err)
 				}
+				completed[name]++
 			}
 		}
 		return ""
