@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"net"
 	"net/http"
@@ -9,7 +10,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -303,7 +303,8 @@ func testDrainsOutlastARestart(t *testing.T) {
 	startRouter(t, "proxy", flags...).wantEngines("after an undrain and a restart", serving, drained)
 }
 
-// The node is down, so only the previous process knows the drain.
+// The node is down, so only the previous process knows the drain. As in a restart by hand, that process has freed its
+// port and still finishes a response.
 func testDrainsPassToTheNextProcess(t *testing.T) {
 	t.Parallel()
 	serving := newEngineSlot(t).start("m", 4, "")
@@ -316,9 +317,43 @@ func testDrainsPassToTheNextProcess(t *testing.T) {
 	await(t, func() string { return p.workers() }, drained.id()+" m")
 	ok(t, "drain", drained.id(), "--wait=1m", "-s", p.node)
 	host.stop()
+	var held []func() string
 	for i := range 2 { // the second process never reads a worker list
-		time.AfterFunc(400*time.Millisecond, p.stop) // the next process waits a second for that
+		held = append(held, p.holdResponse(serving))
+		go p.stop()
+		await(t, func() string { return p.call("/health", "") }, "refused")
 		p = startRouter(t, "proxy", flags...)
 		p.wantEngines(fmt.Sprint("after restart ", i), serving)
+	}
+	for i, finish := range held {
+		if got := finish(); !strings.HasPrefix(got, "200 OK") {
+			t.Errorf("restart %d has cut a response: %s", i, got)
+		}
+	}
+}
+
+// holdResponse sends a chat to the router's only serving engine, which responds when finish is called.
+func (r *runningRouter) holdResponse(engine *engineSlot) (finish func() (response string)) {
+	arrived := make(chan struct{})
+	held, release := context.WithCancel(r.t.Context())
+	inner := engine.handler.Load()
+	engine.handler.Store(new(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		if req.URL.Path == "/v1/chat/completions" {
+			engine.handler.Store(inner)
+			close(arrived)
+			<-held.Done()
+		}
+		(*inner)(w, req)
+	})))
+	response := make(chan string, 1)
+	go func() { response <- r.chat("m", "held") }()
+	select {
+	case <-arrived:
+	case got := <-response:
+		r.t.Fatalf("the chat has not reached %s: %s", engine.id(), got)
+	}
+	return func() string {
+		release()
+		return <-response
 	}
 }

@@ -19,7 +19,7 @@ import (
 type routerProcess struct {
 	*succession.Process
 	ctx context.Context // the router serves until it ends
-	// release frees everything. The router calls it as its drain begins, and the command again for the result.
+	// release frees the ports and the node. The router calls it as its drain begins, and the command again for the result.
 	release func() error
 }
 
@@ -68,13 +68,17 @@ func (f *engineArgs) startRouter(a *app, line *kong.Context, core *routing.Confi
 		return nil, err
 	}
 	p := &routerProcess{Process: turn, ctx: ctx}
+	core.OwnNode = runsOwnNode(line)
+	free := turn.Yield // the index may be down, so the next process needs the drains from this one
+	if core.OwnNode {
+		free = turn.Release // the data directory has newer drains than this process
+	}
 	p.release = sync.OnceValue(func() error {
-		defer turn.Release()
+		defer free()
 		turn.ClosePorts()
 		return stopEngines()
 	})
 	core.OnDrain = func() { _ = p.release() }
-	core.OwnNode = runsOwnNode(line)
 	return p, nil
 }
 
@@ -82,6 +86,7 @@ func (f *engineArgs) startRouter(a *app, line *kong.Context, core *routing.Confi
 // processes, because systemd knows only the last one, and a shutdown of the machine would cut their responses.
 func (p *routerProcess) end(result *error) {
 	*result = errors.Join(*result, p.release())
+	p.Release()
 	if *result == nil && succession.Launched() {
 		p.AwaitPreviousExit()
 	}

@@ -81,7 +81,8 @@ type Process struct {
 	tookOver   bool
 	note       atomic.Value // a []byte
 	replaced   chan struct{}
-	released   chan struct{}
+	yielded    chan struct{}
+	yieldOnce  sync.Once
 	offering   sync.WaitGroup
 }
 
@@ -93,7 +94,7 @@ func Begin(ctx context.Context, cfg Config) (*Process, error) {
 		previous:  make(chan struct{}),
 		exited:    make(chan struct{}),
 		replaced:  make(chan struct{}),
-		released:  make(chan struct{}),
+		yielded:   make(chan struct{}),
 	}
 	p.ctx, p.stop = context.WithCancel(ctx)
 	if cfg.Name != "" {
@@ -167,12 +168,17 @@ func (p *Process) ClosePorts() {
 	}
 }
 
-// Release lets the next process start its node. Call it once, when this one's node has stopped.
-func (p *Process) Release() {
+// Yield closes the ports, and lets the next process start its node. That process still gets the note until Release.
+func (p *Process) Yield() {
 	p.stop()
 	p.ClosePorts()
 	<-p.previous // the next process knows only this one
-	close(p.released)
+	p.yieldOnce.Do(func() { close(p.yielded) })
+}
+
+// Release yields, and closes the rendezvous. Call it when this process's node has stopped. It may be called again.
+func (p *Process) Release() {
+	p.Yield()
 	if p.rendezvous != nil {
 		p.rendezvous.Close()
 	}
@@ -267,7 +273,7 @@ func (p *Process) offer() {
 			conn.Close()
 			continue
 		}
-		<-p.released
+		<-p.yielded
 		_, _ = conn.Write([]byte{0}) // fails only if the next process has ended
 		go awaitEnd(conn)
 		return
