@@ -38,6 +38,18 @@ var habits = map[string]habit{
 			}
 		}
 	}},
+	"a window of turns that repeat an instruction": {api.ChangeSlidingWindow, "drop many turns at once", func(a *agents) {
+		instruction := a.write(400)
+		a.system = append(a.system, instruction)
+		a.rewrite = func(d *dialog) {
+			last := len(d.turns) - 1
+			again := &passage{tokens: instruction.tokens, text: instruction.text} // new, as it misses without a window too
+			d.turns[last] = slices.Insert(d.turns[last], 0, again)
+			if len(d.turns) > 8 {
+				d.turns = d.turns[1:]
+			}
+		}
+	}},
 	"a window of tokens": {api.ChangeSlidingWindow, "drop many turns at once", func(a *agents) {
 		longest := a.between(5, 9) * (a.question + a.reply)
 		a.rewrite = func(d *dialog) {

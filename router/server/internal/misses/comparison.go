@@ -89,8 +89,18 @@ func (c *comparison) tokensPerByte() float64 {
 }
 
 // placeRepeats gives text that the prompt repeats the origin of its first use. It comes after the marking, because
-// the table cannot tell where an earlier prompt had the repeats.
+// the table cannot tell where an earlier prompt had the repeats. A repeat of old text is moved if it stands within
+// the change, as a reminder in each turn of a sliding window does.
 func (c *comparison) placeRepeats() {
+	changeFrom, changeTo := c.start, c.start
+	for _, p := range c.places {
+		switch p.origin {
+		case same:
+			changeFrom = p.Offset
+		case moved:
+			changeTo = p.Offset
+		}
+	}
 	byOffset := func(p place, offset uint32) int { return cmp.Compare(p.Offset, offset) }
 	for _, r := range c.repeats {
 		if r.Offset < c.start {
@@ -99,6 +109,9 @@ func (c *comparison) placeRepeats() {
 		p := place{Anchor: r.Anchor, origin: same}
 		if first, isMissed := slices.BinarySearchFunc(c.places, r.first, byOffset); isMissed {
 			p.origin = c.places[first].origin
+		}
+		if p.origin != fresh && changeFrom <= r.Offset && r.Offset < changeTo {
+			p.origin = moved
 		}
 		at, _ := slices.BinarySearchFunc(c.places, r.Offset, byOffset)
 		c.places = slices.Insert(c.places, at, p)
