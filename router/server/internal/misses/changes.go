@@ -59,8 +59,11 @@ func (c *changes) varying() float64 { return c.changed() - c.shortened() - c.byW
 // generated libraries of up to 2,000 documents.
 const retrievedPerSwapped = 6
 
-// retrieved returns the part of varying that no client could move to the start of its prompts.
-func (c *changes) retrieved() float64 { return min(retrievedPerSwapped*c.swapped, c.varying()) }
+// retrieved returns the part of varying that no client could move to the start of its prompts. Documents differ in
+// length, so text that has kept its place is no such part, however much a model's other prompts retrieve.
+func (c *changes) retrieved() float64 {
+	return min(retrievedPerSwapped*c.swapped, c.varying()-c.byWay[varied])
+}
 
 // minSummarized is the part of the shortened prompts that must show new text for a compaction. A short summary often
 // has no anchor.

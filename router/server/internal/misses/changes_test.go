@@ -79,6 +79,25 @@ var habits = map[string]habit{
 		a.system = slices.Insert(a.system, 1, a.write(1))
 		a.rewrite = func(d *dialog) { d.system[1] = a.write(a.between(1, 20)) }
 	}},
+	"a name, and retrieval in other prompts": {api.ChangeVaryingText, "such as a name", func(a *agents) {
+		a.turns, a.question, a.rewritten = 1, 30, 1
+		documents := make([]*passage, 30)
+		for i := range documents {
+			documents[i] = a.writeAbout(400)
+		}
+		retrieve := func() *passage { // as a new passage, because no client could move it
+			d := documents[a.rng.IntN(len(documents))]
+			return &passage{tokens: d.tokens, text: d.text}
+		}
+		instructions := a.write(a.between(600, 1200))
+		a.rewrite = func(d *dialog) {
+			if a.rng.IntN(4) == 0 {
+				d.system = []*passage{d.system[0], a.write(a.between(1, 20)), instructions}
+			} else {
+				d.system = []*passage{d.system[0], retrieve(), retrieve()}
+			}
+		}
+	}},
 	"a name": {api.ChangeVaryingText, "such as a name", func(a *agents) {
 		a.turns = a.between(1, 12)
 		longest := a.between(3, 20)
