@@ -119,6 +119,7 @@ func TestStaticWorkFollowsChangesInALargeFleet(t *testing.T) {
 	await("all loaded", func() bool {
 		return !slices.ContainsFunc(s.Engines(), func(e routing.StaticEngine) bool { return e.Model == "" })
 	})
+	await("all registered", func() bool { return len(f.workers) == engines }) // that may outlast registerPatience
 	f.locked(func() {
 		if f.writes != engines || f.calls != 4*engines || f.busiest > maxDescribes {
 			t.Errorf("%d registrations and %d requests to engines, %d at once", f.writes, f.calls, f.busiest)

@@ -3,6 +3,7 @@ package server
 import (
 	"encoding/json"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -19,7 +20,9 @@ func missesAfter(t *testing.T, play func(f *fixture)) (m api.ModelMisses) {
 			f.register(worker, 0)
 		}
 		f.mustPost("/register", `{"instance_id":"pool","endpoint":"tcp://h:1","model_name":"m","block_size":4,"pool_parts":1}`, 201)
-		go f.router.misses.Run(t.Context())
+		var running sync.WaitGroup
+		running.Go(func() { f.router.misses.Run(t.Context()) })
+		t.Cleanup(running.Wait) // before the router closes
 		play(f)
 		time.Sleep(11 * time.Second)
 		var all api.Misses
