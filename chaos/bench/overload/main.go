@@ -98,7 +98,8 @@
 // If the fleet itself stalls for 50 ms, a matching share of that second's marks is excused. Such a second does not
 // count as recovered either.
 //
-// Each row needs about 0.6 cores. The rows at peak load run alone, and need an idle machine with two cores.
+// Most rows need about 0.6 cores, and fail if other rows take those. The rows at peak load and a few more run
+// alone, and need an idle machine with two cores.
 // Two checks can fail on fast cores:
 //
 //   - slow-cpu and slow-cpu-leader allow 1 % of marked responses. If the slow node keeps up with its replicas, it gets
