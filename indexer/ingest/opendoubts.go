@@ -99,7 +99,8 @@ func (l *OpenDoubts) NoteClear(tiers indexer.TierMask) {
 // Engines evict the least recently used blocks first. Once the engine has evicted more indexed blocks than the index
 // had when the doubt was raised, one of the evicted blocks was stored after that moment. Every block that has not been
 // used since is then gone. That order is not strict, so a whole cache's worth of blocks must be evicted too. A missing
-// block that is still in use shows as the unknown parent of a store, which raises the doubt again.
+// block that is still in use shows as the unknown parent of a store, which raises the doubt again. Until such a store,
+// it is an unmarked error (docs/guarantees.md).
 func (l *OpenDoubts) Review(held TierCounts) {
 	for tier := range indexer.Tier(indexer.NumTiers) {
 		if held[tier] > 0 {
