@@ -39,6 +39,7 @@ type anchorUse struct {
 	context        uint16
 	limit          uint16 // of the prompt's sketch
 	only           bool   // no earlier prompt had the anchor
+	stays          uint8  // how many prompts in a row, up to minStays, have left the anchor in its place
 }
 
 // place is an anchor of a prompt, with its latest use in an earlier one.
@@ -91,6 +92,9 @@ func (t *anchorTable) visit(dst []place, model uint64, s *sketch.Sketch, at time
 		b.ticks[i] = t.now
 		b.ranks[i] = a.Rank
 		b.uses[i] = anchorUse{offset: a.Offset, length: s.Length, context: a.Context, limit: s.Limit, only: p.source == 0}
+		if p.source != 0 && p.isShiftedBy(0) {
+			b.uses[i].stays = min(p.earlier.stays+1, minStays)
+		}
 		dst = append(dst, p)
 	}
 	return dst, repeats

@@ -27,6 +27,7 @@ type changes struct {
 	fresh, borrowed float64
 	byWay           [numWays]float64
 	swapped         float64 // the part of byWay whose earlier place has other, held text
+	steady          float64 // the part of byWay[varied] that many prompts in a row had in the same place
 }
 
 func (c *changes) add(o *changes) {
@@ -35,6 +36,7 @@ func (c *changes) add(o *changes) {
 	c.fresh += o.fresh
 	c.borrowed += o.borrowed
 	c.swapped += o.swapped
+	c.steady += o.steady
 	for i := range c.byWay {
 		c.byWay[i] += o.byWay[i]
 	}
@@ -59,10 +61,10 @@ func (c *changes) varying() float64 { return c.changed() - c.shortened() - c.byW
 // generated libraries of up to 2,000 documents.
 const retrievedPerSwapped = 6
 
-// retrieved returns the part of varying that no client could move to the start of its prompts. Documents differ in
-// length, so text that has kept its place is no such part, however much a model's other prompts retrieve.
+// retrieved returns the part of varying that no client could move to the start of its prompts. Documents change their
+// place, so steady text is no such part, however much a model's other prompts retrieve.
 func (c *changes) retrieved() float64 {
-	return min(retrievedPerSwapped*c.swapped, c.varying()-c.byWay[varied])
+	return min(retrievedPerSwapped*c.swapped, c.varying()-c.steady)
 }
 
 // minSummarized is the part of the shortened prompts that must show new text for a compaction. A short summary often

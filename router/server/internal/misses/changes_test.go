@@ -204,6 +204,22 @@ func TestOrdinaryTrafficIsNoRewrittenHistory(t *testing.T) {
 			})
 		}
 	}
+	retrievingChunks := func(perPrompt, chunks int) func(a *agents) {
+		return func(a *agents) {
+			a.turns, a.question = 1, 30
+			a.system[1] = a.write(100)
+			all := make([]*passage, chunks)
+			for i := range all {
+				all[i] = a.write(400)
+			}
+			asking(a, func(own *passage) (question []*passage) {
+				for _, i := range a.rng.Perm(chunks)[:perPrompt] {
+					question = append(question, all[i])
+				}
+				return append(question, own)
+			})
+		}
+	}
 	for name, c := range map[string]struct {
 		capacity int
 		adopt    func(a *agents)
@@ -236,6 +252,19 @@ func TestOrdinaryTrafficIsNoRewrittenHistory(t *testing.T) {
 		"two of many documents":   {1e6, retrieving(2, 400)},
 		"three of few documents":  {1e6, retrieving(3, 30)},
 		"three of many documents": {1e6, retrieving(3, 200)},
+		"two equal chunks":        {1e6, retrievingChunks(2, 30)},
+		"three equal chunks":      {1e6, retrievingChunks(3, 30)},
+		"a reminder after each new text": {1e6, func(a *agents) {
+			a.turns = 1
+			reminder := a.write(200)
+			a.system = []*passage{a.system[0], reminder}
+			asking(a, func(*passage) (question []*passage) {
+				for range 4 {
+					question = append(question, a.writeAbout(400), reminder)
+				}
+				return question
+			})
+		}},
 		"agents that read the same files": {1e6, func(a *agents) {
 			a.turns = 8
 			pick := library(a, 40, 1200)

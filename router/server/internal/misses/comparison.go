@@ -26,6 +26,9 @@ const (
 	minPlaces = 4
 	// reach is the most text on each side that an anchor stands for, in mean gaps. An image has no anchors.
 	reach = 3
+	// minStays is how many prompts in a row must leave a text in its place before it counts as steady. Retrieved chunks
+	// of equal length keep their place by chance, at most every second time.
+	minStays = 6
 )
 
 // comparison divides the missed tokens of one prompt by their origin. Offsets and lengths are in a sketch's bytes.
@@ -58,6 +61,7 @@ func (c *comparison) compare(tableLimit uint16) (found changes) {
 	}
 
 	isSwapped := way != reordered && c.isSwapped(ratio(float64(c.Held), c.tokensPerByte()))
+	steadyShare := c.steadyShare()
 	c.placeRepeats()
 	limit := min(recorded, c.sketch.Limit)
 	c.places = slices.DeleteFunc(c.places, func(p place) bool { return p.Rank > limit })
@@ -77,6 +81,9 @@ func (c *comparison) compare(tableLimit uint16) (found changes) {
 	if isSwapped {
 		found.swapped = found.byWay[way]
 	}
+	if way == varied {
+		found.steady = steadyShare * found.byWay[varied]
+	}
 	found.explained = max(missed-uncovered*perByte, 0)
 	return found
 }
@@ -90,7 +97,8 @@ func (c *comparison) tokensPerByte() float64 {
 
 // placeRepeats gives text that the prompt repeats the origin of its first use. It comes after the marking, because
 // the table cannot tell where an earlier prompt had the repeats. A repeat of old text is moved if it stands within
-// the change, as a reminder in each turn of a sliding window does.
+// the change, as a reminder in each turn of a sliding window does. After the change, or without one, it is borrowed,
+// because no prompt had it after this prefix.
 func (c *comparison) placeRepeats() {
 	changeFrom, changeTo := c.start, c.start
 	for _, p := range c.places {
@@ -110,8 +118,12 @@ func (c *comparison) placeRepeats() {
 		if first, isMissed := slices.BinarySearchFunc(c.places, r.first, byOffset); isMissed {
 			p.origin = c.places[first].origin
 		}
-		if p.origin != fresh && changeFrom <= r.Offset && r.Offset < changeTo {
+		switch {
+		case p.origin == fresh || r.Offset < changeFrom:
+		case r.Offset < changeTo:
 			p.origin = moved
+		case p.origin == same:
+			p.origin = borrowed
 		}
 		at, _ := slices.BinarySearchFunc(c.places, r.Offset, byOffset)
 		c.places = slices.Insert(c.places, at, p)
@@ -135,6 +147,13 @@ func (c *comparison) isSwapped(held float64) bool {
 		return isMissed(p) && p.source != 0 && p.shift() > slack && float64(p.earlier.offset) < sentUpTo
 	}
 	return 2*c.count(wasEarlier) > c.count(isMissed)
+}
+
+// steadyShare returns the share of the moved text that has long been in its place, as instructions after a name have.
+func (c *comparison) steadyShare() float64 {
+	isMoved := func(p *place) bool { return p.origin == moved }
+	isSteady := func(p *place) bool { return isMoved(p) && p.earlier.stays == minStays && p.isShiftedBy(0) }
+	return ratio(float64(c.count(isSteady)), float64(c.count(isMoved)))
 }
 
 // followsEarlierPrompt reports whether the text before the first borrowed place has the whole of an earlier prompt, so
