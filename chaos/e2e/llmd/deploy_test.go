@@ -31,6 +31,8 @@ const (
 	replayBuffer = 10000
 	// llm-d needs event ports at fixed distances. The namespace is empty, and rig.FreeAddresses begins far above.
 	firstEventsPort = 2000
+	// portsPerEngine counts the consecutive ports for HTTP, events and replay.
+	portsPerEngine = 3
 	// A picker has settled once it uses less than this share of a core.
 	idleShare = 0.05
 )
@@ -66,7 +68,7 @@ type deployment struct {
 
 func deploy(t *testing.T, plugin bool) *deployment {
 	d, endpoints := &deployment{t: t, dir: t.ArtifactDir()}, "endpoints:\n"
-	events := firstEventsPort + int(eventsPorts.Add(int32(2**engines)))
+	events := firstEventsPort + int(eventsPorts.Add(int32(portsPerEngine**engines)))
 	// llm-d's index gets its best settings: replay, credit for requests just routed, and an entry of each kind per engine and block.
 	index := fmt.Sprintf(`type: precise-prefix-cache-producer, parameters: {speculativeIndexing: true, tokenProcessorConfig: {blockSizeTokens: %d},
     indexerConfig: {kvBlockIndexConfig: {inMemoryConfig: {podCacheSize: %d}}},
@@ -81,20 +83,21 @@ func deploy(t *testing.T, plugin bool) *deployment {
 		index, sources = fmt.Sprintf("type: kvcluster, parameters: {server: %q, timeout: 2s}", node), ""
 	}
 	for i := range *engines {
+		offset := portsPerEngine * i
 		fleet, err := mockfleet.Start(1, mockengine.Config{
 			Model: model, BlockSize: blockSize, Capacity: *capacity, Hash: mockengine.HashFast, Hardware: enginemodel.Sparse(),
-			Buffer: replayBuffer, BasePort: events + 2*i, Topic: "kv@engine@{model}",
+			Buffer: replayBuffer, BasePort: events + offset - 1, Topic: "kv@engine@{model}",
 		}, nil, slog.New(slog.DiscardHandler))
 		must(t, err)
 		t.Cleanup(func() { must(t, fleet.Close()) })
 		if plugin {
 			must(t, fleet.Register(t.Context(), node, fmt.Sprint("engine", i, "-")))
 		} else {
-			relay(t, events+2*i)
+			relay(t, events+offset)
 		}
 		d.engines = append(d.engines, fleet.Engines[0])
 		// llm-d adds rankIndex to the event ports.
-		endpoints += fmt.Sprintf("- {name: engine%d, address: 127.0.0.1, port: %q, rankIndex: %d}\n", i, port(fleet.URLs[0]), 2*i)
+		endpoints += fmt.Sprintf("- {name: engine%d, address: 127.0.0.1, port: %q, rankIndex: %d}\n", i, port(fleet.URLs[0]), offset)
 	}
 	routes := http.NewServeMux()
 	routes.HandleFunc("POST /v1/completions/render", mockengine.Render)
