@@ -106,6 +106,8 @@
 //     streams on trial, which marks 1.1 to 1.7 % with 500 workers.
 //   - surge-retries allows 5 s for the recovery, while its load fills its own core.
 //
+// The surges can fail on slow or unsteady cores, where the clients fill their own core and the capacity differs by half
+// between runs. Compare such a row with the previous release, through -binary.
 // surge-small has little margin: its queries cost only about seven times as much as accepting and closing a connection.
 package main
 
