@@ -15,15 +15,16 @@ import (
 // ever. A sign of either kind counts until the engine has replaced its cache translate.RepeatTurnovers times.
 type copyState struct {
 	unproved bool // blocks have lost their claims while an uncounted copy may remain
-	unkept   bool // the translator has not kept some repeated store, so it cannot tell when the doubt ends
+	unkept   bool // the translator has not kept some uncertain block, so it cannot tell when the doubt ends
 
 	evicted, peak uint64 // device blocks: all that were evicted, and the most that were held
 	// reportAt is evicted+1 at the time when a store last continued a report, and copyAt at the time when a second copy
 	// was last proved. 0 = never.
 	reportAt, copyAt uint64
+	lackedAt         uint64 // likewise, for the latest sign that the slot lacks a device block
 }
 
-// recent reports whether a sign, which is reportAt or copyAt, still counts.
+// recent reports whether a sign, such as reportAt, still counts.
 func (c *copyState) recent(at uint64) bool {
 	return at > 0 && c.evicted < at+translate.RepeatTurnovers*c.peak
 }
@@ -85,6 +86,7 @@ func (sl *Interpreter) proveRepeats(st translate.Store) {
 // proves the copies of a sliding window, so a hybrid model keeps the doubt until its cache is replaced.
 func (sl *Interpreter) reviewCopies(stats *translate.Stats) {
 	sl.copies.peak = max(sl.copies.peak, stats.Held[indexer.Device])
+	sl.sweepFollowed()
 	sl.Repeats = stats.Repeated > 0 && !sl.copies.onlyReports()
 	sl.copies.unkept = sl.copies.unkept && sl.Doubts.All()&catalog.DoubtUncertainCopies != 0
 	if sl.copies.unproved && stats.Unproved == 0 {

@@ -27,6 +27,7 @@
 //	                          chunks whose events omit blocks
 //	adapters.go, discards.go  LoRA adapters that were loaded anew
 //	heal*.go                  Healing, which observes every event, and claims the blocks whose stores were missed
+//	missedcopies.go           blocks whose count of copies may be too low after a loss
 //	doubts.go, opendoubts.go  the reasons why the rank's scores may be wrong
 //
 // A Mooncake master's events bypass the Interpreter: package pool interprets them, and healpool.go claims their blocks.

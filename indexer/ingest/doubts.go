@@ -26,10 +26,11 @@ func (sl *Interpreter) ReviewDoubts(stats *translate.Stats) {
 }
 
 // stateDoubts updates the doubts that a single batch can cause. It runs after every batch, so it reads only flags,
-// unless the worker's registration changes how copies are counted.
+// unless a count of copies may be wrong.
 func (sl *Interpreter) stateDoubts() {
 	sl.reviewModel()
 	sl.reviewTiers()
+	sl.reviewEndedClaims()
 	if sl.Reg.CountCopies || sl.Reg.NoFullReports { // if either is wrong, the index can outgrow the cache
 		sl.reviewCapacity()
 	}

@@ -136,7 +136,13 @@ func (sl *Interpreter) store(ev *event.Event, b *batchState) {
 	if sl.copies.unproved {
 		sl.proveRepeats(st) // copies.go
 	}
+	if sl.countsCopies(ev) {
+		sl.followStore(&st) // missedcopies.go
+	}
 	out := sl.Tr.Store(st)
+	if out.Orphaned > 0 {
+		sl.copies.lackedAt = sl.copies.evicted + 1
+	}
 	if sl.sparse.hashOnly {
 		sl.sparse.observe(ev, out.Stored, b.now) // sparse.go
 	}
@@ -162,6 +168,9 @@ func (sl *Interpreter) remove(ev *event.Event, b *batchState) {
 	out := sl.Tr.Remove(indexer.Device, ev.Hashes)
 	sl.countRemoval(ev, out) // outcomes.go
 	sl.countEvicted(indexer.Device, uint64(out.Dropped))
+	if out.Dropped > 0 && sl.countsCopies(ev) {
+		sl.followRemoval(ev.Hashes, b.now) // missedcopies.go
+	}
 }
 
 // clear translates a clear of one tier or of all tiers.

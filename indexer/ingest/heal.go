@@ -54,6 +54,7 @@ type Healing struct {
 	until    time.Time        // when healing ends; zero = not healing
 	restored bool             // see Restored
 	lora     bool             // the latest orphan has an adapter
+	gaps     bool             // a mapped block may lack an ancestor whose claim has ended too early (missedcopies.go)
 	noPrefix bool             // the engine's hashes do not cover the prefix, so healing is impossible
 	scheme   ancestry.Schemes // hash schemes that have resolved a chain of this engine; 0 = none yet
 	proofs   []proof          // proofs whose chain is still unknown, oldest first
@@ -62,6 +63,7 @@ type Healing struct {
 	prompts  uint64           // the healer's count of the group's prompts when healing began
 	debt     uint64           // blocks restored while full, less those that the engine has stored since
 	pool     pooled           // used only for a Mooncake pool
+	followed followedBlocks   // the Interpreter's, which must learn of the children that healing restores
 
 	search     *seedSearch // nil until it is needed
 	rootTested bool        // see testRoot
@@ -124,6 +126,7 @@ func (sl *Healing) Observe(ev *event.Event, effect EventEffect, now time.Time) {
 	}
 	switch {
 	case ev.Kind == event.Cleared && ev.Tier.Mask().Has(indexer.Device):
+		sl.followed = followedBlocks{}
 		sl.proofs = nil
 		sl.removals = nil
 		sl.discardPending()
@@ -142,7 +145,7 @@ func (sl *Healing) Observe(ev *event.Event, effect EventEffect, now time.Time) {
 		for hashes := range slices.Chunk(ev.Hashes, maxRemovals/2) {
 			sl.noteRemoval(hashes)
 		}
-	case !effect.Orphaned && sl.full(now): // shedding drops only leaves, so a mapped block has all its ancestors
+	case !effect.Orphaned && sl.full(now) && !sl.gaps: // shedding drops only leaves, so it opens no gap
 	case effect.Stored && provesAncestors(ev):
 		sl.healStore(ev, effect.Orphaned, now)
 	}
@@ -282,6 +285,9 @@ func (sl *Healing) restore(p proof, now time.Time) bool {
 func (sl *Healing) restoreChain(lora uint64, proved func(uint64) indexer.TierMask) {
 	c := &sl.Loop.chain
 	out := sl.Tr.Restore(translate.Chain{Engines: c.Engines, Locals: c.Locals, Lora: lora, Salt: c.Salt}, proved)
+	for i := 1; i < len(c.Engines) && out.Stored > 0 && sl.followed.blocks != nil; i++ {
+		sl.followed.noteChild(c.Engines[i-1], c.Engines[i])
+	}
 	sl.scheme |= c.Scheme
 	sl.N.Healed += uint64(out.Stored + out.Claimed)
 	sl.N.Attached += uint64(out.Attached)
@@ -299,6 +305,7 @@ func (sl *Healing) Tick(now time.Time) {
 	}
 	if now.After(sl.until) && sl.pool.Inventory == nil {
 		sl.until = time.Time{}
+		sl.gaps = false
 		sl.proofs = nil
 		sl.removals = nil
 		return
@@ -329,7 +336,7 @@ func (sl *Healing) requestChains(now time.Time) {
 	if sl.unprovable() || sl.throttled(now) {
 		return
 	}
-	if sl.full(now) && len(sl.proofs) == 0 && !sl.WindowOnly() {
+	if sl.full(now) && len(sl.proofs) == 0 && !sl.gaps && !sl.WindowOnly() {
 		return // a full node has no memory for chains that it may never need
 	}
 	r := chainRequest{

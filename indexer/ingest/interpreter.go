@@ -41,6 +41,7 @@ func (sl *Interpreter) Restart(group int64) {
 	sl.adapters = nil
 	sl.unproved = nil
 	sl.copies = copyState{}
+	sl.Heal.followed = followedBlocks{}
 	sl.sparse = sparseChunks{}
 	sl.looseDropped = 0
 	sl.groups = groupFilter{}

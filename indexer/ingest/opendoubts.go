@@ -76,6 +76,13 @@ func (l *OpenDoubts) Raise(d catalog.Doubts, tiers indexer.TierMask) {
 // Has reports whether any of the doubts holds.
 func (l *OpenDoubts) Has(d catalog.Doubts) bool { return l.All()&d != 0 }
 
+// LacksDeviceBlocks reports whether the engine's device may still hold blocks that the slot has missed or dropped. The
+// doubt about uncertain copies does not count, because following further blocks for it would renew it for ever.
+func (l *OpenDoubts) LacksDeviceBlocks() bool {
+	const losses = catalog.DoubtMissedStores | catalog.DoubtMemoryLimit
+	return slices.ContainsFunc(l.raised, func(r raisedDoubt) bool { return r.doubt&losses != 0 && r.tiers.Has(indexer.Device) })
+}
+
 // Tiers returns the tiers that the engine is known to have.
 func (l *OpenDoubts) Tiers() indexer.TierMask { return l.used }
 

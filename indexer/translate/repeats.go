@@ -65,7 +65,7 @@ type repeats struct {
 // could tell whether that store repeated any, so it is ignored here.
 func (t *Translator) NoteRepeat(root Store) (repeated, kept bool) {
 	held := len(root.Engines) // up to the last block that the device holds
-	for held > 0 && !t.onDevice(root.Engines[held-1]) {
+	for held > 0 && !t.OnDevice(root.Engines[held-1]) {
 		held--
 	}
 	if held == 0 || !root.namesPartition() || t.rootIsApplied(root) {
@@ -90,7 +90,7 @@ func (t *Translator) NoteRepeat(root Store) (repeated, kept bool) {
 			b = &repeat{local: local, parent: root.Engines[max(i-1, 0)], root: i == 0, ns: ns}
 			r.blocks[h] = b
 		}
-		if t.onDevice(h) {
+		if t.OnDevice(h) {
 			if b.copies == 0 {
 				r.open++
 			}
@@ -101,8 +101,6 @@ func (t *Translator) NoteRepeat(root Store) (repeated, kept bool) {
 	}
 	return true, held <= maxRepeats
 }
-
-func (t *Translator) onDevice(h uint64) bool { return t.tiersOf(h).Has(indexer.Device) }
 
 // placeRepeat updates repeats.deepest for a block that is about to be lost.
 func (t *Translator) placeRepeat(h uint64) {
@@ -122,7 +120,7 @@ func (t *Translator) noteRemovedRepeat(h uint64, out *Outcome) {
 	b := r.blocks[h]
 	switch {
 	case t.copies.extra[indexer.Device][h] > 0: // a counted copy remains
-	case t.onDevice(h):
+	case t.OnDevice(h):
 		t.placeRepeat(h)
 		r.lost[h] = struct{}{}
 		r.losses++
@@ -155,7 +153,7 @@ func (t *Translator) sweepRepeats() {
 		if b.copies > 0 {
 			r.open++
 			r.filter.add(h)
-		} else if !b.wasLost || !t.onDevice(h) {
+		} else if !b.wasLost || !t.OnDevice(h) {
 			continue
 		}
 		for ; b != nil && kept[h] == nil; b = r.blocks[h] {
@@ -222,7 +220,7 @@ func (t *Translator) ProveRepeats(s Store) (out Outcome) {
 	if c, lost := r.chain(last); lost {
 		out = t.Restore(c, func(uint64) indexer.TierMask { return indexer.Device.Mask() })
 		for _, h := range c.Engines {
-			if _, wasLost := r.lost[h]; wasLost && t.onDevice(h) {
+			if _, wasLost := r.lost[h]; wasLost && t.OnDevice(h) {
 				delete(r.lost, h)
 				r.blocks[h].copies--
 				out.Copies++

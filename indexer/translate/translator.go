@@ -161,6 +161,19 @@ func (t *Translator) Lookup(engine uint64) HashState {
 	return HashUnknown
 }
 
+// OnDevice reports whether a hash is mapped and held in the device tier.
+func (t *Translator) OnDevice(engine uint64) bool { return t.tiersOf(engine).Has(indexer.Device) }
+
+// Extends reports whether a store below a hash would continue an earlier store, instead of branching off. That is so if
+// the hash is the last position of its run, or an orphan.
+func (t *Translator) Extends(engine uint64) bool {
+	id := t.blocks.find(engine)
+	if id == 0 {
+		return t.orphans.has(engine)
+	}
+	return t.blocks.pos(id) == t.runOf(id).length()-1
+}
+
 // Stats returns a snapshot of the counters and gauges.
 func (t *Translator) Stats() Stats {
 	s := t.stats

@@ -105,7 +105,7 @@ var reasons = map[Doubts]Reason{
 	DoubtNoFullAttention:  {NameNoFullAttention, TooLow, "its model has no full attention, so its events omit block positions", ""},
 	DoubtChunkedAttention: {"chunked_attention", TooLow, "its engine does not publish the size of its attention chunks", ""},
 	DoubtPartialBlocks:    {"partial_blocks", TooLow, "its engine can resume inside a block", ""},
-	DoubtUncertainCopies:  {"uncertain_copies", TooLow, "a second copy of a block could not be told from a full report", ""},
+	DoubtUncertainCopies:  {"uncertain_copies", TooLow, "a second copy of a block may have been missed, or taken for a full report", ""},
 	DoubtOverCapacity:     {"over_capacity", TooHigh, "the index has more of its blocks than its engine can hold", ""},
 	DoubtPoolName:         {"pool_name", TooLow, "no name in the pool's keys fits the model", ""},
 	DoubtPoolKeys:         {"pool_keys", TooLow, "some of the pool's keys cannot be used", ""},
