@@ -167,15 +167,21 @@ func missCopies(w *world, query func(Prompt), traffic *copyTraffic, share float6
 	w.wantDoubts("after five caches of unrelated requests", 0)
 }
 
-// The eviction of a block that was stored only once raises a doubt only if its child outlasts the batch.
+// The eviction of a followed block raises a doubt only if a child outlasts the batch, or after repeated stores.
 func TestEvictionOfAFollowedBlock(t *testing.T) {
+	const doubt = catalog.DoubtUncertainCopies
+	x, y, z := fullStore("ab", "x"), fullStore("abx", "y"), fullStore("abx", "z")
 	for name, c := range map[string]struct {
+		stored  []encode.Event
 		removed []string
 		want    catalog.Doubts
 	}{
-		"after its child":  {[]string{"abxy", "abx"}, 0},
-		"before its child": {[]string{"abx", "abxy"}, 0},
-		"above its child":  {[]string{"abx"}, catalog.DoubtUncertainCopies},
+		"after its child":            {[]encode.Event{x, y}, []string{"abxy", "abx"}, 0},
+		"before its child":           {[]encode.Event{x, y}, []string{"abx", "abxy"}, 0},
+		"above its child":            {[]encode.Event{x, y}, []string{"abx"}, doubt},
+		"above a child of its store": {[]encode.Event{fullStore("ab", "xy")}, []string{"abx"}, doubt},
+		"above its older child":      {[]encode.Event{x, y, z}, []string{"abxz", "abx"}, doubt},
+		"after repeated stores":      {[]encode.Event{x, x}, []string{"abx", "abx"}, doubt},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, nil, func(w *world) {
@@ -183,10 +189,8 @@ func TestEvictionOfAFollowedBlock(t *testing.T) {
 				w.register("w1", e)
 				e.publish(batch(fullStore("", "abcd")))
 				w.wantDoubts("joined late", catalog.DoubtMissedStores)
-				e.publish(batch(fullStore("ab", "x"), fullStore("abx", "y")))
-				e.publish(batch(fullStore("", "MNOPQRS")))
-				w.wait(time.Second)
-				e.publish(batch(fullRemove("MNOPQRS", "MNOPQR", "MNOPQ", "MNOP", "MNO", "MN", "M")))
+				e.publish(batch(c.stored...))
+				storeAndEvict(w, e, "MNOPQRST")
 				w.wantDoubts("replaced", 0)
 				var removals []encode.Event
 				for _, path := range c.removed {
@@ -197,4 +201,32 @@ func TestEvictionOfAFollowedBlock(t *testing.T) {
 			})
 		})
 	}
+}
+
+// storeAndEvict has the engine store a path and evict it a second later.
+func storeAndEvict(w *world, e *mockEngine, path string) {
+	e.publish(batch(fullStore("", path)))
+	w.wait(time.Second)
+	for n := len(path); n > 0; n-- {
+		e.publish(batch(fullRemove(path[:n])))
+	}
+}
+
+// A block's count is right again once the engine has replaced its cache without storing that block. Otherwise a prompt
+// that returns now and then would renew the doubt for ever.
+func TestReturningBlockIsNotFollowed(t *testing.T) {
+	run(t, nil, func(w *world) {
+		e := w.lateEngine("e1")
+		w.register("w1", e)
+		e.publish(batch(fullStore("", "abc")))
+		w.wantDoubts("joined late", catalog.DoubtMissedStores)
+		e.publish(batch(fullStore("ab", "x")))
+		e.publish(batch(fullRemove("abx")))
+		storeAndEvict(w, e, "MNOPQRS")
+		storeAndEvict(w, e, "TUVWXYZ")
+		w.wantDoubts("replaced", 0)
+		e.publish(batch(fullStore("a", "bx"), fullStore("ab", "x")))
+		e.publish(batch(fullRemove("abx", "abx")))
+		w.wantDoubts("both copies were counted", 0)
+	})
 }

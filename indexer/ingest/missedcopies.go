@@ -28,6 +28,7 @@ type followedBlock struct {
 	storedAt uint64    // copyState.evicted+1 at its latest store
 	children [2]uint64 // the latest ones; 0 = none
 	repeated bool      // it was stored again before its previous copy was due for eviction
+	ended    bool      // it is in followedBlocks.ended
 }
 
 // followedBlocks is empty unless the slot has lacked device blocks of an engine that announces each copy.
@@ -63,7 +64,7 @@ func (sl *Interpreter) followStore(st *translate.Store) {
 		f.noteChild(st.Parent, first)
 	}
 	b := f.blocks[first]
-	b.repeated = c.young(b.storedAt) || b.storedAt > 0 && sl.Tr.OnDevice(first)
+	b.repeated = c.young(b.storedAt)
 	if !b.repeated {
 		hasSpace := uint64(len(f.blocks)) < minFollowed+c.peak/blocksPerFollowed
 		if !lacks || !hasSpace || st.HasParent && sl.Tr.Extends(st.Parent) { // a copy branches off
@@ -101,7 +102,9 @@ func (sl *Interpreter) followRemoval(hashes []uint64, now time.Time) {
 		if b.repeated {
 			sl.doubtCopies()
 		}
-		if !slices.Contains(f.ended, h) {
+		if !b.ended {
+			b.ended = true
+			f.blocks[h] = b
 			f.ended = append(f.ended, h)
 		}
 	}
@@ -113,11 +116,13 @@ func (sl *Interpreter) reviewEndedClaims() {
 	f := &sl.Heal.followed
 	for ; len(f.ended) > 0; f.ended = f.ended[1:] {
 		h := f.ended[0]
-		children := f.blocks[h].children
-		if !sl.Disordered && !sl.Tr.OnDevice(h) && slices.ContainsFunc(children[:], sl.Tr.OnDevice) {
+		b := f.blocks[h]
+		if !sl.Disordered && !sl.Tr.OnDevice(h) && slices.ContainsFunc(b.children[:], sl.Tr.OnDevice) {
 			sl.doubtCopies()
 			return
 		}
+		b.ended = false
+		f.blocks[h] = b
 	}
 }
 
@@ -136,7 +141,7 @@ func (sl *Interpreter) sweepFollowed() {
 	}
 	kept := map[uint64]followedBlock{} // a map does not shrink
 	for h, b := range f.blocks {
-		if c.recent(b.storedAt) || slices.Contains(f.ended, h) {
+		if c.recent(b.storedAt) || b.ended {
 			kept[h] = b
 		}
 	}
