@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer/event/encode"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -228,5 +229,21 @@ func TestReturningBlockIsNotFollowed(t *testing.T) {
 		e.publish(batch(fullStore("a", "bx"), fullStore("ab", "x")))
 		e.publish(batch(fullRemove("abx", "abx")))
 		w.wantDoubts("both copies were counted", 0)
+	})
+}
+
+// An orphan renews the doubt about missed stores while the slot heals for that reason, but not while it heals only for
+// missed copies. The doubt would have more blocks followed, whose evictions would prolong the healing.
+func TestHealingForCopiesRaisesNoDoubt(t *testing.T) {
+	run(t, nil, func(w *world) {
+		e := w.lateEngine("e1")
+		w.register("w1", e)
+		e.publish(batch(fullStore("", "abcd"), fullStore("x", "y")))
+		e.publish(batch(fullRemove("xy")))
+		w.wait(2 * ingest.HealFor)
+		storeAndEvict(w, e, "MNOPQRS")
+		w.wantDoubts("replaced", 0)
+		e.publish(batch(on("CPU", fullStore("u", "v"))))
+		w.wantDoubts("with an orphan in host memory", 0)
 	})
 }

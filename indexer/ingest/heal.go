@@ -51,10 +51,12 @@ type Healing struct {
 	// blocks.
 	Demand dump.Demand
 
-	until    time.Time        // when healing ends; zero = not healing
+	// The slot heals until the later of these times; zero = passed. until follows the signs of missed blocks. Before
+	// gapsUntil, a mapped block may lack an ancestor whose claim has ended too early (missedcopies.go).
+	until, gapsUntil time.Time
+
 	restored bool             // see Restored
 	lora     bool             // the latest orphan has an adapter
-	gaps     bool             // a mapped block may lack an ancestor whose claim has ended too early (missedcopies.go)
 	noPrefix bool             // the engine's hashes do not cover the prefix, so healing is impossible
 	scheme   ancestry.Schemes // hash schemes that have resolved a chain of this engine; 0 = none yet
 	proofs   []proof          // proofs whose chain is still unknown, oldest first
@@ -74,7 +76,13 @@ type Healing struct {
 
 // Active reports whether the slot is healing, in which case the caller must call Tick regularly. A pool is always
 // healing.
-func (sl *Healing) Active() bool { return !sl.until.IsZero() || sl.pool.Inventory != nil }
+func (sl *Healing) Active() bool { return sl.SawLoss() || sl.mayHaveGaps() || sl.pool.Inventory != nil }
+
+// SawLoss reports whether the slot has had a sign of missed blocks within HealFor. Healing for gaps is no such sign,
+// because the doubt about missed blocks causes that healing, and the two would renew each other.
+func (sl *Healing) SawLoss() bool { return !sl.until.IsZero() }
+
+func (sl *Healing) mayHaveGaps() bool { return !sl.gapsUntil.IsZero() }
 
 // Restored reports whether healing may have claimed blocks since the previous call.
 func (sl *Healing) Restored() bool {
@@ -96,9 +104,12 @@ type proof struct {
 }
 
 // Start starts healing, or prolongs it, until HealFor after now.
-func (sl *Healing) Start(now time.Time) {
+func (sl *Healing) Start(now time.Time) { sl.prolong(&sl.until, now) }
+
+// prolong sets until or gapsUntil to HealFor after now.
+func (sl *Healing) prolong(end *time.Time, now time.Time) {
 	began := !sl.Active()
-	sl.until = now.Add(HealFor)
+	*end = now.Add(HealFor)
 	if began {
 		sl.prompts = sl.Loop.Healer.promptsOf(sl.group())
 		sl.requestChains(now)
@@ -145,7 +156,7 @@ func (sl *Healing) Observe(ev *event.Event, effect EventEffect, now time.Time) {
 		for hashes := range slices.Chunk(ev.Hashes, maxRemovals/2) {
 			sl.noteRemoval(hashes)
 		}
-	case !effect.Orphaned && sl.full(now) && !sl.gaps: // shedding drops only leaves, so it opens no gap
+	case !effect.Orphaned && sl.full(now) && !sl.mayHaveGaps(): // shedding drops only leaves, so it opens no gap
 	case effect.Stored && provesAncestors(ev):
 		sl.healStore(ev, effect.Orphaned, now)
 	}
@@ -303,9 +314,13 @@ func (sl *Healing) Tick(now time.Time) {
 	if !sl.Active() {
 		return
 	}
-	if now.After(sl.until) && sl.pool.Inventory == nil {
+	if now.After(sl.until) {
 		sl.until = time.Time{}
-		sl.gaps = false
+	}
+	if now.After(sl.gapsUntil) {
+		sl.gapsUntil = time.Time{}
+	}
+	if !sl.Active() {
 		sl.proofs = nil
 		sl.removals = nil
 		return
@@ -336,7 +351,7 @@ func (sl *Healing) requestChains(now time.Time) {
 	if sl.unprovable() || sl.throttled(now) {
 		return
 	}
-	if sl.full(now) && len(sl.proofs) == 0 && !sl.gaps && !sl.WindowOnly() {
+	if sl.full(now) && len(sl.proofs) == 0 && !sl.mayHaveGaps() && !sl.WindowOnly() {
 		return // a full node has no memory for chains that it may never need
 	}
 	r := chainRequest{

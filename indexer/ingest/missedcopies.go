@@ -88,8 +88,7 @@ func (sl *Interpreter) followStore(st *translate.Store) {
 func (sl *Interpreter) followRemoval(hashes []uint64, now time.Time) {
 	c, f := &sl.copies, &sl.Heal.followed
 	if c.recent(c.lackedAt) && !sl.Heal.lacksNothing() && !sl.Heal.unprovable() {
-		sl.Heal.gaps = true
-		sl.Heal.Start(now)
+		sl.Heal.prolong(&sl.Heal.gapsUntil, now)
 	}
 	if f.blocks == nil {
 		return

@@ -125,7 +125,7 @@ func (r *Rank) reviewMissedStores(orphans uint64, canReplay bool, now time.Time)
 		doubts.Set(catalog.DoubtMissedStores, false)
 	}
 	// An orphan's ancestors are on the device, and not in the index.
-	healing := orphans > 0 && r.Events.Heal.Active() && !r.Inheriting()
+	healing := orphans > 0 && r.Events.Heal.SawLoss() && !r.Inheriting()
 	// Only a dump brings a Dynamo worker's dropped blocks back. If none can come, orphans show that they are still in use.
 	stillLacks := r.Lacks && (canReplay || orphans > 0)
 	droppedLately := now.Sub(r.ShedAt) < ReportedFor && !doubts.Has(catalog.DoubtMissedStores)
