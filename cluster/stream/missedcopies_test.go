@@ -247,3 +247,29 @@ func TestHealingForCopiesRaisesNoDoubt(t *testing.T) {
 		w.wantDoubts("with an orphan in host memory", 0)
 	})
 }
+
+// The node fails before Raft has committed the doubt. Its successor must not report that as lost events.
+func TestSuccessorFindsTheDoubtAboutAMissedCopy(t *testing.T) {
+	runWithOwners(t, nil, func(w *world, x *fakeOwners) {
+		refuse := func(err error) {
+			w.mu.Lock()
+			defer w.mu.Unlock()
+			w.refuse = err
+		}
+		e := w.engine("e1", true)
+		w.register("w1", e)
+		e.publish(batch(fullStore("", "abcd")))
+		w.wait(time.Second)
+		w.m.shedShare(0.5)
+		w.wantDoubts("dropped", catalog.DoubtMemoryLimit)
+		e.publish(batch(fullStore("ab", "xy")))
+		storeAndEvict(w, e, "MNOPQRST")
+		w.wantDoubts("replaced", 0)
+		refuse(errNoLeader)
+		e.publish(batch(fullRemove("abx")))
+		w.wait(3 * time.Second)
+		equal(t, "committed doubts", w.doubts(), 0)
+		x.move(func() { refuse(nil) })
+		w.wantDoubts("after the failover", catalog.DoubtUncertainCopies|catalog.DoubtHoles)
+	})
+}

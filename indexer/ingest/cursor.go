@@ -176,7 +176,7 @@ func (s *SlotWriter) flagDoubts() {
 	if s.uncommitted(s.Doubts.All()&catalog.DoubtAdapterUnproved) != 0 {
 		flags |= noteUnproved
 	}
-	if s.Repeats {
+	if s.Repeats || s.uncommitted(s.Doubts.All()&catalog.DoubtUncertainCopies) != 0 {
 		flags |= noteRepeats
 	}
 	last := s.sent.last

@@ -145,12 +145,13 @@ func (r *raisedDoubt) review(l *OpenDoubts, held *TierCounts) {
 	}
 }
 
-// Losses returns the raised doubts that concern only blocks which the index lacks.
+// Losses returns the raised doubts that concern only blocks which the index lacks. It omits uncertain copies, which a
+// cursor flags separately.
 func (l *OpenDoubts) Losses() (losses catalog.Doubts) {
 	for i := range l.raised {
 		losses |= l.raised[i].doubt
 	}
-	return losses &^ (lastsUntilClear | catalog.DoubtAdapterUnproved)
+	return losses &^ (lastsUntilClear | catalog.DoubtAdapterUnproved | catalog.DoubtUncertainCopies)
 }
 
 // All returns the doubts that hold.
